@@ -1,4 +1,4 @@
-//! Counts the transactional keys of API v2 and their bytes, with memory for one page at a time.
+//! Counts the transactional keys of API v2 and their bytes, holding one page in memory at a time.
 //!
 //! Start a cluster with `strata up`, then run:
 //!

@@ -4,8 +4,8 @@
 //! $ cargo run --release --example queue -- 127.0.0.1:2379 pop 10000
 //! ```
 //!
-//! `pop` deletes the head by its key and scans from the prefix for the next one. `trim` deletes the range
-//! from the prefix to the head.
+//! `pop` deletes the head of the queue by key, and then scans from the prefix for the next job.
+//! `trim` deletes the range from the prefix up to and including the head.
 
 use std::error::Error;
 use std::time::Instant;
@@ -15,7 +15,7 @@ use futures::future::try_join_all;
 use strata_client::{Options, RawClient, Scan};
 
 const USAGE: &str = "usage: queue HOST:PORT pop|trim JOBS";
-/// Jobs that are consumed concurrently.
+/// Number of jobs that are consumed concurrently.
 const CONSUMERS: u64 = 50;
 
 fn key(job: u64) -> Bytes {

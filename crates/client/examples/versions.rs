@@ -1,11 +1,11 @@
-//! Measures what old versions cost a read. `make bench-data` runs it.
+//! Measures how much old versions slow down a read. `make bench-data` runs this example.
 //!
 //! ```console
 //! $ cargo run --release --example versions -- 127.0.0.1:2379 PREFIX KEYS WRITES
 //! ```
 //!
-//! It writes KEYS keys under PREFIX, WRITES times each. Then it prints the median time, in microseconds,
-//! of a scan over them, or of a get if there is only one.
+//! Writes KEYS keys under PREFIX, WRITES times each. Then prints the median time, in microseconds,
+//! of a scan over these keys, or of a get if there is only one key.
 
 use std::error::Error;
 use std::time::Instant;

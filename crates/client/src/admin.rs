@@ -1,4 +1,5 @@
-//! Calls of tools: status, leader transfer, splits, draining stores, watching regions, inspecting locks.
+//! Administrative calls: status, leader transfer, splits, draining stores, watching regions and
+//! inspecting locks.
 
 use crate::channels;
 use crate::scheduler::{first_line, is_final, timed};
@@ -13,19 +14,19 @@ use strata_proto::{kvrpcpb, metapb, stratapb};
 
 type Client = StrataClient<Connection>;
 
-/// A handle on StrataKV's own service; clones share connections.
+/// A client for StrataKV's administrative service. Clones share connections.
 #[derive(Clone)]
 pub struct Admin {
     scheduler: Scheduler,
 }
 
 impl Admin {
-    /// A handle over an open connection.
+    /// Creates a client that uses the connections of `scheduler`.
     pub fn new(scheduler: Scheduler) -> Self {
         Self { scheduler }
     }
 
-    /// The scheduler of the same cluster.
+    /// Returns the scheduler client for the same cluster.
     pub fn scheduler(&self) -> &Scheduler {
         &self.scheduler
     }
@@ -35,12 +36,13 @@ impl Admin {
         Ok(StrataClient::new(channel).max_decoding_message_size(channels::MESSAGE_BYTES_MAX))
     }
 
-    /// The node that leads region 1 first, then all others.
+    /// Returns the addresses of all nodes, starting with the leader of region 1.
     async fn nodes(&self) -> Result<Vec<String>> {
         let mut nodes = Vec::new();
         match self.scheduler.members().await {
             Ok(members) => nodes.extend(leader_address(&members)),
-            // The calls of tools carry no cluster ID, so only this one notices another cluster.
+            // Administrative calls carry no cluster ID, so only `members` can detect a wrong
+            // cluster.
             Err(refused @ Error::Scheduler { .. }) => return Err(refused),
             Err(_) => {}
         }
@@ -52,10 +54,10 @@ impl Admin {
         Ok(nodes)
     }
 
-    /// Stores with their statistics, and who leads region 1.
+    /// Returns all stores with their statistics, and the leader of region 1.
     ///
     /// # Errors
-    /// [`Error::Exhausted`] when no node answers in time.
+    /// [`Error::Exhausted`] if no node responds in time.
     pub async fn status(&self) -> Result<stratapb::StatusResponse> {
         let mut budget = self.scheduler.budget();
         loop {
@@ -76,12 +78,13 @@ impl Admin {
         }
     }
 
-    /// Moves the leadership of a region to its peer on a store, and waits until the
-    /// scheduler says so.
+    /// Transfers the leadership of a region to its peer on the given store, and waits until the
+    /// scheduler reports the new leader.
     ///
     /// # Errors
-    /// [`Error::NotFound`] for an unknown region, [`Error::InvalidArgument`] for a store
-    /// that has no voter of it, [`Error::Exhausted`] when it did not move in time.
+    /// [`Error::NotFound`] if the region is unknown, [`Error::InvalidArgument`] if the store has no
+    /// replica of it, [`Error::Refused`] if the leader refuses the transfer, and
+    /// [`Error::Exhausted`] if the transfer does not finish in time.
     pub async fn transfer_leader(&self, region_id: u64, to_store_id: u64) -> Result<()> {
         let mut budget = self.scheduler.budget();
         loop {
@@ -131,12 +134,13 @@ impl Admin {
         }
     }
 
-    /// Splits a region in front of `keys`, which are in the form of boundaries. Returns all parts in the
-    /// order of their keys; the last keeps the region's id.
+    /// Splits a region so that each of `keys` starts a new region. The keys must be encoded as
+    /// region boundaries. Returns the resulting regions in key order; the last one keeps the
+    /// original ID.
     ///
     /// # Errors
-    /// [`Error::NotFound`] for an unknown region, [`Error::Refused`] for keys at which it cannot be split,
-    /// [`Error::Exhausted`] when that was not done in time.
+    /// [`Error::NotFound`] if the region is unknown, [`Error::Refused`] if it cannot be split at
+    /// these keys, and [`Error::Exhausted`] if the split does not finish in time.
     pub async fn split_region(
         &self,
         region_id: u64,
@@ -159,7 +163,7 @@ impl Admin {
                         return Err(Error::NotFound(first_line(status.message())));
                     }
                     Ok(Err(status)) if is_refusal(&status) => {
-                        // The attempt whose answer was lost has done it.
+                        // An earlier attempt whose response was lost may have split the region.
                         if was_lost && let Some(parts) = self.parts_at(keys).await? {
                             return Ok(parts);
                         }
@@ -183,7 +187,7 @@ impl Admin {
         }
     }
 
-    /// The regions around these keys, if one begins at each.
+    /// Returns the regions on both sides of these keys, or `None` unless each key starts a region.
     async fn parts_at(&self, keys: &[Bytes]) -> Result<Option<Vec<metapb::Region>>> {
         let mut keys = keys.to_vec();
         keys.sort();
@@ -201,26 +205,26 @@ impl Admin {
         Ok(Some(parts))
     }
 
-    /// Leaves a store out of the cluster that is lost for good: it holds no upgrade up any more, and is
-    /// refused if it returns.
+    /// Removes a permanently lost store from the cluster. The store no longer blocks upgrades, and
+    /// is refused if it returns.
     ///
     /// # Errors
-    /// [`Error::NotFound`] for an unknown store, [`Error::Refused`] for one that lives or is needed,
-    /// [`Error::Exhausted`] when no node answers in time.
+    /// [`Error::NotFound`] if the store is unknown, [`Error::Refused`] if it is alive or still
+    /// needed, and [`Error::Exhausted`] if no node responds in time.
     pub async fn forget_store(&self, store_id: u64) -> Result<()> {
         let request = stratapb::ForgetStoreRequest { store_id };
         let call = |mut client: Client, time| async move {
             client.forget_store(timed(request, time)).await
         };
-        self.ask_any(call).await.map(drop)
+        self.call_any_node(call).await.map(drop)
     }
 
     /// Starts or cancels a drain, sets the number of replicas, or pauses scheduling. Returns when the
     /// request is replicated; [`Self::scheduling`] shows the progress.
     ///
     /// # Errors
-    /// [`Error::NotFound`] for an unknown store, [`Error::Refused`] if the cluster cannot do it,
-    /// [`Error::Exhausted`] when no node responds in time.
+    /// [`Error::NotFound`] if the store is unknown, [`Error::Refused`] if the change is not
+    /// possible, and [`Error::Exhausted`] if no node responds in time.
     pub async fn change_cluster(
         &self,
         change: stratapb::change_cluster_request::Change,
@@ -231,23 +235,25 @@ impl Admin {
         let call = |mut client: Client, time| async move {
             client.change_cluster(timed(request, time)).await
         };
-        self.ask_any(call).await.map(drop)
+        self.call_any_node(call).await.map(drop)
     }
 
-    /// Decides permanently whether API v1 keys are raw or transactional. Returns when every node that responds
-    /// knows the decision.
+    /// Decides permanently whether API v1 keys are raw or transactional. Returns once every
+    /// reachable node knows the decision.
     ///
     /// # Errors
-    /// [`Error::Refused`] if it is already decided otherwise, or by an older version; [`Error::Exhausted`] when no
-    /// decision is made in time. It may still be made afterwards.
+    /// [`Error::Refused`] if the other mode was already chosen or a node runs an older version.
+    /// [`Error::Exhausted`] if no decision is made in time; the request may still take effect
+    /// later.
     pub async fn set_api_v1(&self, api_v1: stratapb::Version1Use) -> Result<()> {
         let request = stratapb::SetApiV1Request {
             api_v1: api_v1.into(),
         };
         let call =
             |mut client: Client, time| async move { client.set_api_v1(timed(request, time)).await };
-        self.ask_any(call).await?;
-        // Otherwise a node learns of it only with its next report, which may take seconds.
+        self.call_any_node(call).await?;
+        // Notify every node. Otherwise a node learns the decision only with its next report, which
+        // may take seconds.
         let time = self.scheduler.options().attempt_timeout;
         let nodes = self.nodes().await?;
         let clients = nodes.iter().filter_map(|address| self.client(address).ok());
@@ -258,11 +264,12 @@ impl Admin {
         Ok(())
     }
 
-    /// The lock and the newest versions of a transactional key, and the requests that wait for its lock, from the
-    /// leader of its region. In API v2, `key` includes its mode and keyspace. Nothing is retried.
+    /// Returns the lock and newest versions of a transactional key, and the requests that are
+    /// waiting for the lock. In API v2, `key` includes its mode and keyspace prefix. The request
+    /// goes to the region's leader and is not retried.
     ///
     /// # Errors
-    /// [`Error::Refused`] if the cluster has no transactions in this API version; [`Error::Exhausted`] when the
+    /// [`Error::Refused`] if the cluster has no transactions in this API version; [`Error::Exhausted`] if the
     /// leader does not respond within `time`, or no longer leads the region.
     pub async fn inspect_key(
         &self,
@@ -326,24 +333,26 @@ impl Admin {
         Ok((records.info.unwrap_or_default(), waiters))
     }
 
-    /// The store list, the running operators, and what is left to move.
+    /// Returns the stores, the running operators, and the moves that remain.
     ///
     /// # Errors
-    /// [`Error::Refused`] by an older version, [`Error::Exhausted`] when no node responds in time.
+    /// [`Error::Refused`] if the node runs an older version, and [`Error::Exhausted`] if no node
+    /// responds in time.
     pub async fn scheduling(&self) -> Result<stratapb::SchedulingResponse> {
         let request = stratapb::SchedulingRequest {};
-        self.ask_any(
-            |mut client, time| async move { client.scheduling(timed(request, time)).await },
-        )
+        self.call_any_node(|mut client, time| async move {
+            client.scheduling(timed(request, time)).await
+        })
         .await
     }
 
-    /// Starts to move a region's replica between two stores. Without a source it adds a replica, and without
-    /// a target it removes one. Returns what the move waits for; repeat the call until that is `None`.
+    /// Starts moving a region's replica from one store to another. Without a source store it adds a
+    /// replica, and without a target store it removes one. Returns a description of what the move
+    /// is waiting for. Repeat the call until it returns `None`.
     ///
     /// # Errors
-    /// [`Error::NotFound`] for an unknown store, [`Error::Refused`] if the move is impossible,
-    /// [`Error::Exhausted`] when no node responds in time.
+    /// [`Error::NotFound`] if a store is unknown, [`Error::Refused`] if the move is impossible,
+    /// [`Error::Exhausted`] if no node responds in time.
     pub async fn move_peer(
         &self,
         region_id: u64,
@@ -357,24 +366,25 @@ impl Admin {
         };
         let call =
             |mut client: Client, time| async move { client.move_peer(timed(request, time)).await };
-        Ok(Some(self.ask_any(call).await?.waits_for).filter(|text| !text.is_empty()))
+        Ok(Some(self.call_any_node(call).await?.waits_for).filter(|text| !text.is_empty()))
     }
 
-    /// Reads or changes the marker of an incomplete restore, and returns the marker in force.
+    /// Reads or updates the marker of an incomplete restore, and returns the current marker.
     ///
     /// # Errors
-    /// [`Error::Refused`] by an older version, [`Error::Exhausted`] when no node responds in time.
+    /// [`Error::Refused`] if the node runs an older version, and [`Error::Exhausted`] if no node
+    /// responds in time.
     pub async fn update_restore(
         &self,
         update: stratapb::UpdateRestore,
     ) -> Result<Option<stratapb::RestoreMarker>> {
         let call =
             |mut client: Client, time| async move { client.restore(timed(update, time)).await };
-        Ok(self.ask_any(call).await?.marker)
+        Ok(self.call_any_node(call).await?.marker)
     }
 
-    /// Makes a call that can be repeated, on one node after the other.
-    async fn ask_any<T, F>(&self, call: impl Fn(Client, Duration) -> F) -> Result<T>
+    /// Tries an idempotent call on each node in turn, until it succeeds, is refused or times out.
+    async fn call_any_node<T, F>(&self, call: impl Fn(Client, Duration) -> F) -> Result<T>
     where
         F: Future<Output = std::result::Result<tonic::Response<T>, tonic::Status>>,
     {
@@ -405,11 +415,12 @@ impl Admin {
         }
     }
 
-    /// The heartbeats of all regions as they reach the scheduler's leader, those known
-    /// already first. Ends when that leader changes or stops; call again to go on.
+    /// Streams region heartbeats as they reach the scheduler's leader, starting with those it
+    /// already has. The stream ends when that leader changes or stops. Call this method again to
+    /// continue.
     ///
     /// # Errors
-    /// [`Error::Exhausted`] when no node serves the stream in time.
+    /// [`Error::Exhausted`] if no node serves the stream in time.
     pub async fn watch_regions(&self) -> Result<tonic::Streaming<stratapb::WatchRegionsResponse>> {
         let mut budget = self.scheduler.budget();
         loop {
@@ -436,8 +447,8 @@ fn older_version(address: &str) -> Error {
     }
 }
 
-/// True when the leader will not move whoever asks again. A leader that has just moved
-/// answers FailedPrecondition, so that one is tried again.
+/// Returns whether retrying the call is pointless. `FailedPrecondition` is retried, because a node
+/// returns it just after losing leadership.
 fn is_refusal(status: &tonic::Status) -> bool {
     is_final(status)
         && status.code() != tonic::Code::FailedPrecondition

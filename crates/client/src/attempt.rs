@@ -1,12 +1,12 @@
-//! One request to the leader of a region, and what follows from its answer.
+//! Sends one request to a region's leader and handles the result.
 //!
 //! ```text
 //! route (cache, else scheduler) -> address (cache, else scheduler) -> request
-//!     answer        -> done
-//!     region error  -> `verdict`: cache repaired, pause, try again
-//!     no such store -> never sent: route dropped, pause, try again
-//!     no connection -> the same
-//!     other status  -> read: try again; write: unknown, try again only where allowed
+//!     response      -> done
+//!     region error  -> `verdict`: update the cache, back off, retry
+//!     no such store -> not sent: drop the route, back off, retry
+//!     no connection -> not sent: drop the route, back off, retry
+//!     other status  -> read: retry; write: outcome unknown, retry only if allowed
 //! ```
 
 use crate::budget::Budget;
@@ -21,34 +21,34 @@ use std::time::Duration;
 use strata_proto::tikvpb::tikv_client::TikvClient;
 use strata_proto::{errorpb, kvrpcpb, metapb, stratapb};
 
-/// How much longer than its `grpc-timeout` a request is waited for, so that the store's
-/// own answer to a missed deadline arrives.
+/// How long the client waits beyond a request's `grpc-timeout`, so that the store's own timeout
+/// error can arrive.
 const GRACE: Duration = Duration::from_millis(250);
 
-/// Leader hints that an operation follows without a pause. This limits the load of two nodes that name
-/// each other.
-const FREE_HINTS: u32 = 2;
+/// Number of leader hints that an operation follows without backing off. The limit prevents a busy
+/// loop between two nodes that each name the other as leader.
+const HINTS_WITHOUT_BACKOFF: u32 = 2;
 
-/// Whether a request whose answer was lost may be repeated.
+/// Whether a request may be retried after its response was lost.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Kind {
-    /// It changes nothing, and is repeated.
+    /// Changes nothing, so it is always retried.
     Read,
-    /// It may have been executed; executing it again is allowed.
+    /// A write that may be retried even if it was already executed.
     RepeatableWrite,
-    /// It may have been executed, and must not be sent again.
+    /// A write that must not be retried if it may have been executed.
     SingleWrite,
 }
 
-/// The errors that all responses of raw calls have.
+/// Access to the error fields that responses to raw calls have in common.
 pub(crate) trait StoreResponse {
-    /// Takes the region error out.
+    /// Removes and returns the region error.
     fn take_region_error(&mut self) -> Option<errorpb::Error>;
-    /// The text of the refusal; empty: not refused.
+    /// Returns the reason why the request was refused, or an empty string if it was accepted.
     fn refusal(&self) -> &str;
 }
 
-macro_rules! store_answers {
+macro_rules! impl_store_response {
     ($($name:path),*) => {
         $(impl StoreResponse for $name {
             fn take_region_error(&mut self) -> Option<errorpb::Error> {
@@ -61,7 +61,7 @@ macro_rules! store_answers {
     };
 }
 
-macro_rules! store_answers_without_refusal {
+macro_rules! impl_store_response_without_refusal {
     ($($name:ident),*) => {
         $(impl StoreResponse for kvrpcpb::$name {
             fn take_region_error(&mut self) -> Option<errorpb::Error> {
@@ -74,7 +74,7 @@ macro_rules! store_answers_without_refusal {
     };
 }
 
-store_answers!(
+impl_store_response!(
     kvrpcpb::RawGetResponse,
     kvrpcpb::RawGetKeyTtlResponse,
     kvrpcpb::RawPutResponse,
@@ -89,39 +89,39 @@ store_answers!(
     stratapb::DumpResponse,
     stratapb::LoadResponse
 );
-store_answers_without_refusal!(RawBatchGetResponse, RawScanResponse);
+impl_store_response_without_refusal!(RawBatchGetResponse, RawScanResponse);
 
-/// Scheduler and cache of one client.
+/// The scheduler client and region cache that clones of a client share.
 pub(crate) struct Core {
     pub(crate) scheduler: Scheduler,
     pub(crate) cache: Cache,
-    /// Average bytes of a row in the last scan with values and in the last one of keys alone, each plus
-    /// one; 0: there was no such scan.
+    /// Average row size in bytes, plus one, of the last scan with values and of the last keys-only
+    /// scan. Zero means that there was no such scan.
     row_bytes: [AtomicUsize; 2],
 }
 
-/// Where and how one request goes.
+/// The destination, context and timeout of one request.
 pub(crate) struct Call {
     /// The store's address, as `HOST:PORT`.
     pub(crate) address: Arc<str>,
-    /// The store's service.
+    /// Client for the store's TiKV service.
     pub(crate) client: TikvClient<Connection>,
-    /// The connection under it, for services of our own.
+    /// The underlying connection, for StrataKV's own services.
     pub(crate) connection: Connection,
     /// Region, epoch and peer.
     pub(crate) context: kvrpcpb::Context,
-    /// Time limit, to be sent along.
+    /// Timeout to send with the request.
     pub(crate) time: Duration,
 }
 
-/// Why an attempt has no answer.
+/// Why an attempt failed.
 enum Failed {
-    /// A region error of the store.
+    /// The store returned a region error.
     Region(Box<errorpb::Error>),
-    /// An error of the call.
+    /// The gRPC call failed.
     Status(tonic::Status),
-    /// Nothing came within this time and [`GRACE`].
-    Silence(Duration),
+    /// No response arrived within this timeout plus [`GRACE`].
+    Timeout(Duration),
 }
 
 impl Core {
@@ -133,7 +133,7 @@ impl Core {
         }
     }
 
-    /// Bytes of a row in the last scan of this client, of keys alone or with values.
+    /// Returns the average row size in bytes of this client's last scan of the given kind.
     pub(crate) fn row_bytes(&self, keys_only: bool) -> Option<usize> {
         self.row_bytes[usize::from(keys_only)]
             .load(Ordering::Relaxed)
@@ -144,7 +144,7 @@ impl Core {
         self.row_bytes[usize::from(keys_only)].store(bytes.saturating_add(1), Ordering::Relaxed);
     }
 
-    /// The route of the region that holds `key`; waits for one with a leader.
+    /// Returns the route of the region that contains `key`, waiting until the region has a leader.
     pub(crate) async fn route(&self, key: &[u8], budget: &mut Budget) -> Result<Arc<Route>> {
         match self.cache.route(key) {
             Some(route) => Ok(route),
@@ -158,8 +158,8 @@ impl Core {
                 return Ok(route);
             }
             let info = self.scheduler.region_within(key, budget).await;
-            let info = info.map_err(|error| budget.close_with(error))?;
-            if let Some(route) = self.take_in(info, |region| contains(region, key), budget) {
+            let info = info.map_err(|error| budget.final_error(error))?;
+            if let Some(route) = self.cache_region(info, |region| contains(region, key), budget) {
                 return Ok(route);
             }
             budget.next_attempt(Duration::ZERO)?;
@@ -167,7 +167,8 @@ impl Core {
         }
     }
 
-    /// The route of the region that holds the keys just below `upper`; empty: the last.
+    /// Returns the route of the region that contains the keys just below `upper`. An empty `upper`
+    /// selects the last region.
     pub(crate) async fn route_below(
         &self,
         upper: &[u8],
@@ -192,23 +193,23 @@ impl Core {
                 return Ok(above);
             }
             let info = self.scheduler.previous_region_within(upper, budget).await;
-            let info = info.map_err(|error| budget.close_with(error))?;
+            let info = info.map_err(|error| budget.final_error(error))?;
             let fits = |region: &metapb::Region| reaches_up_to(region, upper);
-            if let Some(route) = self.take_in(info, fits, budget) {
+            if let Some(route) = self.cache_region(info, fits, budget) {
                 return Ok(route);
             }
-            // The region above may begin elsewhere by now.
+            // The start key of the region above may have changed.
             self.cache.forget(&above);
             budget.next_attempt(Duration::ZERO)?;
             budget.pause(Duration::ZERO).await;
         }
     }
 
-    /// Inserts a region from the scheduler into the cache. `None`, with the reason in `budget`: it has no
-    /// leader, or is not the region that was requested. The scheduler may also return an older range than
-    /// a store has reported. The cache refuses that, as a scan over regions that used it would go back or
-    /// skip keys.
-    fn take_in(
+    /// Caches a region that the scheduler returned. Returns `None`, and records the reason in
+    /// `budget`, if the region has no leader or does not cover the requested key. The scheduler may
+    /// also return an older range than a store has reported. The cache rejects that range, because
+    /// it would make a multi-region scan repeat or skip keys.
+    fn cache_region(
         &self,
         info: RegionInfo,
         fits: impl Fn(&metapb::Region) -> bool,
@@ -234,8 +235,8 @@ impl Core {
         Some(route)
     }
 
-    /// The address of the route's leader. `None`, and a pause: the scheduler knows of no such
-    /// store.
+    /// Looks up the address of the route's leader. Backs off and returns `None` if the scheduler
+    /// does not know the store.
     async fn find_address(
         &self,
         route: &Arc<Route>,
@@ -256,12 +257,13 @@ impl Core {
                 budget.pause(Duration::ZERO).await;
                 Ok(None)
             }
-            Err(error) => Err(budget.close_with(error)),
+            Err(error) => Err(budget.final_error(error)),
         }
     }
 
-    /// Sends one request to the route's leader. `None`: it was not executed, or may be repeated. The cache
-    /// is repaired and the pause is over by then, so the caller looks the route up and tries again.
+    /// Sends one request to the route's leader. Returns `None` if the request can be retried. In
+    /// that case the cache has been updated and the backoff is over, so the caller should look up
+    /// the route again and retry.
     pub(crate) async fn attempt<T, F, Fut>(
         &self,
         route: &Arc<Route>,
@@ -283,7 +285,7 @@ impl Core {
         };
         let time = budget.next_attempt(self.scheduler.options().attempt_timeout)?;
         let connection = self.scheduler.channels().to(&address);
-        let connection = connection.map_err(|error| budget.close_with(error))?;
+        let connection = connection.map_err(|error| budget.final_error(error))?;
         let client = TikvClient::new(connection.clone())
             .max_decoding_message_size(channels::MESSAGE_BYTES_MAX)
             .max_encoding_message_size(channels::MESSAGE_BYTES_MAX);
@@ -294,7 +296,8 @@ impl Core {
             context: context(route, self.scheduler.cluster_id()),
             time,
         };
-        // In a box: the future of a call is large, and would be moved with each that holds it.
+        // Box the call's future: it is large, and would be copied whenever an enclosing future
+        // moves.
         let wait = (time + GRACE).min(budget.left());
         let response = tokio::time::timeout(wait, Box::pin(send(call))).await;
         let failure = match response {
@@ -303,7 +306,7 @@ impl Core {
                 match response.take_region_error() {
                     None if response.refusal().is_empty() => return Ok(Some(response)),
                     None => {
-                        return Err(budget.close_with(Error::Refused {
+                        return Err(budget.final_error(Error::Refused {
                             message: first_line(response.refusal()),
                         }));
                     }
@@ -311,11 +314,11 @@ impl Core {
                 }
             }
             Ok(Err(status)) => Failed::Status(status),
-            Err(_) => Failed::Silence(time),
+            Err(_) => Failed::Timeout(time),
         };
-        // In a box, too: few calls fail.
-        let what = format!("region {} on {address}", route.region.id);
-        Box::pin(self.on_failure(route, kind, budget, &what, failure)).await?;
+        // Box this future too, because few calls fail.
+        let target = format!("region {} on {address}", route.region.id);
+        Box::pin(self.on_failure(route, kind, budget, &target, failure)).await?;
         Ok(None)
     }
 
@@ -324,18 +327,22 @@ impl Core {
         route: &Arc<Route>,
         kind: Kind,
         budget: &mut Budget,
-        what: &str,
+        target: &str,
         failure: Failed,
     ) -> Result<()> {
         match failure {
             Failed::Region(error) => {
-                self.on_region_error(route, kind, budget, what, &error)
+                self.on_region_error(route, kind, budget, target, &error)
                     .await
             }
-            Failed::Status(status) => self.on_status(route, kind, budget, what, &status).await,
-            Failed::Silence(time) => {
+            Failed::Status(status) => self.on_status(route, kind, budget, target, &status).await,
+            Failed::Timeout(time) => {
                 self.cache.forget(route);
-                on_lost(kind, budget, format!("{what}: no response within {time:?}"))
+                on_lost(
+                    kind,
+                    budget,
+                    format!("{target}: no response within {time:?}"),
+                )
             }
         }
     }
@@ -345,15 +352,15 @@ impl Core {
         route: &Arc<Route>,
         kind: Kind,
         budget: &mut Budget,
-        what: &str,
+        target: &str,
         error: &errorpb::Error,
     ) -> Result<()> {
-        let met = format!("{what}: {}", verdict::describe(error));
+        let reason = format!("{target}: {}", verdict::describe(error));
         let mut pause = Some(Duration::ZERO);
         match verdict::judge(error) {
             Verdict::Leader(leader) if leader != route.leader => {
                 self.cache.set_leader(route, leader);
-                if budget.take_free_step(FREE_HINTS) {
+                if budget.try_skip_backoff(HINTS_WITHOUT_BACKOFF) {
                     pause = None;
                 }
             }
@@ -368,35 +375,35 @@ impl Core {
                 for region in regions {
                     self.adopt(region, route.leader.store_id);
                 }
-                if known && budget.take_free_step(FREE_HINTS) {
+                if known && budget.try_skip_backoff(HINTS_WITHOUT_BACKOFF) {
                     pause = None;
                 }
             }
             Verdict::Wait(at_least) => pause = Some(at_least),
-            // The protocol has one error for commands and answers that are too large.
+            // The protocol uses the same error for oversized commands and oversized responses.
             Verdict::Fail(Error::EntryTooLarge { size }) if kind == Kind::Read => {
                 return Err(Error::AnswerTooLarge { limit: size });
             }
-            Verdict::Fail(error) => return Err(budget.close_with(error)),
+            Verdict::Fail(error) => return Err(budget.final_error(error)),
             Verdict::Unknown { message, leader } => {
                 match leader {
                     Some(leader) => self.cache.set_leader(route, leader),
                     None => self.cache.forget(route),
                 }
-                on_lost(kind, budget, format!("{what}: {message}"))?;
+                on_lost(kind, budget, format!("{target}: {message}"))?;
                 budget.pause(Duration::ZERO).await;
                 return Ok(());
             }
         }
-        budget.note(met);
+        budget.note(reason);
         if let Some(at_least) = pause {
             budget.pause(at_least).await;
         }
         Ok(())
     }
 
-    /// Inserts a region from a store's region error into the cache, with that store's peer as its leader:
-    /// it led the range when it answered.
+    /// Caches a region from a store's region error. That store's peer is assumed to be the leader,
+    /// because it led the range when it responded.
     fn adopt(&self, region: metapb::Region, store_id: u64) {
         let leader = region.peers.iter().find(|peer| peer.store_id == store_id);
         if let Some(leader) = leader.copied() {
@@ -409,14 +416,14 @@ impl Core {
         route: &Arc<Route>,
         kind: Kind,
         budget: &mut Budget,
-        what: &str,
+        target: &str,
         status: &tonic::Status,
     ) -> Result<()> {
-        let met = format!("{what}: {}", channels::describe(status));
+        let reason = format!("{target}: {}", channels::describe(status));
         if channels::was_never_sent(status) {
             self.cache.forget(route);
             self.cache.forget_address(route.leader.store_id);
-            budget.note(met);
+            budget.note(reason);
             budget.pause(Duration::ZERO).await;
             return Ok(());
         }
@@ -425,25 +432,25 @@ impl Core {
             return Err(Error::AnswerTooLarge { limit });
         }
         if is_final(status) {
-            return Err(budget.close_with(Error::Refused {
+            return Err(budget.final_error(Error::Refused {
                 message: channels::describe(status),
             }));
         }
         self.cache.forget(route);
-        on_lost(kind, budget, met)?;
+        on_lost(kind, budget, reason)?;
         budget.pause(Duration::ZERO).await;
         Ok(())
     }
 }
 
-/// Decides about an attempt whose answer was lost.
-fn on_lost(kind: Kind, budget: &mut Budget, met: String) -> Result<()> {
+/// Records an attempt whose response was lost, and fails if the request must not be retried.
+fn on_lost(kind: Kind, budget: &mut Budget, reason: String) -> Result<()> {
     match kind {
-        Kind::Read => budget.note(met),
-        Kind::RepeatableWrite => budget.note_unknown(met),
+        Kind::Read => budget.note(reason),
+        Kind::RepeatableWrite => budget.note_unknown(reason),
         Kind::SingleWrite => {
-            budget.note_unknown(met);
-            return Err(budget.closing_error());
+            budget.note_unknown(reason);
+            return Err(budget.timeout_error());
         }
     }
     Ok(())

@@ -1,12 +1,12 @@
-//! The time that one operation may spend, and its pauses.
+//! The deadline and backoff of one operation.
 //!
-//! Pauses double from `pause_min` to `pause_max`; each is drawn from its upper half, so
-//! that clients which met the same election do not come back at the same instant.
+//! The backoff doubles from `pause_min` to `pause_max`. Each pause is a random 50 to 100 % of the
+//! backoff, so that clients interrupted by the same election do not all retry at once.
 //!
 //! Invariants
-//! * After the deadline no attempt begins.
-//! * Once an attempt had an unknown outcome the operation ends in success or in
-//!   [`Error::Unknown`], whatever the later attempts met.
+//! * No attempt starts after the deadline.
+//! * After an attempt with an unknown outcome, the operation either succeeds or returns
+//!   [`Error::Unknown`], regardless of how later attempts fail.
 
 use crate::{Error, Options, Result};
 use rand::{Rng, SeedableRng};
@@ -15,7 +15,7 @@ use std::borrow::Cow;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// One operation's budget.
+/// The remaining time, backoff state and recorded failures of one operation.
 #[derive(Debug)]
 pub(crate) struct Budget {
     started: Instant,
@@ -23,17 +23,17 @@ pub(crate) struct Budget {
     pause: Duration,
     pause_max: Duration,
     attempts: u32,
-    free_steps: u32,
+    skipped_backoffs: u32,
     last: Cow<'static, str>,
     unknown: Option<String>,
     seed: u64,
     stream: u64,
-    /// Made with the first pause: most operations have none.
+    /// Created on the first pause, because most operations never pause.
     jitter: Option<Box<ChaCha8Rng>>,
 }
 
 impl Budget {
-    /// A budget that starts now. `stream` tells apart the operations of one client.
+    /// Starts a budget now. `stream` gives each operation of a client its own jitter sequence.
     pub(crate) fn start(options: &Options, stream: u64) -> Self {
         let started = Instant::now();
         Self {
@@ -42,7 +42,7 @@ impl Budget {
             pause: options.pause_min,
             pause_max: options.pause_max,
             attempts: 0,
-            free_steps: 0,
+            skipped_backoffs: 0,
             last: "no attempt was made".into(),
             unknown: None,
             seed: options.seed,
@@ -51,53 +51,54 @@ impl Budget {
         }
     }
 
-    /// This budget, ending at most `time` after its start.
+    /// Shortens the budget so that it ends at most `time` after its start.
     pub(crate) fn limited_to(mut self, time: Duration) -> Self {
         self.deadline = self.started + time.min(self.deadline - self.started);
         self
     }
 
-    /// Time for one more attempt, at most `longest`.
+    /// Counts a new attempt and returns its timeout, which is at most `longest`.
     ///
     /// # Errors
-    /// No time is left: the error that ends the operation.
+    /// Returns the operation's final error if the deadline has passed.
     pub(crate) fn next_attempt(&mut self, longest: Duration) -> Result<Duration> {
         let left = self.left();
         if left.is_zero() {
-            return Err(self.closing_error());
+            return Err(self.timeout_error());
         }
         self.attempts += 1;
         Ok(left.min(longest))
     }
 
-    /// Time until the deadline.
+    /// Returns the time until the deadline.
     pub(crate) fn left(&self) -> Duration {
         self.deadline.saturating_duration_since(Instant::now())
     }
 
-    /// Records why an attempt failed that was certainly not executed.
-    pub(crate) fn note(&mut self, what: String) {
-        self.last = what.into();
+    /// Records the failure of an attempt that certainly changed nothing.
+    pub(crate) fn note(&mut self, reason: String) {
+        self.last = reason.into();
     }
 
-    /// Records why an attempt has no answer that may have been executed.
-    pub(crate) fn note_unknown(&mut self, what: String) {
-        self.unknown = Some(what.clone());
-        self.last = what.into();
+    /// Records the failure of an attempt that may have been executed.
+    pub(crate) fn note_unknown(&mut self, reason: String) {
+        self.unknown = Some(reason.clone());
+        self.last = reason.into();
     }
 
-    /// True once an attempt may have been executed.
+    /// Returns whether any attempt may have been executed.
     pub(crate) fn is_unknown(&self) -> bool {
         self.unknown.is_some()
     }
 
-    /// True for the first `most` calls: the next attempt needs no pause then.
-    pub(crate) fn take_free_step(&mut self, most: u32) -> bool {
-        self.free_steps += 1;
-        self.free_steps <= most
+    /// Returns whether the next attempt may skip the backoff, which is true for the first `max`
+    /// calls.
+    pub(crate) fn try_skip_backoff(&mut self, max: u32) -> bool {
+        self.skipped_backoffs += 1;
+        self.skipped_backoffs <= max
     }
 
-    /// Adds attempts and failures of a part of the same operation.
+    /// Merges in the attempts and failures of one part of this operation.
     pub(crate) fn absorb(&mut self, other: Budget) {
         self.attempts += other.attempts;
         if other.attempts > 0 {
@@ -106,7 +107,7 @@ impl Budget {
         self.unknown = self.unknown.take().or(other.unknown);
     }
 
-    /// A budget for a part of the operation, with the same deadline.
+    /// Creates a budget with the same deadline for one part of the operation.
     pub(crate) fn part(&self, stream: u64) -> Self {
         Self {
             started: self.started,
@@ -114,7 +115,7 @@ impl Budget {
             pause: self.pause,
             pause_max: self.pause_max,
             attempts: 0,
-            free_steps: 0,
+            skipped_backoffs: 0,
             last: self.last.clone(),
             unknown: None,
             seed: self.seed,
@@ -123,7 +124,7 @@ impl Budget {
         }
     }
 
-    /// The length of the next pause.
+    /// Returns the length of the next pause, and doubles the backoff.
     fn next_pause(&mut self, at_least: Duration) -> Duration {
         let half = self.pause / 2;
         let jitter = self.jitter.get_or_insert_with(|| {
@@ -136,15 +137,15 @@ impl Budget {
         jittered.max(at_least.min(self.pause_max))
     }
 
-    /// Waits before the next attempt, at least `at_least` (but never beyond the longest
-    /// pause), and never beyond the deadline.
+    /// Backs off before the next attempt. The pause lasts at least `at_least`, unless that exceeds
+    /// `pause_max` or the deadline.
     pub(crate) async fn pause(&mut self, at_least: Duration) {
         let until = Instant::now() + self.next_pause(at_least);
         tokio::time::sleep_until(until.min(self.deadline)).await;
     }
 
-    /// The error that ends the operation when no time is left.
-    pub(crate) fn closing_error(&self) -> Error {
+    /// Returns the error for an operation that has run out of time.
+    pub(crate) fn timeout_error(&self) -> Error {
         match &self.unknown {
             Some(last) => Error::Unknown { last: last.clone() },
             None => Error::Exhausted {
@@ -155,9 +156,9 @@ impl Budget {
         }
     }
 
-    /// The error for the caller after an attempt failed with `error`. If an earlier attempt has an unknown
-    /// outcome, so has the operation.
-    pub(crate) fn close_with(&self, error: Error) -> Error {
+    /// Returns the error to report after an attempt failed with `error`. If the outcome of an
+    /// earlier attempt is unknown, the outcome of the operation is unknown too.
+    pub(crate) fn final_error(&self, error: Error) -> Error {
         match &self.unknown {
             Some(last) => Error::Unknown { last: last.clone() },
             None => error,
@@ -170,7 +171,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pauses_double_with_jitter_from_the_seed_alone() {
+    fn backoff_doubles_with_deterministic_jitter() {
         let options = Options::default();
         let pauses = |stream| {
             let mut budget = Budget::start(&options, stream);
@@ -191,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn a_server_hint_lengthens_the_pause_up_to_the_longest() {
+    fn server_hint_extends_backoff_up_to_the_maximum() {
         let options = Options::default();
         let mut budget = Budget::start(&options, 0);
         let hint = Duration::from_millis(100);
@@ -230,7 +231,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn an_unknown_attempt_is_never_forgotten() {
+    async fn unknown_outcome_overrides_later_errors() {
         let options = Options::default();
         let mut budget = Budget::start(&options, 0);
         let mut part = budget.part(7);
@@ -240,7 +241,10 @@ mod tests {
         let unknown = Error::Unknown {
             last: "connection lost".into(),
         };
-        assert_eq!(budget.closing_error(), unknown);
-        assert_eq!(budget.close_with(Error::EntryTooLarge { size: 1 }), unknown);
+        assert_eq!(budget.timeout_error(), unknown);
+        assert_eq!(
+            budget.final_error(Error::EntryTooLarge { size: 1 }),
+            unknown
+        );
     }
 }

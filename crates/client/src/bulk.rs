@@ -1,4 +1,5 @@
-//! The calls of backups and restores: raw pairs with their absolute expiry times, service safe points, and scattering.
+//! Calls for backup and restore: dumping and loading raw pairs with absolute expiry times, holding
+//! service safe points, and scattering regions.
 
 use crate::attempt::{Call, Kind};
 use crate::channels::MESSAGE_BYTES_MAX;
@@ -15,7 +16,7 @@ use strata_proto::stratapb::{
     DumpPage, DumpRequest, LoadCommand, LoadRequest, LoadResponse, RawSpace, StoredPair,
 };
 
-/// A pair, after its key in the form of a region boundary.
+/// A pair with its routing key, which is encoded as a region boundary.
 type Routed = (Bytes, StoredPair);
 
 fn client(connection: Connection) -> BulkClient<Connection> {
@@ -23,11 +24,11 @@ fn client(connection: Connection) -> BulkClient<Connection> {
 }
 
 impl RawClient {
-    /// The first pairs of a range, about a mebibyte from one region at one instant. The bounds have the form of
-    /// region boundaries, and an empty `end` is unbounded.
+    /// Returns the first pairs of a range: about 1 MiB, read from one snapshot of one region. The
+    /// bounds must be encoded as region boundaries. An empty `end` means no upper bound.
     ///
     /// # Errors
-    /// As [`Self::scan`], and [`Error::Refused`] by an older version.
+    /// Same as [`Self::scan`], plus [`Error::Refused`] if the node runs an older version.
     pub async fn dump(&self, space: RawSpace, start: &Bytes, end: &Bytes) -> Result<DumpPage> {
         let send = |call: Call| {
             let request = DumpRequest {
@@ -48,10 +49,11 @@ impl RawClient {
             .ok_or_else(|| Error::Malformed("a page is missing, or does not advance".into()))
     }
 
-    /// As [`Self::batch_put`], with an absolute expiry time for each pair. Keys of API v2 include their prefix.
+    /// Like [`Self::batch_put`], but each pair has an absolute expiry time. API v2 keys must
+    /// include their prefix.
     ///
     /// # Errors
-    /// As [`Self::put`], and [`Error::Refused`] until every node supports it.
+    /// Same as [`Self::put`], plus [`Error::Refused`] until every node supports this call.
     pub async fn load(&self, space: RawSpace, pairs: Vec<StoredPair>) -> Result<()> {
         let send: SendPart<Routed, LoadResponse> =
             Arc::new(move |call: Call, part: Vec<Routed>| {
@@ -89,7 +91,7 @@ impl RawClient {
                 .await
             {
                 Ok(_) => rest = &rest[count..],
-                // The cluster's entries are smaller than a part.
+                // The batch exceeds the cluster's maximum entry size.
                 Err(Error::EntryTooLarge { .. }) if count > 1 => count /= 2,
                 Err(error) => return Err(error),
             }
@@ -99,11 +101,12 @@ impl RawClient {
 }
 
 impl Scheduler {
-    /// Keeps a timestamp readable for a service during `ttl`, in whole seconds; zero ends that. Returns false if
-    /// garbage collection has already passed the timestamp.
+    /// Sets a service safe point, which keeps `timestamp` readable for `ttl`, rounded down to whole
+    /// seconds. A `ttl` of zero removes the safe point. Returns false if garbage collection has
+    /// already passed the timestamp.
     ///
     /// # Errors
-    /// As [`Self::region`].
+    /// Same as [`Self::region`].
     pub async fn hold_timestamp(
         &self,
         service: &str,
@@ -127,10 +130,11 @@ impl Scheduler {
         Ok(response.await?.min_safe_point <= timestamp.version())
     }
 
-    /// Asks the scheduler to spread the leaders of these regions over their stores, without waiting for that.
+    /// Asks the scheduler to spread the leaders of these regions across their stores. Does not wait
+    /// for the transfers.
     ///
     /// # Errors
-    /// As [`Self::region`].
+    /// Same as [`Self::region`].
     pub async fn scatter(&self, region_ids: &[u64]) -> Result<()> {
         let mut budget = self.budget();
         let response = self.unary(&mut budget, |mut client, header, time| {

@@ -1,7 +1,8 @@
-//! Caches regions with their leaders, and addresses of stores.
+//! Caches regions with their leaders, and store addresses.
 //!
-//! Routes are stored by start key. A new route replaces all that it overlaps, so that a key never has two.
-//! The cache may be outdated at any time: stores check every request, and their errors repair it.
+//! Routes are indexed by start key. A new route replaces all routes that it overlaps, so a key has
+//! at most one route. The cache may be stale at any time: stores validate every request, and the
+//! client corrects the cache from their errors.
 
 use bytes::Bytes;
 use parking_lot::RwLock;
@@ -10,34 +11,34 @@ use std::ops::Bound;
 use std::sync::Arc;
 use strata_proto::metapb;
 
-/// A region and the replica that is believed to lead it.
+/// A region and its presumed leader.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Route {
-    /// The region as the scheduler or a store described it.
+    /// The region, as last reported by the scheduler or a store.
     pub region: metapb::Region,
-    /// Where requests go.
+    /// The peer that requests are sent to.
     pub leader: metapb::Peer,
 }
 
 impl Route {
-    /// True when the region's range, start ≤ key < end, holds the key.
+    /// Returns whether `key` is in the region's range: start ≤ key < end.
     pub fn contains(&self, key: &[u8]) -> bool {
         contains(&self.region, key)
     }
 }
 
-/// True when the region's range, start ≤ key < end (empty: unbounded), holds the key.
+/// Returns whether start ≤ `key` < end. An empty end key means no upper bound.
 pub(crate) fn contains(region: &metapb::Region, key: &[u8]) -> bool {
     region.start_key.as_ref() <= key && (region.end_key.is_empty() || key < region.end_key.as_ref())
 }
 
-/// True when the region's range holds the keys just below `upper`, which is not empty.
+/// Returns whether the region contains the keys just below `upper`, which must not be empty.
 pub(crate) fn reaches_up_to(region: &metapb::Region, upper: &[u8]) -> bool {
     region.start_key.as_ref() < upper
         && (region.end_key.is_empty() || upper <= region.end_key.as_ref())
 }
 
-/// Routes and addresses.
+/// Cached region routes and store addresses.
 #[derive(Default)]
 pub(crate) struct Cache {
     routes: RwLock<BTreeMap<Bytes, Arc<Route>>>,
@@ -45,7 +46,7 @@ pub(crate) struct Cache {
 }
 
 impl Cache {
-    /// The route of the region that holds `key`.
+    /// Returns the route of the region that contains `key`.
     pub(crate) fn route(&self, key: &[u8]) -> Option<Arc<Route>> {
         let routes = self.routes.read();
         let upto: (Bound<&[u8]>, Bound<&[u8]>) = (Bound::Unbounded, Bound::Included(key));
@@ -53,7 +54,8 @@ impl Cache {
         route.contains(key).then(|| route.clone())
     }
 
-    /// The route of the region that holds the keys just below `upper`; empty: the last.
+    /// Returns the route of the region that contains the keys just below `upper`. An empty `upper`
+    /// selects the last region.
     pub(crate) fn route_below(&self, upper: &[u8]) -> Option<Arc<Route>> {
         let routes = self.routes.read();
         if upper.is_empty() {
@@ -65,8 +67,8 @@ impl Cache {
         reaches_up_to(&route.region, upper).then(|| route.clone())
     }
 
-    /// Inserts a route and returns it. If the cache holds the same region with a newer epoch, returns that
-    /// one.
+    /// Inserts a route and returns it. If the cache has the same region with a newer epoch, keeps
+    /// and returns the cached route instead.
     pub(crate) fn insert(&self, route: Route) -> Arc<Route> {
         let mut routes = self.routes.write();
         let start = route.region.start_key.clone();
@@ -100,7 +102,7 @@ impl Cache {
         route
     }
 
-    /// Changes the leader of a route. No effect if the route has changed since.
+    /// Updates the leader of a route, unless the cached route has already been replaced.
     pub(crate) fn set_leader(&self, old: &Arc<Route>, leader: metapb::Peer) {
         let mut routes = self.routes.write();
         if let Some(current) = routes.get_mut(&old.region.start_key)
@@ -113,7 +115,7 @@ impl Cache {
         }
     }
 
-    /// Removes a route. No effect if it has changed since.
+    /// Removes a route, unless it has already been replaced.
     pub(crate) fn forget(&self, old: &Arc<Route>) {
         let mut routes = self.routes.write();
         if routes
@@ -124,12 +126,12 @@ impl Cache {
         }
     }
 
-    /// The address of a store.
+    /// Returns the cached address of a store.
     pub(crate) fn address(&self, store_id: u64) -> Option<Arc<str>> {
         self.addresses.read().get(&store_id).cloned()
     }
 
-    /// Stores the address of a store.
+    /// Caches the address of a store.
     pub(crate) fn set_address(&self, store_id: u64, address: &str) -> Arc<str> {
         let address: Arc<str> = address.into();
         self.addresses.write().insert(store_id, address.clone());
@@ -142,7 +144,7 @@ impl Cache {
     }
 }
 
-/// True when `candidate` describes an older state of a region than `known`.
+/// Returns whether `candidate` has an older epoch than `known`.
 fn is_older(candidate: &metapb::Region, known: &metapb::Region) -> bool {
     let epoch = |region: &metapb::Region| {
         let epoch = region.region_epoch.unwrap_or_default();
@@ -181,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_finds_the_region_that_holds_it() {
+    fn lookup_returns_the_region_that_contains_the_key() {
         let cache = Cache::default();
         cache.insert(route(2, "", "h", 1));
         cache.insert(route(4, "p", "", 1));
@@ -193,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn the_region_below_a_bound_ends_there_or_holds_it() {
+    fn route_below_returns_the_region_just_below_the_bound() {
         let cache = Cache::default();
         cache.insert(route(2, "", "h", 1));
         cache.insert(route(3, "h", "p", 1));
@@ -201,13 +203,17 @@ mod tests {
         assert_eq!(id(cache.route_below(b"h\0")), Some(3));
         assert_eq!(id(cache.route_below(b"p")), Some(3));
         assert_eq!(id(cache.route_below(b"q")), None);
-        assert_eq!(id(cache.route_below(b"")), None, "the last is not known");
+        assert_eq!(
+            id(cache.route_below(b"")),
+            None,
+            "the last region is not cached"
+        );
         cache.insert(route(4, "p", "", 1));
         assert_eq!(id(cache.route_below(b"")), Some(4));
     }
 
     #[test]
-    fn a_newer_region_removes_what_it_overlaps() {
+    fn new_region_evicts_overlapping_regions() {
         let cache = Cache::default();
         cache.insert(route(2, "", "h", 1));
         cache.insert(route(3, "h", "p", 1));
@@ -219,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn an_older_epoch_of_the_same_region_is_not_taken() {
+    fn older_epoch_of_a_cached_region_is_ignored() {
         let cache = Cache::default();
         cache.insert(route(2, "", "h", 5));
         assert_eq!(cache.insert(route(2, "", "z", 4)).region.end_key, "h");
@@ -227,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn a_repair_of_a_changed_route_does_nothing() {
+    fn forgetting_a_replaced_route_has_no_effect() {
         let cache = Cache::default();
         let old = cache.insert(route(2, "", "h", 1));
         let leader = metapb::Peer {

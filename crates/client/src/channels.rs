@@ -1,7 +1,7 @@
 //! Connections to nodes, by address.
 //!
-//! A [`Connection`] opens with its first call, and again after it broke, so entries are never replaced.
-//! Several connections to one address are used in turn.
+//! A [`Connection`] connects on its first call and reconnects after a failure, so entries are never
+//! replaced. Multiple connections to one address are used round-robin.
 
 use crate::scheduler::first_line;
 use crate::{Connection, Error, Options, Result};
@@ -13,7 +13,8 @@ use std::time::Duration;
 use strata_socket::Security;
 use tonic::codegen::http::Uri;
 
-/// Requests and answers may hold a whole batch; the stores' own limits are far below.
+/// Maximum size of a gRPC message, which may hold a whole batch. The stores' own limits are much
+/// lower.
 pub(crate) const MESSAGE_BYTES_MAX: usize = 256 << 20;
 
 /// All connections of one client.
@@ -40,7 +41,7 @@ impl Channels {
         self.security.as_ref()
     }
 
-    /// A connection to `address`, which is `HOST:PORT`.
+    /// Returns a connection to `address`, which is `HOST:PORT`.
     pub(crate) fn to(&self, address: &str) -> Result<Connection> {
         let mut by_address = self.by_address.lock();
         if !by_address.contains_key(address) {
@@ -62,10 +63,11 @@ impl Channels {
     }
 }
 
-/// Strips what users write before `HOST:PORT`, and checks the rest.
+/// Converts an endpoint to `HOST:PORT` by removing surrounding whitespace, an `http://` or
+/// `https://` prefix, and trailing slashes.
 ///
 /// # Errors
-/// [`Error::BadEndpoint`] if the rest is not `HOST:PORT`.
+/// [`Error::BadEndpoint`] if the result is not a valid `HOST:PORT`.
 pub fn normalize(endpoint: &str) -> Result<String> {
     let bad = |reason: &str| Error::BadEndpoint {
         endpoint: endpoint.into(),
@@ -91,21 +93,27 @@ pub fn normalize(endpoint: &str) -> Result<String> {
     }
     match port.parse::<u16>() {
         Ok(port) if port > 0 => match format!("http://{address}").parse::<Uri>() {
-            Ok(uri) if uri.authority().is_some_and(|place| place == address) => Ok(address.into()),
+            Ok(uri)
+                if uri
+                    .authority()
+                    .is_some_and(|authority| authority == address) =>
+            {
+                Ok(address.into())
+            }
             _ => Err(bad("the host is invalid")),
         },
         _ => Err(bad("the port is not a number from 1 to 65535")),
     }
 }
 
-/// True when a call failed because no connection could be opened: the request never left.
+/// Returns whether a call failed while connecting, so that the node never processed the request.
 pub(crate) fn was_never_sent(status: &tonic::Status) -> bool {
     is_caused_by::<tonic::ConnectError>(status)
 }
 
-/// True when HTTP/2 ended the call, or the connection with all its calls. The status code is not from the
-/// service then, and the call may have been executed.
-pub(crate) fn was_broken_off(status: &tonic::Status) -> bool {
+/// Returns whether HTTP/2 reset the stream or closed the connection. In that case the status code
+/// does not come from the service, and the call may have been executed.
+pub(crate) fn is_http2_error(status: &tonic::Status) -> bool {
     is_caused_by::<h2::Error>(status)
 }
 
@@ -120,7 +128,7 @@ fn is_caused_by<E: std::error::Error + 'static>(status: &tonic::Status) -> bool 
     false
 }
 
-/// One line for a status.
+/// Formats a status as one line.
 pub(crate) fn describe(status: &tonic::Status) -> String {
     let mut text = first_line(status.message());
     if text.is_empty() {
@@ -129,9 +137,9 @@ pub(crate) fn describe(status: &tonic::Status) -> String {
     if status.code() == tonic::Code::Unknown || status.code() == tonic::Code::Unavailable {
         let mut cause = std::error::Error::source(status);
         while let Some(error) = cause {
-            let words = error.to_string();
-            if error.source().is_none() && !text.contains(&words) {
-                text = format!("{text}: {words}");
+            let cause_text = error.to_string();
+            if error.source().is_none() && !text.contains(&cause_text) {
+                text = format!("{text}: {cause_text}");
             }
             cause = error.source();
         }
@@ -144,7 +152,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn endpoints_are_checked_and_stripped() {
+    fn endpoints_are_validated_and_normalized() {
         assert_eq!(normalize(" http://a:1/ ").unwrap(), "a:1");
         assert_eq!(normalize("https://a:1").unwrap(), "a:1");
         assert_eq!(normalize("[::1]:2379").unwrap(), "[::1]:2379");
@@ -164,14 +172,14 @@ mod tests {
         ] {
             assert!(
                 matches!(normalize(bad), Err(Error::BadEndpoint { .. })),
-                "{bad:?} was taken"
+                "{bad:?} was accepted"
             );
         }
     }
 
     #[tokio::test]
-    async fn a_refused_connection_was_never_sent() {
-        // Refuses connections, and keeps other processes from taking the port.
+    async fn call_on_a_refused_connection_counts_as_never_sent() {
+        // A bound socket that does not listen refuses connections, and keeps the port reserved.
         let socket = tokio::net::TcpSocket::new_v4().unwrap();
         socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
         let address = socket.local_addr().unwrap().to_string();

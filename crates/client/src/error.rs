@@ -1,86 +1,86 @@
-//! What can go wrong, one variant for each decision that a caller can make.
+//! Client errors. Each variant calls for a different reaction from the caller.
 //!
-//! Every text is one line that says what to do, because the command line prints it as it is.
+//! Each message is one line that says what to do, because the command line prints it verbatim.
 
 use std::time::Duration;
 
-/// Result of a call of this crate.
+/// The result of a raw, scheduler or administrative call.
 pub type Result<T, E = Error> = std::result::Result<T, E>;
 
-/// Why a call did not succeed.
+/// The reason why a call failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
-    /// The list of endpoints is empty or one of them is not `HOST:PORT`.
+    /// The list of endpoints is empty, or an endpoint is not `HOST:PORT`.
     #[error("endpoint {endpoint:?} is not HOST:PORT: {reason}")]
     BadEndpoint {
-        /// The word as it was given.
+        /// The endpoint as the caller gave it.
         endpoint: String,
-        /// What is wrong with it.
+        /// Why the endpoint is invalid.
         reason: String,
     },
-    /// The caller asked for something that no store could do. Nothing was sent.
+    /// An argument is invalid. The request was not sent.
     #[error("{0}")]
     InvalidArgument(String),
-    /// The time budget ran out and no attempt was executed: a read has no answer, a write
-    /// has changed nothing. Trying again later may succeed.
+    /// The operation timed out without taking effect: a read got no response, or a write changed
+    /// nothing. Retrying later may succeed.
     #[error(
         "no response within {} ms after {attempts} attempts ({last}): see `strata status`, and try again",
         waited.as_millis()
     )]
     Exhausted {
-        /// How often a request was sent or an address looked up.
+        /// Number of requests and lookups that were attempted.
         attempts: u32,
-        /// Time spent.
+        /// Total time spent on the operation.
         waited: Duration,
-        /// What the last attempt met.
+        /// Why the last attempt failed.
         last: String,
     },
-    /// A write whose answer was lost: it may have been executed, may be executed late, or
-    /// may never be. Reading the key tells which.
+    /// The response to a write was lost. The write may have been executed, may still be executed
+    /// later, or may never be. Read the key to see its current state.
     #[error(
         "outcome unknown, the write may or may not have been applied ({last}): read the key to find out"
     )]
     Unknown {
-        /// What the last attempt of unknown outcome met.
+        /// Why the last attempt with an unknown outcome failed.
         last: String,
     },
-    /// A store refused the request for good. Nothing was written.
+    /// A store refused the request, and retrying will not help. Nothing was written.
     #[error("refused: {message}")]
     Refused {
-        /// The store's words.
+        /// The store's error message.
         message: String,
     },
-    /// The command is larger than an entry of the log may be. Nothing was written.
+    /// The command exceeds the maximum size of a Raft log entry. Nothing was written.
     #[error("{size} bytes exceed the maximum entry size: use a smaller value or batch")]
     EntryTooLarge {
         /// Size of the entry in bytes.
         size: u64,
     },
-    /// What was asked for is more than one answer may hold. Scans and batch gets ask for
-    /// less by themselves; this is left where a single pair is too large.
+    /// The response would exceed the maximum size. Scans and batch gets automatically retry with
+    /// fewer keys, so they return this error only if a single pair is too large.
     #[error("the response is larger than {limit} bytes: request fewer rows or keys at a time")]
     AnswerTooLarge {
-        /// Most bytes of an answer.
+        /// Maximum size of a response, in bytes.
         limit: u64,
     },
     /// The scheduler refused the call.
     #[error("the scheduler refused: {message}")]
     Scheduler {
-        /// The type of `pdpb.Error`, as its number.
+        /// The numeric error type from `pdpb.Error`.
         kind: i32,
-        /// The scheduler's words.
+        /// The scheduler's error message.
         message: String,
     },
-    /// What was looked up does not exist.
+    /// The requested region or store does not exist.
     #[error("{0} does not exist")]
     NotFound(String),
-    /// An answer that the protocol does not allow.
+    /// The server sent a response that violates the protocol.
     #[error("malformed response: {0}")]
     Malformed(String),
 }
 
 impl Error {
-    /// True when the same call may succeed later and has certainly changed nothing so far.
+    /// Returns whether the call certainly changed nothing and may succeed if it is retried later.
     pub fn is_retryable(&self) -> bool {
         matches!(self, Error::Exhausted { .. })
     }

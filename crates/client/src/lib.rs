@@ -1,22 +1,26 @@
-//! The Rust client: region cache, retries, raw calls, transactions, and the calls of tools.
+//! The Rust client for StrataKV: raw reads and writes, transactions, and administration.
 //!
-//! A client starts with the addresses of one or more nodes of a cluster. Any of them names the others and
-//! looks up regions with their leaders (`scheduler`), which the client caches (`cache`). Requests go
-//! directly to the leader (`attempt`). A store that cannot serve one returns a typed region error.
-//! `verdict` derives from it what to remove from the cache and how long to wait. `budget` limits the time
-//! of the whole operation.
+//! * [`RawClient`] reads and writes raw keys.
+//! * [`clerk`] executes raw writes exactly once.
+//! * [`txn`] provides transactions, which have their own errors and options.
+//! * [`Admin`] inspects and manages a cluster.
 //!
-//! What always holds
-//! * An operation ends within its time budget, with a value or a typed error.
-//! * A write that may have been executed is never reported as failed: it is
-//!   [`Error::Unknown`]. A write of which every attempt was refused before it was
-//!   proposed is [`Error::Exhausted`] and has changed nothing.
-//! * Answers over several regions lie in key order (descending for a reverse scan), and a
-//!   limit counts over all of them.
-//! * Waiting times are jittered by a generator whose seed is part of the options.
+//! A client starts with the addresses of one or more nodes, and discovers the others from them. It
+//! looks up regions and their leaders through any node, caches the results, and sends each request
+//! directly to the leader. A store that cannot serve a request returns a region error. The client
+//! then updates its cache, backs off and retries, until the operation times out.
 //!
-//! [`clerk`] runs writes exactly once. [`txn`] has transactions, with their own errors and options.
+//! # Guarantees
+//! * Every operation returns a value or a typed error within its timeout.
+//! * A write that may have been executed is never reported as failed: it returns
+//!   [`Error::Unknown`]. A write that returns [`Error::Exhausted`] has changed nothing, because
+//!   every attempt was refused before it was proposed.
+//! * Results that span several regions are in key order (descending for a reverse scan), and a
+//!   limit applies to all regions together.
+//! * Backoff is jittered by a random generator whose seed is set in the options.
 
+// Request path: `scheduler` looks up regions, `cache` stores them, `attempt` sends one request,
+// `verdict` interprets region errors, and `budget` tracks the deadline and backoff.
 mod admin;
 mod attempt;
 mod budget;
@@ -38,7 +42,7 @@ mod verdict;
 pub use admin::Admin;
 pub use cache::Route;
 pub use channels::normalize as normalize_endpoint;
-pub use connection::{AnswerBody, Connection};
+pub use connection::{Connection, ResponseBody};
 pub use error::{Error, Result};
 pub use options::Options;
 pub use ranges::{Checksum, Scan};
@@ -48,3 +52,7 @@ pub use scheduler::{RegionInfo, Scheduler};
 pub use strata_socket::{CertificateFiles, CredentialsError, Security};
 pub use timestamps::{Timestamp, Timestamps};
 pub use txn::{Transaction, TxnClient, TxnError, TxnOptions};
+
+/// The former name of [`ResponseBody`].
+#[deprecated(note = "renamed to `ResponseBody`")]
+pub type AnswerBody = ResponseBody;

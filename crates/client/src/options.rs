@@ -1,29 +1,30 @@
-//! Timeouts, pauses and retries of a client.
+//! Timeout, backoff and retry settings of a client.
 
 use std::time::Duration;
 
-/// Settings of one client. `Options::default()` suits tools and tests.
+/// Client settings. `Options::default()` is suitable for tools and tests.
 #[derive(Debug, Clone)]
 pub struct Options {
-    /// Longest time that one operation may take, all its attempts and pauses together.
+    /// Timeout of a whole operation, including all attempts and backoff. Default: 10 s.
     pub operation_timeout: Duration,
-    /// Longest time that one request may take. It is sent as `grpc-timeout`, so the store
-    /// gives up first; the client waits a quarter of a second longer for its error.
+    /// Timeout of a single request. It is sent as `grpc-timeout`, and the client waits another 250
+    /// ms for the store's own timeout error. Default: 2 s.
     pub attempt_timeout: Duration,
-    /// Longest time to open a connection.
+    /// Timeout for opening a connection. Default: 1 s.
     pub connect_timeout: Duration,
-    /// First pause between two attempts; it doubles from there.
+    /// Initial backoff between attempts. It doubles after each pause. Default: 4 ms.
     pub pause_min: Duration,
-    /// Longest pause between two attempts.
+    /// Maximum backoff between attempts. Default: 400 ms.
     pub pause_max: Duration,
-    /// Whether a put or delete whose answer was lost is sent again. Both leave the same
-    /// state when they are executed twice in a row, but the lost one may still be executed
-    /// after writes of others. A compare-and-swap is never sent again.
+    /// Whether to retry a put or delete whose response was lost. Executing either twice in a row is
+    /// harmless, but the lost attempt may still be executed later and overwrite another client's
+    /// write. A compare-and-swap is never retried after a lost response. Default: true.
     pub repeat_unknown_writes: bool,
-    /// Connections for each store. One carries some ten thousand requests a second. Small transactional
-    /// requests share a stream on one of them.
+    /// Number of connections to each store. One connection handles tens of thousands of requests
+    /// per second. Small transactional requests share a stream on one of the connections. Default:
+    /// 1.
     pub connections_per_store: usize,
-    /// Seed of the generator that jitters the pauses.
+    /// Seed of the random generator that adds jitter to the backoff.
     pub seed: u64,
 }
 

@@ -1,10 +1,13 @@
 //! Raw calls on ranges, which may span several regions.
 //!
-//! A forward scan continues at the end key of each region. A reverse scan continues in the region just
-//! below the bound that it has reached, so that keys are in descending order over all regions. Each
-//! request is clipped to its region. Ranges are read in pages. The size of a page follows from the rows
-//! read so far, and the next page begins behind its last key, so no response has to be large. If a page
-//! exceeds what a store or this client allows for a response, it is requested again with half its rows.
+//! A forward scan continues at the end key of each region. A reverse scan continues in the region
+//! just below the bound that it has reached, so keys stay in descending order across regions. Each
+//! request is clipped to its region.
+//!
+//! Ranges are read in pages to keep responses small. Each page starts after the last key of the
+//! previous one, and its row limit depends on the size of the rows read so far. If a page exceeds
+//! the response size limit of the store or the client, it is requested again with at most half as
+//! many rows.
 
 use crate::attempt::{Call, Kind};
 use crate::budget::Budget;
@@ -14,42 +17,42 @@ use bytes::Bytes;
 use std::sync::Arc;
 use strata_proto::kvrpcpb;
 
-/// Rows in the first page of a client's first scan.
+/// Row limit for the first page of a client's first scan.
 const PAGE_ROWS_FIRST: usize = 64;
-/// Most rows in the first page of its later scans, which go by the rows of the one before.
-const PAGE_ROWS_BY_MEMORY: usize = 1024;
-/// Most rows in a page.
+/// Maximum row limit for the first page of later scans, which is estimated from the previous scan.
+const PAGE_ROWS_ESTIMATED_MAX: usize = 1024;
+/// Maximum number of rows in a page.
 const PAGE_ROWS_MAX: usize = 4096;
-/// Bytes that a page aims at.
+/// Target size of a page, in bytes.
 const PAGE_BYTES: usize = 1 << 20;
 
-/// What to scan: the pairs with start ≤ key < end.
+/// The parameters of a scan over the keys with start ≤ key < end.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Scan {
-    /// First key of the range.
+    /// Inclusive lower bound.
     pub start: Bytes,
-    /// First key behind the range; empty: no upper bound.
+    /// Exclusive upper bound. Empty means no upper bound.
     pub end: Bytes,
-    /// Most pairs to return; `None`: all.
+    /// Maximum number of pairs to return, or `None` for no limit.
     pub limit: Option<usize>,
-    /// Descending order, from the end.
+    /// Whether to scan in descending order, starting from the upper bound.
     pub reverse: bool,
-    /// Leave the values empty.
+    /// Whether to return only keys, with empty values.
     pub keys_only: bool,
 }
 
-/// The sum over a range, the same in whatever order it is added up.
+/// The checksum of a range. It does not depend on the order in which pairs are added.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Checksum {
-    /// CRC-64/XZ over key then value of each pair, XORed over all pairs.
+    /// XOR of the CRC-64/XZ of each pair, computed over its key followed by its value.
     pub crc64: u64,
     /// Number of pairs.
     pub pairs: u64,
-    /// Bytes of their keys and values.
+    /// Total size of the keys and values, in bytes.
     pub bytes: u64,
 }
 
-/// The smaller upper bound, where empty means none.
+/// Returns the smaller of two upper bounds, where empty means unbounded.
 fn lower_end(one: &Bytes, other: &Bytes) -> Bytes {
     if one.is_empty() || (!other.is_empty() && other < one) {
         other.clone()
@@ -58,7 +61,7 @@ fn lower_end(one: &Bytes, other: &Bytes) -> Bytes {
     }
 }
 
-/// Refuses a range whose end lies before its start.
+/// Rejects a range whose end precedes its start.
 fn check_range(start: &Bytes, end: &Bytes) -> Result<()> {
     if !end.is_empty() && end < start {
         return Err(Error::InvalidArgument(
@@ -68,23 +71,23 @@ fn check_range(start: &Bytes, end: &Bytes) -> Result<()> {
     Ok(())
 }
 
-/// Rows of the next page, from the average size of the rows so far; for the first page from the average
-/// size of an earlier scan, if there was one.
+/// Returns the row limit for the next page, based on the average row size so far. The first page
+/// uses the `remembered` average of the previous scan, if there is one.
 fn page_rows(rows: usize, bytes: usize, remembered: Option<usize>) -> usize {
     let fitting = |row_bytes: usize| PAGE_BYTES / row_bytes.max(1);
     match (rows, remembered) {
         (0, None) => PAGE_ROWS_FIRST,
-        (0, Some(row_bytes)) => fitting(row_bytes).clamp(1, PAGE_ROWS_BY_MEMORY),
+        (0, Some(row_bytes)) => fitting(row_bytes).clamp(1, PAGE_ROWS_ESTIMATED_MAX),
         _ => fitting(bytes / rows).clamp(1, PAGE_ROWS_MAX),
     }
 }
 
 impl RawClient {
-    /// The pairs of a range in order, over as many regions as it takes.
+    /// Returns the pairs of a range in key order. The range may span any number of regions.
     ///
     /// # Errors
-    /// [`Error::InvalidArgument`] for an inverted range, [`Error::Exhausted`] without an
-    /// answer in time.
+    /// [`Error::InvalidArgument`] if the end key precedes the start key, and [`Error::Exhausted`]
+    /// if no response arrives in time.
     pub async fn scan(&self, scan: Scan) -> Result<Vec<(Bytes, Bytes)>> {
         let mut found = Vec::new();
         self.scan_each(scan, |key, value| found.push((key, value)))
@@ -92,11 +95,11 @@ impl RawClient {
         Ok(found)
     }
 
-    /// As [`Self::scan`], handing each pair to `visit` as it arrives. The time budget is
-    /// one page's.
+    /// Like [`Self::scan`], but passes each pair to `visit` as it arrives. The operation timeout
+    /// applies to each page separately.
     ///
     /// # Errors
-    /// As [`Self::scan`].
+    /// Same as [`Self::scan`].
     pub async fn scan_each(
         &self,
         scan: Scan,
@@ -126,14 +129,14 @@ impl RawClient {
                     Ok(Some(page)) => break (route, page),
                     Ok(None) => {}
                     Err(Error::AnswerTooLarge { .. }) if limit > 1 => {
-                        // The average of an earlier scan was misleading. From here on in steps.
+                        // The size estimate was too low. Shrink the page, and grow it gradually.
                         limit = (limit / 2).min(PAGE_ROWS_FIRST);
                         rows_max = limit;
                     }
                     Err(error) => return Err(error),
                 }
             };
-            // There may be only a few large rows, so the limit grows again in steps.
+            // Perhaps only a few rows were large, so let the limit grow again.
             rows_max = (2 * rows_max).min(PAGE_ROWS_MAX);
             let full = page.len() >= limit;
             let edge = page.last().map(|pair| pair.key.clone());
@@ -200,11 +203,12 @@ impl RawClient {
         }
     }
 
-    /// Removes all keys with start ≤ key < end (empty: no upper bound), region by region.
+    /// Deletes all keys with start ≤ key < end, one region at a time. An empty `end` means no upper
+    /// bound.
     ///
     /// # Errors
-    /// [`Error::InvalidArgument`] for an inverted range; else as [`Self::put`]. After an
-    /// error the range may be removed in part.
+    /// [`Error::InvalidArgument`] if the end key precedes the start key; otherwise the same as
+    /// [`Self::put`]. After an error, part of the range may have been deleted.
     pub async fn delete_range(&self, start: &[u8], end: &[u8]) -> Result<()> {
         let mut start = Bytes::copy_from_slice(start);
         let end = Bytes::copy_from_slice(end);
@@ -247,11 +251,11 @@ impl RawClient {
         Ok(())
     }
 
-    /// The sum over all pairs with start ≤ key < end (empty: no upper bound). One
-    /// consistent state per region.
+    /// Returns the checksum of all pairs with start ≤ key < end. An empty `end` means no upper
+    /// bound. Each region is read from its own consistent snapshot.
     ///
     /// # Errors
-    /// As [`Self::scan`].
+    /// Same as [`Self::scan`].
     pub async fn checksum(&self, start: &[u8], end: &[u8]) -> Result<Checksum> {
         let mut start = Bytes::copy_from_slice(start);
         let end = Bytes::copy_from_slice(end);
@@ -297,7 +301,7 @@ impl RawClient {
     }
 }
 
-/// One page of the part of start ≤ key < end that lies in the route's region.
+/// Builds the request for one page of the range, clipped to the route's region.
 fn page_request(
     route: &Route,
     start: &Bytes,
@@ -317,9 +321,9 @@ fn page_request(
     }
 }
 
-/// True when each pair lies in the requested range (start above end for a reverse page; an empty upper
-/// bound is none) and behind the pair before it. A scan continues behind the last pair, so a misplaced one
-/// could make it loop forever.
+/// Returns whether all pairs are in order and within the requested range. For a reverse page,
+/// `start` is the upper bound; an empty upper bound is unbounded. A scan continues after the last
+/// pair, so a misplaced pair could make it loop forever.
 fn is_page(pairs: &[kvrpcpb::KvPair], reverse: bool, (start, end): &(Bytes, Bytes)) -> bool {
     let (low, high) = if reverse { (end, start) } else { (start, end) };
     let mut before: Option<&Bytes> = None;
@@ -333,7 +337,7 @@ fn is_page(pairs: &[kvrpcpb::KvPair], reverse: bool, (start, end): &(Bytes, Byte
     })
 }
 
-/// The first key behind `key`.
+/// Returns the smallest key that is greater than `key`.
 fn successor(key: &[u8]) -> Bytes {
     let mut next = Vec::with_capacity(key.len() + 1);
     next.extend_from_slice(key);
@@ -356,14 +360,14 @@ mod tests {
     }
 
     #[test]
-    fn the_first_page_goes_by_the_scan_before() {
-        assert_eq!(page_rows(0, 0, Some(0)), PAGE_ROWS_BY_MEMORY);
+    fn first_page_size_is_estimated_from_the_previous_scan() {
+        assert_eq!(page_rows(0, 0, Some(0)), PAGE_ROWS_ESTIMATED_MAX);
         assert_eq!(page_rows(0, 0, Some(4 << 10)), 256);
         assert_eq!(page_rows(0, 0, Some(64 << 20)), 1);
     }
 
     #[test]
-    fn a_page_is_clipped_to_its_region_in_both_directions() {
+    fn page_is_clipped_to_its_region_in_both_directions() {
         let route = Route {
             region: strata_proto::metapb::Region {
                 start_key: Bytes::from_static(b"f"),
@@ -397,7 +401,7 @@ mod tests {
     }
 
     #[test]
-    fn an_empty_end_is_no_bound() {
+    fn empty_end_key_means_unbounded() {
         let (none, some) = (Bytes::new(), Bytes::from_static(b"k"));
         assert_eq!(lower_end(&none, &some), some);
         assert_eq!(lower_end(&some, &none), some);

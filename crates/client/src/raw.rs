@@ -1,8 +1,8 @@
 //! Raw calls on single keys and on batches.
 //!
-//! A call on one key is routed and sent until it is answered. A batch is cut into parts by region and
-//! size, which are sent in parallel. The items of a part that was not executed are cut again, as a region
-//! may have been split meanwhile.
+//! A single-key call is routed and retried until it gets a response. A batch is split into parts by
+//! region and size, and the parts are sent in parallel. A part that was not executed is split
+//! again, because its region may have split in the meantime.
 
 use crate::attempt::{Call, Core, Kind, StoreResponse};
 use crate::budget::Budget;
@@ -17,19 +17,19 @@ use strata_proto::kvrpcpb;
 use strata_socket::Security;
 use tokio::task::JoinSet;
 
-/// Keys in one part of a batch.
+/// Maximum number of keys in one part of a batch.
 const PART_KEYS_MAX: usize = 1024;
-/// Bytes of keys and values in one part of a batch; one larger pair goes alone.
+/// Maximum bytes of keys and values in one part of a batch. A larger pair is sent on its own.
 const PART_BYTES_MAX: usize = 512 << 10;
-/// Parts of one batch that are under way at a time.
-const PARTS_AT_ONCE: usize = 16;
+/// Maximum number of parts of one batch that are in flight at a time.
+const PARTS_IN_FLIGHT: usize = 16;
 
 /// The outcome of a compare-and-swap.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Swapped {
-    /// True when the key held what was expected and now holds the new value.
+    /// Whether the key had the expected value, and was therefore updated.
     pub succeeded: bool,
-    /// What the key held before; `None`: it was absent.
+    /// The previous value, or `None` if the key did not exist.
     pub previous: Option<Bytes>,
 }
 
@@ -53,15 +53,15 @@ impl RawClient {
     /// Connects to a cluster through one or more of its nodes.
     ///
     /// # Errors
-    /// As [`Scheduler::connect`].
+    /// Same as [`Scheduler::connect`].
     pub async fn connect<S: AsRef<str>>(endpoints: &[S], options: Options) -> Result<Self> {
         Ok(Self::new(Scheduler::connect(endpoints, options).await?))
     }
 
-    /// As [`RawClient::connect`], with TLS where there are certificates for it.
+    /// Like [`RawClient::connect`], but uses TLS if `security` is set.
     ///
     /// # Errors
-    /// As [`Scheduler::connect`].
+    /// Same as [`Scheduler::connect`].
     pub async fn connect_with<S: AsRef<str>>(
         endpoints: &[S],
         options: Options,
@@ -71,24 +71,24 @@ impl RawClient {
         Ok(Self::new(scheduler))
     }
 
-    /// A client over an open connection, with a region cache of its own.
+    /// Creates a client that uses the connections of `scheduler` and has its own region cache.
     pub fn new(scheduler: Scheduler) -> Self {
         Self {
             core: Arc::new(Core::new(scheduler)),
         }
     }
 
-    /// The scheduler of the same cluster, over the same connections.
+    /// Returns the scheduler client, which shares this client's connections.
     pub fn scheduler(&self) -> &Scheduler {
         &self.core.scheduler
     }
 
-    /// The calls of tools, over the same connections.
+    /// Returns an administrative client that shares this client's connections.
     pub fn admin(&self) -> Admin {
         Admin::new(self.scheduler().clone())
     }
 
-    /// The kind of a write that leaves the same state when executed twice in a row.
+    /// Returns the retry policy for writes that can safely be executed twice in a row.
     pub(crate) fn repeatable(&self) -> Kind {
         if self.scheduler().options().repeat_unknown_writes {
             Kind::RepeatableWrite
@@ -97,7 +97,7 @@ impl RawClient {
         }
     }
 
-    /// Calls the leader of the region that holds `key` until it answers.
+    /// Calls the leader of the region that contains `key`, retrying until it responds.
     pub(crate) async fn on_key<T, F, Fut>(&self, key: &[u8], kind: Kind, send: F) -> Result<T>
     where
         T: StoreResponse,
@@ -113,10 +113,11 @@ impl RawClient {
         }
     }
 
-    /// The value of a key, or `None`.
+    /// Returns the value of a key, or `None` if it does not exist.
     ///
     /// # Errors
-    /// [`Error::Refused`] for a key that is too long, [`Error::Exhausted`] without an answer in time.
+    /// [`Error::Refused`] if the key is too long, and [`Error::Exhausted`] if no response arrives
+    /// in time.
     pub async fn get(&self, key: &[u8]) -> Result<Option<Bytes>> {
         let response = self
             .on_key(key, Kind::Read, |mut call: Call| {
@@ -131,11 +132,11 @@ impl RawClient {
         Ok((!response.not_found).then_some(response.value))
     }
 
-    /// Remaining time to live of a key in seconds: `None` when the key is absent,
-    /// `Some(0)` when it does not expire.
+    /// Returns the remaining time to live of a key in seconds: `Some(0)` if the key never expires,
+    /// and `None` if it does not exist.
     ///
     /// # Errors
-    /// As [`Self::get`].
+    /// Same as [`Self::get`].
     pub async fn ttl(&self, key: &[u8]) -> Result<Option<u64>> {
         let response = self
             .on_key(key, Kind::Read, |mut call: Call| {
@@ -150,19 +151,19 @@ impl RawClient {
         Ok((!response.not_found).then_some(response.ttl))
     }
 
-    /// Writes a key, for good.
+    /// Writes a key that never expires.
     ///
     /// # Errors
-    /// As [`Self::get`], [`Error::EntryTooLarge`], and [`Error::Unknown`] when an answer
-    /// was lost.
+    /// Same as [`Self::get`], plus [`Error::EntryTooLarge`] if the pair is too large, and
+    /// [`Error::Unknown`] if a response was lost and no retry succeeded.
     pub async fn put(&self, key: &[u8], value: impl Into<Bytes>) -> Result<()> {
         self.put_with_ttl(key, value, 0).await
     }
 
-    /// Writes a key for `ttl` seconds; 0: for good.
+    /// Writes a key that expires after `ttl` seconds, or never if `ttl` is 0.
     ///
     /// # Errors
-    /// As [`Self::put`].
+    /// Same as [`Self::put`].
     pub async fn put_with_ttl(&self, key: &[u8], value: impl Into<Bytes>, ttl: u64) -> Result<()> {
         let value = value.into();
         self.on_key(key, self.repeatable(), |mut call: Call| {
@@ -179,10 +180,10 @@ impl RawClient {
         Ok(())
     }
 
-    /// Removes a key; one that is absent already is removed too.
+    /// Deletes a key. Deleting a key that does not exist succeeds.
     ///
     /// # Errors
-    /// As [`Self::put`].
+    /// Same as [`Self::put`].
     pub async fn delete(&self, key: &[u8]) -> Result<()> {
         self.on_key(key, self.repeatable(), |mut call: Call| {
             let request = kvrpcpb::RawDeleteRequest {
@@ -196,11 +197,13 @@ impl RawClient {
         Ok(())
     }
 
-    /// Writes `value` if the key holds `expected` (`None`: is absent), and says what it
-    /// held. Never sent again once it may have been executed.
+    /// Writes `value` if the key's current value is `expected`, where `None` means that the key
+    /// must not exist. Returns whether the swap succeeded, and the previous value.
+    ///
+    /// The request is never retried once it may have been executed.
     ///
     /// # Errors
-    /// As [`Self::put`].
+    /// Same as [`Self::put`].
     pub async fn compare_and_swap(
         &self,
         key: &[u8],
@@ -230,10 +233,10 @@ impl RawClient {
         })
     }
 
-    /// The values of many keys; absent ones are left out, the others keep their order.
+    /// Returns the pairs for `keys`, in the same order. Keys that do not exist are omitted.
     ///
     /// # Errors
-    /// As [`Self::get`]. A key that is too long is absent.
+    /// Same as [`Self::get`], except that a key that is too long is treated as missing.
     pub async fn batch_get(&self, keys: Vec<Bytes>) -> Result<Vec<(Bytes, Bytes)>> {
         let send: SendPart<Bytes, kvrpcpb::RawBatchGetResponse> =
             Arc::new(|mut call: Call, keys: Vec<Bytes>| {
@@ -260,12 +263,14 @@ impl RawClient {
             .collect())
     }
 
-    /// Writes many pairs for `ttl` seconds (0: for good). Atomic within a part of one
-    /// region only; after an error some parts may be written. Parts go out side by side, so
-    /// a key that stands twice may end with either value.
+    /// Writes several pairs that expire after `ttl` seconds, or never if `ttl` is 0.
+    ///
+    /// The batch is split into parts by region and size, and only each part is atomic. After an
+    /// error, some parts may have been written. Parts are sent concurrently, so a key that appears
+    /// twice may end up with either value.
     ///
     /// # Errors
-    /// As [`Self::put`].
+    /// Same as [`Self::put`].
     pub async fn batch_put(&self, pairs: Vec<(Bytes, Bytes)>, ttl: u64) -> Result<()> {
         let send: SendPart<(Bytes, Bytes), kvrpcpb::RawBatchPutResponse> =
             Arc::new(move |mut call: Call, pairs: Vec<(Bytes, Bytes)>| {
@@ -297,10 +302,11 @@ impl RawClient {
         Ok(())
     }
 
-    /// Removes many keys. Atomic within a part of one region only.
+    /// Deletes several keys. The batch is split into parts by region and size, and only each part
+    /// is atomic.
     ///
     /// # Errors
-    /// As [`Self::put`].
+    /// Same as [`Self::put`].
     pub async fn batch_delete(&self, keys: Vec<Bytes>) -> Result<()> {
         let send: SendPart<Bytes, kvrpcpb::RawBatchDeleteResponse> =
             Arc::new(|mut call: Call, keys: Vec<Bytes>| {
@@ -320,7 +326,7 @@ impl RawClient {
         Ok(())
     }
 
-    /// Cuts items by region and size and sends the parts until all are answered.
+    /// Splits `items` into parts by region and size, and sends the parts until each has a response.
     pub(crate) async fn on_batch<I, T>(
         &self,
         items: Vec<I>,
@@ -336,13 +342,13 @@ impl RawClient {
         let mut responses = Vec::new();
         let mut waiting = items;
         while !waiting.is_empty() {
-            let parts = self.cut(waiting, key_and_size, &mut budget).await?;
+            let parts = self.split_batch(waiting, key_and_size, &mut budget).await?;
             waiting = Vec::new();
             let mut queue = VecDeque::from(parts);
             let mut running = JoinSet::new();
             let mut failure = None;
             loop {
-                while failure.is_none() && running.len() < PARTS_AT_ONCE {
+                while failure.is_none() && running.len() < PARTS_IN_FLIGHT {
                     let Some((route, part)) = queue.pop_front() else {
                         break;
                     };
@@ -377,14 +383,14 @@ impl RawClient {
                 }
             }
             if let Some(error) = failure {
-                return Err(budget.close_with(error));
+                return Err(budget.final_error(error));
             }
         }
         Ok(responses)
     }
 
-    /// Parts of a batch, each for one region and within the limits.
-    async fn cut<I>(
+    /// Splits a batch into parts that each belong to one region and respect the size limits.
+    async fn split_batch<I>(
         &self,
         items: Vec<I>,
         key_and_size: fn(&I) -> (&Bytes, usize),
@@ -416,7 +422,7 @@ impl RawClient {
             }
             parts.push((route, part));
         }
-        // A missing item would count as written.
+        // An item that is in no part would be reported as written.
         let in_parts: usize = parts.iter().map(|(_, part)| part.len()).sum();
         assert!(
             in_parts == count,

@@ -1,8 +1,8 @@
-//! Checksums of single replicas.
+//! Checksums of individual replicas.
 //!
-//! Each replica serves a replica read: it asks its leader for the read index and answers when it has
-//! applied that far. Without concurrent writes, all replicas of a region return the same. Nothing is
-//! retried here; the caller decides how long to wait.
+//! Each checksum is a replica read: the replica gets the read index from its leader, and responds
+//! once it has applied that index. Without concurrent writes, all replicas of a region return the
+//! same checksum. Requests are not retried, and the caller chooses the timeout.
 
 use crate::scheduler::{first_line, timed};
 use crate::{Admin, Checksum, Error, Result, channels};
@@ -12,27 +12,27 @@ use strata_proto::kvrpcpb::{self, ApiVersion};
 use strata_proto::metapb;
 use strata_proto::tikvpb::tikv_client::TikvClient;
 
-/// A part of one replica.
+/// A key range on one replica.
 #[derive(Debug, Clone)]
 pub struct ReplicaRange {
     /// The region, with the epoch that the caller knows.
     pub region: metapb::Region,
-    /// The replica.
+    /// The replica to read from.
     pub peer: metapb::Peer,
-    /// Which raw key space.
+    /// The raw key space to read.
     pub space: ApiVersion,
-    /// First key; empty: from the region's start.
+    /// Inclusive lower bound. Empty means the start of the region.
     pub start: Bytes,
-    /// First key behind the range; empty: up to the region's end.
+    /// Exclusive upper bound. Empty means the end of the region.
     pub end: Bytes,
 }
 
 impl Admin {
-    /// The sum over a part of one replica, as the store at `address` (`HOST:PORT`) has it.
+    /// Returns the checksum of a range on the replica at `address`, which is `HOST:PORT`.
     ///
     /// # Errors
-    /// [`Error::Exhausted`] when the store does not answer within `time`, does not know the
-    /// region with this epoch, or finds no leader; [`Error::Refused`] for good.
+    /// [`Error::Exhausted`] if the store does not respond within `time`, does not have the region
+    /// with this epoch, or knows no leader. [`Error::Refused`] if retrying cannot help.
     pub async fn replica_checksum(
         &self,
         address: &str,
@@ -40,7 +40,7 @@ impl Admin {
         time: Duration,
     ) -> Result<Checksum> {
         let began = Instant::now();
-        let silent = |last: String| Error::Exhausted {
+        let exhausted = |last: String| Error::Exhausted {
             attempts: 1,
             waited: began.elapsed(),
             last,
@@ -66,11 +66,14 @@ impl Admin {
         // The store may hang without closing its connection.
         let call = tokio::time::timeout(time, store.raw_checksum(timed(request, time))).await;
         let response = call
-            .map_err(|_| silent(format!("{address}: no response within {time:?}")))?
-            .map_err(|status| silent(format!("{address}: {}", channels::describe(&status))))?
+            .map_err(|_| exhausted(format!("{address}: no response within {time:?}")))?
+            .map_err(|status| exhausted(format!("{address}: {}", channels::describe(&status))))?
             .into_inner();
         if let Some(error) = response.region_error {
-            return Err(silent(format!("{address}: {}", first_line(&error.message))));
+            return Err(exhausted(format!(
+                "{address}: {}",
+                first_line(&error.message)
+            )));
         }
         if !response.error.is_empty() {
             return Err(Error::Refused {

@@ -1,11 +1,12 @@
 //! Calls to the scheduler, through any node.
 //!
-//! Every node serves the PD protocol, and forwards calls to the leader. So a call goes to the node that
-//! answered last, and to the next one if that fails. GetMembers adds nodes that the caller did not name.
+//! Every node serves the PD protocol and forwards calls to the scheduler's leader. A call goes to
+//! the node that responded last, and to the next node if that fails. `GetMembers` discovers nodes
+//! that the caller did not list.
 //!
 //! Invariants
-//! * Each request carries the cluster id that the first GetMembers named, so that a
-//!   client never mixes two clusters whose nodes changed ports.
+//! * Each request carries the cluster ID from the first `GetMembers` response, so a client never
+//!   mixes up two clusters, even if one takes over the other's addresses.
 
 use crate::budget::Budget;
 use crate::channels::{self, Channels};
@@ -20,23 +21,23 @@ use strata_proto::pdpb::pd_client::PdClient;
 use strata_proto::{KNOWN_LEADER_ONLY, metapb, pdpb};
 use strata_socket::Security;
 
-/// Timeout of a call. Nodes forward for at most half a second; the rest is for the network.
+/// Timeout of one attempt. A node spends at most 500 ms on forwarding; the rest is for the network.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(1500);
-/// Most nodes that are asked: those that members name beyond are left out.
+/// Maximum number of endpoints. Nodes that are discovered beyond this limit are ignored.
 const ENDPOINTS_MAX: usize = 1024;
-/// Longest text of a server in an error, in characters.
+/// Maximum length of a server's message in an error, in characters.
 const LINE_CHARS_MAX: usize = 500;
 
 /// A region as the scheduler knows it.
 #[derive(Debug, Clone, PartialEq)]
 pub struct RegionInfo {
-    /// Id, range, epoch and peers.
+    /// The region's ID, range, epoch and peers.
     pub region: metapb::Region,
-    /// The peer that leads, if one is known.
+    /// The region's leader, if known.
     pub leader: Option<metapb::Peer>,
 }
 
-/// A handle on the scheduler; clones share connections.
+/// A client for the scheduler, StrataKV's equivalent of PD. Clones share connections.
 #[derive(Clone)]
 pub struct Scheduler {
     shared: Arc<Shared>,
@@ -50,20 +51,20 @@ struct Shared {
     operations: AtomicU64,
 }
 
-/// Nodes to ask; `preferred` is the place of the one that answered last.
+/// The known nodes. `preferred` is the index of the node that responded last.
 struct Endpoints {
     addresses: Vec<String>,
     preferred: usize,
 }
 
-/// The header that all responses of the PD service have.
-pub(crate) trait Answer {
+/// Access to the header that every response of the PD service has.
+pub(crate) trait PdResponse {
     fn header(&self) -> Option<&pdpb::ResponseHeader>;
 }
 
-macro_rules! responses {
+macro_rules! impl_pd_response {
     ($($name:ident),*) => {
-        $(impl Answer for pdpb::$name {
+        $(impl PdResponse for pdpb::$name {
             fn header(&self) -> Option<&pdpb::ResponseHeader> {
                 self.header.as_ref()
             }
@@ -71,7 +72,7 @@ macro_rules! responses {
     };
 }
 
-responses!(
+impl_pd_response!(
     GetMembersResponse,
     GetRegionResponse,
     ScanRegionsResponse,
@@ -83,18 +84,19 @@ responses!(
 );
 
 impl Scheduler {
-    /// Connects to a cluster through one or more of its nodes, `HOST:PORT` each.
+    /// Connects to a cluster through one or more of its nodes, each given as `HOST:PORT`.
     ///
     /// # Errors
-    /// [`Error::BadEndpoint`] for a wrong list, [`Error::Exhausted`] when no node answers.
+    /// [`Error::BadEndpoint`] if the list is empty or an endpoint is invalid, and
+    /// [`Error::Exhausted`] if no node responds in time.
     pub async fn connect<S: AsRef<str>>(endpoints: &[S], options: Options) -> Result<Self> {
         Self::connect_with(endpoints, options, None).await
     }
 
-    /// As [`Scheduler::connect`], with TLS where there are certificates for it.
+    /// Like [`Scheduler::connect`], but uses TLS if `security` is set.
     ///
     /// # Errors
-    /// As [`Scheduler::connect`].
+    /// Same as [`Scheduler::connect`].
     pub async fn connect_with<S: AsRef<str>>(
         endpoints: &[S],
         options: Options,
@@ -126,22 +128,22 @@ impl Scheduler {
         Ok(scheduler)
     }
 
-    /// The settings that the client was made with.
+    /// Returns the options that the client was created with.
     pub fn options(&self) -> &Options {
         &self.shared.options
     }
 
-    /// The cluster's id.
+    /// Returns the cluster ID.
     pub fn cluster_id(&self) -> u64 {
         self.shared.cluster_id.load(Ordering::Relaxed)
     }
 
-    /// The nodes that are asked, those that the caller named first.
+    /// Returns the addresses of all known nodes, starting with those that the caller listed.
     pub fn endpoints(&self) -> Vec<String> {
         self.shared.endpoints.read().addresses.clone()
     }
 
-    /// How connections are secured, if they are.
+    /// Returns the TLS configuration, or `None` if connections are not encrypted.
     pub fn security(&self) -> Option<&Arc<Security>> {
         self.shared.channels.security()
     }
@@ -150,12 +152,12 @@ impl Scheduler {
         &self.shared.channels
     }
 
-    /// A budget for one operation.
+    /// Starts the budget for one operation.
     pub(crate) fn budget(&self) -> Budget {
         Budget::start(self.options(), self.next_operation())
     }
 
-    /// A number that no other operation of this client has.
+    /// Returns a number that is unique among this client's operations.
     pub(crate) fn next_operation(&self) -> u64 {
         self.shared.operations.fetch_add(1, Ordering::Relaxed)
     }
@@ -167,10 +169,10 @@ impl Scheduler {
         }
     }
 
-    /// The members and the one that leads. Their addresses join the endpoints.
+    /// Returns the scheduler's members and leader, and adds their addresses to the known endpoints.
     ///
     /// # Errors
-    /// [`Error::Exhausted`] when no node answers.
+    /// [`Error::Exhausted`] if no node responds in time.
     pub async fn members(&self) -> Result<pdpb::GetMembersResponse> {
         let mut budget = self.budget();
         let response = self
@@ -186,7 +188,8 @@ impl Scheduler {
         Ok(response)
     }
 
-    /// Takes the cluster's id from the first answer, and refuses another one later.
+    /// Records the cluster ID of the first response, and rejects later responses with a different
+    /// ID.
     fn check_cluster(&self, response: &pdpb::GetMembersResponse) -> Result<()> {
         let named = response
             .header
@@ -204,10 +207,12 @@ impl Scheduler {
         }
     }
 
-    /// The region that holds `key`, as plain bytes.
+    /// Returns the region that contains `key`. The key is compared with the region boundaries as
+    /// is, without encoding.
     ///
     /// # Errors
-    /// [`Error::Exhausted`] when no node answers, [`Error::Scheduler`] for a refusal.
+    /// [`Error::Exhausted`] if no node responds in time, and [`Error::Scheduler`] if the scheduler
+    /// refuses the call.
     pub async fn region(&self, key: &[u8]) -> Result<RegionInfo> {
         self.region_within(key, &mut self.budget()).await
     }
@@ -226,10 +231,10 @@ impl Scheduler {
         region_info(response, || format!("a region for key {key:02x?}"))
     }
 
-    /// The region just left of the one that holds `key`.
+    /// Returns the region that precedes the one containing `key`.
     ///
     /// # Errors
-    /// [`Error::NotFound`] when that is the first region; else as [`Self::region`].
+    /// [`Error::NotFound`] if `key` is in the first region; otherwise the same as [`Self::region`].
     pub async fn previous_region(&self, key: &[u8]) -> Result<RegionInfo> {
         self.previous_region_within(key, &mut self.budget()).await
     }
@@ -248,10 +253,10 @@ impl Scheduler {
         region_info(response, || format!("a region before key {key:02x?}"))
     }
 
-    /// One region by its id.
+    /// Returns the region with the given ID.
     ///
     /// # Errors
-    /// [`Error::NotFound`] when there is no such region; else as [`Self::region`].
+    /// [`Error::NotFound`] if there is no such region; otherwise the same as [`Self::region`].
     pub async fn region_by_id(&self, region_id: u64) -> Result<RegionInfo> {
         let response = self
             .unary(&mut self.budget(), |mut client, header, time| async move {
@@ -266,11 +271,11 @@ impl Scheduler {
         region_info(response, || format!("region {region_id}"))
     }
 
-    /// Regions in key order from the one that holds `start`, up to `end` (empty: all), at
-    /// most `limit`.
+    /// Returns up to `limit` regions in key order, from the one that contains `start` up to `end`.
+    /// An empty `end` means no upper bound.
     ///
     /// # Errors
-    /// As [`Self::region`].
+    /// Same as [`Self::region`].
     pub async fn scan_regions(
         &self,
         start: &[u8],
@@ -304,10 +309,10 @@ impl Scheduler {
             .collect()
     }
 
-    /// All regions in key order, read in pages.
+    /// Returns all regions in key order. They are fetched in pages.
     ///
     /// # Errors
-    /// As [`Self::region`].
+    /// Same as [`Self::region`].
     pub async fn all_regions(&self) -> Result<Vec<RegionInfo>> {
         const PAGE: usize = 1024;
         let mut all: Vec<RegionInfo> = Vec::new();
@@ -329,10 +334,10 @@ impl Scheduler {
         }
     }
 
-    /// One store by its id.
+    /// Returns the store with the given ID.
     ///
     /// # Errors
-    /// [`Error::NotFound`] when there is no such store; else as [`Self::region`].
+    /// [`Error::NotFound`] if there is no such store; otherwise the same as [`Self::region`].
     pub async fn store(&self, store_id: u64) -> Result<metapb::Store> {
         self.store_within(store_id, &mut self.budget()).await
     }
@@ -357,10 +362,10 @@ impl Scheduler {
             .ok_or_else(|| Error::NotFound(format!("store {store_id}")))
     }
 
-    /// All stores.
+    /// Returns all stores, including tombstone stores.
     ///
     /// # Errors
-    /// As [`Self::region`].
+    /// Same as [`Self::region`].
     pub async fn all_stores(&self) -> Result<Vec<metapb::Store>> {
         let response = self
             .unary(&mut self.budget(), |mut client, header, time| async move {
@@ -374,11 +379,10 @@ impl Scheduler {
         Ok(response.stores)
     }
 
-    /// `count` ids that were never given out before; the answer is the highest of them,
-    /// the others are those just below it.
+    /// Allocates `count` consecutive IDs that have never been used, and returns the highest.
     ///
     /// # Errors
-    /// As [`Self::region`]. A lost answer only wastes ids.
+    /// Same as [`Self::region`]. A lost response only wastes IDs.
     pub async fn alloc_ids(&self, count: u32) -> Result<u64> {
         let response = self
             .unary(&mut self.budget(), |mut client, header, time| async move {
@@ -392,17 +396,17 @@ impl Scheduler {
         Ok(response.id)
     }
 
-    /// Calls nodes in turn until one answers or the budget ends.
+    /// Calls each node in turn until one responds or the budget runs out.
     pub(crate) async fn unary<T, F, Fut>(&self, budget: &mut Budget, call: F) -> Result<T>
     where
-        T: Answer,
+        T: PdResponse,
         F: Fn(PdClient<Connection>, pdpb::RequestHeader, Duration) -> Fut,
         Fut: Future<Output = std::result::Result<tonic::Response<T>, tonic::Status>>,
     {
         let mut failures = 0;
         loop {
             let time = budget.next_attempt(ATTEMPT_TIMEOUT)?;
-            let (place, address, nodes) = self.preferred();
+            let (index, address, nodes) = self.preferred();
             let mut client = PdClient::new(self.channels().to(&address)?)
                 .max_decoding_message_size(channels::MESSAGE_BYTES_MAX);
             let response =
@@ -412,7 +416,7 @@ impl Scheduler {
                     let response = response.into_inner();
                     match response.header().and_then(|header| header.error.as_ref()) {
                         None => return Ok(response),
-                        Some(error) if is_passing(error) => {
+                        Some(error) if is_transient(error) => {
                             budget.note(format!("{address}: {}", first_line(&error.message)));
                         }
                         Some(error) => {
@@ -431,7 +435,7 @@ impl Scheduler {
                 }
                 Ok(Err(status)) => {
                     budget.note(format!("{address}: {}", channels::describe(&status)));
-                    // A drained node still knows the remaining ones.
+                    // A removed node still knows the addresses of the remaining nodes.
                     if status.message().ends_with("its store was removed") {
                         let time = budget.next_attempt(ATTEMPT_TIMEOUT)?;
                         let request = timed(
@@ -450,7 +454,7 @@ impl Scheduler {
                 }
                 Err(_) => budget.note(format!("{address}: no response within {time:?}")),
             }
-            self.prefer_next(place);
+            self.prefer_next(index);
             failures += 1;
             if failures % nodes == 0 {
                 budget.pause(Duration::ZERO).await;
@@ -466,7 +470,8 @@ impl Scheduler {
         urls.for_each(|url| self.learn_endpoint(url));
     }
 
-    /// Another cluster may take over the address of a removed store.
+    /// Drops the endpoint of a removed store, because another cluster may take over its address.
+    /// The last endpoint is always kept.
     fn forget_endpoint(&self, address: &str) {
         let mut endpoints = self.shared.endpoints.write();
         if endpoints.addresses.iter().any(|other| other != address) {
@@ -475,7 +480,8 @@ impl Scheduler {
         }
     }
 
-    /// Every store serves the scheduler's calls, and may outlive all nodes that were known before.
+    /// Adds an endpoint. Every store serves scheduler calls, and may outlive all nodes known so
+    /// far.
     pub(crate) fn learn_endpoint(&self, url: &str) {
         let addresses = &mut self.shared.endpoints.write().addresses;
         if let Ok(address) = channels::normalize(url)
@@ -486,31 +492,31 @@ impl Scheduler {
         }
     }
 
-    /// Place and address of the node to ask, and how many there are.
+    /// Returns the index and address of the node to call next, and the number of nodes.
     fn preferred(&self) -> (usize, String, usize) {
         let endpoints = self.shared.endpoints.read();
-        let place = endpoints.preferred;
+        let index = endpoints.preferred;
         let nodes = endpoints.addresses.len();
-        (place, endpoints.addresses[place].clone(), nodes)
+        (index, endpoints.addresses[index].clone(), nodes)
     }
 
-    /// Turns to the node after `place`, unless another call did so already.
-    fn prefer_next(&self, place: usize) {
+    /// Switches to the node after `index`, unless another call has already switched.
+    fn prefer_next(&self, index: usize) {
         let mut endpoints = self.shared.endpoints.write();
-        if endpoints.preferred == place {
-            endpoints.preferred = (place + 1) % endpoints.addresses.len();
+        if endpoints.preferred == index {
+            endpoints.preferred = (index + 1) % endpoints.addresses.len();
         }
     }
 }
 
-/// A request that carries its own time limit.
+/// Wraps a message in a request with the given timeout.
 pub(crate) fn timed<T>(message: T, time: Duration) -> tonic::Request<T> {
     let mut request = tonic::Request::new(message);
     request.set_timeout(time);
     request
 }
 
-/// A region lookup whose response names a leader only if one is known.
+/// Builds a region lookup whose response names a leader only if one is known.
 fn lookup<T>(message: T, time: Duration) -> tonic::Request<T> {
     let mut request = timed(message, time);
     let set = tonic::metadata::MetadataValue::from_static("1");
@@ -534,17 +540,18 @@ fn region_info(response: pdpb::GetRegionResponse, what: impl Fn() -> String) -> 
     })
 }
 
-/// A peer that is named; the protocol also writes "none" as a peer of zeros.
+/// Filters out a peer with ID 0, which the protocol also uses for "no peer".
 fn known_peer(peer: Option<metapb::Peer>) -> Option<metapb::Peer> {
     peer.filter(|peer| peer.id != 0)
 }
 
-/// True for a temporary refusal: the cluster is starting.
-fn is_passing(error: &pdpb::Error) -> bool {
+/// Returns whether the error is transient, because the cluster is still starting.
+fn is_transient(error: &pdpb::Error) -> bool {
     error.r#type == pdpb::ErrorType::NotBootstrapped as i32
 }
 
-/// True when every node would return the same status. A call that HTTP/2 ended has no status of a node.
+/// Returns whether every node would return the same status. An HTTP/2 error is never final, because
+/// its status does not come from a node.
 pub(crate) fn is_final(status: &tonic::Status) -> bool {
     use tonic::Code;
     let final_code = matches!(
@@ -557,11 +564,11 @@ pub(crate) fn is_final(status: &tonic::Status) -> bool {
             | Code::PermissionDenied
             | Code::ResourceExhausted
     );
-    final_code && !channels::was_broken_off(status)
+    final_code && !channels::is_http2_error(status)
 }
 
-/// The first line of a server's text, for use within one line: shortened, and without control characters
-/// that a terminal would execute.
+/// Returns the first line of a server's message, truncated, and with control characters replaced so
+/// that a terminal does not interpret them.
 pub(crate) fn first_line(text: &str) -> String {
     let line = text.lines().next().unwrap_or_default();
     line.chars()
@@ -581,7 +588,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_connection_that_was_given_up_is_no_answer() {
+    fn http2_error_is_not_a_final_status() {
         for reason in [
             h2::Reason::ENHANCE_YOUR_CALM,
             h2::Reason::INADEQUATE_SECURITY,

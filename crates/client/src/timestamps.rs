@@ -1,8 +1,8 @@
-//! Timestamps, over one stream to the scheduler's leader.
+//! Fetches timestamps over one stream to the scheduler's leader.
 //!
-//! Only the leader of region 1 serves this call, and it ends its streams when it loses its lease. Then the
-//! client looks up the leader and opens a new stream. Answers are matched to requests by their order, so
-//! only one request is in flight at a time.
+//! Only the leader of region 1 serves this call, and it closes its streams when it loses its lease.
+//! The client then looks up the leader and opens a new stream. Responses are matched to requests by
+//! order, so only one request is in flight at a time.
 
 use crate::budget::Budget;
 use crate::channels;
@@ -14,25 +14,25 @@ use strata_proto::pdpb::pd_client::PdClient;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
-/// A point in the cluster's time. Later calls give larger ones.
+/// A timestamp allocated by the scheduler. Timestamps increase strictly across the cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Timestamp {
-    /// Milliseconds since 1970 by the scheduler's clock.
+    /// Milliseconds since the Unix epoch, according to the scheduler's clock.
     pub physical: i64,
-    /// Tells apart timestamps of one millisecond.
+    /// A counter that orders timestamps within one millisecond.
     pub logical: i64,
 }
 
-/// Bits of a version that hold the logical part.
+/// Number of low bits of a version that hold the logical part.
 const LOGICAL_BITS: u32 = 18;
 
 impl Timestamp {
-    /// The timestamp as the single number that transactions use.
+    /// Returns the timestamp as the single number that transactions use.
     pub fn version(self) -> u64 {
         ((self.physical as u64) << LOGICAL_BITS).wrapping_add(self.logical as u64)
     }
 
-    /// The inverse of [`Self::version`].
+    /// Converts a version to a timestamp. This is the inverse of [`Self::version`].
     pub fn from_version(version: u64) -> Self {
         Self {
             physical: (version >> LOGICAL_BITS) as i64,
@@ -45,7 +45,7 @@ impl Timestamp {
 pub struct Timestamps {
     scheduler: Scheduler,
     stream: Option<Stream>,
-    /// The highest that was given out.
+    /// The highest timestamp returned so far.
     last: Option<Timestamp>,
 }
 
@@ -55,7 +55,7 @@ struct Stream {
 }
 
 impl Timestamps {
-    /// A stream that is opened with the first call.
+    /// Creates a timestamp stream, which is opened on first use.
     pub fn new(scheduler: &Scheduler) -> Self {
         Self {
             scheduler: scheduler.clone(),
@@ -64,12 +64,12 @@ impl Timestamps {
         }
     }
 
-    /// The highest of `count` timestamps that are now the caller's; the others differ in
-    /// `logical` alone.
+    /// Allocates `count` consecutive timestamps and returns the highest. The others differ from it
+    /// only in `logical`.
     ///
     /// # Errors
-    /// [`Error::Exhausted`] when no leader answers in time, [`Error::Malformed`] when the
-    /// answer does not fit the request.
+    /// [`Error::Exhausted`] if no leader responds in time, and [`Error::Malformed`] if the response
+    /// does not match the request.
     pub async fn take(&mut self, count: u32) -> Result<Timestamp> {
         let mut budget = self.scheduler.budget();
         loop {
@@ -83,16 +83,17 @@ impl Timestamps {
                     }
                     return taken;
                 }
-                Ok(Err(reason)) => self.give_up(&mut budget, reason).await,
+                Ok(Err(reason)) => self.reset_and_back_off(&mut budget, reason).await,
                 Err(_) => {
-                    self.give_up(&mut budget, format!("no timestamp within {time:?}"))
+                    self.reset_and_back_off(&mut budget, format!("no timestamp within {time:?}"))
                         .await;
                 }
             }
         }
     }
 
-    /// The timestamp of an answer, if that matches the request and is above the last one.
+    /// Returns the response's timestamp, after checking the count and that the timestamp has
+    /// increased.
     fn check(&self, count: u32, response: &pdpb::TsoResponse) -> Result<Timestamp> {
         if response.count != count {
             return Err(Error::Malformed(format!(
@@ -115,7 +116,7 @@ impl Timestamps {
         }
     }
 
-    async fn give_up(&mut self, budget: &mut Budget, reason: String) {
+    async fn reset_and_back_off(&mut self, budget: &mut Budget, reason: String) {
         self.stream = None;
         budget.note(reason);
         budget.pause(Duration::ZERO).await;
@@ -154,7 +155,7 @@ impl Timestamps {
     }
 }
 
-/// Opens a stream to the leader with its first request.
+/// Opens a stream to the leader and sends the first request.
 async fn open(
     scheduler: &Scheduler,
     first: pdpb::TsoRequest,
@@ -184,7 +185,7 @@ async fn open(
     })
 }
 
-/// `HOST:PORT` of the member that leads.
+/// Returns the `HOST:PORT` of the scheduler's leader.
 pub(crate) fn leader_address(members: &pdpb::GetMembersResponse) -> Option<String> {
     let leader = members.leader.as_ref()?;
     leader

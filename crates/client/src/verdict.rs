@@ -1,21 +1,21 @@
-//! What follows from a region error: changes of the cache, and how long to wait.
+//! Decides how a region error changes the cache, and how long to back off.
 //!
-//! Every region error but `undetermined_result` says that the request was not executed,
-//! so repeating it is safe for writes too.
+//! Every region error except `undetermined_result` means that the request was not executed, so even
+//! a write can be retried safely.
 //!
-//! | region error | cache | then |
+//! | region error | cache | next step |
 //! |---|---|---|
-//! | undetermined_result | patched if a leader is named, else dropped | unknown outcome |
-//! | not_leader with a leader | patched | at once the first times, then with pauses |
-//! | not_leader without | route dropped | pause |
-//! | epoch_not_match | filled from the answer, else dropped | at once the first times |
-//! | stale_command, read_index_not_ready, merging, not initialised | kept | pause |
-//! | region_not_found, key_not_in_region, mismatch_peer_id | route dropped | pause |
-//! | store_not_match | route and address dropped | pause |
-//! | server_is_busy | kept | pause of at least `backoff_ms` |
-//! | disk_full | kept | the caller is told |
-//! | raft_entry_too_large | kept | the caller is told |
-//! | anything else | route dropped | pause |
+//! | undetermined_result | leader updated if named, else route dropped | unknown outcome |
+//! | not_leader with a leader | leader updated | retry, backing off after the first few |
+//! | not_leader without a leader | route dropped | back off |
+//! | epoch_not_match | route replaced from the error, or dropped | same as with a named leader |
+//! | stale_command, read_index_not_ready, merging, not initialized | kept | back off |
+//! | region_not_found, key_not_in_region, mismatch_peer_id | route dropped | back off |
+//! | store_not_match | route and address dropped | back off |
+//! | server_is_busy | kept | back off for at least `backoff_ms` |
+//! | disk_full | kept | return an error |
+//! | raft_entry_too_large | kept | return an error |
+//! | anything else | route dropped | back off |
 
 use crate::Error;
 use crate::scheduler::first_line;
@@ -25,33 +25,33 @@ use strata_proto::{errorpb, metapb};
 /// What to do after a region error.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) enum Verdict {
-    /// Another replica leads.
+    /// Another replica is the leader.
     Leader(metapb::Peer),
-    /// The range changed; these are the regions now. May be empty.
+    /// The region's epoch has changed. Holds the current regions, and may be empty.
     Regions(Vec<metapb::Region>),
-    /// The route is wrong: look it up again after a pause.
+    /// The route is stale: back off and look it up again.
     Forget,
-    /// The route and the store's address are wrong.
+    /// Both the route and the store's address are stale.
     ForgetStore,
-    /// The route is right: ask again after at least this pause.
+    /// The route is valid: retry after backing off for at least this long.
     Wait(Duration),
-    /// Give the caller this error.
+    /// Return this error to the caller.
     Fail(Error),
-    /// The request may have been executed; who leads now, if another replica does.
+    /// The request may have been executed. `leader` is the new leader, if the store named one.
     Unknown {
         message: String,
         leader: Option<metapb::Peer>,
     },
 }
 
-/// Sorts a region error. If several parts are set the first of the table wins.
+/// Classifies a region error. If several of its fields are set, the first check below wins.
 pub(crate) fn judge(error: &errorpb::Error) -> Verdict {
     let leader = error
         .not_leader
         .as_ref()
         .and_then(|not_leader| not_leader.leader)
         .filter(|leader| leader.id != 0 && leader.store_id != 0);
-    // Before anything else: a leader that stepped down names the new one beside it.
+    // Check this first: a leader that stepped down also sets `not_leader` to name its successor.
     if let Some(unknown) = &error.undetermined_result {
         return Verdict::Unknown {
             message: first_line(&unknown.message),
@@ -91,7 +91,7 @@ pub(crate) fn judge(error: &errorpb::Error) -> Verdict {
     Verdict::Forget
 }
 
-/// The name of a region error for messages, with the store's own words.
+/// Formats a region error as its name followed by the store's message.
 pub(crate) fn describe(error: &errorpb::Error) -> String {
     let name = if error.not_leader.is_some() {
         "not leader"
@@ -129,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn each_region_error_has_its_own_consequence() {
+    fn each_region_error_maps_to_its_verdict() {
         let error = |set: fn(&mut errorpb::Error)| {
             let mut error = errorpb::Error::default();
             set(&mut error);
@@ -188,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unknown_outcome_outweighs_the_leader_named_beside_it() {
+    fn undetermined_result_takes_precedence_over_not_leader() {
         let error = errorpb::Error {
             not_leader: Some(errorpb::NotLeader {
                 region_id: 2,
@@ -209,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn a_leader_hint_without_ids_is_no_hint() {
+    fn leader_hint_without_ids_is_ignored() {
         let error = errorpb::Error {
             not_leader: Some(errorpb::NotLeader {
                 region_id: 2,

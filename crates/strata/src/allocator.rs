@@ -1,4 +1,4 @@
-//! The memory allocators: jemalloc for Rust, and that of the C library for RocksDB.
+//! The memory allocators: jemalloc for Rust, and the C library's allocator for RocksDB.
 
 use std::ptr::null_mut;
 
@@ -8,30 +8,32 @@ const SMALL_LIMIT_BYTES: u64 = 1 << 30;
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
-/// Settings of the allocator, which reads this symbol before `main`. A thread of the allocator returns free
-/// pages to the system after two seconds instead of ten, which saves 15 MB on a loaded node at no measurable
-/// cost. `_RJEM_MALLOC_CONF` in the environment overrides them.
+/// jemalloc reads its settings from this symbol before `main`. A background thread returns free
+/// pages to the system after two seconds instead of ten, which saves 15 MB on a loaded node at no
+/// measurable cost. The environment variable `_RJEM_MALLOC_CONF` overrides these settings.
 #[unsafe(export_name = "_rjem_malloc_conf")]
 static ALLOCATOR_SETTINGS: Option<&'static std::ffi::c_char> = Some(
     // SAFETY: the literal is static and read-only.
     unsafe { &*c"background_thread:true,dirty_decay_ms:2000,muzzy_decay_ms:0".as_ptr() },
 );
 
-/// Under a small memory limit, has both allocators return freed memory at once. With values of 1 MiB they would
-/// keep about 200 MiB. Large writes become slower, because their pages must be mapped again.
+/// If the memory limit is small, makes both allocators return freed memory immediately. With 1 MiB
+/// values they would otherwise keep about 200 MiB. Large writes become slower, because their pages
+/// must be mapped again.
 ///
-/// Call it before any thread starts. A setting that is refused only costs memory.
+/// Call this before any thread starts. Errors are ignored, because a rejected setting only costs
+/// memory.
 pub fn fit(memory_limit_bytes: u64) {
     if memory_limit_bytes >= SMALL_LIMIT_BYTES {
         return;
     }
-    // glibc raises this threshold with each larger block that is freed, unless it is set.
+    // Unless this threshold is set explicitly, glibc raises it whenever a larger block is freed.
     #[cfg(target_env = "gnu")]
     // SAFETY: the call takes no pointer.
     unsafe {
         nix::libc::mallopt(nix::libc::M_MMAP_THRESHOLD, 128 << 10);
     }
-    // The default for new arenas, and the arena of this thread.
+    // Set the default for new arenas, and the value for this thread's arena.
     for name in [c"arenas.dirty_decay_ms", c"arena.0.dirty_decay_ms"] {
         let mut milliseconds: isize = 0;
         let value = (&raw mut milliseconds).cast();

@@ -1,4 +1,4 @@
-//! The command line: words, flags, defaults, examples. No logic.
+//! Defines the command line: commands, flags, defaults and examples. Contains no logic.
 
 mod backup;
 mod bench;
@@ -25,10 +25,10 @@ pub use region::{RegionArgs, RegionCommand};
 pub use sim::SimArgs;
 pub use txn::{Api, TxnArgs, TxnCommand};
 
-/// Version and commit of this program.
-pub const PROGRAM: &str = env!("STRATA_PROGRAM");
+/// Version and commit of this binary.
+pub const VERSION: &str = env!("STRATA_PROGRAM");
 
-/// The first nodes of `strata up`.
+/// Addresses of the first three nodes of `strata up`.
 pub const DEFAULT_ENDPOINTS: &str = "127.0.0.1:2379,127.0.0.1:2380,127.0.0.1:2381";
 
 /// Help heading that separates the global options from a command's own.
@@ -38,7 +38,7 @@ const GLOBAL_OPTIONS: &str = "Global options";
 #[derive(Debug, Parser)]
 #[command(
     name = "strata",
-    version = PROGRAM,
+    version = VERSION,
     subcommand_required = true,
     arg_required_else_help = true,
     after_help = "Examples:
@@ -239,9 +239,9 @@ pub struct UpArgs {
 
 /// Maximum number of nodes in a local cluster.
 pub const NODES_MAX: u64 = 100;
-/// Replicas that a region may have.
+/// Allowed numbers of replicas per region.
 pub const REPLICAS: [u64; 3] = [1, 3, 5];
-/// Regions that a new cluster may have.
+/// Allowed numbers of regions in a new cluster.
 pub const REGIONS_RANGE: std::ops::RangeInclusive<u64> = 6..=10_000;
 
 fn replicas(word: &str) -> Result<u64, String> {
@@ -431,7 +431,7 @@ mod tests {
     }
 
     #[test]
-    fn global_flags_stand_before_or_after_the_command() {
+    fn global_flags_are_accepted_before_or_after_the_command() {
         for words in [
             ["strata", "--format", "json", "status"],
             ["strata", "status", "--format", "json"],
@@ -442,7 +442,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_names_the_cluster_it_belongs_to() {
+    fn node_requires_valid_cluster_flags() {
         let base = [
             "strata",
             "node",
@@ -461,9 +461,9 @@ mod tests {
         assert!(parse(&["--initial-cluster", "1=a:1", "--replicas", "2"]).is_err());
     }
 
-    /// A local cluster of which one node is dead needs no flag either.
+    /// The default lists three nodes, so a local cluster needs no flag even if one node is down.
     #[test]
-    fn the_nodes_of_a_local_cluster_are_asked_unless_others_are_named() {
+    fn endpoints_default_to_the_local_cluster() {
         let parse = |words: &[&str]| Cli::try_parse_from(words).unwrap();
         let cli = parse(&["strata", "status"]);
         if std::env::var_os("STRATA_ENDPOINTS").is_none() {
@@ -479,7 +479,7 @@ mod tests {
     }
 
     #[test]
-    fn a_value_may_be_a_negative_number() {
+    fn value_can_be_a_negative_number() {
         for words in [
             &["strata", "kv", "put", "balance", "-5"][..],
             &["strata", "kv", "put", "balance", "-5", "--ttl", "9"],
@@ -490,12 +490,12 @@ mod tests {
         ] {
             assert!(Cli::try_parse_from(words).is_ok(), "{words:?}");
         }
-        // A word that is no flag and looks like one is a slip.
+        // An unknown flag is a mistake, and is not accepted as a value.
         assert!(Cli::try_parse_from(["strata", "kv", "put", "k", "-v"]).is_err());
     }
 
     #[test]
-    fn a_value_comes_from_one_place() {
+    fn put_requires_exactly_one_value_source() {
         let parse = |more: &[&str]| {
             Cli::try_parse_from(["strata", "kv", "put", "k"].iter().chain(more)).is_ok()
         };

@@ -1,4 +1,4 @@
-//! From the global flags to a client.
+//! Creates a client from the global flags.
 
 use crate::args::{Api, Global};
 use crate::exit::Failure;
@@ -8,9 +8,10 @@ use strata_client::txn::ApiVersion;
 use strata_client::{CertificateFiles, Options, RawClient, Scheduler, Security, TxnClient};
 use tokio::task::JoinSet;
 
-/// A wrong endpoint should be noticed soon, so the first response gets `--timeout` divided by this.
+/// The first response must arrive within `--timeout` divided by this, so that a wrong endpoint is
+/// noticed quickly.
 const CONNECT_SHARE: u32 = 5;
-/// The least that it gets, unless `--timeout` is shorter.
+/// Minimum timeout for the first response, unless `--timeout` is shorter.
 const CONNECT_TIMEOUT_MIN: Duration = Duration::from_secs(2);
 
 fn connect_timeout(timeout: Duration) -> Duration {
@@ -19,7 +20,7 @@ fn connect_timeout(timeout: Duration) -> Duration {
         .min(timeout)
 }
 
-/// Client settings from the flags.
+/// Builds the client options from the flags.
 pub fn options(global: &Global) -> Options {
     let operation_timeout = Duration::from_secs_f64(global.timeout);
     let defaults = Options::default();
@@ -31,12 +32,12 @@ pub fn options(global: &Global) -> Options {
     }
 }
 
-/// The paths of the certificates from the flags, if given.
+/// Returns the certificate paths from the flags, if any were given.
 ///
 /// # Errors
-/// A wrong command line if only some of the three are given.
+/// A usage error if only some of the three paths are given.
 pub fn certificates(global: &Global) -> Result<Option<CertificateFiles>, Failure> {
-    // A variable without a value names nothing.
+    // An empty environment variable counts as unset.
     let named = [&global.ca_path, &global.cert_path, &global.key_path]
         .map(|path| path.clone().filter(|path| !path.as_os_str().is_empty()));
     match named {
@@ -52,10 +53,10 @@ pub fn certificates(global: &Global) -> Result<Option<CertificateFiles>, Failure
     }
 }
 
-/// The certificates from the flags, read from their files.
+/// Loads the certificates that the flags specify.
 ///
 /// # Errors
-/// As [`certificates`], or a line that names a file.
+/// Same as [`certificates`], plus an error that names any file that cannot be loaded.
 pub fn security(global: &Global) -> Result<Option<Arc<Security>>, Failure> {
     let files = certificates(global)?;
     let read = files.map(Security::read).transpose();
@@ -63,18 +64,18 @@ pub fn security(global: &Global) -> Result<Option<Arc<Security>>, Failure> {
     Ok(read.map(Arc::new))
 }
 
-/// A client of the cluster that the flags name.
+/// Connects to the cluster that the flags specify.
 ///
 /// # Errors
-/// A wrong command line for a wrong endpoint, else an error that names the endpoints.
+/// A usage error if an endpoint is invalid, or an error that lists the endpoints if none responds.
 pub async fn connect(global: &Global) -> Result<RawClient, Failure> {
     connect_with(global, options(global)).await
 }
 
-/// As [`connect`], with settings of the caller's own.
+/// Like [`connect`], but with custom options.
 ///
 /// # Errors
-/// As [`connect`].
+/// Same as [`connect`].
 pub async fn connect_with(global: &Global, options: Options) -> Result<RawClient, Failure> {
     let first_call = Options {
         operation_timeout: connect_timeout(options.operation_timeout),
@@ -96,7 +97,7 @@ pub async fn connect_with(global: &Global, options: Options) -> Result<RawClient
     }
 }
 
-/// A client for transactions over the same connections.
+/// Creates a transactional client that shares the scheduler's connections.
 pub fn transactions(scheduler: &Scheduler, api: Api) -> TxnClient {
     TxnClient::new(scheduler.clone()).with_api_version(match api {
         Api::V1 => ApiVersion::V1,
@@ -104,7 +105,8 @@ pub fn transactions(scheduler: &Scheduler, api: Api) -> TxnClient {
     })
 }
 
-/// What to do if no node answers. With TLS, the nodes may be running and fail the handshake.
+/// Returns advice for when no node responds. With TLS, the nodes may be running but failing the
+/// handshake.
 pub fn advice(security: Option<&Security>, without_tls: &'static str) -> String {
     const WITH_TLS: &str = "check the certificates, the nodes' logs and --endpoints";
     match security.map(certificate_defect) {
@@ -114,8 +116,9 @@ pub fn advice(security: Option<&Security>, without_tls: &'static str) -> String 
     }
 }
 
-/// Why nodes with the same CA file reject the client's certificate. They send only an alert code, which a
-/// connection reset can overtake. A defect is no reason not to try: the nodes may trust other CAs.
+/// Returns why nodes with the same CA file would reject the client's certificate. The nodes
+/// themselves send only an alert code, which may be lost to a connection reset. The client still
+/// tries to connect, because the nodes may trust other CAs.
 pub fn certificate_defect(security: &Security) -> Option<String> {
     let now = UNIX_EPOCH.elapsed().unwrap_or_default();
     security.credentials.check(now).defect
@@ -126,7 +129,7 @@ pub fn certificate_defect(security: &Security) -> Option<String> {
 /// connection attempt to report.
 ///
 /// # Errors
-/// No address is resolved within `--timeout`.
+/// If no address is resolved within `--timeout`.
 pub async fn wait_for_resolver(global: &Global, addresses: &[String]) -> Result<(), Failure> {
     let mut lookups = JoinSet::new();
     for address in addresses {
@@ -149,7 +152,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_longer_timeout_also_allows_a_slower_connection() {
+    fn connect_timeout_grows_with_the_operation_timeout() {
         let allowed =
             [1, 5, 10, 60].map(|seconds| connect_timeout(Duration::from_secs(seconds)).as_secs());
         assert_eq!(allowed, [1, 2, 2, 12]);

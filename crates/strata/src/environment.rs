@@ -1,13 +1,13 @@
-//! Settings from environment variables. Shells and compose files create empty variables and ones that are
-//! no text; flags override variables.
+//! Reads settings from environment variables. Shells and Compose files may create variables that
+//! are empty or not valid UTF-8. Flags override variables.
 
 use crate::args::{DEFAULT_ENDPOINTS, Global};
 use crate::exit::{Failure, Outcome};
 
-/// The variables with the prefix of settings.
+/// Returns the environment variables that have the settings prefix.
 ///
 /// # Errors
-/// Names a variable with that prefix whose value is no UTF-8. Other variables may hold any bytes.
+/// If such a variable is not valid UTF-8. Other variables may contain any bytes.
 pub fn settings() -> Result<Vec<(String, String)>, Failure> {
     let mut found = Vec::new();
     for (name, value) in std::env::vars_os() {
@@ -27,7 +27,7 @@ pub fn settings() -> Result<Vec<(String, String)>, Failure> {
     Ok(found)
 }
 
-/// Settings from variables, overridden by those from flags.
+/// Merges settings from variables and flags. Flags take precedence.
 pub fn with_flags(
     mut settings: Vec<(String, String)>,
     flags: Vec<(String, String)>,
@@ -37,11 +37,11 @@ pub fn with_flags(
     settings
 }
 
-/// Removes empty endpoints, such as after a trailing comma. An empty variable, as compose files create it,
-/// means the default endpoints.
+/// Removes empty endpoints, such as the one after a trailing comma. An empty `STRATA_ENDPOINTS`,
+/// which Compose files often create, selects the default endpoints.
 ///
 /// # Errors
-/// When `--endpoints` names none.
+/// If `--endpoints` contains no endpoint.
 pub fn tidy_endpoints(global: &mut Global) -> Outcome {
     global.endpoints.retain(|one| !one.trim().is_empty());
     if !global.endpoints.is_empty() {
@@ -63,7 +63,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_flag_wins_over_its_variable() {
+    fn flag_overrides_its_environment_variable() {
         let pairs = |pairs: &[(&str, &str)]| -> Vec<(String, String)> {
             let owned = pairs.iter();
             owned

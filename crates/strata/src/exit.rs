@@ -1,4 +1,4 @@
-//! How a command ends: exit codes, and errors in one line.
+//! Exit codes and one-line error messages.
 
 use clap::error::ErrorKind;
 use std::process::ExitCode;
@@ -6,21 +6,21 @@ use std::process::ExitCode;
 /// The result of a command.
 pub type Outcome = Result<(), Failure>;
 
-/// Why a command did not succeed. Each variant has its exit code.
+/// Why a command did not succeed. The variant determines the exit code.
 #[derive(Debug)]
 pub enum Failure {
-    /// The answer is "no": the key is absent, the value did not match. Exit code 1.
+    /// A negative result, such as a missing key or a value that did not match. Exit code 1.
     No(String),
-    /// The command line is wrong. Exit code 2.
+    /// A usage error. Exit code 2.
     CommandLine(String),
-    /// Anything else. Exit code 3.
+    /// Any other error. Exit code 3.
     Error(String),
-    /// Everything is printed already. Exit with this code.
+    /// The output has already been printed, so just exit with this code.
     Silent(u8),
 }
 
 impl Failure {
-    /// An error (exit code 3) with one line that says what to do.
+    /// Creates an error (exit code 3) from one line that says what to do.
     pub fn error(line: impl Into<String>) -> Self {
         Failure::Error(line.into())
     }
@@ -66,11 +66,12 @@ pub fn code(outcome: Outcome) -> ExitCode {
     ExitCode::from(code)
 }
 
-/// Help and version go to stdout with code 0; a wrong command line becomes one line.
+/// Handles a clap error. Help and version go to stdout with exit code 0, and a usage error is
+/// shortened to one line.
 pub fn command_line(error: &clap::Error) -> Outcome {
     match error.kind() {
         ErrorKind::DisplayHelp | ErrorKind::DisplayVersion => {
-            // A closed pipe is no error.
+            // A closed pipe is not an error.
             let _ = error.print();
             Ok(())
         }
@@ -105,23 +106,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn several_lines_become_one() {
+    fn multiline_message_is_joined_into_one_line() {
         assert_eq!(one_line("a\n  b\n\nc"), "a b c");
     }
 
     #[test]
-    fn a_wrong_command_line_is_one_line_and_code_two() {
+    fn usage_error_is_reported_as_one_line() {
         use clap::Parser;
         let error = crate::args::Cli::try_parse_from(["strata", "kv", "cas", "k"]).unwrap_err();
         let Err(Failure::CommandLine(line)) = command_line(&error) else {
-            panic!("not taken for a wrong command line");
+            panic!("expected a usage error");
         };
         assert!(line.contains("--new"), "{line}");
         assert!(!line.contains("Usage"), "{line}");
         let words = ["strata", "kv", "put", "k", "-v"];
         let error = crate::args::Cli::try_parse_from(words).unwrap_err();
         let Err(Failure::CommandLine(line)) = command_line(&error) else {
-            panic!("not taken for a wrong command line");
+            panic!("expected a usage error");
         };
         assert_eq!(
             line,

@@ -1,13 +1,13 @@
-//! A node's pages, with errors as one line for the user.
+//! Fetches a node's HTTP pages, with one-line error messages for the user.
 
 use serde_json::Value;
 use std::time::Duration;
 use strata_client::Security;
 
-/// Status and body of a page.
+/// Fetches a page and returns its status code and body.
 ///
 /// # Errors
-/// The reason why there is no response within `time`, in one line.
+/// A one-line reason if there is no response within `time`.
 pub async fn http_get(
     address: &str,
     path: &str,
@@ -18,10 +18,10 @@ pub async fn http_get(
     response.map_err(|error| error.to_string())
 }
 
-/// A page that is JSON.
+/// Fetches a page and parses it as JSON.
 ///
 /// # Errors
-/// As [`http_get`]; also if the status is not 200 or the body is not JSON.
+/// Same as [`http_get`], and also if the status is not 200 or the body is not JSON.
 pub async fn json_page(
     address: &str,
     path: &str,

@@ -90,7 +90,7 @@ pub async fn run(global: &Global, args: KvArgs) -> Outcome {
     }
 }
 
-/// Writes of single keys are executed once, however often they have to be sent.
+/// Creates a clerk, so that single-key writes are executed exactly once even if they are retried.
 async fn clerk(global: &Global) -> Result<Clerk, Failure> {
     Ok(Clerk::new(connect(global).await?))
 }
@@ -114,7 +114,7 @@ async fn get(global: &Global, key: &[u8], hex: bool) -> Outcome {
     print_value(global, key, value, hex, "--raw or --file")
 }
 
-/// The result of a get, as JSON.
+/// Formats the result of a get as JSON.
 pub fn value_json(key: &[u8], value: Option<&Bytes>, hex: bool) -> serde_json::Value {
     let value = value.map(|value| text::to_json(value, hex));
     json!({ "key": text::to_json(key, hex), "found": value.is_some(), "value": value })
@@ -154,7 +154,7 @@ pub fn print_value(
     }
 }
 
-/// Writes the value and nothing else, to a file or to stdout.
+/// Writes the exact bytes of the value to a file or to stdout.
 async fn get_bytes(global: &Global, key: &[u8], file: Option<&Path>, hex: bool) -> Outcome {
     if file.is_none() {
         check_raw_format(global)?;
@@ -207,7 +207,7 @@ pub fn print_pair(global: &Global, key: &Bytes, value: Option<&Bytes>, hex: bool
     output::print(global.format, &row, || pair_text(key, value, hex))
 }
 
-/// A key, followed by a tab and its value if there is one.
+/// Formats a key, followed by a tab and its value if there is one.
 pub fn pair_text(key: &Bytes, value: Option<&Bytes>, hex: bool) -> String {
     match value {
         Some(value) => format!("{}\t{}", text::show(key, hex), text::show(value, hex)),
@@ -243,7 +243,7 @@ pub fn done(global: &Global) -> Outcome {
     output::print(global.format, &json!({ "ok": true }), || "ok".into())
 }
 
-/// Refuses an inverted range.
+/// Rejects a range whose end precedes its start.
 pub fn check_range(start: &Bytes, end: &Bytes) -> Outcome {
     if !end.is_empty() && end < start {
         return Err(Failure::error(
@@ -253,8 +253,8 @@ pub fn check_range(start: &Bytes, end: &Bytes) -> Outcome {
     Ok(())
 }
 
-/// The value from the command line, from stdin (`-`) or from a file. Bytes from stdin and files are not
-/// decoded.
+/// Reads the value from the command line, from stdin (`-`) or from a file. Bytes from stdin and
+/// files are not decoded.
 pub fn read_value(word: Option<&str>, file: Option<&Path>, hex: bool) -> Result<Bytes, Failure> {
     if let Some(path) = file {
         let value = std::fs::read(path)

@@ -1,9 +1,9 @@
-//! The program `strata`: starts nodes and clusters, reads and writes keys, operates
-//! regions and stores, measures.
+//! The `strata` binary: starts nodes and clusters, reads and writes keys, manages regions and
+//! stores, and runs benchmarks.
 //!
-//! One subcommand per question; each is a module with a `run`. A command ends in an
-//! `exit::Outcome`, which alone decides the exit code: 0 success, 1 "no", 2 a wrong
-//! command line, 3 an error. Errors are one line on stderr that says what to do.
+//! Each subcommand is a module with a `run` function. A command returns an `exit::Outcome`, which
+//! alone determines the exit code: 0 for success, 1 for a negative result, 2 for a usage error, and
+//! 3 for any other error. An error is printed as one line on stderr that says what to do.
 
 mod allocator;
 mod args;
@@ -14,8 +14,6 @@ mod connect;
 mod debug;
 mod environment;
 mod exit;
-#[cfg(test)]
-mod fuzz_tests;
 mod http_get;
 mod kv;
 mod manual;
@@ -32,6 +30,8 @@ mod sim;
 mod spread;
 mod status;
 mod store;
+#[cfg(test)]
+mod tests;
 mod text;
 mod txn;
 mod up;
@@ -41,7 +41,7 @@ use args::{Cli, Command};
 use clap::Parser;
 use exit::{Failure, Outcome};
 
-/// Runs the command line of this process, to its end.
+/// Parses this process's command line, runs the command, and returns its exit code.
 #[must_use]
 pub fn run_command_line() -> std::process::ExitCode {
     let outcome = match Cli::try_parse() {
@@ -76,7 +76,7 @@ fn run(cli: Cli) -> Outcome {
     }
 }
 
-/// Runs a command that only talks to a cluster; one thread is enough for it.
+/// Runs a command that only talks to a cluster, for which one thread is enough.
 fn block_on(command: impl Future<Output = Outcome>) -> Outcome {
     tokio::runtime::Builder::new_current_thread()
         .enable_all()

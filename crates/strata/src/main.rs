@@ -1,4 +1,4 @@
-//! The program `strata`; all of it is in the library, which the package `strata` uses, too.
+//! The `strata` binary. All of its code is in the library, which the `strata` package also uses.
 
 fn main() -> std::process::ExitCode {
     strata_strata::run_command_line()

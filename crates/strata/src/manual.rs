@@ -1,4 +1,5 @@
-//! `strata completions` and `strata man`: made from the same definitions as the parser.
+//! `strata completions` and `strata man`, which are generated from the same definitions as the
+//! parser.
 
 use crate::args::{Cli, Global};
 use crate::exit::{Failure, Outcome};
@@ -16,11 +17,11 @@ pub fn completions(shell: clap_complete::Shell) -> Outcome {
     output::write_out(&script)
 }
 
-/// Prints the page of the whole program, or writes the pages of all commands to a folder,
-/// which is made if there is none.
+/// Prints the top-level manual page, or writes the pages of all commands to `dir`, creating it if
+/// necessary.
 ///
 /// # Errors
-/// When a page cannot be written.
+/// If a page cannot be written.
 pub fn pages(global: &Global, dir: Option<&Path>) -> Outcome {
     let Some(dir) = dir else {
         let mut page = Vec::new();

@@ -1,6 +1,6 @@
-//! `strata node`: one storage node in the foreground until SIGTERM or Ctrl-C.
+//! `strata node`: runs one storage node in the foreground until SIGTERM or Ctrl-C.
 
-use crate::args::{Global, NodeArgs, PROGRAM};
+use crate::args::{Global, NodeArgs, VERSION};
 use crate::connect::certificates;
 use crate::environment;
 use crate::exit::{Failure, Outcome};
@@ -48,7 +48,7 @@ fn options(global: &Global, args: NodeArgs) -> Result<NodeOptions, Failure> {
         }
     }
     let count = |value: Option<u64>| value.map(|value| u32::try_from(value).unwrap_or(u32::MAX));
-    // Turned into variables, so that they are checked together with the other settings.
+    // Convert the flags to variables, so that they are validated together with the other settings.
     let flags = certificates(global)?.map(|files| {
         let named = [
             ("CA_PATH", files.ca),
@@ -79,6 +79,6 @@ fn options(global: &Global, args: NodeArgs) -> Result<NodeOptions, Failure> {
         replicas: count(args.replicas),
         config,
         config_warnings,
-        build: PROGRAM.to_owned(),
+        build: VERSION.to_owned(),
     })
 }

@@ -1,4 +1,4 @@
-//! The state of each node, from its own pages: these work even while the scheduler does not.
+//! Reads the state of each node from its HTTP pages, which work even if the scheduler is down.
 
 use crate::args::Global;
 use crate::connect;
@@ -12,57 +12,59 @@ use strata_proto::stratapb::NodeSummary;
 use strata_server::findings::{Finding, NodeView, ReplicaReport, groups};
 use tokio::task::JoinSet;
 
-/// Longest time of the user's endpoints, and of the other nodes, whose addresses these return.
-const RESPONSE_TIMES: [Duration; 2] = [Duration::from_millis(1000), Duration::from_millis(700)];
+/// Timeouts of the two rounds: first the user's endpoints, then the other nodes that they list.
+const ROUND_TIMEOUTS: [Duration; 2] = [Duration::from_millis(1000), Duration::from_millis(700)];
 
 /// The nodes of a cluster.
 pub struct Nodes {
-    /// By store id.
+    /// Sorted by store ID.
     pub reports: Vec<NodeView>,
-    /// The worst finding of each node, by store id, from figures that only nodes have.
+    /// The worst finding of each node, by store ID. Each node derives it from its own local
+    /// metrics.
     worst: BTreeMap<u64, Finding>,
-    /// A node of an earlier version does not list its replicas, so that findings would be wrong.
+    /// Whether some node runs an older version that does not list its replicas, which would make
+    /// findings wrong.
     pub is_partial: bool,
 }
 
 impl Nodes {
-    /// The worst finding of any node.
+    /// Returns the worst finding across all nodes.
     pub fn worst(&self) -> Option<&Finding> {
         self.worst.values().min_by_key(|finding| finding.kind)
     }
 }
 
-/// The JSON of a page, or the reason why there is none.
+/// The JSON of a page, or the reason why it could not be fetched.
 type Page = Result<Value, String>;
 
-/// Asks the nodes that the flags name, and the others of their cluster. Takes less than two seconds,
-/// plus name resolution. Without any answer there are no nodes.
+/// Queries the nodes given by the flags, and then the rest of their cluster. Takes less than two
+/// seconds, plus name resolution. If no node responds, the result is empty.
 ///
 /// # Errors
-/// A wrong command line.
-pub async fn ask(global: &Global) -> Result<Nodes, Failure> {
+/// If the TLS flags are invalid.
+pub async fn query(global: &Global) -> Result<Nodes, Failure> {
     let security = connect::security(global)?;
     let mut pages_by_address: BTreeMap<String, (Page, Page)> = BTreeMap::new();
     let mut worst: BTreeMap<u64, Finding> = BTreeMap::new();
     let mut members: BTreeMap<u64, String> = BTreeMap::new();
     let mut addresses = global.endpoints.clone();
-    for time in RESPONSE_TIMES {
-        // A node whose name is not resolved is reported as silent below.
+    for time in ROUND_TIMEOUTS {
+        // A node whose name cannot be resolved is reported as unresponsive below.
         let _ = connect::wait_for_resolver(global, &addresses).await;
-        let mut asking = JoinSet::new();
+        let mut requests = JoinSet::new();
         for address in addresses {
             let security = security.clone();
-            asking.spawn(async move {
+            requests.spawn(async move {
                 let pages = pages(&address, time, security.as_deref()).await;
                 (address, pages)
             });
         }
-        while let Some(response) = asking.join_next().await {
+        while let Some(response) = requests.join_next().await {
             let (address, pages) = response.map_err(|error| Failure::error(error.to_string()))?;
             let (status, replicas, why) = pages;
             if let Ok(status) = &status {
                 members.extend(members_of(status));
-                // Released versions have no such page.
+                // Older versions have no `/why` page.
                 let first = why.ok().and_then(|why| first_finding(&why));
                 worst.extend(status["store_id"].as_u64().zip(first));
             }
@@ -74,7 +76,8 @@ pub async fn ask(global: &Global) -> Result<Nodes, Failure> {
             .cloned()
             .collect();
     }
-    // A store that was removed may still run. The others refuse it, so it takes them for lost.
+    // A removed store may still be running. The other stores refuse it, so it would report them as
+    // lost.
     let is_removed = |store_id: u64| {
         let id = store_id.to_string();
         let mut statuses = pages_by_address
@@ -84,7 +87,7 @@ pub async fn ask(global: &Global) -> Result<Nodes, Failure> {
             if let Some(removed) = status["removed"].as_array() {
                 return removed.contains(&store_id.into());
             }
-            // An older version, whose members only ever become fewer.
+            // Older versions do not list removed stores, but their member list only ever shrinks.
             let members = status["members"].as_object();
             let lacks =
                 members.is_some_and(|members| !members.is_empty() && !members.contains_key(&id));
@@ -95,12 +98,12 @@ pub async fn ask(global: &Global) -> Result<Nodes, Failure> {
     worst.retain(|store_id, _| !is_removed(*store_id));
     let mut is_partial = false;
     let report = |(store_id, address): (u64, String)| {
-        // The user may know the node by another address.
+        // Match by store ID, because the user may have reached the node at another address.
         let is_same = |status: &Value| status["store_id"].as_u64() == Some(store_id);
-        let answered = pages_by_address
+        let responded = pages_by_address
             .values()
             .find(|(status, _)| status.as_ref().is_ok_and(is_same));
-        let summary = match (answered, pages_by_address.get(&address)) {
+        let summary = match (responded, pages_by_address.get(&address)) {
             (Some((_, Ok(replicas))), _) => {
                 let replicas = serde_json::from_value::<Vec<ReplicaReport>>(replicas.clone());
                 replicas.map(summary_of).map_err(|error| error.to_string())
@@ -138,7 +141,7 @@ fn first_finding(why: &Value) -> Option<Finding> {
     serde_json::from_value(why["findings"].get(0)?.clone()).ok()
 }
 
-/// `/status`, `/debug/regions` and `/why` of a node.
+/// Fetches a node's `/status`, `/debug/regions` and `/why` pages.
 async fn pages(address: &str, time: Duration, security: Option<&Security>) -> (Page, Page, Page) {
     let page = |path| json_page(address, path, time, security);
     tokio::join!(page("/status"), page("/debug/regions"), page("/why"))

@@ -1,4 +1,4 @@
-//! Tables for people, JSON for programs.
+//! Prints results as human-readable text or as JSON.
 
 use crate::args::Format;
 use crate::exit::{Failure, Outcome};
@@ -6,10 +6,11 @@ use crate::output_file::{Stream, has_data};
 use serde_json::Value;
 use std::io::Write;
 
-/// Prints one JSON value a line, or the text that `text` makes; on stderr if stdout carries a file's data.
+/// Prints `json` on one line, or the result of `text`, depending on the format. Uses stderr if
+/// stdout is carrying file data.
 ///
 /// # Errors
-/// When stdout cannot be written; a reader that closed the pipe is no error.
+/// If stdout cannot be written. A closed pipe is not an error.
 pub fn print(format: Format, json: &Value, text: impl FnOnce() -> String) -> Outcome {
     let line = render(format, json, text);
     if has_data(Stream::Stdout) {
@@ -19,7 +20,7 @@ pub fn print(format: Format, json: &Value, text: impl FnOnce() -> String) -> Out
     write_out(format!("{line}\n").as_bytes())
 }
 
-/// What [`print()`] prints, without the final newline.
+/// Returns what [`print()`] would print, without the final newline.
 pub fn render(format: Format, json: &Value, text: impl FnOnce() -> String) -> String {
     match format {
         Format::Json => json.to_string(),
@@ -30,7 +31,7 @@ pub fn render(format: Format, json: &Value, text: impl FnOnce() -> String) -> St
 /// Writes bytes to stdout.
 ///
 /// # Errors
-/// As [`print()`].
+/// Same as [`print()`].
 pub fn write_out(bytes: &[u8]) -> Outcome {
     let mut out = std::io::stdout().lock();
     match out.write_all(bytes).and_then(|()| out.flush()) {
@@ -40,20 +41,22 @@ pub fn write_out(bytes: &[u8]) -> Outcome {
     }
 }
 
-/// Prints a line on stderr, unless that carries a file's data. A closed terminal is no error.
+/// Prints a line on stderr, unless stderr is carrying file data. A closed terminal is ignored.
 pub fn note(line: &str) {
     if !has_data(Stream::Stderr) {
         alert(line);
     }
 }
 
-/// Prints a line on stderr in any case: after an error, the data is of no use.
+/// Prints a line on stderr even if it is carrying file data, which is useless after an error
+/// anyway.
 pub fn alert(line: &str) {
     let _ = writeln!(std::io::stderr().lock(), "{line}");
 }
 
-/// Columns as wide as their widest cell, without a final newline. Control characters are replaced: cells
-/// may hold text from a server, and a terminal would obey them.
+/// Formats a table without a final newline. Each column is as wide as its widest cell. Control
+/// characters are replaced, because cells may hold text from a server, and a terminal would
+/// interpret them.
 pub fn table(head: &[&str], rows: &[Vec<String>]) -> String {
     let plain = |cell: &String| cell.replace(char::is_control, "\u{fffd}");
     let plain_row = |row: &Vec<String>| row.iter().map(plain).collect();
@@ -80,13 +83,13 @@ pub fn table(head: &[&str], rows: &[Vec<String>]) -> String {
     lines.join("\n")
 }
 
-/// A number with its noun: `1 row`, `2 rows`.
+/// Formats a number with its noun: `1 row`, `2 rows`.
 pub fn count(number: u64, noun: &str) -> String {
     let ending = if number == 1 { "" } else { "s" };
     format!("{number} {noun}{ending}")
 }
 
-/// Bytes in the largest unit that leaves at least one.
+/// Formats a byte count in the largest unit for which the number is at least 1.
 pub fn bytes(count: u64) -> String {
     const UNITS: [&str; 5] = ["B", "KiB", "MiB", "GiB", "TiB"];
     let mut value = count as f64;
@@ -107,7 +110,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn columns_line_up() {
+    fn table_columns_are_aligned() {
         let rows = vec![
             vec!["1".into(), "up".into()],
             vec!["100".into(), "ä".into()],
@@ -119,13 +122,13 @@ mod tests {
     }
 
     #[test]
-    fn a_cell_says_nothing_to_a_terminal() {
+    fn table_replaces_control_characters() {
         let rows = vec![vec!["\u{1b}[2J\nup".into()]];
         assert_eq!(table(&["x"], &rows), "x\n\u{fffd}[2J\u{fffd}up");
     }
 
     #[test]
-    fn sizes_are_short() {
+    fn byte_counts_use_the_largest_unit() {
         assert_eq!(bytes(1023), "1023 B");
         assert_eq!(bytes(1536), "1.5 KiB");
         assert_eq!(bytes(u64::MAX), "16777216.0 TiB");

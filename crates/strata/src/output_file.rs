@@ -1,8 +1,9 @@
-//! A file that appears under its name only when it is complete and synced. Until then it has a temporary name of its
-//! own, so an earlier file stays intact and overlapping commands do not mix their output.
+//! An output file that appears under its name only when it is complete and synced. Until then it
+//! has a unique temporary name, so an earlier file stays intact and concurrent commands do not mix
+//! their output.
 //!
-//! A path may also lead to stdout or stderr, as `/dev/stdout` does. The data is then written to that stream, and
-//! `output` keeps summaries and notes away from it.
+//! A path such as `/dev/stdout` may also refer to stdout or stderr. The data is then written to
+//! that stream, and `output` keeps summaries and notes off it.
 
 use std::fs::{self, File, Metadata, Permissions};
 use std::io::{self, ErrorKind};
@@ -16,7 +17,7 @@ use tempfile::TempPath;
 
 use crate::output;
 
-/// Most symbolic links that are followed, as in Linux.
+/// Maximum number of symbolic links to follow, as on Linux.
 const LINKS_MAX: usize = 40;
 const PRIVATE_MODE: u32 = 0o600;
 /// The mode of a new file, before the umask.
@@ -41,14 +42,15 @@ impl Stream {
         handle.map(File::from)
     }
 
-    /// A terminal or `/dev/null` does not count: no program reads the data back from it.
+    /// Returns whether this stream writes to `file`. A terminal or `/dev/null` does not count,
+    /// because no program reads the data back from it.
     fn writes_to(self, file: &Metadata) -> bool {
         let own = self.duplicate().and_then(|own| own.metadata());
         !file.file_type().is_char_device()
             && own.is_ok_and(|own| (own.dev(), own.ino()) == (file.dev(), file.ino()))
     }
 
-    /// Whether `path` leads to the file, pipe or socket of this stream.
+    /// Returns whether `path` refers to this stream's file, pipe or socket.
     pub fn is_at(self, path: &Path) -> bool {
         fs::metadata(path).is_ok_and(|found| self.writes_to(&found))
     }
@@ -64,7 +66,7 @@ impl Stream {
     }
 }
 
-/// Whether a stream is reserved for data.
+/// Returns whether a stream is reserved for data.
 pub fn has_data(stream: Stream) -> bool {
     HAS_DATA[stream as usize].load(Ordering::Relaxed)
 }
@@ -75,7 +77,7 @@ fn stream_at(path: &Path) -> Option<Stream> {
         .find(|stream| stream.is_at(path))
 }
 
-/// As [`File::create`], but reserves a stream that `path` leads to.
+/// Like [`File::create`], but if `path` refers to stdout or stderr, reserves that stream instead.
 pub fn create_in_place(path: &Path) -> io::Result<File> {
     stream_at(path).map_or_else(|| File::create(path), Stream::reserve)
 }
@@ -85,20 +87,20 @@ pub fn create_in_place(path: &Path) -> io::Result<File> {
 pub enum Access {
     /// Only its owner.
     Private,
-    /// Whoever could read the file that it replaces.
+    /// The same users as for the file that it replaces.
     Kept,
 }
 
-/// Dropping it removes what was written, unless it is finished.
+/// A file that is being written. Dropping it before `finish` removes the partial output.
 pub struct OutputFile {
-    /// Where to write.
+    /// The handle to write to.
     pub file: File,
     /// The temporary and the final path. `None` for a stream, a device or a pipe, which is written directly.
     rename: Option<(TempPath, PathBuf)>,
 }
 
 impl OutputFile {
-    /// Begins to write `path`, or the file that it links to.
+    /// Starts writing `path`, or the file that it links to.
     pub fn create(path: &Path, access: Access) -> io::Result<Self> {
         if let Some(stream) = stream_at(path) {
             let file = stream.reserve()?;
@@ -134,7 +136,7 @@ impl OutputFile {
         })
     }
 
-    /// Syncs the file and gives it its name.
+    /// Syncs the file and renames it to its final name.
     pub fn finish(self) -> io::Result<()> {
         let Some((temporary, path)) = self.rename else {
             return Ok(());
@@ -145,7 +147,8 @@ impl OutputFile {
     }
 }
 
-/// Unlike [`fs::canonicalize`], it also follows a link to a file that does not exist yet.
+/// Resolves symbolic links. Unlike [`fs::canonicalize`], it also follows a link to a file that does
+/// not exist yet.
 fn follow_links(path: &Path) -> io::Result<PathBuf> {
     let mut path = path.to_owned();
     for _ in 0..LINKS_MAX {
@@ -163,8 +166,9 @@ fn directory_of(path: &Path) -> &Path {
         .unwrap_or(Path::new("."))
 }
 
-/// Makes the name of a file durable. It only warns, once, if the directory may be written but not read, or if its
-/// file system cannot sync directories: the file is complete then.
+/// Syncs a file's directory to make its name durable. If the directory is writable but not
+/// readable, or its file system cannot sync directories, this only prints a warning, once, because
+/// the file itself is complete.
 pub fn sync_directory_of(path: &Path) -> io::Result<()> {
     static WARNING: Once = Once::new();
     let directory = directory_of(path);
@@ -201,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn overlapping_outputs_do_not_mix_and_an_abandoned_one_leaves_nothing() {
+    fn concurrent_outputs_do_not_mix_and_abandoned_output_is_removed() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("rows");
         let [long, short, abandoned] =

@@ -1,13 +1,13 @@
-//! Checks that the processor has the instructions that RocksDB was compiled for: `scripts/setup.sh` lets it
-//! compute checksums with SSE4.2 and PCLMULQDQ, which x86-64 processors have since 2010. Commands that open
-//! engines call it first.
+//! Checks that the CPU supports the instructions that RocksDB was compiled with. `scripts/setup.sh`
+//! enables SSE4.2 and PCLMULQDQ for checksums, which x86-64 CPUs have supported since 2010.
+//! Commands that open an engine run this check first.
 
 use crate::exit::Failure;
 
-/// Returns an error where the compiled code would end with an illegal instruction.
+/// Returns an error if the compiled code would crash with an illegal instruction.
 ///
 /// # Errors
-/// Names the missing instructions, and what to do.
+/// The message names the missing instructions and says what to do.
 pub fn check() -> Result<(), Failure> {
     #[cfg(target_arch = "x86_64")]
     if !(is_x86_feature_detected!("sse4.2") && is_x86_feature_detected!("pclmulqdq")) {

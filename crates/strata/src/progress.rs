@@ -1,4 +1,4 @@
-//! A progress bar on stderr, where that is a terminal.
+//! A progress bar on stderr.
 
 use indicatif::{ProgressBar, ProgressStyle};
 use std::io::IsTerminal;
@@ -6,8 +6,8 @@ use std::io::IsTerminal;
 const BYTES: &str = "{bar:30} {bytes}/{total_bytes}  {bytes_per_sec}  {eta} left  {msg}";
 const BYTES_OPEN: &str = "{spinner} {bytes}  {bytes_per_sec}  {msg}";
 
-/// A bar over bytes that are read or written; without a total where that is not known.
-/// Hidden unless stderr is a terminal.
+/// Creates a progress bar that counts bytes, or a spinner if the total is unknown. It is hidden
+/// unless stderr is a terminal.
 pub fn bar(bytes_total: Option<u64>) -> ProgressBar {
     if !std::io::stderr().is_terminal() {
         return ProgressBar::hidden();

@@ -1,4 +1,4 @@
-//! `strata region`: look at regions and operate them.
+//! `strata region`: inspects and manages regions.
 
 mod move_peer;
 mod replica;
@@ -44,7 +44,7 @@ pub async fn run(global: &Global, command: RegionCommand) -> Outcome {
                 }
                 parts => parts?,
             };
-            // Their leaders are not elected yet.
+            // The new regions have not elected leaders yet.
             let parts = parts.into_iter().map(|region| RegionInfo {
                 region,
                 leader: None,
@@ -81,9 +81,9 @@ fn missing(id: u64) -> String {
     format!("region {id} does not exist: see `strata region list`")
 }
 
-/// Prints the region's row of the list, and the state of each replica from its store.
+/// Prints the region as in `region list`, followed by the state that each replica's store reports.
 async fn show(global: &Global, scheduler: &Scheduler, region: &RegionInfo) -> Outcome {
-    let replicas = replica::ask_all(global, scheduler, region).await?;
+    let replicas = replica::query_all(global, scheduler, region).await?;
     let mut json = to_json(region);
     json["replicas"] = json!(replicas.iter().map(Replica::to_json).collect::<Vec<_>>());
     output::print(global.format, &json, || {
@@ -144,7 +144,7 @@ fn table(regions: &[RegionInfo]) -> String {
     )
 }
 
-/// A boundary as text; an empty one is the edge of the key space.
+/// Formats a region boundary. An empty boundary is the edge of the key space.
 fn bound(key: &[u8], edge: &str) -> String {
     if key.is_empty() {
         format!("({edge})")

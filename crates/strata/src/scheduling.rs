@@ -1,4 +1,4 @@
-//! `strata operator` and `strata cluster`: watch and steer the scheduler.
+//! `strata operator` and `strata cluster`: inspect and control the scheduler.
 
 use crate::args::{ClusterCommand, Global, OperatorCommand, Setting};
 use crate::connect::connect;
@@ -21,7 +21,7 @@ pub async fn cluster(global: &Global, command: ClusterCommand) -> Outcome {
     }
 }
 
-/// The use of API v1 in a word.
+/// Returns the name of an API v1 mode.
 pub fn api_v1_name(api_v1: Version1Use) -> &'static str {
     match api_v1 {
         Version1Use::Undecided => "undecided",
@@ -110,7 +110,7 @@ pub fn summary_json(scheduling: &SchedulingResponse) -> Value {
     })
 }
 
-/// `None` if there is nothing to say.
+/// Summarizes the scheduling state in one line, or returns `None` if there is nothing to report.
 pub fn summary(scheduling: &SchedulingResponse) -> Option<String> {
     let (running, left) = (scheduling.operators.len() as u64, scheduling.regions_left);
     if left == 0 && is_paused(scheduling) {
@@ -126,7 +126,7 @@ pub fn summary(scheduling: &SchedulingResponse) -> Option<String> {
     })
 }
 
-/// A clause that says what is stuck, if anything is.
+/// Returns a clause that describes what is stuck, or an empty string.
 pub fn stuck(scheduling: &SchedulingResponse) -> String {
     match scheduling.stuck.as_str() {
         "" => String::new(),

@@ -1,7 +1,8 @@
-//! The signals that stop a process in the foreground, and the one that ends its children.
+//! Handles the signals that stop a foreground process, and makes child processes exit with their
+//! parent.
 //!
-//! SIGHUP has two meanings: the terminal was closed, or a daemon is to read its settings again. `nohup`
-//! starts a program with SIGHUP ignored, and it stays ignored.
+//! SIGHUP can mean that the terminal was closed, or that a daemon should reload its settings.
+//! `nohup` starts a process with SIGHUP ignored, and then it stays ignored.
 
 use crate::exit::{Failure, Outcome};
 use nix::sys::signal::Signal as SignalNumber;
@@ -11,13 +12,13 @@ use std::os::unix::process::CommandExt;
 use std::process::Command;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
-/// The effect of SIGHUP, unless it was ignored at the start.
+/// The effect of SIGHUP, unless it was ignored at startup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Hangup {
-    /// It stops the process.
+    /// SIGHUP stops the process.
     Stops,
-    /// It stops the process if stderr is a terminal, which was closed then. Otherwise it is ignored, as
-    /// settings are read at the start only.
+    /// SIGHUP stops the process if stderr is a terminal, because it then means that the terminal
+    /// was closed. Otherwise it is ignored, because settings are read only at startup.
     StopsInTerminal,
 }
 
@@ -31,10 +32,10 @@ pub struct Stop {
 }
 
 impl Stop {
-    /// Handles the signals from now on. Must be called within a runtime.
+    /// Installs the signal handlers. Must be called within a runtime.
     ///
     /// # Errors
-    /// When the system refuses a handler.
+    /// If a handler cannot be installed.
     pub fn new(hangup: Hangup) -> std::io::Result<Self> {
         Ok(Self {
             terminate: signal(SignalKind::terminate())?,
@@ -47,7 +48,7 @@ impl Stop {
         })
     }
 
-    /// Returns when the process is to stop.
+    /// Waits until a signal tells the process to stop.
     pub async fn wait(&mut self) {
         loop {
             let hangup = async {
@@ -69,10 +70,11 @@ impl Stop {
     }
 }
 
-/// Runs a command unless a signal stops it first. It is then dropped, which removes its temporary files.
+/// Runs a command until it finishes or a signal arrives. On a signal the command is dropped, which
+/// removes its temporary files.
 ///
 /// # Errors
-/// The command's, or `interrupted` after a signal.
+/// The command's error, or the message `interrupted` after a signal.
 pub async fn until_stopped(interrupted: &str, command: impl Future<Output = Outcome>) -> Outcome {
     let mut stop = Stop::new(Hangup::Stops)?;
     tokio::select! {
@@ -81,16 +83,16 @@ pub async fn until_stopped(interrupted: &str, command: impl Future<Output = Outc
     }
 }
 
-/// Has the kernel kill the child when this process ends, even if it is killed itself. The kernel takes
-/// the *thread* that starts the child for its parent: call this on a thread that ends last.
+/// Makes the kernel kill the child when this process exits, even by SIGKILL. The kernel treats the
+/// *thread* that spawns the child as its parent, so spawn it from the thread that exits last.
 pub fn end_with_parent(command: &mut Command) {
     let parent = Pid::this();
-    // SAFETY: between fork and exec only system calls are made that are async-signal-safe.
+    // SAFETY: only async-signal-safe system calls are made between fork and exec.
     unsafe {
         command.pre_exec(move || {
             nix::sys::prctl::set_pdeathsig(SignalNumber::SIGKILL)?;
             if getppid() != parent {
-                // The parent ended before the call above.
+                // The parent exited before the death signal was set.
                 return Err(std::io::Error::from_raw_os_error(nix::libc::ESRCH));
             }
             Ok(())
@@ -98,7 +100,8 @@ pub fn end_with_parent(command: &mut Command) {
     }
 }
 
-/// Whether SIGHUP is ignored: the kernel shows a mask with a bit for each signal from 1 on.
+/// Returns whether SIGHUP is ignored. In the kernel's `SigIgn` mask, the lowest bit is signal 1,
+/// SIGHUP.
 fn ignores_hangup() -> bool {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));

@@ -1,11 +1,11 @@
-//! `strata sim`: whole clusters in one thread each, under a seed, with everything that can
-//! go wrong ([`strata_sim::swarm`]).
+//! `strata sim`: simulates whole clusters with injected faults, each on one thread and determined
+//! by a seed ([`strata_sim::swarm`]).
 //!
-//! Many seeds   Threads take seeds in turn. For each failing seed a line has the command that
-//!              repeats it. The run ends with a table of counters over all seeds.
-//! One run      The violations, the last events, and the plan shrunk to the fewest faults
-//!              with which it still fails.
-//! Trace        A run's events as a file, and compared with one.
+//! * With many seeds, each thread claims the next seed in turn. Each failing seed prints the
+//!   command that reproduces it, and a table of counters over all seeds is printed at the end.
+//! * A single run that fails prints its violations, its last events, and the plan shrunk to the
+//!   fewest faults that still make it fail.
+//! * A run's events can be written to a trace file, or compared with one.
 
 use crate::args::{Format, Global, SimArgs};
 use crate::exit::{Failure, Outcome};
@@ -19,12 +19,12 @@ use std::time::{Duration, Instant};
 use strata_sim::swarm::{self, Plan, trace_file};
 use strata_sim::{Counters, RunReport, TxnCounters};
 
-/// Runs that shrinking a failing plan may take.
+/// Maximum number of runs to spend on shrinking a failing plan.
 const SHRINK_RUNS_MAX: usize = 300;
 
 type Run = Result<RunReport, Box<swarm::Failure>>;
 
-/// Runs seeds, a plan, or the run of a trace.
+/// Runs a range of seeds or a plan, or replays a trace.
 pub fn run(global: &Global, args: SimArgs) -> Outcome {
     if let Some(path) = &args.replay {
         return replay(global, path);
@@ -60,10 +60,10 @@ fn with_operations(mut plan: Plan, ops: Option<u64>) -> Plan {
     plan
 }
 
-/// Seeds that threads take in turn.
+/// A range of seeds, from which threads claim one at a time.
 struct Seeds {
     next: AtomicU64,
-    /// Exclusive.
+    /// Exclusive upper bound.
     end: u64,
 }
 
@@ -75,8 +75,8 @@ impl Seeds {
         }
     }
 
-    /// The next seed; `None` at the end. The counter stops there, as it would otherwise wrap around after
-    /// `u64::MAX`.
+    /// Claims the next seed, or returns `None` at the end. The counter stops at the end, because it
+    /// could otherwise wrap around after `u64::MAX`.
     fn take(&self) -> Option<u64> {
         let following = |seed: u64| (seed < self.end).then(|| seed + 1);
         self.next
@@ -126,7 +126,7 @@ fn run_many(global: &Global, args: &SimArgs) -> Outcome {
     let begun = Instant::now();
     let seeds = Seeds::new(&args.seeds);
     let sums = Mutex::new(Sums::default());
-    // The first error of stdout.
+    // The first error from writing to stdout.
     let printed = Mutex::new(Ok(()));
     std::thread::scope(|scope| {
         for _ in 0..threads {
@@ -134,12 +134,13 @@ fn run_many(global: &Global, args: &SimArgs) -> Outcome {
                 while let Some(seed) = seeds.take() {
                     let plan = with_operations(draw(args, seed), args.ops);
                     let run = plan.run();
-                    let mut sums = sums.lock().unwrap_or_else(|broken| broken.into_inner());
+                    let mut sums = sums.lock().unwrap_or_else(|poisoned| poisoned.into_inner());
                     sums.add(&run);
                     if let Err(failure) = run {
                         let outcome = print_failing_seed(global, args, seed, &failure);
-                        let mut printed =
-                            printed.lock().unwrap_or_else(|broken| broken.into_inner());
+                        let mut printed = printed
+                            .lock()
+                            .unwrap_or_else(|poisoned| poisoned.into_inner());
                         if printed.is_ok() {
                             *printed = outcome;
                         }
@@ -150,10 +151,10 @@ fn run_many(global: &Global, args: &SimArgs) -> Outcome {
     });
     printed
         .into_inner()
-        .unwrap_or_else(|broken| broken.into_inner())?;
+        .unwrap_or_else(|poisoned| poisoned.into_inner())?;
     let sums = sums
         .into_inner()
-        .unwrap_or_else(|broken| broken.into_inner());
+        .unwrap_or_else(|poisoned| poisoned.into_inner());
     print_sums(global, &sums, threads, begun.elapsed())?;
     if sums.failed > 0 {
         return Err(Failure::No(format!(
@@ -190,7 +191,7 @@ fn texts(violations: &[impl ToString]) -> Vec<String> {
     violations.iter().map(ToString::to_string).collect()
 }
 
-/// Counters for programs, and as a table for people.
+/// Formats the counters both as JSON and as a table.
 fn reached(counters: &Counters, txn_counters: Option<TxnCounters>) -> (Value, String) {
     let (mut object, mut rows) = (serde_json::Map::new(), Vec::new());
     let txn_rows = txn_counters.iter().flat_map(TxnCounters::rows);
@@ -359,7 +360,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn seeds_end_at_the_largest_number_and_do_not_begin_again() {
+    fn seed_counter_does_not_wrap_around() {
         let seeds = Seeds::new(&(u64::MAX - 2..u64::MAX));
         let taken: Vec<Option<u64>> = (0..5).map(|_| seeds.take()).collect();
         let last = [Some(u64::MAX - 2), Some(u64::MAX - 1), None, None, None];

@@ -1,17 +1,18 @@
-//! Keys that lie in a given region.
+//! Generates keys that fall within a given region.
 
 use crate::args::Api;
 use bytes::Bytes;
 use strata_proto::metapb::Region;
 use strata_storage::memcomparable;
 
-/// What API v2 puts before the transactional keys of its default keyspace.
+/// The API v2 prefix of transactional keys in the default keyspace.
 const TXN_V2_PREFIX: &[u8] = b"x\0\0\0";
 
-/// A key in the region that ends with `name`, or `None` if the range is too narrow.
+/// Returns a key in the region that ends with `name`, or `None` if the range is too narrow.
 ///
-/// The key begins with the region's start key, so it is not before the start. It is before the end unless
-/// the end begins with the start key, too. Then zero bytes after the start key make it smaller.
+/// The key starts with the region's start key, so it cannot precede the region. It also precedes
+/// the end key, unless the start key is a prefix of that too. In that case, zero bytes are inserted
+/// after the start key to make the key smaller.
 pub fn key_in(region: &Region, name: &str) -> Option<Bytes> {
     let with_prefix = |zeros: usize| {
         let mut key = region.start_key.to_vec();
@@ -23,7 +24,7 @@ pub fn key_in(region: &Region, name: &str) -> Option<Bytes> {
     (0..=9).map(with_prefix).find(fits)
 }
 
-/// As [`key_in`], for a transactional key, whose encoding must lie in the region.
+/// Like [`key_in`], but for a transactional key, whose encoded form must be in the region.
 pub fn txn_key_in(region: &Region, api: Api, name: &str) -> Option<Bytes> {
     let prefix = match api {
         Api::V1 => &[],
@@ -47,7 +48,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_transactional_key_lies_in_its_region_and_its_key_space() {
+    fn transactional_key_is_within_its_region_and_key_space() {
         let key = |start: &[u8], end: &[u8], api| {
             let region = Region {
                 start_key: memcomparable::encode(start).into(),
@@ -64,7 +65,7 @@ mod tests {
     }
 
     #[test]
-    fn the_key_lies_in_its_region_or_there_is_none() {
+    fn generated_key_is_in_its_region_unless_the_range_is_too_narrow() {
         let cases: [(&[u8], &[u8]); 7] = [
             (b"", b""),
             (b"", b"r\0\0\0\0\0\0\0\xfb"),
@@ -84,7 +85,7 @@ mod tests {
             assert!(&key[..] >= start, "{key:02x?} before {start:02x?}");
             assert!(
                 end.is_empty() || &key[..] < end,
-                "{key:02x?} behind {end:02x?}"
+                "{key:02x?} after {end:02x?}"
             );
         }
         let narrow = Region {

@@ -1,8 +1,8 @@
 //! `strata status`: the whole cluster at a glance.
 //!
-//! The nodes' own pages and the scheduler are requested at the same time. If the nodes show that region 1,
-//! and so the scheduler, can have no leader, the command does not wait for it: it prints the state of the
-//! nodes and what to do.
+//! The nodes' pages and the scheduler are queried concurrently. If the nodes show that region 1,
+//! and hence the scheduler, cannot elect a leader, the command does not wait for the scheduler.
+//! Instead, it prints the state of the nodes and what to do.
 
 use crate::args::Global;
 use crate::connect::connect;
@@ -21,23 +21,23 @@ use strata_server::findings::{Finding, Freshness, NodeView, findings};
 use strata_storage::bootstrap::SYSTEM_REGION_ID;
 use tokio::time::Instant;
 
-/// A store is silent when it has not reported for this long, which is two reports.
+/// A store counts as silent after this long without a report, which is two report intervals.
 const SILENT_AFTER_MS: u64 = 11_000;
 
-/// A store reports every 5 s unless it is set otherwise.
+/// A report is recent if it is younger than this. By default, a store reports every 5 s.
 const REPORT_MS: u64 = 6_000;
-/// Longest time of the whole command while the scheduler is out.
-const OUTAGE_TIME: Duration = Duration::from_millis(1900);
+/// Timeout of the whole command while the scheduler is down.
+const OUTAGE_TIMEOUT: Duration = Duration::from_millis(1900);
 
-/// The status and all regions from the scheduler.
-async fn ask_scheduler(
+/// Fetches the cluster status, all regions and the scheduling state from the scheduler.
+async fn query_scheduler(
     global: &Global,
 ) -> Result<(StatusResponse, Vec<RegionInfo>, SchedulingResponse), Failure> {
     let client = connect(global).await?;
     let status = client.admin().status().await?;
     let regions = client.scheduler().all_regions().await?;
     let scheduling = match client.admin().scheduling().await {
-        // An older version, which moves nothing.
+        // An older version, which does no scheduling.
         Err(strata_client::Error::Refused { .. }) => SchedulingResponse::default(),
         scheduling => scheduling?,
     };
@@ -46,16 +46,16 @@ async fn ask_scheduler(
 
 /// Prints stores, leaders, regions and health.
 pub async fn run(global: &Global) -> Outcome {
-    let end = Instant::now() + OUTAGE_TIME;
-    let mut asking = pin!(ask_scheduler(global));
-    // The scheduler's answer, if it comes before the nodes'.
+    let end = Instant::now() + OUTAGE_TIMEOUT;
+    let mut scheduler_query = pin!(query_scheduler(global));
+    // The scheduler's response, if it arrives before those of the nodes.
     let mut early = None;
     let mut nodes = {
-        let mut asked = pin!(nodes::ask(global));
+        let mut nodes_query = pin!(nodes::query(global));
         loop {
             tokio::select! {
-                nodes = &mut asked => break nodes?,
-                response = &mut asking, if early.is_none() => early = Some(response),
+                nodes = &mut nodes_query => break nodes?,
+                response = &mut scheduler_query, if early.is_none() => early = Some(response),
             }
         }
     };
@@ -71,8 +71,8 @@ pub async fn run(global: &Global) -> Outcome {
         || reports.iter().any(is_known) && findings(reports, Freshness::Now).iter().all(leads);
     let response = match (early, has_scheduler) {
         (Some(response), _) => response,
-        (None, true) => asking.await,
-        (None, false) => match tokio::time::timeout_at(end, asking).await {
+        (None, true) => scheduler_query.await,
+        (None, false) => match tokio::time::timeout_at(end, scheduler_query).await {
             Ok(response) => response,
             Err(_) => Err(Failure::error(
                 "the scheduler is not responding: run `strata why` for the cause",
@@ -118,8 +118,8 @@ pub async fn run(global: &Global) -> Outcome {
         .count();
     let worst = nodes.worst();
     let is_stopped = worst.is_some_and(|worst| worst.kind.stops_clients());
-    let is_sound = found.is_empty() && !is_stopped;
-    // An earlier version does not tell.
+    let has_no_findings = found.is_empty() && !is_stopped;
+    // Older versions do not report the API v1 mode.
     let api_v1 = status
         .api_v1
         .and_then(|number| Version1Use::try_from(number).ok());
@@ -131,7 +131,7 @@ pub async fn run(global: &Global) -> Outcome {
         "level": status.level,
         "api_v1": api_v1.map(scheduling::api_v1_name),
         "scheduler_store_id": status.scheduler_store_id,
-        "healthy": leaderless == 0 && silent == 0 && removed.is_empty() && is_sound && restore.is_none(),
+        "healthy": leaderless == 0 && silent == 0 && removed.is_empty() && has_no_findings && restore.is_none(),
         "incomplete_restore": restore,
         "stores": status.stores.iter().map(store_json).collect::<Vec<_>>(),
         "regions": {
@@ -157,9 +157,9 @@ pub async fn run(global: &Global) -> Outcome {
             )
         });
         let health = match (leaderless, silent) {
-            (0, 0) if is_sound && restore.is_some() => "a restore is incomplete".to_string(),
-            (0, 0) if is_sound && removed.is_empty() => "healthy".to_string(),
-            (0, 0) if is_sound => fewer_replicas(&removed),
+            (0, 0) if has_no_findings && restore.is_some() => "a restore is incomplete".to_string(),
+            (0, 0) if has_no_findings && removed.is_empty() => "healthy".to_string(),
+            (0, 0) if has_no_findings => fewer_replicas(&removed),
             (0, 0) => "something is wrong, see below".to_string(),
             (0, 1) => "1 store is not up".to_string(),
             (0, silent) => format!("{silent} stores are not up"),
@@ -174,12 +174,12 @@ pub async fn run(global: &Global) -> Outcome {
             store_table(&status.stores),
             api_v1.map_or("", api_v1_text),
             findings_text(&found),
-            held_up(&status)
+            blocked_upgrade_text(&status)
         )
     })
 }
 
-/// A paragraph below the table.
+/// Returns the paragraph about the API v1 mode that is printed below the table.
 fn api_v1_text(api_v1: Version1Use) -> &'static str {
     match api_v1 {
         Version1Use::Undecided => {
@@ -195,7 +195,7 @@ fn api_v1_text(api_v1: Version1Use) -> &'static str {
     }
 }
 
-/// For removed stores whose replicas are not rebuilt yet.
+/// Describes removed stores whose replicas have not been rebuilt yet.
 fn fewer_replicas(removed: &[u64]) -> String {
     match removed {
         [id] => format!("store {id} was removed, and its regions have one fewer replica"),
@@ -207,8 +207,9 @@ fn fewer_replicas(removed: &[u64]) -> String {
     }
 }
 
-/// The silent store for which an upgrade waits, as the cluster does not know its version; else empty.
-fn held_up(status: &StatusResponse) -> String {
+/// Returns a paragraph about a silent store that blocks an upgrade because its version is unknown,
+/// or an empty string if there is none.
+fn blocked_upgrade_text(status: &StatusResponse) -> String {
     let newest = status.stores.iter().map(|store| store.level).max();
     let is_away = |store: &&StoreStatus| matches!(health(store), "silent" | "never seen");
     let waits = |store: &&StoreStatus| newest > Some(status.level) && is_away(store);
@@ -266,7 +267,7 @@ fn findings_json(found: &[Finding]) -> Value {
         .collect()
 }
 
-/// Findings as a list below a table, which has no final newline.
+/// Formats findings as a list, to be appended to a table that has no final newline.
 fn findings_text(found: &[Finding]) -> String {
     let lines: Vec<String> = found.iter().map(|finding| format!("- {finding}")).collect();
     match lines.is_empty() {
@@ -287,7 +288,7 @@ fn store_id(status: &StoreStatus) -> Option<u64> {
     status.store.as_ref().map(|store| store.id)
 }
 
-/// The state of a store in a word or two.
+/// Returns a short description of a store's health.
 fn health(status: &StoreStatus) -> &'static str {
     let state = status.store.as_ref().map(|store| store.state());
     match (state, status.last_report_ago_ms) {
@@ -299,7 +300,7 @@ fn health(status: &StoreStatus) -> &'static str {
     }
 }
 
-/// One store for programs.
+/// Formats a store as JSON.
 pub fn store_json(status: &StoreStatus) -> Value {
     let store = status.store.clone().unwrap_or_default();
     let stats = status.stats.unwrap_or_default();
@@ -323,7 +324,7 @@ pub fn store_json(status: &StoreStatus) -> Value {
     })
 }
 
-/// Stores for people.
+/// Formats stores as a human-readable table.
 pub fn store_table(stores: &[StoreStatus]) -> String {
     let rows: Vec<Vec<String>> = stores
         .iter()

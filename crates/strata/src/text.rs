@@ -1,13 +1,13 @@
-//! Bytes as words: hexadecimal digits, escapes for people, strings for JSON.
+//! Converts between bytes and text: hexadecimal, escaped text and JSON strings.
 
 use crate::exit::Failure;
 use bytes::Bytes;
 use serde_json::{Value, json};
 
-/// The bytes of a key or value from the command line.
+/// Parses a key or value from the command line.
 ///
 /// # Errors
-/// A wrong command line when `hex` is set and the word is not pairs of digits.
+/// A usage error if `hex` is set and the argument is not valid hexadecimal.
 pub fn parse(word: &str, hex: bool) -> Result<Bytes, Failure> {
     if !hex {
         return Ok(Bytes::copy_from_slice(word.as_bytes()));
@@ -19,7 +19,7 @@ pub fn parse(word: &str, hex: bool) -> Result<Bytes, Failure> {
     })
 }
 
-/// Printable text as it is, other bytes as `\xNN`.
+/// Keeps printable text, doubles backslashes, and escapes all other bytes as `\xNN`.
 pub fn escape(bytes: &[u8]) -> String {
     let mut text = String::with_capacity(bytes.len());
     for chunk in bytes.utf8_chunks() {
@@ -42,7 +42,7 @@ pub fn escape(bytes: &[u8]) -> String {
     text
 }
 
-/// As the user wrote it: hexadecimal, or escaped text.
+/// Formats bytes as hexadecimal if `as_hex` is set, and otherwise as escaped text.
 pub fn show(bytes: &[u8], as_hex: bool) -> String {
     if as_hex {
         hex::encode(bytes)
@@ -51,8 +51,8 @@ pub fn show(bytes: &[u8], as_hex: bool) -> String {
     }
 }
 
-/// A JSON string; bytes that are not text become `{"hex": "..."}` unless all are asked
-/// for in hexadecimal.
+/// Formats bytes as a JSON string, in hexadecimal if `as_hex` is set. Otherwise, bytes that are not
+/// valid UTF-8 become `{"hex": "..."}`.
 pub fn to_json(bytes: &[u8], as_hex: bool) -> Value {
     if as_hex {
         return json!(hex::encode(bytes));
@@ -68,7 +68,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn hex_goes_both_ways() {
+    fn hex_round_trips_and_rejects_invalid_digits() {
         let bytes: Vec<u8> = (0..=255).collect();
         assert_eq!(parse(&hex::encode(&bytes), true).unwrap(), bytes);
         assert_eq!(parse("0aFF", true).unwrap(), &b"\x0a\xff"[..]);
@@ -78,7 +78,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_printed_is_escaped() {
+    fn unprintable_bytes_are_escaped() {
         assert_eq!(escape("grüße".as_bytes()), "grüße");
         assert_eq!(escape(b"a\0\n\\\xff"), "a\\x00\\x0a\\\\\\xff");
         assert_eq!(to_json(b"\xff", false), json!({ "hex": "ff" }));

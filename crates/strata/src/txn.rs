@@ -1,4 +1,4 @@
-//! `strata txn`: one operation, or a script from stdin, as a transaction.
+//! `strata txn`: runs one operation, or a script from stdin, as a transaction.
 
 pub mod script;
 
@@ -13,10 +13,10 @@ use std::time::Duration;
 use strata_client::txn::{Snapshot, TxnResult};
 use strata_client::{RawClient, Scan, Transaction, TxnClient, TxnError};
 
-/// Largest script. A transaction is buffered in memory.
+/// Maximum size of a script, because a transaction is buffered in memory.
 const SCRIPT_BYTES_MAX: u64 = 256 << 20;
 
-/// What an operation of a script has read.
+/// A result that a script's get or scan has read.
 enum Row {
     Get(Bytes, Option<Bytes>),
     Scanned(Bytes, Bytes),
@@ -85,7 +85,7 @@ pub async fn run(global: &Global, args: TxnArgs) -> Outcome {
     kv::done(global)
 }
 
-/// A client whose waits for locks end after `--timeout`.
+/// A client that waits at most `--timeout` for a lock.
 struct Connection {
     client: TxnClient,
     raw: RawClient,
@@ -110,7 +110,7 @@ impl Connection {
         Ok(self.client.snapshot(self.client.timestamp().await?))
     }
 
-    /// Adds what is known about the holder to an error about a lock.
+    /// Adds details about the lock holder to a `Locked` error.
     async fn explain<T>(&self, result: TxnResult<T>) -> Result<T, Failure> {
         let Err(TxnError::Locked { key, holder }) = result else {
             return Ok(result?);

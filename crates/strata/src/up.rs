@@ -1,12 +1,11 @@
-//! `strata up`: a local cluster of real processes in the foreground.
+//! `strata up`: runs a local cluster of real processes in the foreground.
 //!
 //! ```text
-//! token, counts -> ports free? -> folder -> one child a node -> ready? -> wait
-//!                                                                          |
-//!                Ctrl-C, SIGTERM: children get SIGTERM, after 8 s SIGKILL <-
+//! read cluster.json -> check ports -> create directory -> spawn nodes -> wait until ready
+//! on Ctrl-C or SIGTERM: send SIGTERM to the nodes, then SIGKILL after 8 s
 //! ```
-//! A child that dies is reported and not restarted, so that users can watch the others take over. When
-//! none is left, `up` ends with an error.
+//! A node that dies is reported but not restarted, so that users can watch the others take over.
+//! When no node is left, `up` exits with an error.
 
 mod certificates;
 mod children;
@@ -29,7 +28,7 @@ use tokio::signal::unix::{SignalKind, signal};
 /// How long children may take to stop before they are killed.
 const STOP_GRACE: Duration = Duration::from_secs(8);
 
-/// Starts the cluster and stays until it is stopped.
+/// Starts the cluster and runs until it is stopped.
 pub fn run(global: &Global, args: UpArgs) -> Outcome {
     let started = Instant::now();
     let dir = ClusterDir::open(&args)?;
@@ -37,12 +36,13 @@ pub fn run(global: &Global, args: UpArgs) -> Outcome {
     for address in &addresses {
         check_port(address)?;
     }
-    dir.keep()?;
+    dir.save()?;
     let secured = match args.tls {
         true => certificates::in_dir(&args.data_dir)?,
-        false => crate::connect::certificates(global)?.map(Certificates::all_alike),
+        false => crate::connect::certificates(global)?.map(Certificates::shared),
     };
-    // On the main thread, which ends last: children are killed when the thread that started them ends.
+    // Spawn from the main thread, which exits last: a child is killed when the thread that spawned
+    // it exits.
     let children = Children::start(&dir, &addresses, secured.as_ref().map(|with| &with.nodes))?;
     for child in children.all() {
         print_line(&format!(
@@ -53,7 +53,7 @@ pub fn run(global: &Global, args: UpArgs) -> Outcome {
     crate::block_on(watch(global, children, addresses, secured, started))
 }
 
-/// Waits for readiness, for children that end, and for the signal to stop.
+/// Reports readiness and exited children until a signal stops the cluster.
 async fn watch(
     global: &Global,
     mut children: Children,
@@ -91,7 +91,7 @@ async fn watch(
                 print_line(&format!("cluster ready in {} ms", started.elapsed().as_millis()));
             }
             () = stop.wait() => break,
-            // One signal may stand for several children, so all are checked.
+            // One SIGCHLD may cover several children, so check all of them.
             _ = ended.recv() => children.report_ended(),
         }
     }
@@ -100,7 +100,7 @@ async fn watch(
     Ok(())
 }
 
-/// `127.0.0.1:(port+i-1)` for each node i.
+/// Returns `127.0.0.1:(port+i-1)` for each node i.
 fn addresses(port: u16, nodes: u64) -> Result<Vec<String>, Failure> {
     (0..nodes)
         .map(|i| {
@@ -127,7 +127,7 @@ fn check_port(address: &str) -> Outcome {
     })
 }
 
-/// Prints a line on stdout. A closed pipe is no error.
+/// Prints a line on stdout. A closed pipe is ignored.
 fn print_line(line: &str) {
     let mut out = std::io::stdout().lock();
     let _ = writeln!(out, "{line}").and_then(|()| out.flush());
@@ -138,7 +138,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_taken_port_is_one_clear_line() {
+    fn port_in_use_is_reported_clearly() {
         // Keeps the kernel from assigning the port to another process, but permits a listener on it.
         let reserved = tokio::net::TcpSocket::new_v4().unwrap();
         reserved.set_reuseaddr(true).unwrap();
@@ -146,7 +146,7 @@ mod tests {
         let address = reserved.local_addr().unwrap().to_string();
         let listener = TcpListener::bind(&address).unwrap();
         let Err(Failure::Error(line)) = check_port(&address) else {
-            panic!("the taken port was not noticed");
+            panic!("the port in use was not detected");
         };
         assert!(
             line.contains(&address) && line.contains("in use by another process"),
@@ -157,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn ports_end_at_the_last_one() {
+    fn port_above_65535_is_rejected() {
         assert_eq!(addresses(65_534, 2).unwrap().len(), 2);
         assert!(matches!(addresses(65_534, 3), Err(Failure::CommandLine(_))));
     }

@@ -1,5 +1,5 @@
-//! `strata why`: the findings of the first node that answers; for a key, the stages in which the writes of
-//! its region spent their time, and its lock.
+//! `strata why`: prints the findings of the first node that responds. Given a key, it prints the
+//! key's lock and a latency breakdown for its region instead.
 
 pub mod locks;
 
@@ -17,12 +17,12 @@ use crate::http_get::http_get;
 use crate::scheduling;
 use crate::{output, text};
 
-/// Longest wait for a page, which nodes make from memory.
-const RESPONSE_TIME: Duration = Duration::from_secs(1);
-/// Longest wait for the scheduler.
-const SCHEDULER_TIME: Duration = Duration::from_secs(1);
+/// Timeout for a page, which nodes serve from memory.
+const PAGE_TIMEOUT: Duration = Duration::from_secs(1);
+/// Timeout for querying the scheduler.
+const SCHEDULER_TIMEOUT: Duration = Duration::from_secs(1);
 /// The list of checks that is printed when nothing is wrong.
-const LOOKED_AT: &str = "quorum and leader of every region, replica lag, disks, clocks, memory, open files, certificates, \
+const CHECKS: &str = "quorum and leader of every region, replica lag, disks, clocks, memory, open files, certificates, \
                          write stalls, elections, garbage collection, region sizes and hot ranges";
 
 pub async fn run(global: &Global, args: &WhyArgs) -> Outcome {
@@ -32,9 +32,9 @@ pub async fn run(global: &Global, args: &WhyArgs) -> Outcome {
     }
 }
 
-/// A page of a node.
+/// Fetches a node's page as JSON.
 async fn page(address: &str, path: &str, security: Option<&Security>) -> Result<Value, String> {
-    let (status, body) = http_get(address, path, RESPONSE_TIME, security).await?;
+    let (status, body) = http_get(address, path, PAGE_TIMEOUT, security).await?;
     match status {
         200 => serde_json::from_str(&body).map_err(|error| error.to_string()),
         410 => Err("its store was removed".to_owned()),
@@ -46,16 +46,22 @@ async fn page(address: &str, path: &str, security: Option<&Security>) -> Result<
 async fn cluster(global: &Global) -> Outcome {
     let security = connect::security(global)?;
     connect::wait_for_resolver(global, &global.endpoints).await?;
-    let mut faults = Vec::new();
+    let mut errors = Vec::new();
     for address in &global.endpoints {
         match page(address, "/why", security.as_deref()).await {
-            Ok(why) => return print(global, why, ask_scheduler(global, address, security).await),
-            Err(fault) => faults.push(format!("{address}: {fault}")),
+            Ok(why) => {
+                return print(
+                    global,
+                    why,
+                    query_scheduler(global, address, security).await,
+                );
+            }
+            Err(error) => errors.push(format!("{address}: {error}")),
         }
     }
     Err(Failure::error(format!(
         "no node returned a diagnosis ({}): {}",
-        faults.join("; "),
+        errors.join("; "),
         connect::advice(
             security.as_deref(),
             "start a node, or specify others with --endpoints"
@@ -63,13 +69,13 @@ async fn cluster(global: &Global) -> Outcome {
     )))
 }
 
-/// `None` in an outage, which the findings explain.
-async fn ask_scheduler(
+/// Fetches the scheduling state. Returns `None` during an outage, which the findings explain.
+async fn query_scheduler(
     global: &Global,
     address: &str,
     security: Option<Arc<Security>>,
 ) -> Option<SchedulingResponse> {
-    let ask = async {
+    let query = async {
         RawClient::connect_with(&[address], connect::options(global), security)
             .await
             .ok()?
@@ -78,7 +84,7 @@ async fn ask_scheduler(
             .await
             .ok()
     };
-    tokio::time::timeout(SCHEDULER_TIME, ask).await.ok()?
+    tokio::time::timeout(SCHEDULER_TIMEOUT, query).await.ok()?
 }
 
 fn print(global: &Global, mut why: Value, moves: Option<SchedulingResponse>) -> Outcome {
@@ -87,7 +93,7 @@ fn print(global: &Global, mut why: Value, moves: Option<SchedulingResponse>) -> 
     }
     let is_stuck = moves.as_ref().is_some_and(|moves| !moves.stuck.is_empty());
     let found = why["findings"].as_array().map_or(&[][..], Vec::as_slice);
-    // False while the node has heard too little of the others.
+    // False until the node has received enough information from the other nodes.
     let is_known = why["known"].as_bool().unwrap_or(true);
     let text = match found.is_empty() {
         true if is_stuck => "a repair or drain is stuck".to_owned(),
@@ -95,7 +101,7 @@ fn print(global: &Global, mut why: Value, moves: Option<SchedulingResponse>) -> 
             "not known yet: the node has just started; try again in a few seconds".to_owned()
         }
         true => format!(
-            "no problems found: {} of {} nodes are responding\nchecked: {LOOKED_AT}",
+            "no problems found: {} of {} nodes are responding\nchecked: {CHECKS}",
             why["answering"], why["nodes"]
         ),
         false => found.iter().map(shown).collect::<Vec<_>>().join("\n\n"),
@@ -108,7 +114,8 @@ fn print(global: &Global, mut why: Value, moves: Option<SchedulingResponse>) -> 
     })
 }
 
-/// A finding as text. It is not parsed: a node of a later version may have further kinds.
+/// Formats a finding. It is not parsed into a `Finding`, because a newer node may report unknown
+/// kinds.
 fn shown(finding: &Value) -> String {
     let text = |name: &str| finding[name].as_str().unwrap_or_default();
     let since = finding["since_ms"].as_u64();
@@ -131,11 +138,12 @@ fn ago(since_ms: u64) -> String {
     }
 }
 
-/// Prints the sampled calls and writes of a key's region, from its leader, and the key's lock.
+/// Prints the key's lock, and the calls and writes that the leader of its region has sampled.
 async fn of_key(global: &Global, key: &[u8], hex: bool) -> Outcome {
     let client = connect(global).await?;
     let transactional = locks::inspect(&client, key).await;
-    // A transactional key is placed by its encoding, so its region may differ from that of the raw key.
+    // A transactional key is routed by its encoded form, so it may be in a different region than
+    // the raw key.
     let region = match transactional.region() {
         Some(region) => region.clone(),
         None => client.scheduler().region(key).await?,
@@ -152,8 +160,8 @@ async fn of_key(global: &Global, key: &[u8], hex: bool) -> Outcome {
     let path = format!("/debug/regions/{}", region.region.id);
     let state = page(&address, &path, security.as_deref())
         .await
-        .map_err(|fault| {
-            Failure::error(format!("node {} at {address}: {fault}", leader.store_id))
+        .map_err(|error| {
+            Failure::error(format!("node {} at {address}: {error}", leader.store_id))
         })?;
     let samples = state["write_samples"]
         .as_array()
@@ -212,7 +220,7 @@ async fn of_key(global: &Global, key: &[u8], hex: bool) -> Outcome {
     })
 }
 
-/// Count, median and maximum of each kind of sampled call.
+/// Returns the count, median latency and maximum latency of each kind of sampled call.
 fn calls(samples: &[Value]) -> Vec<Value> {
     let mut by_call = std::collections::BTreeMap::<&str, Vec<u64>>::new();
     for sample in samples {
@@ -238,7 +246,7 @@ fn stores(region: &RegionInfo) -> Vec<u64> {
     peers.map(|peer| peer.store_id).collect()
 }
 
-/// The median time of each stage of a write in milliseconds, in the order of the stages.
+/// Returns the median time of each write stage in milliseconds, in stage order.
 fn stages(samples: &[Value]) -> Vec<(String, Value)> {
     const STAGES: [&str; 6] = [
         "inbox",
@@ -248,7 +256,7 @@ fn stages(samples: &[Value]) -> Vec<(String, Value)> {
         "apply_write",
         "reply",
     ];
-    let middle = |name: &str| {
+    let median = |name: &str| {
         let mut all: Vec<u64> = samples
             .iter()
             .filter_map(|sample| sample[name].as_u64())
@@ -258,7 +266,7 @@ fn stages(samples: &[Value]) -> Vec<(String, Value)> {
     };
     STAGES
         .iter()
-        .map(|name| ((*name).to_owned(), json!(middle(name))))
+        .map(|name| ((*name).to_owned(), json!(median(name))))
         .collect()
 }
 
@@ -267,7 +275,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn calls_have_their_middle_and_their_longest_time() {
+    fn calls_report_median_and_maximum_latency() {
         let sample = |call: &str, us: u64| json!({ "call": call, "us": us });
         let samples = [
             sample("b", 9000),
@@ -283,7 +291,7 @@ mod tests {
     }
 
     #[test]
-    fn stages_have_their_middle_time() {
+    fn stages_report_median_latency() {
         let sample = |us: u64| json!({ "commit": us, "inbox": 10 });
         let found = stages(&[sample(9000), sample(1000), sample(2000)]);
         assert_eq!(found[0], ("inbox".to_owned(), json!(0.01)));

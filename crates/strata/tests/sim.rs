@@ -1,12 +1,12 @@
-//! `strata sim` as a user runs it: words, lines and exit codes.
+//! Runs `strata sim` as a user would, and checks its output and exit codes.
 
 use std::process::{Command, Output};
 
-/// Runs the command to its end.
-fn sim(words: &[&str]) -> Output {
+/// Runs `strata sim` with these arguments and waits for it to exit.
+fn sim(args: &[&str]) -> Output {
     Command::new(env!("CARGO_BIN_EXE_strata"))
         .arg("sim")
-        .args(words)
+        .args(args)
         .output()
         .expect("the binary runs")
 }
@@ -16,7 +16,7 @@ fn text(bytes: &[u8]) -> String {
 }
 
 #[test]
-fn sim_runs_seeds_and_prints_what_they_reached() {
+fn sim_runs_seeds_and_prints_coverage_counters() {
     let done = sim(&["--seeds", "0..3", "--ops", "300"]);
     let out = text(&done.stdout);
     assert_eq!(done.status.code(), Some(0), "{out}{}", text(&done.stderr));
@@ -50,13 +50,13 @@ fn sim_txn_runs_transactions_and_replays_their_trace() {
     let done = sim(&["--replay", file]);
     assert!(text(&done.stdout).starts_with("equal: "), "{done:?}");
 
-    // The file says which kind of run it holds.
+    // `--txn` is rejected, because the trace already records the kind of run.
     assert_eq!(sim(&["--txn", "--replay", file]).status.code(), Some(2));
 }
 
-/// Two threads ask once more each when the seeds are used up.
+/// Both threads ask for another seed after the last one, which must not wrap around.
 #[test]
-fn sim_seeds_may_reach_up_to_the_largest_number() {
+fn sim_accepts_seeds_up_to_u64_max() {
     let seeds = format!("{}..{}", u64::MAX - 3, u64::MAX);
     let done = sim(&["--seeds", &seeds, "--ops", "30", "--threads", "2"]);
     let out = text(&done.stdout);
@@ -65,7 +65,7 @@ fn sim_seeds_may_reach_up_to_the_largest_number() {
 }
 
 #[test]
-fn bad_input_sim_seed_range_is_one_line_and_code_two() {
+fn bad_input_sim_seed_range_is_a_one_line_usage_error() {
     for word in ["9..5", "5..5", "five", "0..", "-3..5"] {
         let done = sim(&["--seeds", word]);
         let line = text(&done.stderr);
@@ -78,10 +78,10 @@ fn bad_input_sim_seed_range_is_one_line_and_code_two() {
 }
 
 #[test]
-fn sim_trace_is_written_compared_and_refused_in_another_version() {
-    let dir = tempfile::tempdir().expect("a folder");
+fn sim_replays_a_trace_and_rejects_altered_ones() {
+    let dir = tempfile::tempdir().expect("a directory");
     let path = dir.path().join("run.txt");
-    let file = path.to_str().expect("a path of plain letters");
+    let file = path.to_str().expect("a UTF-8 path");
     let done = sim(&["--seeds", "1..2", "--ops", "100", "--trace", file]);
     assert_eq!(done.status.code(), Some(0), "{}", text(&done.stderr));
 
@@ -97,7 +97,7 @@ fn sim_trace_is_written_compared_and_refused_in_another_version() {
     assert_eq!(done.status.code(), Some(1), "another event is a difference");
     assert!(text(&done.stderr).contains("in the file"));
 
-    // Without its last lines, of which the last one is cut, too.
+    // Truncate the trace in the middle of a line.
     let lines: Vec<&str> = written.lines().collect();
     let cut = [&lines[..502].join("\n"), "\n", &lines[502][..5]].concat();
     std::fs::write(&path, cut).expect("written again");
@@ -123,20 +123,20 @@ fn sim_trace_is_written_compared_and_refused_in_another_version() {
 }
 
 #[test]
-fn bad_input_sim_plan_that_is_none_is_refused() {
-    let dir = tempfile::tempdir().expect("a folder");
+fn bad_input_sim_invalid_plan_is_refused() {
+    let dir = tempfile::tempdir().expect("a directory");
     let path = dir.path().join("plan.json");
-    let file = path.to_str().expect("a path of plain letters");
-    for (plan, said) in [("{}", "not a plan"), ("{\"version\":9}", "has version 9")] {
+    let file = path.to_str().expect("a UTF-8 path");
+    for (plan, expected) in [("{}", "not a plan"), ("{\"version\":9}", "has version 9")] {
         std::fs::write(&path, plan).expect("a file");
         let done = sim(&["--plan", file]);
         let line = text(&done.stderr);
         assert_eq!(done.status.code(), Some(3), "{line}");
-        assert!(line.contains(said), "{line}");
+        assert!(line.contains(expected), "{line}");
     }
-    // A plan that a run has printed, with one number that no machine has room for.
+    // Take the plan of a real run, and make its shard count impossibly large.
     let run = dir.path().join("run.txt");
-    let run = run.to_str().expect("a path of plain letters");
+    let run = run.to_str().expect("a UTF-8 path");
     sim(&["--seeds", "1..2", "--ops", "10", "--trace", run]);
     let written = std::fs::read_to_string(run).expect("the trace");
     let plan = written.lines().nth(1).expect("the plan");

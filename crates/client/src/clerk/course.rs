@@ -1,41 +1,43 @@
-//! Decides what a clerk sends next, and what an answer means.
+//! Decides what a clerk sends next, and how it handles each response.
 //!
-//! Begin    An operation begins. It is not bound to a session yet.
-//! Next     To the region that holds the key now: open a session if there is none, else
-//!          execute the operation with the session's next number.
-//! Met      Refused: it was not executed; ask for the next step again. Lost: it may have been
-//!          executed; from now on only the same session and number may be sent, as the region
-//!          recognises a repetition by them. Executed: done.
-//! Expired  The region does not know the session any more. If the operation was never sent before, it
-//!          was not executed, and a new session takes it. If it was, its outcome stays unknown.
+//! 1. `begin` starts an operation, which is not yet bound to a session.
+//! 2. `next` returns the request for the region that now contains the key: open a session if there
+//!    is none, or else execute the operation with the session's next sequence number.
+//! 3. `on_met` handles the result:
+//!    * Executed: the operation is done.
+//!    * Refused: the request was not executed, so call `next` again.
+//!    * Lost: the request may have been executed. All retries must use the same session and
+//!      sequence number, because the region detects duplicates by them.
+//!    * Expired: the region no longer has the session. The operation is retried in a new session,
+//!      unless an earlier attempt may have been executed. In that case its outcome is unknown.
 //!
 //! Invariants
-//! * An operation has one session and number from the moment at which it may have been
-//!   executed, whatever becomes of regions and leaders.
-//! * A number is never used for two operations: the session of an operation that was given
-//!   up in doubt is given up with it.
-//! * The next number of a session is used only in the region that has executed the last one.
-//!   After a split both regions have a copy of the session, and the other copy lacks that number.
+//! * Once an operation may have been executed, it keeps its session and sequence number across
+//!   splits and leader changes.
+//! * A sequence number is never used for two operations. If an operation is abandoned while in
+//!   doubt, its session is dropped too.
+//! * A session's next sequence number is used only in the region that executed the previous one.
+//!   After a split both regions have a copy of the session, but only one copy has advanced.
 //!
-//! The code is stepped, without time and network, so that [`super::Clerk`] and the simulator share it.
+//! This code uses no clock or network, so [`super::Clerk`] and the simulator can share it.
 
 use bytes::Bytes;
 use std::collections::BTreeMap;
 
-/// Most sessions that one clerk keeps, one for each region that it wrote to. The least recently
-/// used one is dropped, and expires on the store.
+/// Maximum number of sessions per clerk, one for each region that it has written to. Beyond that,
+/// the least recently used session is dropped, and later expires on the store.
 const SESSIONS_MAX: usize = 1024;
 
-/// What a clerk sends.
+/// The next request that a clerk should send.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Step {
-    /// Open a session in the region. Sending this twice does no harm.
+    /// Open a session in the region. Sending this twice is harmless.
     Open,
     /// Execute the operation.
     Execute {
-        /// The session.
+        /// ID of the session.
         session_id: Bytes,
-        /// The operation's number in it.
+        /// The operation's sequence number in the session.
         sequence: u64,
     },
 }
@@ -43,71 +45,71 @@ pub enum Step {
 /// Result of sending [`Step::Execute`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Met {
-    /// The operation was executed, now or before; its answer is here.
+    /// The operation was executed, by this request or an earlier one, and its response has arrived.
     Executed,
     /// This request was not executed and never will be.
     Refused,
     /// This request may have been executed, or may be later.
     Lost,
-    /// The session is not known; this request was not executed.
+    /// The region does not know the session. This request was not executed.
     Expired,
-    /// The number does not follow the session's last one; this request was not executed.
+    /// The sequence number does not follow the session's last one. This request was not executed.
     OutOfOrder,
 }
 
-/// How an operation goes on.
+/// How an operation continues after a response.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Course {
-    /// It is done.
+    /// The operation is complete.
     Done,
-    /// Ask for the next step, after a pause where the network asks for one.
+    /// Call `next` again, after backing off if necessary.
     Again,
-    /// It ends here with an unknown outcome: it may have been executed, or may be later.
+    /// The operation ends with an unknown outcome: it may have been executed, or may be later.
     Unknown,
-    /// It ends here and was not executed: store and clerk disagree about the session, which must
-    /// not happen.
+    /// The operation ends without being executed, because the store and the clerk disagree about
+    /// the session. This indicates a bug.
     Broken,
 }
 
 #[derive(Debug, Clone)]
 struct Session {
     id: Bytes,
-    /// Number of the last operation that was executed.
+    /// Sequence number of the last executed operation.
     last_sequence: u64,
-    /// When it was used last, in operations of this clerk.
+    /// The clerk's operation count when the session was last used.
     used: u64,
 }
 
-/// An operation under way in a session.
+/// The session and sequence number that the current operation is bound to.
 #[derive(Debug, Clone)]
 struct Bound {
-    /// The region whose session it is; it may have been split since.
+    /// The region in which the session was opened. It may have split since.
     region_id: u64,
     session_id: Bytes,
     sequence: u64,
 }
 
-/// The sessions of one clerk and the operation that it is at.
+/// The sessions of one clerk and the state of its current operation.
 #[derive(Debug, Default)]
 pub struct Sessions {
     by_region: BTreeMap<u64, Session>,
     operations: u64,
     bound: Option<Bound>,
-    /// The operation may have been executed.
+    /// Whether the operation may have been executed.
     in_doubt: bool,
-    /// The region to which a request is under way. Without an answer to it the operation is in
-    /// doubt.
+    /// The region to which a request is in flight. The operation is in doubt until the response
+    /// arrives.
     sent_to: Option<u64>,
 }
 
 impl Sessions {
-    /// Begins an operation. An earlier one without a result is given up.
+    /// Starts an operation, abandoning the previous one if it has not finished.
     pub fn begin(&mut self) {
         self.give_up();
         self.operations += 1;
     }
 
-    /// What to send to the region that holds the operation's key.
+    /// Returns the request to send to `region_id`, which contains the operation's key.
     pub fn next(&mut self, region_id: u64) -> Step {
         if !self.in_doubt {
             self.bound = self.by_region.get(&region_id).map(|session| Bound {
@@ -128,7 +130,7 @@ impl Sessions {
         }
     }
 
-    /// A region opened a session.
+    /// Records that a region has opened a session.
     pub fn on_opened(&mut self, region_id: u64, id: Bytes) {
         if self.by_region.len() >= SESSIONS_MAX
             && let Some(oldest) = self
@@ -147,15 +149,15 @@ impl Sessions {
         self.by_region.insert(region_id, session);
     }
 
-    /// Takes the result of sending the operation.
+    /// Handles the result of sending the operation.
     ///
     /// # Panics
-    /// If nothing was sent, or another operation was begun since.
+    /// If no request is in flight for the current operation.
     pub fn on_met(&mut self, met: Met) -> Course {
         let Some(sent_to) = self.sent_to.take() else {
             panic!("{met:?} is a response to an operation that was not sent");
         };
-        // Its number would be given to the next operation, which would get its answer.
+        // Otherwise the next operation would reuse the sequence number and get this response.
         assert!(
             self.bound.is_some(),
             "{met:?} is a response to an operation without a session"
@@ -182,8 +184,8 @@ impl Sessions {
         }
     }
 
-    /// Ends the operation without an answer. True: it may have been executed, or may be
-    /// later; its session is given up, so that its number is not used again.
+    /// Abandons the current operation. Returns true if it may have been executed, or may be later.
+    /// In that case its session is dropped, so that its sequence number is never reused.
     pub fn give_up(&mut self) -> bool {
         let in_doubt = self.in_doubt || self.sent_to.is_some();
         if in_doubt {
@@ -193,13 +195,13 @@ impl Sessions {
         in_doubt
     }
 
-    /// Regions in which a session is open, as far as the clerk knows.
+    /// Returns the number of sessions that the clerk believes to be open.
     #[must_use]
     pub fn count(&self) -> usize {
         self.by_region.len()
     }
 
-    /// The operation was executed in a region.
+    /// Records that the region `executed_in` has executed the operation.
     fn on_executed(&mut self, executed_in: u64) {
         let home = self.bound.as_ref().map(|bound| bound.region_id);
         if home != Some(executed_in) {
@@ -254,18 +256,18 @@ mod tests {
         }
     }
 
-    /// Sessions with one open in region 2, and an operation begun.
+    /// Returns a state with an operation started and a session open in region 2.
     fn opened() -> Sessions {
         let mut sessions = Sessions::default();
         sessions.begin();
         assert_eq!(sessions.next(2), Step::Open);
-        assert_eq!(sessions.next(2), Step::Open, "an answer may be lost");
+        assert_eq!(sessions.next(2), Step::Open, "a response may be lost");
         sessions.on_opened(2, id(1));
         sessions
     }
 
     #[test]
-    fn each_region_has_a_session_whose_numbers_follow_each_other() {
+    fn each_region_has_its_own_session_and_sequence_numbers() {
         let mut sessions = opened();
         for sequence in 1..=3 {
             assert_eq!(sessions.next(2), execute(1, sequence));
@@ -292,10 +294,10 @@ mod tests {
         assert_eq!(sessions.on_met(Met::Executed), Course::Done);
     }
 
-    /// The first attempts never arrived. The region's own copy still waits for number 1, and
-    /// would refuse number 2 for ever.
+    /// The first attempt never reached region 2. Its copy of the session still expects sequence
+    /// number 1, and would refuse number 2 forever.
     #[test]
-    fn session_is_not_used_on_where_its_last_operation_was_not_executed() {
+    fn session_is_dropped_if_another_region_executed_its_operation() {
         let mut sessions = opened();
         assert_eq!(sessions.next(2), execute(1, 1));
         assert_eq!(sessions.on_met(Met::Lost), Course::Again);
@@ -306,9 +308,10 @@ mod tests {
         assert_eq!(sessions.next(7), Step::Open);
     }
 
-    /// A full disk, for example: the caller is told, and what it tries next takes the number.
+    /// For example, the disk is full. The caller gets the error, and its next operation reuses the
+    /// sequence number.
     #[test]
-    fn operation_that_was_refused_for_good_leaves_its_session() {
+    fn permanently_refused_operation_keeps_the_session_open() {
         let mut sessions = opened();
         assert_eq!(sessions.next(2), execute(1, 1));
         assert_eq!(sessions.on_met(Met::Refused), Course::Again);
@@ -318,7 +321,7 @@ mod tests {
     }
 
     #[test]
-    fn operation_that_was_only_refused_may_go_to_another_region() {
+    fn refused_operation_can_be_retried_in_another_region() {
         let mut sessions = opened();
         assert_eq!(sessions.next(2), execute(1, 1));
         assert_eq!(sessions.on_met(Met::Refused), Course::Again);
@@ -327,12 +330,12 @@ mod tests {
         assert_eq!(sessions.next(7), execute(7, 1));
         assert_eq!(sessions.on_met(Met::Executed), Course::Done);
         sessions.begin();
-        // The number was never taken.
+        // Region 2 never consumed sequence number 1.
         assert_eq!(sessions.next(2), execute(1, 1));
     }
 
     #[test]
-    fn expired_session_is_opened_anew_unless_the_operation_is_in_doubt() {
+    fn expired_session_is_reopened_unless_the_operation_is_in_doubt() {
         let mut sessions = opened();
         assert_eq!(sessions.next(2), execute(1, 1));
         assert_eq!(sessions.on_met(Met::Expired), Course::Again);
@@ -347,9 +350,9 @@ mod tests {
     }
 
     #[test]
-    fn number_of_an_abandoned_operation_is_never_used_again() {
+    fn sequence_number_of_an_abandoned_operation_is_never_reused() {
         let mut sessions = opened();
-        // Dropped in the middle: the request is on its way.
+        // The operation is dropped while its request is in flight.
         assert_eq!(sessions.next(2), execute(1, 1));
         sessions.begin();
         assert_eq!(sessions.next(2), Step::Open);
@@ -360,7 +363,7 @@ mod tests {
         sessions.begin();
         assert_eq!(sessions.next(2), Step::Open);
         sessions.on_opened(2, id(3));
-        // One that was refused has used nothing up.
+        // A refused operation does not consume its sequence number.
         assert_eq!(sessions.next(2), execute(3, 1));
         assert_eq!(sessions.on_met(Met::Refused), Course::Again);
         assert!(!sessions.give_up());
@@ -369,7 +372,7 @@ mod tests {
     }
 
     #[test]
-    fn session_that_the_store_sees_otherwise_is_given_up() {
+    fn session_is_dropped_after_a_sequence_mismatch() {
         let mut sessions = opened();
         assert_eq!(sessions.next(2), execute(1, 1));
         assert_eq!(sessions.on_met(Met::OutOfOrder), Course::Broken);
@@ -377,7 +380,7 @@ mod tests {
     }
 
     #[test]
-    fn sessions_are_bounded() {
+    fn number_of_sessions_is_bounded() {
         let mut sessions = Sessions::default();
         for region_id in 1..=SESSIONS_MAX as u64 + 10 {
             sessions.begin();

@@ -1,15 +1,17 @@
-//! Writes that are executed exactly once, however often they have to be sent.
+//! Writes that are executed exactly once, no matter how often they are retried.
 //!
-//! A clerk opens a session in each region that it writes to and numbers its operations
-//! there. The region keeps the last number with its answer. An operation that is sent
-//! again, to the next leader or after a lost answer, gets that answer and is not executed
-//! again. So a clerk can retry where a raw call must stop with an unknown outcome.
+//! A clerk opens a session in each region that it writes to, and gives each operation a sequence
+//! number. The region remembers the last sequence number and its response. If the operation is sent
+//! again, after a leader change or a lost response, the region returns the remembered response
+//! instead of executing it twice. A clerk can therefore retry where a plain raw call has to report
+//! an unknown outcome.
 //!
-//! A session that was not used for a while expires (`session.ttl`). Then the clerk opens another
-//! one, unless it had sent the operation before: such an operation ends in [`Error::Unknown`].
-//! So does one that is in doubt when its time is over.
+//! An idle session expires after `session.ttl`, and the clerk then opens a new one. If an earlier
+//! attempt of the current operation may have been executed, the operation returns
+//! [`Error::Unknown`] instead. It also returns that error if it times out while its outcome is in
+//! doubt.
 //!
-//! Elsewhere: what is sent when ([`course`]), the table of sessions (`strata_raftstore`).
+//! The retry logic is in [`course`], and the server's session table is in `strata_raftstore`.
 
 pub mod course;
 
@@ -28,15 +30,17 @@ use strata_proto::stratapb::{
     clerk_client::ClerkClient, data_command::Body, execute_response, session_answer,
 };
 
-/// Writes raw keys exactly once. It does one operation at a time; take several clerks for
-/// several at once, they share connections and region cache with their [`RawClient`].
+/// Writes raw keys exactly once.
+///
+/// A clerk runs one operation at a time. For concurrency, create several clerks from clones of one
+/// [`RawClient`]; they share its connections and region cache.
 pub struct Clerk {
     client: RawClient,
     sessions: Sessions,
 }
 
 impl Clerk {
-    /// A clerk over an open connection. Opens nothing before the first write.
+    /// Creates a clerk that uses `client`. No session is opened until the first write.
     pub fn new(client: RawClient) -> Self {
         Clerk {
             client,
@@ -44,27 +48,29 @@ impl Clerk {
         }
     }
 
-    /// The value of a key, or `None`; linearizable. Reading needs no session.
+    /// Returns the value of a key, or `None` if it does not exist. Reads are linearizable and need
+    /// no session.
     ///
     /// # Errors
-    /// As [`RawClient::get`].
+    /// Same as [`RawClient::get`].
     pub async fn get(&self, key: &[u8]) -> Result<Option<Bytes>> {
         self.client.get(key).await
     }
 
-    /// Writes a key, for good.
+    /// Writes a key that never expires.
     ///
     /// # Errors
-    /// [`Error::Refused`] and [`Error::EntryTooLarge`] for what no store takes, [`Error::Exhausted`] when
-    /// the time is over and nothing was executed, [`Error::Unknown`] when it may have been executed.
+    /// [`Error::Refused`] or [`Error::EntryTooLarge`] if the store rejects the write,
+    /// [`Error::Exhausted`] if it timed out without being executed, and [`Error::Unknown`] if it
+    /// may have been executed.
     pub async fn put(&mut self, key: &[u8], value: impl Into<Bytes>) -> Result<()> {
         self.put_with_ttl(key, value, 0).await
     }
 
-    /// Writes a key for `ttl` seconds; 0: for good.
+    /// Writes a key that expires after `ttl` seconds, or never if `ttl` is 0.
     ///
     /// # Errors
-    /// As [`Self::put`].
+    /// Same as [`Self::put`].
     pub async fn put_with_ttl(
         &mut self,
         key: &[u8],
@@ -74,20 +80,20 @@ impl Clerk {
         self.write(key, Some(value.into()), ttl).await
     }
 
-    /// Removes a key; one that is absent already is removed too.
+    /// Deletes a key. Deleting a key that does not exist succeeds.
     ///
     /// # Errors
-    /// As [`Self::put`].
+    /// Same as [`Self::put`].
     pub async fn delete(&mut self, key: &[u8]) -> Result<()> {
         self.write(key, None, 0).await
     }
 
-    /// Appends to the value of a key, which keeps its expiry; an absent key becomes the
-    /// appended bytes.
+    /// Appends to the value of a key, and keeps its expiry time. A key that does not exist is
+    /// created.
     ///
     /// # Errors
-    /// As [`Self::put`]; [`Error::Refused`] when the whole value would be larger than an
-    /// entry of the log may be.
+    /// Same as [`Self::put`], plus [`Error::Refused`] if the resulting value would exceed the
+    /// maximum size of a log entry.
     pub async fn append(&mut self, key: &[u8], value: impl Into<Bytes>) -> Result<()> {
         let body = Body::Append(AppendCommand {
             space: RawSpace::RawV1.into(),
@@ -98,11 +104,11 @@ impl Clerk {
         self.execute(key, body).await.and_then(executed)
     }
 
-    /// Writes `value` if the key holds `expected` (`None`: is absent), and says what it
-    /// held.
+    /// Writes `value` if the key's current value is `expected`, where `None` means that the key
+    /// must not exist. Returns whether the swap succeeded, and the previous value.
     ///
     /// # Errors
-    /// As [`Self::put`].
+    /// Same as [`Self::put`].
     pub async fn compare_and_swap(
         &mut self,
         key: &[u8],
@@ -189,7 +195,7 @@ impl Clerk {
                 client.open_session(timed(request, call.time)).await
             }
         };
-        // Opening it twice does no harm, so a lost answer leaves nothing in doubt.
+        // Opening a session twice is harmless, so it is retried like a read.
         let core = &self.client.core;
         if let Some(response) = core.attempt(route, Kind::Read, budget, opening).await? {
             self.sessions
@@ -198,7 +204,7 @@ impl Clerk {
         Ok(())
     }
 
-    /// Sends the operation once. `None`: it is to be sent again.
+    /// Sends the operation once. Returns `None` if it should be retried.
     async fn send(
         &mut self,
         route: &Arc<Route>,
@@ -223,7 +229,7 @@ impl Clerk {
         if let Err(Error::Refused { .. } | Error::EntryTooLarge { .. }) = &response
             && !budget.is_unknown()
         {
-            // Nothing has happened: the number is free, and the session goes on.
+            // Nothing was executed, so the sequence number is unused and the session stays valid.
             self.sessions.on_met(Met::Refused);
         }
         let response = response?;
@@ -236,7 +242,7 @@ impl Clerk {
             self.sessions.on_met(met);
             return Ok(None);
         };
-        let (met, what) = match outcome {
+        let (met, reason) = match outcome {
             Some(execute_response::Outcome::Answer(response)) => {
                 self.sessions.on_met(Met::Executed);
                 return Ok(Some(response));
@@ -251,7 +257,7 @@ impl Clerk {
                     mismatch.sequence, mismatch.last_sequence
                 ),
             ),
-            // Nothing says whether it was executed.
+            // The response does not say whether the operation was executed.
             None => {
                 return Err(Error::Unknown {
                     last: "the response contains no result".into(),
@@ -260,14 +266,14 @@ impl Clerk {
         };
         match self.sessions.on_met(met) {
             Course::Again => {
-                budget.note(what);
-                // If more clerks write than the region keeps sessions for, each new session evicts
-                // another.
+                budget.note(reason);
+                // Back off: with more clerks than the region has session slots, each new session
+                // evicts another.
                 budget.pause(Duration::ZERO).await;
                 Ok(None)
             }
-            Course::Unknown => Err(Error::Unknown { last: what }),
-            Course::Broken | Course::Done => Err(budget.close_with(Error::Malformed(what))),
+            Course::Unknown => Err(Error::Unknown { last: reason }),
+            Course::Broken | Course::Done => Err(budget.final_error(Error::Malformed(reason))),
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Routes requests to regions and retries them until a deadline.
 //!
-//! Sorted keys are cut into batches, which are sent concurrently. Each batch looks its region up again for
-//! every attempt, so after a split it continues as several consecutive requests.
+//! Sorted keys are split into batches, which are sent concurrently. Each batch looks up its region
+//! again for every attempt, so after a split it continues as several consecutive requests.
 
 use super::backend::{Command, Failure, Position};
 use super::keys::encode;
@@ -13,14 +13,15 @@ use std::sync::Arc;
 use std::time::Duration;
 use strata_proto::kvrpcpb;
 
-/// Bytes of keys and values at which a batch is full.
+/// Size limit of a batch, in bytes of keys and values.
 const BATCH_BYTES: usize = 16 << 10;
-/// Batches of one operation that are in flight at a time.
+/// Maximum number of batches of one operation that are in flight at a time.
 const BATCHES_IN_FLIGHT: usize = 16;
-/// Failed attempts that are repeated without backoff: most have only met a stale route.
+/// Number of failed attempts that are retried without backoff. Most fail only because of a stale
+/// route.
 const IMMEDIATE_RETRIES: u32 = 2;
 
-/// Something that is sent to the region of its key.
+/// A key or mutation, which is routed to the region that contains its key.
 pub(super) trait Item: Sync {
     fn key(&self) -> &Bytes;
     fn size(&self) -> usize;
@@ -46,17 +47,17 @@ impl Item for kvrpcpb::Mutation {
     }
 }
 
-/// The attempts of one step of an operation.
+/// The retry state of one step of an operation.
 pub(super) struct Attempts<'a> {
     pub(super) client: &'a TxnClient,
     deadline: Duration,
-    /// When waiting for locks ends, if the client has a lock timeout.
+    /// Deadline for waiting on locks, if the client has a lock timeout.
     lock_deadline: Option<Duration>,
     backoff: Duration,
     failures: u32,
-    /// Most items in a request. Halved when one was too large.
+    /// Maximum number of items in a request. Halved whenever a request is too large.
     items_max: usize,
-    /// Set once a request may have been executed without a response, and never cleared.
+    /// Set to the reason once the outcome of a request is unknown, and never cleared.
     pub(super) lost: Option<String>,
     /// Transactions that cannot commit at or before the timestamp of this read.
     pub(super) ignored_locks: Vec<u64>,
@@ -78,7 +79,7 @@ impl<'a> Attempts<'a> {
         attempts
     }
 
-    /// Grants the full timeout again, after progress.
+    /// Resets the deadlines and the backoff after progress was made.
     pub(super) fn restart(&mut self) {
         let options = self.client.options();
         let now = self.client.backend().now();
@@ -93,7 +94,7 @@ impl<'a> Attempts<'a> {
         self.deadline.saturating_sub(self.client.backend().now())
     }
 
-    /// Fails with `error` after the deadline.
+    /// Fails with `error` if the deadline has passed.
     pub(super) fn or_fail(&self, error: TxnError) -> TxnResult<()> {
         if self.left().is_zero() {
             return Err(error);
@@ -101,14 +102,14 @@ impl<'a> Attempts<'a> {
         Ok(())
     }
 
-    /// Waits before the next attempt. Fails with `error` if that reaches the deadline.
+    /// Backs off before the next attempt. Fails with `error` if the deadline is reached.
     pub(super) async fn back_off(&mut self, error: TxnError) -> TxnResult<()> {
         let pause = self.client.next_pause(&mut self.backoff);
         self.client.backend().sleep(pause.min(self.left())).await;
         self.or_fail(error)
     }
 
-    /// What remains of the client's lock timeout, if it has one.
+    /// Returns the remainder of the client's lock timeout, if it has one.
     pub(super) fn lock_time_left(&self) -> Option<Duration> {
         let now = self.client.backend().now();
         Some(self.lock_deadline?.saturating_sub(now))
@@ -125,7 +126,7 @@ impl<'a> Attempts<'a> {
         let (backend, options) = (self.client.backend(), self.client.options());
         let pause = self.client.next_pause(&mut self.backoff);
         backend.sleep(pause.min(left)).await;
-        // With only the rest of the time, the last request would time out and hide the lock.
+        // Reset the deadline. Otherwise the last request could time out and hide the lock error.
         self.deadline = backend.now().saturating_add(options.operation_timeout);
         Ok(())
     }
@@ -162,7 +163,7 @@ impl<'a> Attempts<'a> {
         }
     }
 
-    /// Makes one attempt. `None`: locate the region and try again.
+    /// Makes one attempt. Returns `None` if the caller should locate the region again and retry.
     pub(super) async fn send<C: Command>(
         &mut self,
         route: Arc<Route>,
@@ -192,7 +193,8 @@ impl<'a> Attempts<'a> {
         Ok(None)
     }
 
-    /// The leading items that fit one request, and their region. `items` is sorted and not empty.
+    /// Returns the leading items that fit in one request, and their region. `items` must be sorted
+    /// and not empty.
     async fn first_batch<'i, I: Item>(
         &mut self,
         items: &'i [I],
@@ -208,8 +210,8 @@ impl<'a> Attempts<'a> {
         Ok((route, &items[..=others]))
     }
 
-    /// Sends the leading items that fit one request until it has a response, and returns them with it.
-    /// `items` is sorted and not empty.
+    /// Sends the leading items that fit in one request, retrying until there is a response. Returns
+    /// those items and the response. `items` must be sorted and not empty.
     pub(super) async fn send_first<'i, I: Item, C: Command>(
         &mut self,
         items: &'i [I],
@@ -226,7 +228,7 @@ impl<'a> Attempts<'a> {
         }
     }
 
-    /// Sends a command to the region of `key` until it has a response.
+    /// Sends a command to the region that contains `key`, retrying until there is a response.
     pub(super) async fn send_to<C: Command>(
         &mut self,
         key: &Bytes,
@@ -238,7 +240,7 @@ impl<'a> Attempts<'a> {
 }
 
 impl TxnClient {
-    /// Cuts sorted items by region and size.
+    /// Splits sorted items into batches by region and size.
     pub(super) async fn batches<'i, I: Item>(&self, mut items: &'i [I]) -> TxnResult<Vec<&'i [I]>> {
         if items.len() == 1 {
             return Ok(vec![items]);
@@ -280,8 +282,8 @@ impl TxnClient {
     }
 }
 
-/// Runs tasks, a bounded number at a time, and returns their results in the order of completion. After
-/// one has failed no more are started, but those in flight are awaited: their outcome matters.
+/// Runs tasks with bounded concurrency, and returns their results in order of completion. After a
+/// failure no new tasks start, but those in flight are awaited, because their outcome matters.
 pub(super) async fn concurrently<F: Future>(
     tasks: Vec<F>,
     has_failed: fn(&F::Output) -> bool,

@@ -1,4 +1,5 @@
-//! What transactions need from their environment. Not a stable API: it exists for the simulator.
+//! The interface between transactions and their environment. It exists for the simulator, and is
+//! not a stable API.
 
 use crate::Route;
 use bytes::Bytes;
@@ -10,22 +11,25 @@ pub use futures::future::BoxFuture;
 pub use strata_proto::tikvpb::batch_commands_request::request::Cmd as Request;
 pub use strata_proto::tikvpb::batch_commands_response::response::Cmd as Response;
 
-/// The cluster, a clock and an executor.
+/// Provides access to the cluster, a clock and an executor.
 ///
-/// A call may make a single attempt: the caller retries with backoff. It should end within its `timeout`.
+/// A method need not retry, because the caller retries with backoff. It should return within its
+/// `timeout`.
 pub trait Backend: Send + Sync {
-    /// A timestamp that was allocated after this call began.
+    /// Returns a timestamp that was allocated after this call began.
     fn timestamp(&self, timeout: Duration) -> BoxFuture<'_, Result<u64, Failure>>;
 
-    /// The region at a position, and its leader. The route may be stale, but must cover the position.
+    /// Returns the region at a position, with its leader. The route may be stale, but must cover
+    /// the position.
     fn locate(
         &self,
         position: Position,
         timeout: Duration,
     ) -> BoxFuture<'_, Result<Arc<Route>, Failure>>;
 
-    /// Sends a request, whose context is complete, to the route's leader, at most once. A region error is
-    /// returned as a failure (see [`take_region_error`]), after correcting any cached route.
+    /// Sends a request to the route's leader at most once. The request's context is already filled
+    /// in. A region error must update any cached route and be returned as a failure (see
+    /// [`take_region_error`]).
     fn send(
         &self,
         route: Arc<Route>,
@@ -33,12 +37,13 @@ pub trait Backend: Send + Sync {
         timeout: Duration,
     ) -> BoxFuture<'_, Result<Response, Failure>>;
 
-    /// The cluster ID that requests carry, so that the stores of another cluster refuse them; 0: none.
+    /// Returns the cluster ID to put in requests, so that stores of another cluster refuse them.
+    /// Zero means no ID.
     fn cluster_id(&self) -> u64 {
         0
     }
 
-    /// Monotonic time since an arbitrary origin.
+    /// Returns the monotonic time since an arbitrary origin.
     fn now(&self) -> Duration;
 
     /// Completes after `duration`.
@@ -49,25 +54,25 @@ pub trait Backend: Send + Sync {
     fn spawn(&self, task: BoxFuture<'static, ()>);
 }
 
-/// A place in the key space. Keys are in the memcomparable encoding, like region boundaries.
+/// A position in the key space. Keys use the memcomparable encoding, like region boundaries.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Position {
-    /// This key.
+    /// Exactly this key.
     At(Bytes),
-    /// The keys just below this one; empty: the end of the key space.
+    /// The keys just below this one. An empty key means the end of the key space.
     Before(Bytes),
 }
 
-/// Why a call has no response.
+/// Why a call failed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Failure {
-    /// It was not executed and never will be. Another attempt may succeed.
+    /// The request was not executed and never will be. A retry may succeed.
     Retry(String),
-    /// It may have been executed, or may be executed later.
+    /// The request may have been executed, or may be executed later.
     Unknown(String),
-    /// It was not executed, because the request or its response is too large.
+    /// The request was not executed, because it or its response is too large.
     TooLarge,
-    /// It was not executed, and another attempt would fail too.
+    /// The request was not executed, and a retry would fail too.
     Fatal(String),
 }
 
@@ -83,14 +88,15 @@ impl From<&errorpb::Error> for Failure {
     }
 }
 
-/// A request with the type of its response.
+/// A request type, associated with its response type.
 pub(super) trait Command: Send {
     type Response: Send;
     fn into_request(self, context: kvrpcpb::Context) -> Request;
     fn from_response(response: Response) -> Option<Self::Response>;
 }
 
-/// Passes every command that transactions send to a macro: variant, request, response and gRPC method.
+/// Invokes a macro with the variant, request type, response type and gRPC method of each
+/// transactional command.
 macro_rules! with_commands {
     ($apply:ident) => {
         $apply! {

@@ -1,26 +1,29 @@
-//! Cleanup that a caller need not wait for: committing secondary keys and releasing locks.
+//! Cleanup that the caller does not need to wait for: committing secondary keys and releasing
+//! locks.
 //!
-//! It only saves others time. If it fails or never runs, whoever meets the locks resolves them.
+//! Cleanup only saves other clients time. If it fails or never runs, the next transaction that
+//! encounters the locks resolves them.
 
 use super::TxnClient;
 use futures::channel::oneshot;
 use parking_lot::Mutex;
 
-/// Cleanups of one client in the background. Beyond that, callers do their own, which slows them down.
+/// Maximum number of background cleanups per client. Beyond that, callers run their cleanup inline,
+/// which applies backpressure.
 const TASKS_MAX: usize = 4096;
 
-/// The cleanups that are running.
+/// Tracks the running cleanups.
 #[derive(Default)]
 pub(super) struct Background(Mutex<State>);
 
 #[derive(Default)]
 struct State {
     running: usize,
-    /// Dropped when nothing is running.
+    /// Dropped to wake up `flush` when the last cleanup ends.
     waiters: Vec<oneshot::Sender<()>>,
 }
 
-/// Counts a task until it ends or is dropped.
+/// A guard that counts a task as running until the task ends or is dropped.
 struct Running(TxnClient);
 
 impl Drop for Running {
@@ -63,8 +66,8 @@ impl TxnClient {
 
     /// Waits until finished transactions have released their locks, which they do in the background.
     ///
-    /// Call it before the process exits. Commits are durable without it, but other clients may have to
-    /// wait for their locks to expire.
+    /// Call this before the process exits. Commits are durable without it, but other clients may
+    /// have to wait for leftover locks to expire.
     pub async fn flush(&self) {
         let (waiter, idle) = oneshot::channel();
         {

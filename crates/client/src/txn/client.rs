@@ -35,15 +35,15 @@ impl TxnClient {
     /// Connects to a cluster through one or more of its nodes, for API v1.
     ///
     /// # Errors
-    /// As [`Scheduler::connect`].
+    /// Same as [`Scheduler::connect`].
     pub async fn connect<S: AsRef<str>>(endpoints: &[S], options: Options) -> Result<Self> {
         Self::connect_with(endpoints, options, None).await
     }
 
-    /// As [`TxnClient::connect`], with TLS if there are certificates.
+    /// Like [`TxnClient::connect`], but uses TLS if `security` is set.
     ///
     /// # Errors
-    /// As [`Scheduler::connect`].
+    /// Same as [`Scheduler::connect`].
     pub async fn connect_with<S: AsRef<str>>(
         endpoints: &[S],
         options: Options,
@@ -53,16 +53,16 @@ impl TxnClient {
         Ok(Self::new(scheduler))
     }
 
-    /// A client over an open connection, with its own region cache.
+    /// Creates a client that uses the connections of `scheduler` and has its own region cache.
     ///
     /// # Panics
-    /// Outside a tokio runtime.
+    /// If called outside a tokio runtime.
     pub fn new(scheduler: Scheduler) -> Self {
         let options = scheduler.options().clone();
         Self::with_backend(Arc::new(Grpc::start(scheduler)), options)
     }
 
-    /// A client over any backend. Of the options it uses the timeouts, the pauses and the seed.
+    /// Creates a client on any backend. Only the timeouts, backoff and seed of `options` are used.
     #[doc(hidden)]
     pub fn with_backend(backend: Arc<dyn Backend>, options: Options) -> Self {
         let shared = Shared {
@@ -78,25 +78,28 @@ impl TxnClient {
         }
     }
 
-    /// This client for the key space of another API version.
+    /// Selects the API version, which determines the key space.
     #[must_use]
     pub fn with_api_version(mut self, api: ApiVersion) -> Self {
         self.api = api;
         self
     }
 
-    /// This client with a limit on waiting for other transactions' locks, instead of the operation timeout.
+    /// Sets how long to wait for other transactions' locks. By default, the operation timeout
+    /// applies.
     ///
-    /// A call that is still blocked after `timeout` fails with [`TxnError::Locked`]. So does, without waiting,
-    /// a commit that must yield to a lock. [`Self::run_with`] retries after that error until `timeout` has
-    /// elapsed since it was called, regardless of [`TxnOptions::attempts`].
+    /// A call that is still blocked after `timeout` fails with [`TxnError::Locked`]. A commit that
+    /// must yield to a lock fails with the same error immediately. [`Self::run_with`] retries after
+    /// that error until `timeout` has elapsed since it was called, regardless of
+    /// [`TxnOptions::attempts`].
     #[must_use]
     pub fn with_lock_timeout(mut self, timeout: Duration) -> Self {
         self.lock_timeout = Some(timeout);
         self
     }
 
-    /// A new timestamp. A snapshot at it contains every commit that has returned before this call.
+    /// Returns a new timestamp. A snapshot at this timestamp includes every commit that returned
+    /// before this call.
     ///
     /// # Errors
     /// [`super::TxnError::Unavailable`] if the scheduler has no leader.
@@ -105,11 +108,12 @@ impl TxnClient {
         Ok(Timestamp::from_version(version))
     }
 
-    /// A read-only view of the data at a timestamp. Its reads are refused if the timestamp has been garbage
-    /// collected, or lies more than a second in the future.
+    /// Returns a read-only view of the data at a timestamp. Reads are refused if the timestamp has
+    /// been garbage collected, or is more than a second in the future.
     ///
-    /// Pass a timestamp from [`Self::timestamp`] or an earlier one, not the local clock. A read ahead of the
-    /// cluster's time moves later commits beyond it, where other readers miss them until that time has come.
+    /// Pass a timestamp from [`Self::timestamp`] or an earlier one, rather than one from the local
+    /// clock. Reading ahead of the cluster's time pushes later commits into the future, and other
+    /// readers do not see them until the cluster's time catches up.
     pub fn snapshot(&self, timestamp: Timestamp) -> Snapshot {
         Snapshot::new(self.clone(), timestamp.version())
     }
@@ -117,15 +121,15 @@ impl TxnClient {
     /// Begins an optimistic transaction.
     ///
     /// # Errors
-    /// As [`Self::timestamp`].
+    /// Same as [`Self::timestamp`].
     pub async fn begin(&self) -> TxnResult<Transaction> {
         self.begin_with(TxnOptions::default()).await
     }
 
-    /// Begins a transaction.
+    /// Begins a transaction with the given options.
     ///
     /// # Errors
-    /// As [`Self::timestamp`].
+    /// Same as [`Self::timestamp`].
     pub async fn begin_with(&self, options: TxnOptions) -> TxnResult<Transaction> {
         let time = self.backend().now();
         let version = Attempts::new(self).timestamp().await?;
@@ -140,7 +144,7 @@ impl TxnClient {
     /// Runs `body` in an optimistic transaction and commits it; see [`Self::run_with`].
     ///
     /// # Errors
-    /// As [`Self::run_with`].
+    /// Same as [`Self::run_with`].
     pub async fn run<T>(
         &self,
         body: impl AsyncFnMut(&mut Transaction) -> TxnResult<T>,
@@ -148,11 +152,12 @@ impl TxnClient {
         self.run_with(TxnOptions::default(), body).await
     }
 
-    /// Runs `body` in a transaction and commits it. After a conflict it runs `body` again in a new
-    /// transaction, up to [`TxnOptions::attempts`] times in all. At most one of them is committed.
+    /// Runs `body` in a transaction and commits it. After a conflict, runs `body` again in a new
+    /// transaction, up to [`TxnOptions::attempts`] times in total. At most one attempt commits.
     ///
     /// # Errors
-    /// The first error of `body` or the commit that is not a conflict, or the last conflict.
+    /// Returns the first error from `body` or the commit that is not a conflict, or the last
+    /// conflict if all attempts fail.
     pub async fn run_with<T>(
         &self,
         options: TxnOptions,
@@ -202,7 +207,7 @@ impl TxnClient {
         &self.shared.background
     }
 
-    /// A random pause in the upper half of `backoff`, which is then doubled.
+    /// Returns a random pause between 50 and 100 % of `backoff`, and doubles `backoff`.
     pub(super) fn next_pause(&self, backoff: &mut Duration) -> Duration {
         let range = *backoff / 2..=*backoff;
         *backoff = backoff.saturating_mul(2).min(self.options().pause_max);

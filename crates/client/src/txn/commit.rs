@@ -1,4 +1,4 @@
-//! The three commit protocols.
+//! The three commit protocols: two-phase, async and one-phase (1PC).
 //!
 //! ```text
 //! prewrite all keys -+- the store has committed them (1PC) -------------------------> done
@@ -7,10 +7,10 @@
 //!                                                   done; commit the other keys in the background
 //! ```
 //!
-//! The *deciding* requests are the commit of the primary, or all prewrites of an async or one-phase commit.
-//! Once one of them has lost its response, no later error proves that the transaction has failed: garbage
-//! collection may have removed the evidence of its success. The outcome is then unknown, and the locks
-//! are left to whoever meets them.
+//! The *deciding* requests are the commit of the primary or, in an async or one-phase commit, all
+//! prewrites. Once the response to a deciding request is lost, no later error proves that the
+//! transaction failed, because garbage collection may have removed the evidence of its success. The
+//! outcome is then unknown, and the locks are left for other transactions to resolve.
 
 use super::attempts::{Attempts, concurrently};
 use super::heartbeat::{Heartbeat, Start};
@@ -22,9 +22,9 @@ use bytes::Bytes;
 use strata_proto::kvrpcpb::prewrite_request::PessimisticAction;
 use strata_proto::kvrpcpb::{self, LockInfo, Mutation};
 
-/// Most keys of an async commit. Its primary lock lists them all.
+/// Maximum number of keys in an async commit, whose primary lock lists them all.
 const ASYNC_KEYS_MAX: usize = 256;
-/// Most bytes of these keys.
+/// Maximum total size of the keys in an async commit.
 const ASYNC_KEY_BYTES_MAX: usize = 4 << 10;
 
 /// One transaction's commit.
@@ -32,12 +32,12 @@ pub(super) struct Commit<'a> {
     pub(super) client: &'a TxnClient,
     pub(super) start: Start,
     pub(super) options: &'a TxnOptions,
-    /// Sorted, not empty, and including the primary.
+    /// The mutations, sorted by key. Never empty, and always includes the primary.
     pub(super) mutations: &'a [Mutation],
     pub(super) pessimistic: Option<Held>,
 }
 
-/// What all prewrites of a transaction share.
+/// The parameters that all prewrites of a transaction share.
 struct Plan {
     use_async_commit: bool,
     min_commit_ts: u64,
@@ -47,23 +47,23 @@ struct Plan {
 /// The result of prewriting one batch.
 #[derive(Default)]
 struct Prewritten<'a> {
-    /// The mutations that may have become locks.
+    /// The mutations whose keys may now be locked.
     locked: &'a [Mutation],
-    /// The highest of its responses.
+    /// The highest `min_commit_ts` in the batch's responses.
     min_commit_ts: u64,
-    /// A store wrote ordinary locks.
+    /// Whether a store wrote ordinary two-phase locks.
     two_phase: bool,
-    /// Not 0: the transaction is committed.
+    /// Nonzero if the transaction was committed in one phase.
     one_pc_commit_ts: u64,
     error: Option<TxnError>,
-    /// Why a request has no response.
+    /// Set to the reason if a response was lost.
     lost: Option<String>,
 }
 
 impl<'a> Commit<'a> {
-    /// Returns the commit timestamp.
+    /// Commits the transaction and returns the commit timestamp.
     pub(super) async fn run(&self) -> TxnResult<u64> {
-        // A pessimistic transaction is sending heartbeats already.
+        // A pessimistic transaction is already sending heartbeats.
         let _heartbeat = (self.pessimistic.is_none())
             .then(|| Heartbeat::start(self.client, self.start, self.primary().clone()));
         let mut batches = Vec::new();
@@ -118,13 +118,15 @@ impl<'a> Commit<'a> {
     }
 
     async fn plan(&self) -> TxnResult<Plan> {
-        // 1PC has the same limits, because it continues as an async commit if its region splits. Only then
-        // does the store report the timestamp of an earlier attempt that has committed.
+        // 1PC has the same limits as async commit, because it falls back to async commit if its
+        // region splits. Also, a store reports the timestamp of an earlier attempt that committed
+        // only if async commit is enabled.
         let key_bytes = self.mutations.iter().map(|mutation| mutation.key.len());
         let use_async_commit = self.options.commit_mode != CommitMode::TwoPhase
             && self.mutations.len() <= ASYNC_KEYS_MAX
             && key_bytes.sum::<usize>() <= ASYNC_KEY_BYTES_MAX;
-        // Even two phases name a minimum: readers raise it instead of waiting for the commit.
+        // A two-phase commit also sets `min_commit_ts`, so that readers can push it instead of
+        // waiting.
         let mut after = self.start.version.max(self.for_update_version());
         let mut max_commit_ts = 0;
         if use_async_commit {
@@ -210,8 +212,9 @@ impl<'a> Commit<'a> {
         Ok(())
     }
 
-    /// Waits only for the commits of older transactions, which may have taken effect before this one began.
-    /// Any other live lock is about to become a conflict, and waiting for it could deadlock.
+    /// Handles the locks that a prewrite encountered. Waits only for the commits of older
+    /// transactions, which may have taken effect before this one began. Any other live lock is
+    /// about to become a conflict, and waiting for it could deadlock.
     async fn on_locks(&self, attempts: &mut Attempts<'_>, locks: Vec<LockInfo>) -> TxnResult<()> {
         let api = self.client.api;
         attempts.or_fail(api.locked(&locks[0]))?;
@@ -231,7 +234,7 @@ impl<'a> Commit<'a> {
         }
     }
 
-    /// Commits the primary with the keys that fit the same request, and removes them from `keys`.
+    /// Commits the primary and the keys that fit in the same request, and removes them from `keys`.
     async fn commit_primary(&self, keys: &mut Vec<Bytes>, minimum: u64) -> TxnResult<u64> {
         let mut attempts = Attempts::new(self.client);
         let result = self.send_commit(&mut attempts, keys, minimum).await;
@@ -254,7 +257,8 @@ impl<'a> Commit<'a> {
                 keys.drain(first..end);
                 return Ok(version);
             };
-            // A reader has raised the lock's minimum, so no attempt with this timestamp can succeed any more.
+            // A reader pushed the lock's `min_commit_ts`, so this timestamp can never commit. Retry
+            // with a new one.
             let Some(expired) = &error.commit_ts_expired else {
                 return Err(self.client.api.error(&error));
             };
@@ -287,7 +291,8 @@ impl<'a> Commit<'a> {
     }
 }
 
-/// An async commit has certainly failed only if one of its keys was never locked and never will be.
+/// Returns the combined result of the prewrites. An async commit has certainly failed only if one
+/// of its keys was never locked and never will be.
 fn check_prewrites(batches: &[Prewritten<'_>], are_deciding: bool) -> TxnResult<()> {
     let mut result = Ok(());
     for batch in batches {

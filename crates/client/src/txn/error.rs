@@ -1,4 +1,4 @@
-//! Why a transaction failed. Every message is one line, which the command line prints unchanged.
+//! Transaction errors. Each message is one line, which the command line prints verbatim.
 
 use crate::Error;
 use bytes::Bytes;
@@ -14,46 +14,47 @@ pub enum TxnError {
     /// Another transaction has written the key since this one began, or is writing it.
     #[error("write conflict on key \"{}\": retry the transaction", key.escape_ascii())]
     Conflict {
-        /// The key.
+        /// The conflicting key.
         key: Bytes,
     },
-    /// Waiting for the key's lock would never end.
+    /// Waiting for the key's lock would cause a deadlock.
     #[error("deadlock on key \"{}\": retry the transaction", key.escape_ascii())]
     Deadlock {
-        /// The key.
+        /// The key that the transaction tried to lock.
         key: Bytes,
     },
     /// A live transaction held the key's lock for the whole operation timeout, or the client's
     /// [lock timeout](super::TxnClient::with_lock_timeout).
     #[error("key \"{}\" is locked by transaction {holder}: try again later", key.escape_ascii())]
     Locked {
-        /// The key.
+        /// The locked key.
         key: Bytes,
-        /// Start timestamp of that transaction.
+        /// Start timestamp of the transaction that holds the lock.
         holder: u64,
     },
     /// The transaction's locks expired, and another client rolled it back.
     #[error("the transaction was rolled back after its locks expired: retry it")]
     RolledBack,
-    /// An inserted key has a value.
+    /// An insert failed because the key already has a value.
     #[error("key \"{}\" already exists", key.escape_ascii())]
     AlreadyExists {
-        /// The key.
+        /// The existing key.
         key: Bytes,
     },
     /// The cluster refused the request, for example because its timestamp has been garbage collected.
     #[error("refused: {0}")]
     Refused(String),
-    /// A single key and value exceed the size of a request or response.
+    /// A single key and its value exceed the maximum size of a request or response.
     #[error("a key and its value exceed the maximum entry size: use a smaller value")]
     TooLarge,
-    /// No store could execute this call. Nothing was sent.
+    /// An argument is invalid. The request was not sent.
     #[error("{0}")]
     InvalidArgument(String),
-    /// The operation timeout elapsed. Holds the last failure.
+    /// The operation timed out. The string describes the last failure.
     #[error("no response in time ({0}): see `strata status`, and try again")]
     Unavailable(String),
-    /// The transaction may be committed, may be committed later, or never; in any case atomically.
+    /// The outcome of the commit is unknown. The transaction may have committed, may commit later,
+    /// or may never commit. In every case, it is atomic.
     #[error(
         "outcome unknown, the transaction may or may not be committed ({0}): read one of its keys to find out"
     )]
@@ -64,7 +65,8 @@ pub enum TxnError {
 }
 
 impl TxnError {
-    /// True if another transaction got in the way, so that running this one again may succeed.
+    /// Returns whether another transaction caused the failure, so that running this one again may
+    /// succeed.
     pub fn is_conflict(&self) -> bool {
         matches!(
             self,

@@ -1,7 +1,8 @@
-//! The backend for a real cluster: tokio, and the region cache and connections that raw calls use.
+//! The backend for a real cluster. It runs on tokio, with the same region cache and connection code
+//! as raw calls.
 //!
-//! One task owns the stream of timestamps. While a request is in flight, callers queue, and the next
-//! request serves them all. Nobody gets a timestamp that was requested before their call.
+//! One task owns the timestamp stream. While a request is in flight, callers queue up, and the next
+//! request serves them all. A caller never gets a timestamp that was requested before its call.
 
 use super::backend::{
     Backend, BoxFuture, Failure, Position, Request, Response, take_region_error, with_commands,
@@ -19,7 +20,7 @@ use tokio::runtime::Handle;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
-/// Most timestamps in one request, and most callers in the queue. Further callers wait for room.
+/// Maximum number of timestamps in one request, and capacity of the queue. Further callers wait.
 const TIMESTAMPS_MAX: usize = 4096;
 
 type Waiter = oneshot::Sender<Result<u64, Failure>>;
@@ -50,7 +51,7 @@ impl Grpc {
         self.core.scheduler.budget().limited_to(timeout)
     }
 
-    /// Sends a request on the store's stream, or else as a unary call.
+    /// Sends a request on the store's stream if possible, and otherwise as a unary call.
     fn dispatch(
         &self,
         target: Call,
@@ -74,7 +75,7 @@ impl Grpc {
     }
 }
 
-/// Ends when the client is dropped.
+/// Allocates timestamps in batches until the client is dropped.
 async fn serve_timestamps(mut timestamps: Timestamps, mut queue: mpsc::Receiver<Waiter>) {
     let mut waiters = Vec::new();
     while queue.recv_many(&mut waiters, TIMESTAMPS_MAX).await > 0 {
@@ -176,9 +177,10 @@ impl Backend for Grpc {
             let mut budget = self.budget(timeout);
             let send = |target| self.dispatch(target, request);
             let response = self.core.attempt(&route, kind, &mut budget, send).await;
-            // Without a response, the budget knows whether the request may have been executed.
+            // If there is no response, the budget has recorded whether the request may have been
+            // executed.
             let response = response.map_err(failure)?;
-            response.ok_or_else(|| failure(budget.closing_error()))
+            response.ok_or_else(|| failure(budget.timeout_error()))
         })
     }
 

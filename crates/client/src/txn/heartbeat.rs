@@ -11,31 +11,32 @@ use std::pin::pin;
 use std::time::Duration;
 use strata_proto::kvrpcpb;
 
-/// Heartbeats per TTL, so that one or two may be lost.
+/// Number of heartbeats per TTL. A lock survives the loss of one or two heartbeats.
 const BEATS_PER_TTL: u32 = 3;
-/// Shortest interval between heartbeats.
+/// Minimum interval between heartbeats.
 const INTERVAL_MIN: Duration = Duration::from_millis(10);
-/// Age at which a transaction is no longer kept alive. Garbage collection waits no longer either.
+/// Age after which a transaction is no longer kept alive. Garbage collection waits at most this
+/// long too.
 const AGE_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// When a transaction began.
+/// The start timestamp and start time of a transaction, from which lock TTLs are computed.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Start {
     /// The start timestamp.
     pub(super) version: u64,
-    /// The backend's time just before that was requested.
+    /// The backend's time just before the start timestamp was requested.
     pub(super) time: Duration,
     pub(super) lock_ttl: Duration,
 }
 
 impl Start {
-    /// Milliseconds from the start until `later` from now.
+    /// Returns the transaction's age plus `later`, in milliseconds.
     pub(super) fn millis_until(&self, client: &TxnClient, later: Duration) -> u64 {
         let age = client.backend().now().saturating_sub(self.time);
         (age + later.min(AGE_MAX)).as_millis() as u64
     }
 
-    /// The TTL of a lock that is written now.
+    /// Returns the TTL for a lock that is written now.
     pub(super) fn ttl(&self, client: &TxnClient) -> u64 {
         // The protocol reserves 0 for transactions that have ended.
         self.millis_until(client, self.lock_ttl).max(1)
@@ -69,7 +70,7 @@ async fn beat(client: &TxnClient, start: Start, primary: Bytes) {
             start_version: start.version,
             advise_lock_ttl: start.ttl(client),
         };
-        // The lock may not be written yet. If it is lost, the commit finds out.
+        // Ignore errors: the lock may not be written yet, and the commit detects a lost lock.
         let _ = Box::pin(Attempts::new(client).send_to(&primary, request)).await;
     }
 }

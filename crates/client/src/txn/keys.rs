@@ -1,26 +1,27 @@
 //! The three forms of a key.
 //!
-//! The caller's *user key* gets API v2's prefix and becomes the *key* that stores receive and return.
-//! Region boundaries are keys in the memcomparable *encoding*. The storage crate has that encoding too, but
-//! a client must not link RocksDB.
+//! The caller passes a *user key*. Adding the API v2 prefix, if any, yields the *key* that stores
+//! receive and return. Region boundaries are keys in the memcomparable *encoding*. The storage
+//! crate implements that encoding too, but a client must not link RocksDB.
 
 use super::{ApiVersion, TxnError, TxnResult};
 use crate::scheduler::first_line;
 use bytes::Bytes;
 use strata_proto::kvrpcpb::{KeyError, LockInfo, write_conflict::Reason};
 
-/// Transactional mode and the id of the `DEFAULT` keyspace.
+/// The mode byte for transactional keys, followed by the ID of the `DEFAULT` keyspace.
 const V2_PREFIX: &[u8] = b"x\0\0\0";
-/// The first key after that keyspace.
+/// The first key after the `DEFAULT` keyspace.
 const V2_END: &[u8] = b"x\0\0\x01";
 /// The first key after all keyspaces.
 pub(super) const V2_ALL_END: &[u8] = b"x\x01";
-/// Bytes of a key in each group of its encoding.
+/// Number of key bytes in each group of the encoding.
 const GROUP_BYTES: usize = 8;
-/// How a store's `abort` begins if a prewrite finds its pessimistic lock gone. The protocol has no field for it.
+/// Prefix of a store's `abort` message if a prewrite finds that its pessimistic lock is gone. The
+/// protocol has no field for this error.
 const LOST_PESSIMISTIC_LOCK: &str = "PessimisticLockNotFound";
 
-/// Keys from `start` up to, but excluding, `end`; `None`: no upper bound.
+/// The keys from `start` (inclusive) to `end` (exclusive). An `end` of `None` means no upper bound.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct KeyRange {
     pub(super) start: Bytes,
@@ -56,7 +57,7 @@ impl ApiVersion {
         Ok(self.prefixed(user_key))
     }
 
-    /// Sorted and without duplicates.
+    /// Converts user keys to keys, sorted and deduplicated.
     pub(super) fn keys(self, user_keys: &[impl AsRef<[u8]>]) -> TxnResult<Vec<Bytes>> {
         let keys = user_keys.iter().map(|key| self.key(key.as_ref()));
         let mut keys = keys.collect::<TxnResult<Vec<_>>>()?;
@@ -69,7 +70,7 @@ impl ApiVersion {
         key.slice(self.prefix().len().min(key.len())..)
     }
 
-    /// The keys between two user keys. An empty `end` is the end of the key space.
+    /// Returns the key range between two user keys. An empty `end` means the end of the key space.
     pub(super) fn range(self, start: &[u8], end: &[u8]) -> TxnResult<KeyRange> {
         if !end.is_empty() && end < start {
             return Err(TxnError::InvalidArgument(
@@ -96,7 +97,7 @@ impl ApiVersion {
         }
     }
 
-    /// A store's error, in terms of user keys.
+    /// Converts a store's key error to a `TxnError` that refers to user keys.
     pub(super) fn error(self, error: &KeyError) -> TxnError {
         if let Some(lock) = &error.locked {
             self.locked(lock)
@@ -129,7 +130,7 @@ impl ApiVersion {
         error.map_or(Ok(()), |error| Err(self.error(error)))
     }
 
-    /// The locks that a request met. Fails if it met any other error.
+    /// Returns the locks that a request encountered, or fails if there is any other error.
     pub(super) fn locks(
         self,
         errors: impl IntoIterator<Item = KeyError>,
@@ -139,8 +140,8 @@ impl ApiVersion {
     }
 }
 
-/// Groups of eight bytes, each followed by 0xff minus the number of zeros that pad it. The last group
-/// always has padding.
+/// Encodes a key as groups of eight bytes. Each group is padded with zeros and followed by 0xff
+/// minus the padding length. The last group always has padding.
 pub(crate) fn encode(key: &[u8]) -> Bytes {
     let groups = key.len() / GROUP_BYTES + 1;
     let mut encoded = Vec::with_capacity(groups * (GROUP_BYTES + 1));
@@ -154,7 +155,7 @@ pub(crate) fn encode(key: &[u8]) -> Bytes {
     encoded.into()
 }
 
-/// The key at a region boundary.
+/// Decodes a region boundary into a key.
 pub(super) fn decode(boundary: &[u8]) -> TxnResult<Bytes> {
     let mut key = Vec::with_capacity(boundary.len());
     for group in boundary.chunks_exact(GROUP_BYTES + 1) {
@@ -175,7 +176,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_encoding_is_tikvs_and_decodes_to_the_key() {
+    fn encoding_matches_tikv_and_round_trips() {
         assert_eq!(encode(b"r\0\0\0"), b"r\0\0\0\0\0\0\0\xfb"[..]);
         assert_eq!(encode(b"12345678"), b"12345678\xff\0\0\0\0\0\0\0\0\xf7"[..]);
         for length in 0..20 {
@@ -187,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn a_boundary_that_is_no_encoding_is_refused() {
+    fn boundary_with_invalid_encoding_is_refused() {
         let boundaries: [&[u8]; 4] = [b"m", b"12345678\xff", b"12345678\xfb", b"123456789"];
         for boundary in boundaries {
             assert!(matches!(decode(boundary), Err(TxnError::Refused(_))));
@@ -195,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn an_open_range_of_api_v2_ends_with_its_keyspace() {
+    fn unbounded_api_v2_range_ends_at_the_end_of_its_keyspace() {
         let range = ApiVersion::V2.range(b"", b"").unwrap();
         assert!(range.contains(&ApiVersion::V2.key(b"\xff\xff").unwrap()));
         assert!(!range.contains(&Bytes::from_static(b"x\0\0\x01")));

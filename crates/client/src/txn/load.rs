@@ -7,20 +7,20 @@ use super::{TxnClient, TxnError, TxnResult};
 use bytes::Bytes;
 use strata_proto::kvrpcpb::{Mutation, PrewriteRequest};
 
-/// Most keys in one commit.
+/// Maximum number of keys in one commit.
 const COMMIT_KEYS_MAX: usize = 1024;
-/// Most bytes of keys and values in one commit, unless it has a single key.
+/// Maximum bytes of keys and values in one commit, unless it has a single key.
 const COMMIT_BYTES_MAX: usize = 256 << 10;
 
 impl TxnClient {
-    /// Sets the values of ascending keys, at new timestamps.
+    /// Writes pairs in bulk, at new timestamps. The keys must be in strictly ascending order.
     ///
-    /// This is not a transaction: it commits a part at a time, overwrites concurrent commits, and may commit a part
-    /// twice. Use it only on keys that nobody else uses.
+    /// This is not a transaction: it commits one batch at a time, overwrites concurrent commits,
+    /// and may commit a batch twice. Use it only on keys that nobody else is using.
     ///
     /// # Errors
-    /// [`TxnError::InvalidArgument`] for keys out of order. After other errors some keys may be written, and the call
-    /// can be repeated.
+    /// [`TxnError::InvalidArgument`] if the keys are out of order. After any other error, some keys
+    /// may have been written, and the call can be retried.
     pub async fn load(&self, pairs: impl IntoIterator<Item = (Bytes, Bytes)>) -> TxnResult<()> {
         let mut mutations = Vec::new();
         for (key, value) in pairs {
@@ -43,7 +43,7 @@ impl TxnClient {
         Ok(())
     }
 
-    /// Commits the leading mutations that fit one request, and returns their number. Each attempt is a new
+    /// Commits the leading mutations that fit in one request, and returns their number. Each attempt is a new
     /// transaction, so the outcome of an earlier one does not matter.
     async fn commit_first(&self, mutations: &[Mutation]) -> TxnResult<usize> {
         let mut bytes = 0;
@@ -64,7 +64,8 @@ impl TxnClient {
             let start_version = attempts.timestamp().await?;
             let request = PrewriteRequest {
                 mutations: mutations[..count].to_vec(),
-                // Other clients can commit the empty key, but not as a primary. No lock will refer to this one.
+                // Other clients can commit the empty key, but it cannot be a primary. The
+                // substitute is harmless, because 1PC writes no locks.
                 primary_lock: if first.is_empty() {
                     Bytes::from_static(b"\0")
                 } else {
@@ -94,7 +95,7 @@ impl TxnClient {
             }
             match self.api.locks(response.errors) {
                 Ok(locks) => attempts.wait_for(locks, None).await?,
-                // An earlier attempt has committed after this one began.
+                // An earlier attempt committed after this one began.
                 Err(error) if error.is_conflict() => attempts.back_off(error).await?,
                 Err(error) => return Err(error),
             }

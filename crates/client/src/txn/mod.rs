@@ -1,16 +1,16 @@
-//! Transactions with snapshot isolation, by TiKV's protocol.
+//! Transactions with snapshot isolation, using TiKV's protocol.
 //!
-//! A [`Transaction`] reads the snapshot at its start timestamp (`snapshot`, `scan`) and buffers its writes.
-//! Its commit locks the written keys, and one of them, the primary, records the outcome (`commit`). There
-//! is no coordinator apart from the client: whoever meets a lock asks its primary key what has become of
-//! the transaction, and finishes it if its client is gone (`resolve`).
+//! A [`Transaction`] reads from the snapshot at its start timestamp, and buffers its writes. Its
+//! commit locks the written keys, and one of them, the primary, records the outcome. The client is
+//! the only coordinator. A transaction that encounters a lock checks the status of the lock's
+//! primary key, and resolves the lock if its owner has finished or died.
 //!
 //! Invariants
 //! * A commit that may have taken effect is never reported as failed and never rolled back by its client.
 //!   It ends with [`TxnError::Unknown`]. After any other error the transaction has changed nothing.
-//! * Any future may be dropped at any time. Locks that it leaves behind expire.
-//! * The protocol reaches the network, the clock and the executor only through `backend::Backend`, so
-//!   that the simulator runs this code deterministically. Only `grpc` and `streams` use tokio.
+//! * Any future may be dropped at any time. Any locks that it leaves behind expire.
+//! * The protocol accesses the network, the clock and the executor only through `backend::Backend`,
+//!   so the simulator can run this code deterministically. Only `grpc` and `streams` use tokio.
 
 mod attempts;
 #[doc(hidden)]

@@ -1,4 +1,4 @@
-//! Settings of a transaction. Timeouts and backoff are those of [`crate::Options`].
+//! Transaction settings. Timeouts and backoff are set in [`crate::Options`].
 
 use std::time::Duration;
 
@@ -6,25 +6,29 @@ use std::time::Duration;
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum ApiVersion {
-    /// API v1, the default of TiKV's clients. Its first write makes an undecided cluster's API v1
-    /// transactional.
+    /// API v1, the default of TiKV's clients. If the cluster's API v1 mode is still undecided, the
+    /// first write makes it transactional.
     #[default]
     V1,
     /// The `DEFAULT` keyspace of API v2.
     V2,
-    /// All keyspaces of API v2, for tools such as backups. Keys include their four bytes of mode and keyspace.
+    /// All keyspaces of API v2, for tools such as backups. Keys include their four-byte mode and
+    /// keyspace prefix.
     V2AllKeyspaces,
 }
 
-/// The fastest commit protocol that a transaction may use. Each falls back to the one before it.
+/// The fastest commit protocol that a transaction may use. `OnePhase` falls back to `Async`, and
+/// `Async` to `TwoPhase`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum CommitMode {
-    /// Lock all keys, get a timestamp, commit the primary key.
+    /// Classic two-phase commit: lock all keys, get a timestamp, and commit the primary key.
     TwoPhase,
-    /// The transaction is committed once all keys are locked. For at most 256 keys of 4 KiB in total.
+    /// The transaction is committed as soon as all keys are locked. Limited to 256 keys with a
+    /// total size of 4 KiB.
     Async,
-    /// A transaction that fits one request to one region is committed by that request, without locks.
+    /// A transaction that fits in one request to one region is committed by that request, without
+    /// writing locks.
     #[default]
     OnePhase,
 }
@@ -33,24 +37,26 @@ pub enum CommitMode {
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct TxnOptions {
-    /// Lock each key when it is written or read for update, and wait for other transactions' locks.
-    /// Otherwise conflicts are detected by the commit.
+    /// Whether to lock each key when it is written or read for update, waiting for other
+    /// transactions' locks. Otherwise, conflicts are detected at commit.
     pub pessimistic: bool,
     /// The commit protocol.
     pub commit_mode: CommitMode,
     /// How long locks outlive a client that has stopped sending heartbeats.
     pub lock_ttl: Duration,
-    /// Order this commit after every commit that returned before `commit` was called, even one of a
-    /// concurrent transaction on other keys. Costs async and one-phase commits one more timestamp.
+    /// Whether to order this commit after every commit that returned before `commit` was called,
+    /// including those of concurrent transactions on other keys. This costs async and one-phase
+    /// commits one extra timestamp request.
     ///
-    /// A transaction always sees, and is ordered after, those that were committed before it *began*: a
-    /// store's commit timestamp is at most one above a timestamp that was already allocated, so no later
-    /// start timestamp is below it.
+    /// Regardless of this setting, a transaction sees, and is ordered after, all transactions that
+    /// committed before it *began*. A store picks a commit timestamp that is at most one above an
+    /// already allocated timestamp, so no later start timestamp is below it.
     pub strict_commit_order: bool,
-    /// An async or one-phase commit whose timestamp would lie more than this after the call of `commit`
-    /// falls back to two phases.
+    /// An async or one-phase commit falls back to two phases if its commit timestamp would be more
+    /// than this long after the call to `commit`.
     pub commit_window: Duration,
-    /// How often [`super::TxnClient::run_with`] runs a transaction that keeps conflicting.
+    /// Maximum number of times that [`super::TxnClient::run_with`] runs a transaction that keeps
+    /// conflicting.
     pub attempts: u32,
 }
 
@@ -68,12 +74,12 @@ impl Default for TxnOptions {
 }
 
 impl TxnOptions {
-    /// The defaults.
+    /// Returns the default options, which use optimistic locking.
     pub fn optimistic() -> Self {
         Self::default()
     }
 
-    /// The defaults, with pessimistic locking.
+    /// Returns the default options, but with pessimistic locking.
     pub fn pessimistic() -> Self {
         Self {
             pessimistic: true,
@@ -81,7 +87,7 @@ impl TxnOptions {
         }
     }
 
-    /// These options with another commit protocol.
+    /// Sets the commit protocol.
     #[must_use]
     pub fn with_commit_mode(mut self, commit_mode: CommitMode) -> Self {
         self.commit_mode = commit_mode;

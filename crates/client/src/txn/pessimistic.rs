@@ -1,7 +1,8 @@
 //! The locks that a pessimistic transaction acquires before its commit.
 //!
-//! A lock request names a `for_update_ts`, and is refused if the key has a later commit. So a lock that is
-//! granted guards the key's latest value, and a new timestamp is needed only after such a refusal.
+//! A lock request carries a `for_update_ts`, and is refused if the key has a later commit. A
+//! granted lock therefore guards the key's latest value, and a new timestamp is needed only after
+//! such a refusal.
 
 use super::attempts::Attempts;
 use super::heartbeat::{Heartbeat, Start};
@@ -11,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use strata_proto::kvrpcpb::{self, Mutation, Op};
 
-/// Longest wait for a lock within one request, in milliseconds. Stores allow no more.
+/// Maximum wait for a lock within one request, in milliseconds. This is also the stores' limit.
 const WAIT_MILLIS_MAX: u128 = 1000;
 
 /// A transaction's pessimistic locks. Dropping it releases them in the background.
@@ -23,11 +24,12 @@ pub(super) struct Locks {
     primary: Option<(Bytes, Heartbeat)>,
     /// Each locked key with the timestamp of its lock.
     held: BTreeMap<Bytes, u64>,
-    /// Keys to release at the end. It includes those of failed requests, which may have been executed.
+    /// Keys to release at the end, including those of failed requests, which may have been
+    /// executed.
     requested: BTreeSet<Bytes>,
 }
 
-/// What the commit needs to know about the locks.
+/// The information about the locks that the commit needs.
 pub(super) struct Held {
     pub(super) primary: Bytes,
     pub(super) for_update_version: u64,
@@ -45,7 +47,7 @@ impl Locks {
         }
     }
 
-    /// The timestamp at which a key was locked.
+    /// Returns the timestamp at which a key was locked.
     pub(super) fn version(&self, key: &Bytes) -> Option<u64> {
         self.held.get(key).copied()
     }
@@ -65,7 +67,8 @@ impl Locks {
 
     /// Locks a key and returns its latest value.
     pub(super) async fn acquire_and_read(&mut self, key: &Bytes) -> TxnResult<Option<Bytes>> {
-        // Locking it again would hide from the commit that the first lock was lost.
+        // Do not lock the key again: if the first lock was lost, the commit must be able to detect
+        // that.
         if let Some(version) = self.version(key) {
             return Snapshot::new(self.client.clone(), version).read(key).await;
         }
@@ -91,7 +94,7 @@ impl Locks {
         Ok(())
     }
 
-    /// Locks the leading keys that fit one request, and returns their number.
+    /// Locks the leading keys that fit in one request, and returns their number.
     async fn acquire_first(
         &mut self,
         keys: &[Bytes],
@@ -157,14 +160,15 @@ impl Locks {
     /// Makes the commit responsible for the locks of its mutations. Heartbeats continue.
     pub(super) fn hand_over(&mut self, mutations: &mut Vec<Mutation>) -> Option<Held> {
         let primary = self.primary.as_ref()?.0.clone();
-        // A `lock_keys` that failed halfway may have locked the primary. The commit needs it in any case.
-        if let Err(place) = mutations.binary_search_by(|mutation| mutation.key.cmp(&primary)) {
+        // A `lock_keys` that failed halfway may have locked the primary without buffering it. The
+        // commit must always include the primary.
+        if let Err(index) = mutations.binary_search_by(|mutation| mutation.key.cmp(&primary)) {
             let lock = Mutation {
                 op: Op::Lock.into(),
                 key: primary.clone(),
                 ..Default::default()
             };
-            mutations.insert(place, lock);
+            mutations.insert(index, lock);
         }
         for mutation in mutations {
             self.requested.remove(&mutation.key);
@@ -175,7 +179,7 @@ impl Locks {
         })
     }
 
-    /// The task that releases all remaining locks, if there are any.
+    /// Returns a task that releases all remaining locks, or `None` if there are none.
     pub(super) fn release(&mut self) -> Option<impl Future<Output = ()> + Send + use<>> {
         self.primary = None;
         if self.requested.is_empty() {
@@ -200,7 +204,7 @@ impl Drop for Locks {
 }
 
 impl TxnClient {
-    /// Removes a transaction's pessimistic locks from sorted keys. Other kinds of lock stay.
+    /// Removes a transaction's pessimistic locks from sorted keys. Other kinds of lock are kept.
     pub(super) async fn release_pessimistic(
         &self,
         keys: &[Bytes],

@@ -1,8 +1,9 @@
-//! Finishes the transactions whose locks are in the way.
+//! Resolves the locks of other transactions that block a request.
 //!
-//! The primary key tells whether a transaction is committed, rolled back or alive, and its store rolls an
-//! expired one back. An async commit is the exception: it is committed exactly if all its keys were
-//! locked, so an expired one is decided by checking its secondary keys.
+//! The primary key determines whether a transaction is committed, rolled back or alive. The
+//! primary's store rolls back an expired transaction. Async commit is the exception: such a
+//! transaction is committed if and only if all its keys were locked, so after it expires, its
+//! secondary keys are checked.
 //!
 //! Locks are always resolved by key. A pessimistic lock may be left over from a failed request and name a
 //! key that never became the primary, so its status says nothing about the transaction's other locks.
@@ -14,27 +15,27 @@ use bytes::Bytes;
 use std::collections::BTreeMap;
 use strata_proto::kvrpcpb::{self, Action, LockInfo, Op};
 
-/// What has become of a lock.
+/// The result of trying to resolve a lock.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Resolution {
     Removed,
-    /// Its transaction is alive, but can only commit after the reader's timestamp.
+    /// The lock's transaction is alive, but can only commit after the reader's timestamp.
     Ignorable,
     Alive,
 }
 
-/// What a primary key says about its transaction.
+/// A transaction's status, according to its primary key.
 enum Status {
     /// Committed at this timestamp, or rolled back if it is 0.
     Ended(u64),
     Locked {
         primary: LockInfo,
-        /// It can only commit after the reader's timestamp.
+        /// Whether the transaction can only commit after the reader's timestamp.
         pushed: bool,
     },
-    /// It has no trace of the transaction.
+    /// The key has no record of the transaction.
     NotFound,
-    /// It holds a lock of the transaction that names another primary.
+    /// The transaction has locked the key, but the lock names a different primary.
     NotPrimary(LockInfo),
 }
 
@@ -72,7 +73,7 @@ impl Attempts<'_> {
         Ok(alive)
     }
 
-    /// Resolves locks, and backs off if one of them is alive. The caller then repeats its request.
+    /// Resolves locks, and backs off if any is still alive. The caller then retries its request.
     pub(super) async fn wait_for(
         &mut self,
         locks: Vec<LockInfo>,
@@ -83,7 +84,7 @@ impl Attempts<'_> {
             return Ok(());
         };
         self.or_fail(first)?;
-        // Boxed, because few requests meet locks and the future is large.
+        // Boxed, because few requests encounter locks and the future is large.
         match Box::pin(self.resolve(locks, read_version)).await?.first() {
             Some(lock) => self.back_off_from(lock).await,
             None => Ok(()),
@@ -127,9 +128,9 @@ impl Resolver<'_> {
                 Ok(Resolution::Removed)
             }
             Status::Locked { pushed: true, .. } => Ok(Resolution::Ignorable),
-            // Without a trace, the primary's prewrite may still be in flight.
+            // If the primary has no record, its prewrite may still be in flight.
             Status::Locked { .. } | Status::NotFound => Ok(Resolution::Alive),
-            // A leftover hides the primary's status. The next attempt sees it.
+            // A leftover pessimistic lock hides the primary's status until it is released.
             Status::NotPrimary(other) if is_pessimistic(&other) => {
                 if self.is_expired(lock) {
                     self.release(&[other]).await?;
@@ -143,8 +144,8 @@ impl Resolver<'_> {
         }
     }
 
-    /// A pessimistic lock holds no data, so removing it is safe whatever the transaction's outcome: a
-    /// prewrite that misses its lock checks for conflicts again.
+    /// Resolves pessimistic locks. They hold no data, so removing them is safe whatever the
+    /// transaction's outcome: a prewrite that finds its lock gone checks for conflicts again.
     async fn resolve_pessimistic(&self, locks: &[LockInfo]) -> TxnResult<Resolution> {
         let alive = match self.status(&locks[0], false).await? {
             Status::Locked { primary, .. } => !self.is_expired(&primary),
@@ -200,8 +201,8 @@ impl Resolver<'_> {
         }
     }
 
-    /// Decides an expired async commit and resolves all its locks. False if it has fallen back to two
-    /// phases, so that its primary key decides.
+    /// Decides the outcome of an expired async commit and resolves all its locks. Returns false if
+    /// the commit fell back to two phases, in which case the primary key decides.
     async fn recover_async_commit(&self, primary: &LockInfo) -> TxnResult<bool> {
         let secondaries = sorted(&primary.secondaries);
         let request = |keys: &[Bytes]| kvrpcpb::CheckSecondaryLocksRequest {
@@ -215,7 +216,8 @@ impl Resolver<'_> {
         for (keys, response) in self.client.send_all(&secondaries, request).await? {
             self.client.api.check(response.error.as_ref())?;
             if response.locks.len() < keys {
-                // A commit record outweighs a missing one, which GC may have deleted since the primary was read.
+                // A commit record takes precedence over a missing record, which GC may have deleted
+                // since the primary was read.
                 let known = decided.unwrap_or(0);
                 if known != 0 && ![0, known].contains(&response.commit_ts) {
                     return Err(TxnError::Malformed(format!(

@@ -1,7 +1,7 @@
-//! Calls on ranges, which visit one region after another.
+//! Scans and range deletion, which visit one region after another.
 //!
-//! A scan reads pages. It keeps the rows before a page's first lock, resolves the page's locks, and
-//! continues after the last row that it kept.
+//! A scan reads one page at a time. It keeps the rows before the page's first lock, resolves the
+//! page's locks, and continues after the last row that it kept.
 
 use super::attempts::Attempts;
 use super::backend::Position;
@@ -13,17 +13,18 @@ use crate::{Route, Scan};
 use bytes::Bytes;
 use strata_proto::kvrpcpb;
 
-/// Rows in a scan's first page.
+/// Row limit for the first page of a scan.
 const PAGE_ROWS_FIRST: usize = 256;
-/// Most rows in a page.
+/// Maximum number of rows in a page.
 const PAGE_ROWS_MAX: usize = 4096;
-/// Bytes that later pages aim at.
+/// Target size of later pages, in bytes.
 const PAGE_BYTES: usize = 1 << 20;
-/// Most bytes of a page with several rows. Large rows after small ones would otherwise take hundreds of megabytes.
+/// Maximum size of a page with several rows. Without it, large rows that follow small ones could
+/// produce a page of hundreds of megabytes.
 const PAGE_BYTES_MAX: u32 = 4 << 20;
 
 impl KeyRange {
-    /// Where a walk over this range begins.
+    /// Returns the position at which a scan of this range starts.
     fn position(&self, reverse: bool) -> Position {
         if reverse {
             Position::Before(self.end.as_deref().map(encode).unwrap_or_default())
@@ -32,7 +33,8 @@ impl KeyRange {
         }
     }
 
-    /// The part of this range in the region at its [`Self::position`], and the rest, if any.
+    /// Splits this range into the part within the region at [`Self::position`], and the rest, if
+    /// any.
     fn split(&self, route: &Route, reverse: bool) -> TxnResult<(Self, Option<Self>)> {
         let region = &route.region;
         let boundary = if reverse {
@@ -40,7 +42,7 @@ impl KeyRange {
         } else {
             &region.end_key
         };
-        // After the last keyspace, a boundary may be a raw key.
+        // Past the last keyspace, a region boundary may be a raw key instead of an encoded one.
         let is_before = |end: &Bytes| match end == V2_ALL_END {
             true => boundary < end,
             false => *boundary < encode(end),
@@ -59,7 +61,7 @@ impl KeyRange {
         })
     }
 
-    /// Removes `key` and everything that a walk visits before it.
+    /// Advances the range past `key` in the direction of the scan.
     fn skip_past(&mut self, key: &Bytes, reverse: bool) {
         if reverse {
             self.end = Some(key.clone());
@@ -70,10 +72,11 @@ impl KeyRange {
 }
 
 impl Snapshot {
-    /// The pairs of a range, in order.
+    /// Returns the pairs of a range in key order.
     ///
     /// # Errors
-    /// As [`Self::get`], and [`TxnError::InvalidArgument`] for an inverted range.
+    /// Same as [`Self::get`], plus [`TxnError::InvalidArgument`] if the end key precedes the start
+    /// key.
     pub async fn scan(&self, scan: Scan) -> TxnResult<Vec<(Bytes, Bytes)>> {
         let mut found = Vec::new();
         self.scan_each(scan, |key, value| found.push((key, value)))
@@ -81,10 +84,10 @@ impl Snapshot {
         Ok(found)
     }
 
-    /// As [`Self::scan`], passing each pair to `visit` as it arrives.
+    /// Like [`Self::scan`], but passes each pair to `visit` as it arrives.
     ///
     /// # Errors
-    /// As [`Self::scan`].
+    /// Same as [`Self::scan`].
     pub async fn scan_each(
         &self,
         scan: Scan,
@@ -97,10 +100,10 @@ impl Snapshot {
         Ok(())
     }
 
-    /// As [`Self::scan`], for a caller that requests each page when it is ready for it.
+    /// Like [`Self::scan`], but lets the caller fetch one page at a time.
     ///
     /// # Errors
-    /// [`TxnError::InvalidArgument`] for an inverted range.
+    /// [`TxnError::InvalidArgument`] if the end key precedes the start key.
     pub fn pages(&self, scan: Scan) -> TxnResult<Pages<'_>> {
         Ok(Pages {
             snapshot: self,
@@ -117,19 +120,19 @@ impl Snapshot {
 pub struct Pages<'a> {
     snapshot: &'a Snapshot,
     scan: Scan,
-    /// What remains of the scan's range and limit.
+    /// The part of the range that has not been scanned yet.
     range: KeyRange,
     left: usize,
     page_rows: usize,
-    /// The locks that the last request met.
+    /// The locks that the last request encountered.
     locks: Vec<kvrpcpb::LockInfo>,
 }
 
 impl Pages<'_> {
-    /// The next pairs, at least one; `None` at the end.
+    /// Returns the next page, which is never empty, or `None` at the end of the scan.
     ///
     /// # Errors
-    /// As [`Snapshot::scan`].
+    /// Same as [`Snapshot::scan`].
     pub async fn next(&mut self) -> TxnResult<Option<Vec<(Bytes, Bytes)>>> {
         let (api, reverse) = (self.snapshot.client.api, self.scan.reverse);
         let mut attempts = Attempts::new(&self.snapshot.client);
@@ -198,14 +201,15 @@ impl Pages<'_> {
             version: self.snapshot.version,
             key_only: self.scan.keys_only,
             reverse: self.scan.reverse,
-            // A store counts a lock beside the value that it hides, so even one row could exceed the limit.
+            // A store counts both a lock and the value under it, so even one row could exceed the
+            // limit.
             strata_max_response_bytes: if limit > 1 { PAGE_BYTES_MAX } else { 0 },
             ..Default::default()
         }
     }
 }
 
-/// Rows outside the range or out of order could make a scan repeat itself forever.
+/// Rejects rows that are out of range or out of order, which could make a scan loop forever.
 fn check_page(
     pairs: &[kvrpcpb::KvPair],
     part: &KeyRange,
@@ -227,7 +231,8 @@ fn check_page(
     ))
 }
 
-/// Grows by steps, because a few small rows say little about the next ones.
+/// Returns the next page's row limit. It grows gradually, because a few small rows are a poor
+/// predictor.
 fn next_page_rows(page_rows: usize, pairs: &[kvrpcpb::KvPair]) -> usize {
     let sizes = pairs.iter().map(|pair| pair.key.len() + pair.value.len());
     let row_bytes = sizes.sum::<usize>() / pairs.len();
@@ -235,14 +240,15 @@ fn next_page_rows(page_rows: usize, pairs: &[kvrpcpb::KvPair]) -> usize {
 }
 
 impl TxnClient {
-    /// Destroys all versions and locks of the keys from `start` up to `end` (empty: no upper bound).
+    /// Destroys all versions and locks of the keys with start ≤ key < end. An empty `end` means no
+    /// upper bound.
     ///
     /// This is not a transaction: it proceeds region by region, and also changes what existing snapshots
     /// see. Use it only on ranges that no transaction uses any more.
     ///
     /// # Errors
-    /// [`TxnError::InvalidArgument`] for an inverted range. After other errors a part of the range may be
-    /// deleted, and the call can be repeated.
+    /// [`TxnError::InvalidArgument`] if the end key precedes the start key. After any other error,
+    /// part of the range may have been deleted, and the call can be retried.
     pub async fn destroy_range(&self, start: &[u8], end: &[u8]) -> TxnResult<()> {
         let mut next = Some(self.api.range(start, end)?);
         let mut attempts = Attempts::new(self);

@@ -1,4 +1,4 @@
-//! Reads of single keys at a timestamp. A read that meets a lock resolves it and is repeated.
+//! Point reads at a timestamp. A read that encounters a lock resolves it and retries.
 
 use super::attempts::{Attempts, concurrently};
 use super::{TxnClient, TxnResult};
@@ -7,7 +7,8 @@ use bytes::Bytes;
 use std::collections::BTreeMap;
 use strata_proto::kvrpcpb;
 
-/// The data as of one timestamp: all transactions that were committed at or before it, and no others.
+/// A read-only view of the data at one timestamp. It includes exactly the transactions that
+/// committed at or before that timestamp.
 #[derive(Clone)]
 pub struct Snapshot {
     pub(super) client: TxnClient,
@@ -19,24 +20,25 @@ impl Snapshot {
         Self { client, version }
     }
 
-    /// The timestamp of this snapshot.
+    /// Returns the timestamp of this snapshot.
     pub fn timestamp(&self) -> Timestamp {
         Timestamp::from_version(self.version)
     }
 
-    /// The value of a key, or `None`.
+    /// Returns the value of a key, or `None` if it does not exist.
     ///
     /// # Errors
-    /// [`super::TxnError::Locked`] if a commit in progress does not end in time,
-    /// [`super::TxnError::Refused`] if the timestamp cannot be read, [`super::TxnError::Unavailable`].
+    /// [`super::TxnError::Locked`] if a commit in progress does not finish in time,
+    /// [`super::TxnError::Refused`] if the timestamp cannot be read, and
+    /// [`super::TxnError::Unavailable`] if no response arrives in time.
     pub async fn get(&self, key: &[u8]) -> TxnResult<Option<Bytes>> {
         self.read(&self.client.api.key(key)?).await
     }
 
-    /// The keys that exist, with their values, in key order.
+    /// Returns the pairs for `keys`, in key order. Keys that do not exist are omitted.
     ///
     /// # Errors
-    /// As [`Self::get`].
+    /// Same as [`Self::get`].
     pub async fn batch_get(&self, keys: &[impl AsRef<[u8]>]) -> TxnResult<Vec<(Bytes, Bytes)>> {
         let found = self.read_all(&self.client.api.keys(keys)?).await?;
         Ok(self.user_pairs(found))
@@ -106,7 +108,7 @@ impl Snapshot {
     }
 }
 
-/// Removes the errors from pairs.
+/// Removes and returns the errors attached to `pairs`.
 pub(super) fn take_errors(pairs: &mut [kvrpcpb::KvPair]) -> Vec<kvrpcpb::KeyError> {
     let errors = pairs.iter_mut().filter_map(|pair| pair.error.take());
     errors.map(|error| *error).collect()

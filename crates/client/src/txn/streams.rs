@@ -1,7 +1,8 @@
 //! One `BatchCommands` stream per store, on which concurrent small requests share messages.
 //!
-//! The stream is only a shortcut. While it is opening, full or broken, callers make unary calls, which also tell
-//! whether a store is unreachable. A request on the stream is sent at most once.
+//! The stream is only an optimization. While it is opening, full or broken, callers make unary
+//! calls, which also reveal whether a store is unreachable. A request on the stream is sent at most
+//! once.
 
 use super::backend::{Request, Response};
 use futures::stream::{BoxStream, Map, ReadyChunks, StreamExt};
@@ -14,11 +15,12 @@ use tokio::sync::{mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
-/// Most requests without a response on one stream. The store responds to each by its deadline.
+/// Maximum number of pending requests on one stream. The store responds to each by its deadline.
 const IN_FLIGHT_MAX: usize = 1024;
-/// Most requests in one message.
+/// Maximum number of requests in one message.
 const MESSAGE_REQUESTS_MAX: usize = 128;
-/// A larger request, or a read of more keys, would delay the others.
+/// Limits for a request on the stream. A larger request, or a read of more keys, would delay the
+/// others.
 const REQUEST_BYTES_MAX: usize = 16 << 10;
 const READ_KEYS_MAX: usize = 16;
 
@@ -28,7 +30,8 @@ pub(super) type Outgoing =
     Map<ReadyChunks<ReceiverStream<Numbered>>, fn(Vec<Numbered>) -> BatchCommandsRequest>;
 pub(super) type Incoming = BoxStream<'static, Result<BatchCommandsResponse, Status>>;
 
-/// The streams of one client, by address, because a store may move. Dropping it ends them.
+/// The streams of one client. They are keyed by address, because a store's address may change.
+/// Dropping this value closes them.
 #[derive(Default)]
 pub(super) struct Streams(Mutex<BTreeMap<String, Stream>>);
 
@@ -46,21 +49,21 @@ enum State {
     Closed,
 }
 
-/// How a request travels.
+/// Whether a request was sent on a stream.
 #[expect(
     clippy::large_enum_variant,
     reason = "it is matched at once, never stored"
 )]
 pub(super) enum Sent {
-    /// Await it with [`response`].
+    /// The request was sent. Await the result with [`response`].
     OnStream(oneshot::Receiver<Response>),
-    /// The caller makes a unary call.
+    /// The request was not sent, so the caller must make a unary call.
     No(Request),
 }
 
 impl Streams {
-    /// Sends a request if it is small and the store's stream has room. If there is no stream, `open` is run in the
-    /// background for later requests.
+    /// Sends a request if it is small and the store's stream has capacity. If there is no stream,
+    /// runs `open` in the background so that later requests can use it.
     pub(super) fn send<F>(
         &self,
         address: &str,
@@ -100,13 +103,15 @@ impl Streams {
     }
 }
 
-/// An error means that the request may have been executed, like that of a unary call whose connection broke.
+/// Awaits a response. An error means that the request may have been executed, as with a unary call
+/// whose connection broke.
 pub(super) async fn response(sent: oneshot::Receiver<Response>) -> Result<Response, Status> {
     sent.await
         .map_err(|_| Status::unavailable("the store did not report the outcome"))
 }
 
-/// True if the request suits a stream. It then carries its own time limit, because the stream has none.
+/// Returns whether the request is suitable for a stream. If so, stores the timeout in its context,
+/// because the stream has no deadline.
 fn prepare(request: &mut Request, time: Duration) -> bool {
     if request.encoded_len() > REQUEST_BYTES_MAX {
         return false;
@@ -165,7 +170,7 @@ mod tests {
     const ADDRESS: &str = "a:1";
     const TIME: Duration = Duration::from_secs(2);
 
-    /// The store's ends of a stream.
+    /// The store's side of a stream.
     struct Store {
         requests: Outgoing,
         responses: mpsc::Sender<Result<BatchCommandsResponse, Status>>,
@@ -178,13 +183,14 @@ mod tests {
         })
     }
 
-    /// Either of the other kinds of error would let a commit that has happened be reported as failed.
+    /// Asserts that the outcome is unknown. A "never sent" or final error could make a successful
+    /// commit look failed.
     async fn assert_unknown(sent: oneshot::Receiver<Response>) {
         let status = response(sent).await.unwrap_err();
         assert!(!was_never_sent(&status) && !is_final(&status), "{status:?}");
     }
 
-    /// Expects that no stream exists, and opens one.
+    /// Opens a stream, and asserts that none existed.
     async fn open(streams: &Streams) -> Store {
         let ((responses, incoming), mut requests) = (mpsc::channel(1), None);
         let sent = streams.send(ADDRESS, get(1), TIME, |outgoing| {

@@ -1,4 +1,5 @@
-//! The protocol against scripted responses, for the paths that a healthy cluster rarely takes.
+//! Tests the protocol against scripted responses, to cover paths that a healthy cluster rarely
+//! takes.
 
 use super::backend::{Backend, BoxFuture, Failure, Position, Request, Response};
 use super::keys::encode;
@@ -19,7 +20,7 @@ type Reply = Result<Response, Failure>;
 /// The first timestamp. Locks of transaction 1 with a short TTL have expired by then.
 const START: u64 = 1 << 40;
 
-/// Two regions that meet at the key `m`. Each request gets the next reply.
+/// A backend with two regions, split at the key `m`. Each request gets the next scripted reply.
 struct Script {
     replies: Mutex<VecDeque<Reply>>,
     requests: Mutex<Vec<Request>>,
@@ -72,7 +73,8 @@ fn scripted(replies: Vec<Reply>) -> (TxnClient, Arc<Script>) {
     (client, script)
 }
 
-/// The requests so far, in short. Timestamps from `START` on are relative to it.
+/// Returns a summary of each request so far. Timestamps of `START` or later are shown relative to
+/// `START`.
 fn sent(script: &Script) -> Vec<String> {
     let text = |keys: &[Bytes]| keys.concat().escape_ascii().to_string();
     let short = |version: u64| version.checked_sub(START).unwrap_or(version);
@@ -96,7 +98,7 @@ fn sent(script: &Script) -> Vec<String> {
     script.requests.lock().iter().map(describe).collect()
 }
 
-/// A reply of the given kind with some fields set.
+/// Builds a reply of the given kind with the given fields.
 macro_rules! reply {
     ($variant:ident $type:ident $(, $field:ident: $value:expr)*) => {
         Ok(Response::$variant(kvrpcpb::$type { $($field: $value,)* ..Default::default() }))
@@ -112,7 +114,7 @@ macro_rules! key_error {
     };
 }
 
-// After the macros, which it uses.
+// Declared after the macros, because it uses them.
 mod lock_timeout;
 
 fn lost() -> Reply {
@@ -144,7 +146,7 @@ async fn commit(mode: CommitMode, replies: Vec<Reply>) -> (TxnResult<u64>, Vec<S
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_error_after_a_lost_deciding_request_is_unknown_and_rolls_nothing_back() {
+async fn error_after_lost_commit_response_is_unknown_without_rollback() {
     let unknown = Err(TxnError::Unknown("lost".into()));
     let aborted = reply!(Commit CommitResponse, error: Some(key_error!(abort: "collected".into())));
     let replies = vec![prewritten(0), prewritten(0), lost(), aborted];
@@ -159,14 +161,14 @@ async fn an_error_after_a_lost_deciding_request_is_unknown_and_rolls_nothing_bac
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_commit_that_cannot_succeed_rolls_back_the_keys_that_may_be_locked() {
+async fn failed_commit_rolls_back_keys_that_may_be_locked() {
     let refused = Err(TxnError::Refused("collected".into()));
     let replies = vec![prewritten(0), lost(), prewrite_aborted()];
     let (result, sent) = commit(CommitMode::TwoPhase, replies).await;
     assert_eq!(result, refused);
     assert_eq!(sent[3..], ["rollback a", "rollback z"]);
 
-    // Key `z` is never locked, whatever has become of `a`.
+    // Key `z` was never locked, so the commit has failed regardless of the outcome for `a`.
     let replies = vec![lost(), prewrite_aborted(), prewrite_aborted()];
     let (result, sent) = commit(CommitMode::Async, replies).await;
     assert_eq!(result, refused);
@@ -174,7 +176,7 @@ async fn a_commit_that_cannot_succeed_rolls_back_the_keys_that_may_be_locked() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_async_commit_takes_the_highest_minimum_or_falls_back() {
+async fn async_commit_uses_highest_min_commit_ts_or_falls_back() {
     let replies = vec![prewritten(START + 7), prewritten(START + 3)];
     let (result, sent) = commit(CommitMode::Async, replies).await;
     assert_eq!(result, Ok(7));
@@ -188,7 +190,7 @@ async fn an_async_commit_takes_the_highest_minimum_or_falls_back() {
     assert_eq!(sent[2..], ["commit a 10", "commit a 20", "commit z 20"]);
 }
 
-/// A lock of transaction 1, whose primary is `a`.
+/// Returns a lock of transaction 1, whose primary is `a`.
 fn lock(key: &'static str, use_async_commit: bool, min_commit_ts: u64) -> LockInfo {
     LockInfo {
         primary_lock: "a".into(),
@@ -202,7 +204,7 @@ fn lock(key: &'static str, use_async_commit: bool, min_commit_ts: u64) -> LockIn
     }
 }
 
-/// Reads `z`, which is locked at first. Returns the requests after that first one.
+/// Reads `z`, which is locked on the first attempt. Returns the requests that follow that attempt.
 async fn read_past_lock(replies: Vec<Reply>) -> Vec<String> {
     let locked = key_error!(locked: Some(lock("z", true, 5)));
     let first = reply!(Get GetResponse, error: Some(locked));
@@ -213,7 +215,7 @@ async fn read_past_lock(replies: Vec<Reply>) -> Vec<String> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_expired_async_commit_is_decided_by_its_secondaries() {
+async fn expired_async_commit_is_decided_by_its_secondaries() {
     let primary = lock("a", true, 9);
     let status =
         reply!(CheckTxnStatus CheckTxnStatusResponse, lock_ttl: 1, lock_info: Some(primary));
@@ -236,7 +238,7 @@ async fn an_expired_async_commit_is_decided_by_its_secondaries() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_reader_ignores_a_transaction_that_it_has_pushed() {
+async fn reader_ignores_a_lock_after_pushing_its_min_commit_ts() {
     let pushed = reply!(CheckTxnStatus CheckTxnStatusResponse,
         lock_ttl: 1,
         lock_info: Some(lock("a", false, START + 1)),
@@ -245,7 +247,7 @@ async fn a_reader_ignores_a_transaction_that_it_has_pushed() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_leftover_pessimistic_lock_is_released_alone_and_the_new_one_is_kept_alive() {
+async fn leftover_pessimistic_lock_is_released_and_new_lock_kept_alive() {
     let mut leftover = lock("z", false, 0);
     leftover.set_lock_type(Op::PessimisticLock);
     let lock_info = Some(lock("a", false, 0));
@@ -267,7 +269,7 @@ async fn a_leftover_pessimistic_lock_is_released_alone_and_the_new_one_is_kept_a
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_transaction_without_writes_commits_without_a_request() {
+async fn read_only_transaction_commits_without_a_request() {
     let (client, script) = scripted(Vec::new());
     let txn = client.begin_with(TxnOptions::pessimistic()).await.unwrap();
     assert_eq!(txn.commit().await.unwrap().version(), START);
@@ -275,7 +277,7 @@ async fn a_transaction_without_writes_commits_without_a_request() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_transaction_that_has_lost_a_pessimistic_lock_is_run_again() {
+async fn transaction_is_retried_after_losing_a_pessimistic_lock() {
     let lost_lock = key_error!(abort: "PessimisticLockNotFound: transaction 1 has lost".into());
     let (client, script) = scripted(vec![
         reply!(PessimisticLock PessimisticLockResponse),

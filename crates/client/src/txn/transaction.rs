@@ -1,4 +1,4 @@
-//! A transaction's buffer of writes, and reads that see it.
+//! A transaction's write buffer, and reads that take it into account.
 
 use super::commit::Commit;
 use super::heartbeat::Start;
@@ -10,24 +10,25 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 use strata_proto::kvrpcpb::{Mutation, Op};
 
-/// Reads one snapshot, and writes atomically.
+/// A transaction, which reads from one snapshot and commits its writes atomically.
 ///
 /// Reads see the snapshot at the start timestamp and the transaction's own writes. Writes are buffered
 /// until [`Self::commit`]. Dropping a transaction rolls it back.
 ///
-/// An optimistic transaction fails to commit if another one has written one of its keys since it began. A
-/// pessimistic one locks each key as it writes it, and does not fail because of earlier writes: it must
-/// read a value that it changes with [`Self::get_for_update`].
+/// An optimistic transaction fails to commit if another transaction has written one of its keys
+/// since it began. A pessimistic transaction locks each key as it writes it, and does not fail
+/// because of earlier writes. It must therefore use [`Self::get_for_update`] to read a value that
+/// it is going to modify.
 pub struct Transaction {
     snapshot: Snapshot,
     start: Start,
     options: TxnOptions,
     buffer: BTreeMap<Bytes, Entry>,
-    /// Only a pessimistic transaction has them.
+    /// `None` for an optimistic transaction.
     locks: Option<Locks>,
 }
 
-/// What the commit does to a key.
+/// The buffered change to one key.
 #[derive(Default)]
 struct Entry {
     change: Change,
@@ -37,7 +38,7 @@ struct Entry {
 
 #[derive(Default)]
 enum Change {
-    /// It only conflicts with other writers.
+    /// Leaves the value unchanged, but conflicts with other writers.
     #[default]
     Lock,
     Put(Bytes),
@@ -57,13 +58,14 @@ impl Transaction {
         }
     }
 
-    /// The timestamp of the snapshot that this transaction reads. It also identifies the transaction.
+    /// Returns the timestamp of the snapshot that this transaction reads, which also identifies the
+    /// transaction.
     pub fn start_timestamp(&self) -> Timestamp {
         self.snapshot.timestamp()
     }
 
-    /// The timestamp at which a pessimistic transaction has locked a key, and at which
-    /// [`Self::get_for_update`] reads it. `None` if it holds no such lock.
+    /// Returns the timestamp at which a pessimistic transaction locked a key, or `None` if it holds
+    /// no such lock. [`Self::get_for_update`] reads the key at this timestamp.
     pub fn lock_timestamp(&self, key: &[u8]) -> Option<Timestamp> {
         let version = self.locks.as_ref()?.version(&self.key(key).ok()?)?;
         Some(Timestamp::from_version(version))
@@ -73,7 +75,7 @@ impl Transaction {
         self.snapshot.client.api.key(user_key)
     }
 
-    /// The value that this transaction has given a key, if it has written it.
+    /// Returns the buffered value of a key, or `None` if this transaction has not written it.
     fn written(&self, key: &Bytes) -> Option<Option<Bytes>> {
         match &self.buffer.get(key)?.change {
             Change::Lock => None,
@@ -82,10 +84,10 @@ impl Transaction {
         }
     }
 
-    /// The value of a key, or `None`.
+    /// Returns the value of a key, or `None` if it does not exist.
     ///
     /// # Errors
-    /// As [`Snapshot::get`].
+    /// Same as [`Snapshot::get`].
     pub async fn get(&self, key: &[u8]) -> TxnResult<Option<Bytes>> {
         let key = self.key(key)?;
         match self.written(&key) {
@@ -94,10 +96,10 @@ impl Transaction {
         }
     }
 
-    /// The keys that exist, with their values, in key order.
+    /// Returns the pairs for `keys`, in key order. Keys that do not exist are omitted.
     ///
     /// # Errors
-    /// As [`Snapshot::get`].
+    /// Same as [`Snapshot::get`].
     pub async fn batch_get(&self, keys: &[impl AsRef<[u8]>]) -> TxnResult<Vec<(Bytes, Bytes)>> {
         let (mut own, mut unwritten) = (Vec::new(), Vec::new());
         for key in self.snapshot.client.api.keys(keys)? {
@@ -111,10 +113,10 @@ impl Transaction {
         Ok(self.snapshot.user_pairs(found))
     }
 
-    /// The pairs of a range, in order.
+    /// Returns the pairs of a range in key order, including this transaction's own writes.
     ///
     /// # Errors
-    /// As [`Snapshot::scan`].
+    /// Same as [`Snapshot::scan`].
     pub async fn scan(&self, scan: Scan) -> TxnResult<Vec<(Bytes, Bytes)>> {
         let api = self.snapshot.client.api;
         let range = api.range(&scan.start, &scan.end)?;
@@ -149,7 +151,7 @@ impl Transaction {
     /// one gets the snapshot's value, and fails to commit if that has changed.
     ///
     /// # Errors
-    /// As [`Self::get`] and [`Self::put`].
+    /// Same as [`Self::get`] and [`Self::put`].
     pub async fn get_for_update(&mut self, key: &[u8]) -> TxnResult<Option<Bytes>> {
         let key = self.key(key)?;
         if let Some(value) = self.written(&key) {
@@ -163,11 +165,12 @@ impl Transaction {
         Ok(value)
     }
 
-    /// As [`Self::get_for_update`], without reading. Locks are acquired in key order, so transactions that
-    /// lock all their keys with one call do not deadlock.
+    /// Like [`Self::get_for_update`], but for several keys and without reading them. Locks are
+    /// acquired in key order, so transactions that lock all their keys in one call do not deadlock.
     ///
     /// # Errors
-    /// As [`Self::put`]. Some of the keys may then be locked until the transaction ends.
+    /// Same as [`Self::put`]. After an error, some of the keys may stay locked until the
+    /// transaction ends.
     pub async fn lock_keys(&mut self, keys: &[impl AsRef<[u8]>]) -> TxnResult<()> {
         let keys = self.snapshot.client.api.keys(keys)?;
         if let Some(locks) = &mut self.locks {
@@ -188,19 +191,20 @@ impl Transaction {
         self.write(self.key(key)?, Change::Put(value.into())).await
     }
 
-    /// Deletes a key, whether it exists or not.
+    /// Deletes a key. Deleting a key that does not exist succeeds.
     ///
     /// # Errors
-    /// As [`Self::put`].
+    /// Same as [`Self::put`].
     pub async fn delete(&mut self, key: &[u8]) -> TxnResult<()> {
         self.write(self.key(key)?, Change::Delete).await
     }
 
-    /// Sets the value of a key that must not have one.
+    /// Writes a key that must not exist yet.
     ///
     /// # Errors
-    /// As [`Self::put`], and [`TxnError::AlreadyExists`]. An optimistic transaction gets that from
-    /// [`Self::commit`], unless it has written the key itself.
+    /// Same as [`Self::put`], plus [`TxnError::AlreadyExists`] if the key exists. An optimistic
+    /// transaction gets that error from [`Self::commit`] instead, unless it has written the key
+    /// itself.
     pub async fn insert(&mut self, user_key: &[u8], value: impl Into<Bytes>) -> TxnResult<()> {
         let (key, change) = (self.key(user_key)?, Change::Put(value.into()));
         if self.locks.is_none() && self.written(&key).is_none() {
@@ -223,12 +227,13 @@ impl Transaction {
         Ok(())
     }
 
-    /// Makes all writes durable and visible at once, and returns the commit timestamp. A transaction that
-    /// has only read sends nothing and returns its start timestamp.
+    /// Atomically makes all writes durable and visible, and returns the commit timestamp. A
+    /// read-only transaction sends no request and returns its start timestamp.
     ///
     /// # Errors
-    /// After [`TxnError::Unknown`] the transaction may be committed, as it may if this future is dropped.
-    /// After any other error it is not. See [`TxnError::is_conflict`].
+    /// After [`TxnError::Unknown`], or if this future is dropped, the transaction may have
+    /// committed. After any other error it has not. Use [`TxnError::is_conflict`] to decide whether
+    /// to retry.
     pub async fn commit(mut self) -> TxnResult<Timestamp> {
         if self.buffer.is_empty() {
             return Ok(self.start_timestamp());
@@ -247,9 +252,10 @@ impl Transaction {
         commit.run().await.map(Timestamp::from_version)
     }
 
-    /// Checks keys that were inserted and then deleted against the snapshot; a later value is a conflict.
-    /// The protocol's `CheckNotExists` leaves no lock, so an async commit could be recovered as committed
-    /// although that check had failed.
+    /// Checks that keys that were inserted and then deleted do not exist in the snapshot. A value
+    /// written after the snapshot causes a conflict at commit. The protocol's `CheckNotExists` is
+    /// not used because it leaves no lock, so an async commit could be recovered as committed even
+    /// though the check failed.
     async fn check_deleted_inserts(&self) -> TxnResult<()> {
         let mut keys = Vec::new();
         for (key, entry) in &self.buffer {
@@ -268,7 +274,8 @@ impl Transaction {
         }
     }
 
-    /// Discards all writes and releases the locks. It cannot fail: locks that cannot be reached expire.
+    /// Discards all writes and releases the locks. This cannot fail: any lock that cannot be
+    /// released expires.
     pub async fn rollback(mut self) {
         if let Some(release) = self.locks.as_mut().and_then(Locks::release) {
             release.await;

@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 const STEP: Duration = Duration::from_millis(1);
-/// Enough for many round trips, so that a client that retries without pausing exceeds its request limit.
+/// Task polls per clock step. This allows many round trips, so a client that retries without
+/// backoff exceeds the test's request limit.
 const POLLS_PER_STEP: usize = 64;
 
 /// Advances Tokio's paused clock in small steps until the test ends, so a stalled thread causes no timeout.

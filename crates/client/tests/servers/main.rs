@@ -1,5 +1,5 @@
-//! The client against servers of these tests. One program has them all, as most of its code is that of the
-//! calls.
+//! Tests the client against mock servers. All tests share one binary, because most of its code is
+//! the gRPC calls that they have in common.
 
 mod clock;
 mod lying;

@@ -1,4 +1,4 @@
-//! The command line of `strata bench`.
+//! Arguments of `strata bench`.
 
 use super::Api;
 use clap::{Args, Subcommand, ValueEnum};
@@ -172,7 +172,7 @@ pub struct IteratorArgs {
     pub dir: Option<PathBuf>,
 }
 
-/// Whose protocol a load speaks.
+/// The kind of server that a benchmark runs against.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Target {
     /// StrataKV.
@@ -197,12 +197,12 @@ mod tests {
         let words = [&["strata", "bench"], words].concat();
         match Cli::try_parse_from(words)?.command {
             Command::Bench(args) => Ok(args.command),
-            other => panic!("{other:?} is no benchmark"),
+            other => panic!("{other:?} is not a benchmark"),
         }
     }
 
     #[test]
-    fn a_load_has_one_connection_to_each_node_and_no_rate_unless_told() {
+    fn bench_defaults_to_one_connection_and_no_rate_limit() {
         let BenchCommand::Put(args) = parse(&["put"]).unwrap() else {
             panic!("not a put");
         };
@@ -214,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn sizes_of_calls_have_bounds() {
+    fn batch_size_limit_and_rate_are_range_checked() {
         let BenchCommand::BatchPut(args) = parse(&["batch-put", "--clients", "16"]).unwrap() else {
             panic!("not a batch");
         };

@@ -15,10 +15,10 @@ pub enum Rows {
     Csv,
 }
 
-/// Which columns of a CSV file hold what.
+/// Which columns of a CSV file hold the key, value and TTL.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum CsvColumns {
-    /// The header names them.
+    /// Columns are selected by their names in the header row.
     Named {
         /// Key column.
         key: String,
@@ -29,8 +29,8 @@ pub enum CsvColumns {
         /// Whether the TTL column may be missing.
         ttl_optional: bool,
     },
-    /// There is no header; counted from 0.
-    Placed {
+    /// There is no header row, and columns are selected by zero-based index.
+    Indexed {
         /// Key column.
         key: usize,
         /// Value column.
@@ -59,13 +59,13 @@ impl FromStr for CsvColumns {
         if !matches!(parts.len(), 2 | 3) || parts.iter().any(|part| part.is_empty()) {
             return Err("expected two or three columns: key, value and optional TTL".into());
         }
-        let place = |part: &&str| part.parse::<usize>().ok().and_then(|n| n.checked_sub(1));
-        let places: Option<Vec<usize>> = parts.iter().map(place).collect();
-        Ok(match places {
-            Some(places) => CsvColumns::Placed {
-                key: places[0],
-                value: places[1],
-                ttl: places.get(2).copied(),
+        let index = |part: &&str| part.parse::<usize>().ok().and_then(|n| n.checked_sub(1));
+        let indexes: Option<Vec<usize>> = parts.iter().map(index).collect();
+        Ok(match indexes {
+            Some(indexes) => CsvColumns::Indexed {
+                key: indexes[0],
+                value: indexes[1],
+                ttl: indexes.get(2).copied(),
             },
             None => CsvColumns::Named {
                 key: parts[0].into(),

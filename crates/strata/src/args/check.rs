@@ -1,4 +1,4 @@
-//! The command line of `strata check`.
+//! Arguments of `strata check`.
 
 use super::Api;
 use clap::Args;

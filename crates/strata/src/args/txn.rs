@@ -1,4 +1,4 @@
-//! The command line of `strata txn`.
+//! Arguments of `strata txn`.
 
 use clap::{ArgGroup, Args, Subcommand, ValueEnum};
 use std::path::PathBuf;

@@ -1,4 +1,4 @@
-//! `strata backup`: files, signals and output around the crate `strata_backup`.
+//! `strata backup`: handles files, signals and output for the `strata_backup` crate.
 
 mod report;
 
@@ -24,7 +24,8 @@ use crate::signals::until_stopped;
 use crate::{connect, output, processor, text};
 use report::StageBar;
 
-/// A request is retried for this many times `--timeout`: an hour's work should outlast a restart.
+/// A request is retried for this multiple of `--timeout`, so that a long backup survives a node
+/// restart.
 const TIMEOUTS_PER_REQUEST: u32 = 6;
 
 impl From<strata_backup::Error> for Failure {
@@ -77,13 +78,14 @@ pub fn run(global: &Global, command: BackupCommand) -> Outcome {
         }
     }));
     bar.clear();
-    // A thread may be blocked on a pipe.
+    // Do not wait for threads, because one may be blocked on a pipe.
     runtime.shutdown_background();
     outcome
 }
 
 async fn connect(global: &Global) -> Result<RawClient, Failure> {
-    // A wrong endpoint is reported within `--timeout`.
+    // Connect with the normal options first, so that a wrong endpoint is reported within
+    // `--timeout`.
     let scheduler = connect::connect(global).await?.scheduler().clone();
     let usual = connect::options(global);
     let options = Options {
@@ -117,12 +119,12 @@ async fn on_thread<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static)
 /// Where an archive is written.
 struct Destination<'a> {
     path: &'a Path,
-    /// `None`: stdout.
+    /// `None` for stdout.
     file: Option<OutputFile>,
 }
 
 impl<'a> Destination<'a> {
-    /// Also returns a handle to write to.
+    /// Opens the destination, and returns it with a handle to write to.
     fn open(path: &'a Path) -> Result<(Self, File), Failure> {
         let cannot = |error| Failure::error(format!("cannot write {}: {error}", path.display()));
         let (file, handle) = if is_standard_stream(path) || Stream::Stdout.is_at(path) {
@@ -235,7 +237,7 @@ async fn salvage(
     bar: Arc<StageBar>,
 ) -> Outcome {
     processor::check()?;
-    // If the limit is too low, opening a directory fails with a message.
+    // Ignore errors: if the limit stays too low, opening a directory reports that.
     let _ = strata_server::raise_file_limit();
     let (destination, output) = Destination::open(path)?;
     if has_data(Stream::Stderr) {

@@ -1,4 +1,4 @@
-//! Shows what an archive holds, and the progress of a command.
+//! Displays an archive's contents and a command's progress.
 
 use std::sync::{Mutex, PoisonError};
 
@@ -10,7 +10,7 @@ use strata_backup::{Progress, Space, Stage};
 use crate::scheduling::api_v1_name;
 use crate::{output, progress, text};
 
-/// Most missing ranges in the text. JSON has all of them.
+/// Maximum number of missing ranges in the text output. The JSON output lists all of them.
 const RANGES_SHOWN_MAX: usize = 20;
 
 /// A progress bar for each stage.

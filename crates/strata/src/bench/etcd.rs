@@ -1,11 +1,12 @@
 //! A client for etcd's Put, Range and Txn, with hand-written messages.
 //!
-//! The messages have only the fields that are used, with the numbers of etcd's `rpc.proto`; others are
-//! skipped when decoding. A get is linearizable, as Range is unless `serializable` is set.
+//! The messages contain only the fields that are used, numbered as in etcd's `rpc.proto`. Other
+//! fields are skipped when decoding. Gets are linearizable, which is the default for Range.
 //!
-//! Requests go to all endpoints in turn, as with etcd's own client. Connections, pauses and time limits are
-//! those of StrataKV's client: a failed attempt is repeated at another endpoint until the operation's time
-//! is over, also for puts, which are idempotent, and for conditional ones, whose repetition fails.
+//! Requests are sent to the endpoints round-robin, as etcd's own client does. Connections, backoff
+//! and timeouts are the same as in StrataKV's client. A failed attempt is retried on the next
+//! endpoint until the operation times out. That is safe for puts, which are idempotent, and for
+//! conditional puts, whose condition fails the second time.
 
 use crate::exit::Failure;
 use bytes::Bytes;
@@ -32,11 +33,11 @@ struct PutRequest {
     value: Bytes,
 }
 
-/// `etcdserverpb.PutResponse`, without fields that are used.
+/// `etcdserverpb.PutResponse`. None of its fields are used.
 #[derive(Clone, PartialEq, prost::Message)]
 struct PutResponse {}
 
-/// `etcdserverpb.RangeRequest`; without an end it asks for one key.
+/// `etcdserverpb.RangeRequest`. Without a range end, it reads a single key.
 #[derive(Clone, PartialEq, prost::Message)]
 struct RangeRequest {
     #[prost(bytes = "bytes", tag = "1")]
@@ -70,7 +71,7 @@ struct TxnRequest {
     success: Vec<RequestOp>,
 }
 
-/// `etcdserverpb.Compare`; without a `result` it tests for equality.
+/// `etcdserverpb.Compare`. Without a `result` field, it tests for equality.
 #[derive(Clone, PartialEq, prost::Message)]
 struct Compare {
     #[prost(int32, tag = "2")]
@@ -81,7 +82,7 @@ struct Compare {
     mod_revision: i64,
 }
 
-/// `etcdserverpb.RequestOp`; one field is set.
+/// `etcdserverpb.RequestOp`. Exactly one field is set.
 #[derive(Clone, PartialEq, prost::Message)]
 struct RequestOp {
     #[prost(message, optional, tag = "1")]
@@ -115,10 +116,10 @@ pub struct EtcdClient {
 }
 
 impl EtcdClient {
-    /// A client of these endpoints. Connections are opened at their first use.
+    /// Creates a client for these endpoints. Connections are opened on first use.
     ///
     /// # Errors
-    /// A wrong command line for a malformed endpoint.
+    /// A usage error if an endpoint is malformed.
     pub fn new(endpoints: &[String], options: Options) -> Result<Self, Failure> {
         let mut connections = Vec::new();
         for _ in 0..options.connections_per_store {
@@ -139,7 +140,7 @@ impl EtcdClient {
     /// Writes a key.
     ///
     /// # Errors
-    /// The error of the last attempt as text.
+    /// The error message of the last attempt.
     pub async fn put(&self, key: &Bytes, value: Bytes) -> Result<(), String> {
         let request = PutRequest {
             key: key.clone(),
@@ -152,7 +153,7 @@ impl EtcdClient {
     /// Reads a key, linearizably.
     ///
     /// # Errors
-    /// As [`Self::put`].
+    /// Same as [`Self::put`].
     pub async fn get(&self, key: &Bytes) -> Result<Option<Bytes>, String> {
         let request = RangeRequest { key: key.clone() };
         let response: RangeResponse = self.call(RANGE, request).await?;
@@ -163,7 +164,7 @@ impl EtcdClient {
     /// Reads keys with one linearizable request, and returns those that exist, in the same order.
     ///
     /// # Errors
-    /// As [`Self::put`].
+    /// Same as [`Self::put`].
     pub async fn get_all(&self, keys: &[Bytes]) -> Result<Vec<KeyValue>, String> {
         let read = |key: &Bytes| RequestOp {
             range: Some(RangeRequest { key: key.clone() }),
@@ -178,10 +179,11 @@ impl EtcdClient {
         Ok(ranges.flat_map(|range| range.kvs).collect())
     }
 
-    /// Writes all pairs, unless one has been modified since it was read. True if they were written.
+    /// Writes all pairs, unless any has been modified since it was read. Returns whether they were
+    /// written.
     ///
     /// # Errors
-    /// As [`Self::put`].
+    /// Same as [`Self::put`].
     pub async fn put_if_unchanged(&self, pairs: &[KeyValue]) -> Result<bool, String> {
         let compare = |pair: &KeyValue| Compare {
             target: COMPARE_MOD_REVISION,
@@ -243,33 +245,4 @@ where
 }
 
 #[cfg(test)]
-#[path = "etcd_tests.rs"]
-mod fake;
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use prost::Message;
-
-    /// Bytes as `protoc --encode` writes them from etcd's own definition.
-    #[test]
-    fn messages_have_the_numbers_of_etcds() {
-        let put = PutRequest {
-            key: Bytes::from_static(b"k"),
-            value: Bytes::from_static(b"v"),
-        };
-        assert_eq!(put.encode_to_vec(), b"\x0a\x01k\x12\x01v");
-        let range = RangeRequest {
-            key: Bytes::from_static(b"k"),
-        };
-        assert_eq!(range.encode_to_vec(), b"\x0a\x01k");
-        // Header with a revision; one pair with revisions, version and value; count.
-        let response =
-            b"\x0a\x02\x18\x07\x12\x0c\x0a\x01k\x10\x02\x18\x03\x20\x01\x2a\x01v\x20\x01";
-        let response = RangeResponse::decode(&response[..]).unwrap();
-        assert_eq!(response.kvs.len(), 1);
-        assert_eq!(response.kvs[0].key, "k");
-        assert_eq!(response.kvs[0].value, "v");
-        assert_eq!(response.kvs[0].mod_revision, 3);
-    }
-}
+mod tests;

@@ -1,7 +1,8 @@
-//! `strata bench iterator`: a kv engine of its own, written and iterated over in one thread.
+//! `strata bench iterator`: fills a temporary data engine and iterates over it on one thread.
 //!
-//! It shows the lowest possible cost of a scan: the engine, keys and values are those of a node with default
-//! settings, random starts and comparisons those of `bench scan`, but there is no server.
+//! This shows the lowest possible cost of a scan. The engine and its encoding match a node with
+//! default settings, and the random start keys and verification match `bench scan`, but there is no
+//! server.
 
 use super::{Plan, command_line};
 use crate::args::{Global, IteratorArgs};
@@ -20,11 +21,11 @@ use strata_storage::{
     raw_value,
 };
 
-/// Bytes of a batch in which the keys are written.
+/// Size of each write batch when filling the engine.
 const BATCH_BYTES: usize = 1 << 20;
 const SPACE: RawSpace = RawSpace::RawV1;
 
-/// A folder that is removed when this is dropped.
+/// A directory that is removed on drop.
 struct ScratchDir(PathBuf);
 
 impl Drop for ScratchDir {
@@ -33,20 +34,20 @@ impl Drop for ScratchDir {
     }
 }
 
-/// Counts of a run.
+/// Counters for one run.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Visited {
     scans: u64,
     keys: u64,
-    /// Scans with other pairs than were written.
+    /// Number of scans that returned unexpected pairs.
     wrong: u64,
 }
 
-/// Writes, iterates, prints.
+/// Fills the engine, measures the scans and prints the result.
 ///
 /// # Errors
-/// A wrong command line for more keys in a scan than there are; exit code 1 for a wrong scan,
-/// else an error of the engine or of its folder.
+/// A usage error if `--limit` exceeds `--keys`, exit code 1 if a scan returns wrong data, and an
+/// error if the engine or its directory fails.
 pub fn run(global: &Global, args: &IteratorArgs) -> Outcome {
     crate::processor::check()?;
     if args.keys < args.limit {
@@ -123,26 +124,26 @@ fn fill(engine: &RocksEngine, plan: &Plan) -> Result<(), EngineError> {
     engine.write(&batch, Durability::Synced)
 }
 
-/// Visits `limit` keys from random starts, as long as `go_on` returns true.
+/// Repeatedly scans `limit` keys from a random start key, while `should_continue` returns true.
 fn iterate(
     engine: &RocksEngine,
     plan: &Plan,
     limit: u64,
-    go_on: impl Fn() -> bool,
+    should_continue: impl Fn() -> bool,
 ) -> Result<Visited, EngineError> {
     let mut random = ChaCha8Rng::seed_from_u64(limit);
     let mut visited = Visited::default();
-    while go_on() {
+    while should_continue() {
         let first = random.random_range(0..=plan.keys() - limit);
         let start = keys::raw_key(SPACE, &plan.key(first));
         let mut index = first;
-        let mut right = true;
+        let mut correct = true;
         let cf = keys::raw_cf(SPACE);
         engine.scan(cf, &start, None, Direction::Forward, &mut |key, value| {
             let key = keys::parse_raw_key(SPACE, key);
             let value = raw_value::decode(value).ok().map(|decoded| decoded.value);
-            right &= key.as_deref() == Some(&plan.key(index)[..]);
-            right &= value == Some(&plan.value(index)[..]);
+            correct &= key.as_deref() == Some(&plan.key(index)[..]);
+            correct &= value == Some(&plan.value(index)[..]);
             index += 1;
             if index == first + limit {
                 ControlFlow::Break(())
@@ -152,7 +153,7 @@ fn iterate(
         })?;
         visited.scans += 1;
         visited.keys += index - first;
-        visited.wrong += u64::from(!right || index != first + limit);
+        visited.wrong += u64::from(!correct || index != first + limit);
     }
     Ok(visited)
 }
@@ -169,14 +170,14 @@ mod tests {
     fn times(count: u64) -> impl Fn() -> bool {
         let left = Cell::new(count);
         move || {
-            let go_on = left.get() > 0;
+            let should_continue = left.get() > 0;
             left.set(left.get().saturating_sub(1));
-            go_on
+            should_continue
         }
     }
 
     #[test]
-    fn each_scan_shows_what_was_written_and_a_missing_key_is_noticed() {
+    fn scans_return_the_written_data_and_detect_a_missing_key() {
         let dir = tempfile::tempdir().unwrap();
         let engine = open(dir.path());
         let plan = Plan::without_regions(50, 16);

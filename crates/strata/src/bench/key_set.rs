@@ -1,4 +1,4 @@
-//! A set of key numbers, shared by all clients of a load: a bit for each key.
+//! A bitset of key indexes, shared by all clients of a load.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -11,7 +11,7 @@ pub struct KeySet {
 }
 
 impl KeySet {
-    /// An empty set for numbers below `keys`.
+    /// Creates an empty set for numbers below `keys`.
     pub fn new(keys: u64) -> Self {
         let words = keys.div_ceil(BITS);
         Self {
@@ -26,13 +26,13 @@ impl KeySet {
         }
     }
 
-    /// The numbers in ascending order.
+    /// Returns the numbers in ascending order.
     pub fn to_vec(&self) -> Vec<u64> {
         let mut found = Vec::new();
-        for (place, word) in (0u64..).zip(self.words.iter()) {
+        for (word_index, word) in (0u64..).zip(self.words.iter()) {
             let word = word.load(Ordering::Relaxed);
             let set = (0..BITS).filter(|bit| (word >> bit) & 1 == 1);
-            found.extend(set.map(|bit| place * BITS + bit));
+            found.extend(set.map(|bit| word_index * BITS + bit));
         }
         found
     }
@@ -43,7 +43,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_added_is_there_once_and_in_order() {
+    fn set_returns_inserted_numbers_once_in_ascending_order() {
         let set = KeySet::new(130);
         assert!(set.to_vec().is_empty());
         for index in [129, 0, 64, 63, 0, 5_000] {

@@ -1,8 +1,8 @@
 //! The kinds of calls in a load.
 //!
-//! Choose   Draws random keys. The keys of one call are in one region, so that a batch is one
-//!          request. The keys of a scan are neighbours.
-//! Call     Sends the call and compares the whole answer with the expected pairs.
+//! `choose` picks random keys for a call. The keys of a batch are in one region, so the batch is a
+//! single request, and the keys of a scan are adjacent. `call` sends the call and compares the
+//! whole response with the expected pairs.
 
 use super::plan::Plan;
 use super::server::Server;
@@ -15,37 +15,37 @@ use rand::Rng;
 /// A kind of call.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
-    /// One put of one key.
+    /// A put of one key.
     Put,
-    /// One get of one key.
+    /// A get of one key.
     Get,
-    /// One put of many keys.
+    /// A put of several keys.
     BatchPut {
-        /// Keys in each.
+        /// Number of keys per call.
         batch: u64,
     },
-    /// One get of many keys.
+    /// A get of several keys.
     BatchGet {
-        /// Keys in each.
+        /// Number of keys per call.
         batch: u64,
     },
-    /// One scan over neighbouring keys.
+    /// A scan over adjacent keys.
     Scan {
-        /// Keys in each.
+        /// Number of keys per call.
         limit: u64,
     },
-    /// One get of a transactional key.
+    /// A get of one transactional key.
     TxnGet(Api),
-    /// One transaction that writes one key.
+    /// A transaction that writes one key.
     TxnPut(Api),
-    /// One transaction that reads and writes two accounts, which may be in different regions.
+    /// A transaction that reads and writes two accounts, which may be in different regions.
     Transfer(Api),
-    /// One timestamp.
+    /// A request for one timestamp.
     Timestamp,
 }
 
 impl Kind {
-    /// Its name in reports.
+    /// Returns the name used in reports.
     pub fn name(self) -> &'static str {
         match self {
             Kind::Put => "put",
@@ -60,7 +60,7 @@ impl Kind {
         }
     }
 
-    /// The key space of a kind that needs a transactional client.
+    /// Returns the key space if this kind needs a transactional client.
     pub fn api(self) -> Option<Api> {
         match self {
             Kind::TxnGet(api) | Kind::TxnPut(api) | Kind::Transfer(api) => Some(api),
@@ -69,7 +69,7 @@ impl Kind {
         }
     }
 
-    /// Number of operations that a call counts for: its keys, or 1 for a transaction.
+    /// Returns how many operations one call counts as: its number of keys, or 1 for a transaction.
     pub fn keys_per_call(self) -> u64 {
         match self {
             Kind::BatchPut { batch } | Kind::BatchGet { batch } => batch,
@@ -78,7 +78,7 @@ impl Kind {
         }
     }
 
-    /// True if it writes the values of the plan.
+    /// Returns whether this kind writes the plan's values.
     pub fn is_write(self) -> bool {
         matches!(self, Kind::Put | Kind::BatchPut { .. } | Kind::TxnPut(_))
     }
@@ -86,7 +86,7 @@ impl Kind {
     /// Refuses kinds that the target does not support.
     ///
     /// # Errors
-    /// A wrong command line for anything but puts, gets and transfers on etcd.
+    /// A usage error for anything but puts, gets and transfers on etcd.
     pub fn check_target(self, target: Target) -> Result<(), Failure> {
         match (self, target) {
             (Kind::Put | Kind::Get | Kind::Transfer(_), _) | (_, Target::Strata) => Ok(()),
@@ -97,7 +97,7 @@ impl Kind {
         }
     }
 
-    /// Draws the keys of one call into `chosen`, which is emptied first.
+    /// Replaces the contents of `chosen` with random keys for one call.
     pub fn choose(self, plan: &Plan, random: &mut impl Rng, chosen: &mut Vec<u64>) {
         chosen.clear();
         match self {
@@ -112,30 +112,30 @@ impl Kind {
                 ]);
             }
             Kind::BatchPut { batch } | Kind::BatchGet { batch } => {
-                let place = random.random_range(0..plan.places());
-                // Ends, as `Plan::check_calls` has refused larger batches.
-                let count = plan.keys_of(place);
+                let partition = random.random_range(0..plan.partitions());
+                // The loop terminates, because it never needs more keys than the partition has.
+                let count = plan.keys_of(partition);
                 while (chosen.len() as u64) < batch.min(count) {
-                    let index = plan.index(place, random.random_range(0..count));
+                    let index = plan.index(partition, random.random_range(0..count));
                     if !chosen.contains(&index) {
                         chosen.push(index);
                     }
                 }
             }
             Kind::Scan { limit } => {
-                let place = random.random_range(0..plan.places());
-                let count = plan.keys_of(place);
+                let partition = random.random_range(0..plan.partitions());
+                let count = plan.keys_of(partition);
                 let limit = limit.min(count);
                 let first = random.random_range(0..=count - limit);
-                chosen.extend((first..first + limit).map(|number| plan.index(place, number)));
+                chosen.extend((first..first + limit).map(|number| plan.index(partition, number)));
             }
         }
     }
 
-    /// Sends one call for the chosen keys. True if the answer is right.
+    /// Sends one call for the chosen keys, and returns whether the response is correct.
     ///
     /// # Errors
-    /// The client's error as text.
+    /// The client's error message.
     pub async fn call(self, server: &Server, plan: &Plan, chosen: &[u64]) -> Result<bool, String> {
         let Some(first) = chosen.first().copied() else {
             return Ok(true);
@@ -152,7 +152,7 @@ impl Kind {
             }
             Kind::BatchPut { .. } => {
                 let pairs = chosen.iter().map(pair).collect();
-                // Boxed, as otherwise the future of every call would be as large as this one.
+                // Boxed, because otherwise the future of every call would be as large as this one.
                 Box::pin(server.batch_put(pairs)).await.map(|()| true)
             }
             Kind::BatchGet { .. } => {
@@ -176,7 +176,7 @@ impl Kind {
     }
 }
 
-/// True if `found` are the expected pairs of the chosen keys, in their order.
+/// Returns whether `found` holds exactly the expected pairs for the chosen keys, in order.
 fn are_pairs(plan: &Plan, chosen: &[u64], found: &[(Bytes, Bytes)]) -> bool {
     let mut pairs = chosen.iter().zip(found);
     chosen.len() == found.len() && pairs.all(|(index, pair)| plan.is_pair(*index, pair))
@@ -201,24 +201,24 @@ mod tests {
     }
 
     #[test]
-    fn the_keys_of_a_batch_are_different_and_of_one_region() {
+    fn batch_keys_are_distinct_and_in_one_region() {
         let plan = Plan::of_regions(4, 103, 8);
         let calls = chosen(Kind::BatchGet { batch: 16 }, &plan);
         for call in &calls {
             assert_eq!(call.iter().collect::<BTreeSet<_>>().len(), 16, "{call:?}");
-            let places = call.iter().map(|index| plan.region_place(*index));
-            assert_eq!(places.collect::<BTreeSet<_>>().len(), 1, "{call:?}");
+            let partitions = call.iter().map(|index| plan.region_index(*index));
+            assert_eq!(partitions.collect::<BTreeSet<_>>().len(), 1, "{call:?}");
             assert!(call.iter().all(|index| *index < plan.keys()), "{call:?}");
         }
         let reached: BTreeSet<_> = calls
             .iter()
-            .map(|call| plan.region_place(call[0]))
+            .map(|call| plan.region_index(call[0]))
             .collect();
         assert_eq!(reached.len(), 4, "all regions are reached");
     }
 
     #[test]
-    fn the_keys_of_a_scan_are_neighbours_in_key_order() {
+    fn scan_keys_are_adjacent_in_key_order() {
         let plan = Plan::of_regions(3, 100, 8);
         for call in chosen(Kind::Scan { limit: 10 }, &plan) {
             assert_eq!(call.len(), 10);
@@ -227,14 +227,14 @@ mod tests {
                 assert!(plan.key(pair[0]) < plan.key(pair[1]));
             }
         }
-        // As many as a region has: there is one place to begin.
+        // A scan over nearly all keys of a region can only start at one of its first two keys.
         for call in chosen(Kind::Scan { limit: 33 }, &plan) {
             assert!(call[0] < 6, "{call:?}");
         }
     }
 
     #[test]
-    fn etcd_has_only_the_calls_on_one_key() {
+    fn batch_load_is_rejected_for_etcd() {
         assert!(Kind::Put.check_target(Target::Etcd).is_ok());
         assert!(Kind::Scan { limit: 1 }.check_target(Target::Strata).is_ok());
         let refused = Kind::BatchPut { batch: 2 }.check_target(Target::Etcd);

@@ -1,4 +1,4 @@
-//! The clients of a load, which send one request after another or by a schedule.
+//! The clients of a load, which send requests back to back or on a schedule.
 
 use super::key_set::KeySet;
 use super::kind::Kind;
@@ -16,14 +16,15 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-/// Largest latency of the histograms, which have three significant digits.
+/// Upper bound of the latency histograms, which keep three significant digits.
 const LATENCY_MAX_US: u64 = 60_000_000;
 
-/// The results of one client or of all.
-pub struct Seen {
-    /// Time from the first request to the last answer.
+/// The results of one client, or of all clients combined.
+pub struct Results {
+    /// Time from the first request to the last response.
     pub elapsed: Duration,
-    /// Longest time in which no client got an answer, up to the end of the run.
+    /// Longest interval in which no client got a response, including the interval before the end of
+    /// the run.
     pub longest_gap: Duration,
     /// Latency of the successful calls, in microseconds.
     pub latency: Histogram<u64>,
@@ -31,21 +32,21 @@ pub struct Seen {
     pub operations: u64,
     /// Bytes of the keys and values that were written.
     pub written_bytes: u64,
-    /// Calls that ended in an error.
+    /// Number of calls that failed.
     pub errors: u64,
-    /// Calls that were due by the rate and not sent.
+    /// Number of calls that were scheduled but never sent.
     pub unsent: u64,
-    /// The first error, in words.
+    /// The message of the first error.
     pub first_error: Option<String>,
-    /// Answers with other values than were written.
+    /// Number of responses whose values differ from those written.
     pub wrong: u64,
-    /// Regions that were reached, as indices into the plan's.
+    /// Regions that were accessed, as indexes into `Plan::regions`.
     pub touched: BTreeSet<usize>,
     /// Keys with an acknowledged write, shared by all clients.
     pub keys: Arc<KeySet>,
 }
 
-impl Seen {
+impl Results {
     fn new(keys: Arc<KeySet>) -> Result<Self, Failure> {
         Ok(Self {
             elapsed: Duration::ZERO,
@@ -63,7 +64,7 @@ impl Seen {
         })
     }
 
-    fn add(&mut self, other: Seen) {
+    fn add(&mut self, other: Results) {
         // This cannot fail, as both histograms have the same bounds.
         let _ = self.latency.add(&other.latency);
         self.operations += other.operations;
@@ -86,7 +87,7 @@ struct Live {
 }
 
 impl Live {
-    /// Notes an acknowledgement, or the end of the run. `at`: time since the start.
+    /// Records an acknowledgement, or the end of the run. `at` is the time since the start.
     fn on_acknowledged(&self, at: Duration) {
         let at_us = u64::try_from(at.as_micros()).unwrap_or(u64::MAX);
         let before_us = self.last_us.fetch_max(at_us, Ordering::Relaxed);
@@ -95,16 +96,16 @@ impl Live {
     }
 }
 
-/// Applies a load for its time, with a live line a second on stderr.
+/// Runs a load for its configured duration, printing progress to stderr once per second.
 ///
 /// # Errors
-/// When the histograms cannot be made.
+/// If the histograms cannot be created.
 pub async fn run(
     server: &Server,
     kind: Kind,
     plan: &Plan,
     args: &LoadArgs,
-) -> Result<Seen, Failure> {
+) -> Result<Results, Failure> {
     let live = Arc::new(Live::default());
     let started = Instant::now();
     let schedule = Arc::new(Schedule::new(
@@ -123,15 +124,15 @@ pub async fn run(
             schedule: schedule.clone(),
             random: ChaCha8Rng::seed_from_u64(number),
             chosen: Vec::new(),
-            seen: Seen::new(keys.clone())?,
+            results: Results::new(keys.clone())?,
         };
         tasks.spawn(worker.run(started));
     }
-    let line = tokio::spawn(live_line(kind, live.clone(), started));
-    let mut all = Seen::new(keys)?;
+    let line = tokio::spawn(print_progress(kind, live.clone(), started));
+    let mut all = Results::new(keys)?;
     while let Some(ended) = tasks.join_next().await {
         match ended {
-            Ok(seen) => all.add(seen),
+            Ok(results) => all.add(results),
             Err(error) => std::panic::resume_unwind(error.into_panic()),
         }
     }
@@ -155,39 +156,40 @@ struct Worker {
     random: ChaCha8Rng,
     /// The keys of the current call.
     chosen: Vec<u64>,
-    seen: Seen,
+    results: Results,
 }
 
 impl Worker {
-    async fn run(mut self, started: Instant) -> Seen {
+    async fn run(mut self, started: Instant) -> Results {
         while let Some(begun) = self.schedule.turn().await {
             self.kind
                 .choose(&self.plan, &mut self.random, &mut self.chosen);
             match self.kind.call(&self.server, &self.plan, &self.chosen).await {
-                Ok(right) => self.on_response(right, begun, started),
+                Ok(correct) => self.on_response(correct, begun, started),
                 Err(error) => {
-                    self.seen.errors += 1;
-                    self.seen.first_error.get_or_insert(error);
+                    self.results.errors += 1;
+                    self.results.first_error.get_or_insert(error);
                     self.live.errors.fetch_add(1, Ordering::Relaxed);
                 }
             }
         }
-        self.seen
+        self.results
     }
 
-    fn on_response(&mut self, right: bool, begun: Instant, started: Instant) {
+    fn on_response(&mut self, correct: bool, begun: Instant, started: Instant) {
         let micros = u64::try_from(begun.elapsed().as_micros()).unwrap_or(u64::MAX);
-        self.seen.latency.saturating_record(micros);
-        self.seen.wrong += u64::from(!right);
+        self.results.latency.saturating_record(micros);
+        self.results.wrong += u64::from(!correct);
         let keys = self.kind.keys_per_call();
-        self.seen.operations += keys;
-        // Only a transfer has keys in two regions, and each region holds the first key of some.
+        self.results.operations += keys;
+        // The first key is enough: only a transfer spans two regions, and every region holds the
+        // first key of some transfer.
         let first = self.chosen.first().copied().unwrap_or_default();
-        self.seen.touched.insert(self.plan.region_place(first));
+        self.results.touched.insert(self.plan.region_index(first));
         if self.kind.is_write() {
             for index in &self.chosen {
-                self.seen.keys.insert(*index);
-                self.seen.written_bytes += self.plan.pair_bytes(*index);
+                self.results.keys.insert(*index);
+                self.results.written_bytes += self.plan.pair_bytes(*index);
             }
         }
         self.live.operations.fetch_add(keys, Ordering::Relaxed);
@@ -195,8 +197,8 @@ impl Worker {
     }
 }
 
-/// Prints a line a second, on a terminal always the same one.
-async fn live_line(kind: Kind, live: Arc<Live>, started: Instant) {
+/// Prints progress once per second. On a terminal, each line overwrites the previous one.
+async fn print_progress(kind: Kind, live: Arc<Live>, started: Instant) {
     let mut before = 0;
     let terminal = std::io::stderr().is_terminal();
     loop {
@@ -224,13 +226,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_longest_gap_is_kept_also_when_answers_come_out_of_order() {
+    fn longest_gap_is_tracked_despite_out_of_order_responses() {
         let live = Live::default();
         for at_ms in [5, 7, 40, 39, 45] {
             live.on_acknowledged(Duration::from_millis(at_ms));
         }
         assert_eq!(live.gap_us.load(Ordering::Relaxed), 33_000);
-        // The time to the end of the run counts: a cluster that never answers again.
+        // The time until the end of the run counts too, in case the cluster never responds again.
         live.on_acknowledged(Duration::from_millis(100));
         assert_eq!(live.gap_us.load(Ordering::Relaxed), 55_000);
     }

@@ -1,16 +1,16 @@
-//! `strata bench`: a load generator, and the server that shows its ceiling.
+//! `strata bench`: a load generator, and a no-op server that shows its upper bound.
 //!
-//! Plan       Keys over all regions, values from a seed (`plan`).
-//! Load       A task for each client with one request under way (`load`). `kind` defines the
-//!            calls, `schedule` when they are sent.
-//! Report     Operations a second, percentiles, errors, bytes written (`report`).
+//! 1. `plan` spreads keys over all regions, and derives values from a seed.
+//! 2. `load` runs one task per client, each with one request in flight. `kind` defines the calls,
+//!    and `schedule` decides when they are sent.
+//! 3. `report` prints throughput, latency percentiles, errors and bytes written.
 //!
-//! `bench noop` runs the same load against a process that answers from constants (`noop`), `--target etcd`
-//! against an etcd cluster (`server`, `etcd`). `bench iterator` reads an engine without a server
-//! (`iterator`). `txn` has the calls of transactional loads.
+//! `bench noop` runs the same load against a process that returns constant responses (`noop`), and
+//! `--target etcd` runs it against an etcd cluster (`server`, `etcd`). `bench iterator` reads an
+//! engine without a server (`iterator`). `txn` implements the transactional loads.
 //!
-//! Every answer is verified: a get compares the whole value, and after puts a sample of the acknowledged
-//! keys is read back.
+//! Every response is verified: a get compares the whole value, and after a run of puts, a sample of
+//! the acknowledged keys is read back.
 
 mod etcd;
 mod iterator;
@@ -28,21 +28,21 @@ mod usage;
 use crate::args::{BenchCommand, Global, LoadArgs, Target};
 use crate::exit::{Failure, Outcome};
 use kind::Kind;
-use load::Seen;
+use load::Results;
 use plan::Plan;
 use report::Report;
 use server::Server;
 use std::collections::BTreeSet;
 use usage::Usage;
 
-/// Keys that are read back after a run of puts.
+/// Number of keys that are read back after a run of puts.
 const SAMPLE: u64 = 1000;
 
-/// Processors for each thread of the load by default, as for the network of a node. One thread for each
-/// processor would compete with the servers.
+/// Default number of CPUs per load generator thread, the same as for a node's network threads. One
+/// thread per CPU would compete with the servers.
 const PROCESSORS_PER_THREAD: usize = 2;
 
-/// Threads of the load.
+/// Returns the number of load generator threads.
 fn threads(args: &LoadArgs) -> usize {
     let processors = std::thread::available_parallelism().map_or(1, usize::from);
     match args.threads as usize {
@@ -81,7 +81,7 @@ pub fn run(global: &Global, command: BenchCommand) -> Outcome {
     runtime(&args)?.block_on(run_load(global, kind, &args))
 }
 
-/// Puts, then gets, on a server that answers from constants.
+/// Runs puts and then gets against a server that returns constant responses.
 fn run_noop(global: &Global, mut args: LoadArgs) -> Outcome {
     if args.target != Target::Strata {
         return Err(Failure::CommandLine(
@@ -107,14 +107,15 @@ fn run_noop(global: &Global, mut args: LoadArgs) -> Outcome {
     })
 }
 
-/// The command line, for the report.
+/// Returns the command line, for inclusion in the report.
 fn command_line() -> Vec<String> {
     std::env::args_os()
         .map(|word| word.to_string_lossy().into_owned())
         .collect()
 }
 
-/// Runs one kind of load. Keys for reads are written first; after writes a sample is read back.
+/// Runs one kind of load. A read load writes its keys first, and a write load reads back a sample
+/// afterwards.
 async fn run_load(global: &Global, kind: Kind, args: &LoadArgs) -> Outcome {
     kind.check_target(args.target)?;
     let mut server = Server::connect(global, kind, args).await?;
@@ -131,15 +132,15 @@ async fn run_load(global: &Global, kind: Kind, args: &LoadArgs) -> Outcome {
     let mut report = measure(&server, kind, &plan, args).await?;
     server.settle().await?;
     if kind.is_write() {
-        report.seen.wrong += verify_sample(&server, &plan, &report.seen).await?;
+        report.results.wrong += verify_sample(&server, &plan, &report.results).await?;
     } else if is_transfer {
         let unchanged = txn::is_total_unchanged(&server, &plan).await;
-        report.seen.wrong += u64::from(!unchanged.map_err(Failure::error)?);
+        report.results.wrong += u64::from(!unchanged.map_err(Failure::error)?);
     }
     finish(global, &report)
 }
 
-/// Applies the load and makes the report.
+/// Runs the load and builds the report.
 async fn measure(
     server: &Server,
     kind: Kind,
@@ -147,12 +148,12 @@ async fn measure(
     args: &LoadArgs,
 ) -> Result<Report, Failure> {
     let before = Usage::of(&args.server_pids);
-    let seen = load::run(server, kind, plan, args).await?;
+    let results = load::run(server, kind, plan, args).await?;
     let after = Usage::of(&args.server_pids);
-    let regions: BTreeSet<u64> = seen
+    let regions: BTreeSet<u64> = results
         .touched
         .iter()
-        .filter_map(|place| Some(plan.regions.get(*place)?.region.id))
+        .filter_map(|partition| Some(plan.regions.get(*partition)?.region.id))
         .collect();
     let mut stores = BTreeSet::new();
     if let Some(scheduler) = server.scheduler() {
@@ -169,28 +170,29 @@ async fn measure(
         args: args.clone(),
         regions: regions.len(),
         stores: stores.len(),
-        usage: usage.map(|(before, after)| after.since(&before, seen.operations)),
-        seen,
+        usage: usage.map(|(before, after)| after.since(&before, results.operations)),
+        results,
     })
 }
 
 fn finish(global: &Global, report: &Report) -> Outcome {
     crate::output::print(global.format, &report.to_json(), || report.to_text())?;
-    let seen = &report.seen;
-    if seen.wrong > 0 {
+    let results = &report.results;
+    if results.wrong > 0 {
         let help = match report.args.loaded {
             true => "with --loaded, use the same sizes as the run that wrote the keys",
             false => "run `strata check` to verify the cluster",
         };
         return Err(Failure::No(format!(
             "{} responses differ from the values written: {help}",
-            seen.wrong
+            results.wrong
         )));
     }
-    if seen.operations == 0 {
+    if results.operations == 0 {
         return Err(Failure::error(format!(
             "no operation succeeded ({}): see `strata status`",
-            seen.first_error
+            results
+                .first_error
                 .as_deref()
                 .unwrap_or("no error was reported")
         )));
@@ -199,8 +201,8 @@ fn finish(global: &Global, report: &Report) -> Outcome {
 }
 
 /// Reads back a sample of the acknowledged keys. Returns the number of wrong values.
-async fn verify_sample(server: &Server, plan: &Plan, seen: &Seen) -> Result<u64, Failure> {
-    let acknowledged = seen.keys.to_vec();
+async fn verify_sample(server: &Server, plan: &Plan, results: &Results) -> Result<u64, Failure> {
+    let acknowledged = results.keys.to_vec();
     let step = (acknowledged.len() as u64 / SAMPLE).max(1) as usize;
     let mut wrong = 0;
     for index in acknowledged.iter().step_by(step) {

@@ -1,7 +1,7 @@
-//! A server that answers PD lookups, RawPut and RawGet from constants.
+//! A server that returns constant responses to PD lookups, RawPut and RawGet.
 //!
-//! It shows the best that client, gRPC and this machine can do: load generator, connections, and the code and
-//! settings of the port are those of a node, but there is no store. It runs as a child process.
+//! It shows the upper bound set by the client, gRPC and this machine. It uses the same network code
+//! and settings as a node, but has no store. It runs as a child process.
 
 use crate::args::NoopServerArgs;
 use crate::exit::{Failure, Outcome};
@@ -20,24 +20,24 @@ use tonic::{Request, Response, Status};
 /// Number of regions that the server claims to have, as in a new cluster.
 const REGIONS: u64 = 6;
 
-/// The value of every key.
+/// Returns the value that the server reports for every key.
 pub fn constant(value_size: usize) -> Bytes {
     vec![0x5a; value_size].into()
 }
 
-/// The server as a process.
+/// The server's child process.
 pub struct Child {
-    /// Where it listens.
+    /// The address that the server listens on.
     pub address: String,
     process: std::process::Child,
 }
 
 impl Child {
-    /// Starts it and reads its address from its first line. Must be called on the main thread, as the child
-    /// is killed when the thread that started it ends.
+    /// Starts the server and reads its address from its first line of output. Must be called on the
+    /// main thread, because the child is killed when the thread that started it ends.
     ///
     /// # Errors
-    /// When it does not start.
+    /// If the server fails to start.
     pub fn start(value_size: u64) -> Result<Self, Failure> {
         let mut command = Command::new(std::env::current_exe()?);
         command
@@ -62,7 +62,7 @@ impl Child {
         Ok(child)
     }
 
-    /// Its process id.
+    /// Returns the server's process ID.
     pub fn pid(&self) -> u32 {
         self.process.id()
     }
@@ -79,7 +79,7 @@ impl Drop for Child {
 pub fn run(args: NoopServerArgs) -> Outcome {
     let (config, _) = Config::load(None, crate::environment::settings()?)
         .map_err(|error| Failure::error(error.to_string()))?;
-    // As a node.
+    // Use the same runtime settings as a node.
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(strata_server::network_threads(&config))
         .enable_all()
@@ -96,7 +96,7 @@ pub fn run(args: NoopServerArgs) -> Outcome {
         let limit = config.server.max_message_size.bytes();
         let tikv = TikvServer::new(noop.clone()).max_decoding_message_size(limit);
         let routes = Routes::new(PdServer::new(noop).max_decoding_message_size(limit));
-        // Until killed.
+        // Serve until the process is killed.
         strata_server::serve_port(&config, listener, tikv, routes, std::future::pending()).await;
         Ok(())
     })
@@ -115,45 +115,45 @@ fn header() -> Option<pdpb::ResponseHeader> {
     })
 }
 
-/// Region `place` of equal parts of the key space by first byte.
-fn region(place: u64) -> metapb::Region {
-    let bound = |place: u64| match place {
+/// Returns region number `index`. The regions divide the key space evenly by first byte.
+fn region(index: u64) -> metapb::Region {
+    let bound = |index: u64| match index {
         0 | REGIONS => Bytes::new(),
-        place => vec![(place * 256 / REGIONS) as u8].into(),
+        index => vec![(index * 256 / REGIONS) as u8].into(),
     };
     metapb::Region {
-        id: place + 2,
-        start_key: bound(place),
-        end_key: bound(place + 1),
+        id: index + 2,
+        start_key: bound(index),
+        end_key: bound(index + 1),
         region_epoch: Some(metapb::RegionEpoch {
             conf_ver: 1,
             version: 1,
         }),
-        peers: vec![peer(place)],
+        peers: vec![peer(index)],
         ..Default::default()
     }
 }
 
-fn peer(place: u64) -> metapb::Peer {
+fn peer(index: u64) -> metapb::Peer {
     metapb::Peer {
-        id: place + 100,
+        id: index + 100,
         store_id: 1,
         ..Default::default()
     }
 }
 
-fn place_of(key: &[u8]) -> u64 {
+fn region_index(key: &[u8]) -> u64 {
     (0..REGIONS)
         .rev()
-        .find(|place| region(*place).start_key <= key)
+        .find(|index| region(*index).start_key <= key)
         .unwrap_or(0)
 }
 
-fn found(place: u64) -> pdpb::GetRegionResponse {
+fn found(index: u64) -> pdpb::GetRegionResponse {
     pdpb::GetRegionResponse {
         header: header(),
-        region: Some(region(place)),
-        leader: Some(peer(place)),
+        region: Some(region(index)),
+        leader: Some(peer(index)),
         ..Default::default()
     }
 }
@@ -177,9 +177,9 @@ impl Noop {
     }
 }
 
-type Answer<T> = Result<Response<T>, Status>;
+type RpcResult<T> = Result<Response<T>, Status>;
 
-fn response<T>(message: T) -> Answer<T> {
+fn response<T>(message: T) -> RpcResult<T> {
     Ok(Response::new(message))
 }
 
@@ -188,7 +188,7 @@ impl Pd for Noop {
     async fn get_members(
         &self,
         _: Request<pdpb::GetMembersRequest>,
-    ) -> Answer<pdpb::GetMembersResponse> {
+    ) -> RpcResult<pdpb::GetMembersResponse> {
         response(pdpb::GetMembersResponse {
             header: header(),
             members: vec![self.member()],
@@ -197,7 +197,10 @@ impl Pd for Noop {
         })
     }
 
-    async fn get_store(&self, _: Request<pdpb::GetStoreRequest>) -> Answer<pdpb::GetStoreResponse> {
+    async fn get_store(
+        &self,
+        _: Request<pdpb::GetStoreRequest>,
+    ) -> RpcResult<pdpb::GetStoreResponse> {
         response(pdpb::GetStoreResponse {
             header: header(),
             store: Some(self.store()),
@@ -208,7 +211,7 @@ impl Pd for Noop {
     async fn get_all_stores(
         &self,
         _: Request<pdpb::GetAllStoresRequest>,
-    ) -> Answer<pdpb::GetAllStoresResponse> {
+    ) -> RpcResult<pdpb::GetAllStoresResponse> {
         response(pdpb::GetAllStoresResponse {
             header: header(),
             stores: vec![self.store()],
@@ -218,41 +221,41 @@ impl Pd for Noop {
     async fn get_region(
         &self,
         request: Request<pdpb::GetRegionRequest>,
-    ) -> Answer<pdpb::GetRegionResponse> {
-        response(found(place_of(&request.get_ref().region_key)))
+    ) -> RpcResult<pdpb::GetRegionResponse> {
+        response(found(region_index(&request.get_ref().region_key)))
     }
 
     async fn get_prev_region(
         &self,
         request: Request<pdpb::GetRegionRequest>,
-    ) -> Answer<pdpb::GetRegionResponse> {
+    ) -> RpcResult<pdpb::GetRegionResponse> {
         response(found(
-            place_of(&request.get_ref().region_key).saturating_sub(1),
+            region_index(&request.get_ref().region_key).saturating_sub(1),
         ))
     }
 
     async fn get_region_by_id(
         &self,
         request: Request<pdpb::GetRegionByIdRequest>,
-    ) -> Answer<pdpb::GetRegionResponse> {
-        let place = request.get_ref().region_id.wrapping_sub(2);
-        if place >= REGIONS {
+    ) -> RpcResult<pdpb::GetRegionResponse> {
+        let index = request.get_ref().region_id.wrapping_sub(2);
+        if index >= REGIONS {
             return response(pdpb::GetRegionResponse {
                 header: header(),
                 ..Default::default()
             });
         }
-        response(found(place))
+        response(found(index))
     }
 
     async fn scan_regions(
         &self,
         request: Request<pdpb::ScanRegionsRequest>,
-    ) -> Answer<pdpb::ScanRegionsResponse> {
-        let regions = (place_of(&request.get_ref().start_key)..REGIONS)
-            .map(|place| pdpb::Region {
-                region: Some(region(place)),
-                leader: Some(peer(place)),
+    ) -> RpcResult<pdpb::ScanRegionsResponse> {
+        let regions = (region_index(&request.get_ref().start_key)..REGIONS)
+            .map(|index| pdpb::Region {
+                region: Some(region(index)),
+                leader: Some(peer(index)),
                 ..Default::default()
             })
             .collect();
@@ -266,14 +269,20 @@ impl Pd for Noop {
 
 #[tonic::async_trait]
 impl Tikv for Noop {
-    async fn raw_get(&self, _: Request<kvrpcpb::RawGetRequest>) -> Answer<kvrpcpb::RawGetResponse> {
+    async fn raw_get(
+        &self,
+        _: Request<kvrpcpb::RawGetRequest>,
+    ) -> RpcResult<kvrpcpb::RawGetResponse> {
         response(kvrpcpb::RawGetResponse {
             value: self.value.clone(),
             ..Default::default()
         })
     }
 
-    async fn raw_put(&self, _: Request<kvrpcpb::RawPutRequest>) -> Answer<kvrpcpb::RawPutResponse> {
+    async fn raw_put(
+        &self,
+        _: Request<kvrpcpb::RawPutRequest>,
+    ) -> RpcResult<kvrpcpb::RawPutResponse> {
         response(kvrpcpb::RawPutResponse::default())
     }
 }
@@ -283,17 +292,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_claimed_regions_cover_every_key_once() {
+    fn regions_cover_every_key_exactly_once() {
         for first in 0..=255u8 {
             let key = [first, 1, 2];
             let holders = (0..REGIONS)
-                .filter(|place| {
-                    let region = region(*place);
+                .filter(|index| {
+                    let region = region(*index);
                     region.start_key <= key[..]
                         && (region.end_key.is_empty() || region.end_key > key[..])
                 })
                 .collect::<Vec<_>>();
-            assert_eq!(holders, [place_of(&key)]);
+            assert_eq!(holders, [region_index(&key)]);
         }
     }
 }

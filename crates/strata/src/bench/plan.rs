@@ -1,11 +1,11 @@
 //! The keys and values of a benchmark.
 //!
-//! Key i is in region i mod R. Its value is a slice of a seeded pool, at an offset that follows from i, so
-//! that values take no memory of their own and every reader knows the expected value. For a server without
-//! regions all keys are in one place.
+//! The keys are divided into R partitions, one per region, or a single one if the server has no
+//! regions. Key i is in partition i mod R. Its value is a slice of a seeded pool, at an offset
+//! derived from i, so values need no extra memory and every reader knows what to expect.
 //!
-//! Keys for scans have other names, which include the number of regions, so that no key of another run is
-//! between them.
+//! Keys for scans have their own names, which include the number of regions, so that keys from
+//! other runs never sort between them.
 
 use super::kind::Kind;
 use super::server::Server;
@@ -18,13 +18,13 @@ use rand_chacha::ChaCha8Rng;
 use std::ops::Range;
 use strata_client::RegionInfo;
 
-/// Bytes of the pool beyond one value: so many that the values in one block of a table rarely overlap, and
-/// therefore do not compress.
+/// Size of the pool, in addition to one value. It is large enough that the values in one SST block
+/// rarely overlap, and therefore do not compress.
 const POOL_BYTES: usize = 256 << 10;
 /// An odd multiplier that spreads bits: 2^64 divided by the golden ratio.
 const SPREAD: u64 = 0x9E37_79B9_7F4A_7C15;
 
-/// Keys and values; clones share them.
+/// The keys and values of a run. Clones share the data.
 #[derive(Clone)]
 pub struct Plan {
     /// The regions in key order. Empty if the server has no regions.
@@ -36,10 +36,10 @@ pub struct Plan {
 }
 
 impl Plan {
-    /// A plan over the cluster's regions.
+    /// Creates a plan over the cluster's regions.
     ///
     /// # Errors
-    /// When the regions cannot be read, or all are too narrow for a key.
+    /// If the regions cannot be listed, or are all too narrow to hold a benchmark key.
     pub async fn new(server: &Server, kind: Kind, args: &LoadArgs) -> Result<Self, Failure> {
         let mut regions = Vec::new();
         let keys: Vec<Bytes> = match server {
@@ -79,7 +79,7 @@ impl Plan {
         Ok(plan)
     }
 
-    /// A plan for an engine that is used without a server.
+    /// Creates a plan for an engine that is used without a server.
     pub fn without_regions(keys: u64, value_size: u64) -> Self {
         let keys = (0..keys).map(|index| name(index).into()).collect();
         Self::of(Vec::new(), keys, value_size)
@@ -98,7 +98,7 @@ impl Plan {
         }
     }
 
-    /// Refuses calls on more keys than a region has.
+    /// Rejects a load whose calls need more keys than a region has.
     fn check_calls(&self, kind: Kind) -> Result<(), Failure> {
         if matches!(kind, Kind::Transfer(_)) && self.keys() < 2 {
             return Err(Failure::CommandLine(
@@ -106,79 +106,82 @@ impl Plan {
             ));
         }
         let keys_per_call = kind.keys_per_call();
-        // No place has fewer keys than the last.
-        if self.keys_of(self.places() - 1) < keys_per_call && keys_per_call > 1 {
+        // The last partition has the fewest keys.
+        if self.keys_of(self.partitions() - 1) < keys_per_call && keys_per_call > 1 {
             return Err(Failure::CommandLine(format!(
                 "{} keys over {} regions are too few for requests of {keys_per_call} keys in one \
                  region: use --keys {} or more, or --single-region",
                 self.keys(),
-                self.places(),
-                keys_per_call * self.places()
+                self.partitions(),
+                keys_per_call * self.partitions()
             )));
         }
         Ok(())
     }
 
-    /// The same plan, but each value is the constant of the no-op server.
+    /// Replaces every value with the no-op server's constant.
     pub fn with_constant_values(mut self) -> Self {
         self.pool = super::noop::constant(self.value_size);
         self.constant = true;
         self
     }
 
-    /// Number of keys.
+    /// Returns the number of keys.
     pub fn keys(&self) -> u64 {
         self.keys.len() as u64
     }
 
-    /// Key number `index`.
+    /// Returns the key with the given index.
     pub fn key(&self, index: u64) -> Bytes {
         self.keys[index as usize].clone()
     }
 
-    /// Number of places: the regions, or 1 without regions.
-    pub fn places(&self) -> u64 {
+    /// Returns the number of partitions: one per region, or 1 if there are no regions.
+    pub fn partitions(&self) -> u64 {
         self.regions.len().max(1) as u64
     }
 
-    /// Number of keys in one place.
-    pub fn keys_of(&self, place: u64) -> u64 {
-        self.keys().saturating_sub(place).div_ceil(self.places())
+    /// Returns the number of keys in a partition.
+    pub fn keys_of(&self, partition: u64) -> u64 {
+        self.keys()
+            .saturating_sub(partition)
+            .div_ceil(self.partitions())
     }
 
-    /// Index of key `number` of a place; they ascend in key order.
-    pub fn index(&self, place: u64, number: u64) -> u64 {
-        place + number * self.places()
+    /// Returns the index of the `number`th key of a partition, in key order.
+    pub fn index(&self, partition: u64, number: u64) -> u64 {
+        partition + number * self.partitions()
     }
 
-    /// Place in `regions` of the region that holds a key.
-    pub fn region_place(&self, index: u64) -> usize {
-        (index % self.places()) as usize
+    /// Returns the position in `regions` of the region that contains a key.
+    pub fn region_index(&self, index: u64) -> usize {
+        (index % self.partitions()) as usize
     }
 
-    /// Bytes of a key and its value.
+    /// Returns the combined size of a key and its value.
     pub fn pair_bytes(&self, index: u64) -> u64 {
         (self.keys[index as usize].len() + self.value_size) as u64
     }
 
-    /// The value of a key.
+    /// Returns the value of a key.
     pub fn value(&self, index: u64) -> Bytes {
-        self.pool.slice(self.piece(index))
+        self.pool.slice(self.value_range(index))
     }
 
-    /// True if `value` is the value of a key. Does not clone the pool, as all threads would then write to
-    /// its reference count.
+    /// Returns whether `value` is the expected value of a key. Avoids cloning the pool, because all
+    /// threads would contend on its reference count.
     pub fn is_value(&self, index: u64, value: &[u8]) -> bool {
-        self.pool[self.piece(index)] == *value
+        self.pool[self.value_range(index)] == *value
     }
 
-    /// True if these are a key and its value. As [`Self::is_value`] it does not clone the pool.
+    /// Returns whether this is the expected pair for `index`. Like [`Self::is_value`], it avoids
+    /// cloning the pool.
     pub fn is_pair(&self, index: u64, (key, value): &(Bytes, Bytes)) -> bool {
         self.keys[index as usize] == *key && self.is_value(index, value)
     }
 
-    /// The place of a value in the pool.
-    fn piece(&self, index: u64) -> Range<usize> {
+    /// Returns the range of the pool that holds a key's value.
+    fn value_range(&self, index: u64) -> Range<usize> {
         let from = if self.constant {
             0
         } else {
@@ -216,7 +219,8 @@ fn name(index: u64) -> String {
     format!("strata-bench-{index:020}")
 }
 
-/// Accounts have their own names, because their values are not those of the plan.
+/// Returns a key name. Accounts have separate names, because their values do not come from the
+/// plan.
 fn name_for(kind: Kind, index: u64) -> String {
     match kind {
         Kind::Transfer(_) => format!("strata-bench-account-{index:020}"),
@@ -226,7 +230,7 @@ fn name_for(kind: Kind, index: u64) -> String {
 
 #[cfg(test)]
 impl Plan {
-    /// A plan over as many regions without ranges of their own, for tests of what is chosen.
+    /// Creates a plan over dummy regions, for testing how keys are chosen.
     pub fn of_regions(regions: usize, keys: u64, value_size: u64) -> Self {
         let info = RegionInfo {
             region: strata_proto::metapb::Region::default(),
@@ -242,7 +246,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_value_is_told_from_another_one() {
+    fn plan_detects_a_wrong_key_or_value() {
         let plan = Plan::of_regions(3, 100, 8);
         for index in 0..100 {
             let pair = (plan.key(index), plan.value(index));
@@ -255,12 +259,14 @@ mod tests {
     }
 
     #[test]
-    fn the_places_share_all_keys() {
+    fn every_key_is_in_exactly_one_partition() {
         for (regions, keys) in [(1, 5), (4, 103), (6, 6), (7, 3), (0, 9)] {
             let plan = Plan::of_regions(regions, keys, 8);
-            let mut all: Vec<u64> = (0..plan.places())
-                .flat_map(|place| (0..plan.keys_of(place)).map(move |number| (place, number)))
-                .map(|(place, number)| plan.index(place, number))
+            let mut all: Vec<u64> = (0..plan.partitions())
+                .flat_map(|partition| {
+                    (0..plan.keys_of(partition)).map(move |number| (partition, number))
+                })
+                .map(|(partition, number)| plan.index(partition, number))
                 .collect();
             all.sort_unstable();
             assert!(
@@ -271,7 +277,7 @@ mod tests {
     }
 
     #[test]
-    fn a_call_on_more_keys_than_a_region_has_is_refused() {
+    fn call_with_more_keys_than_a_region_has_is_rejected() {
         let plan = Plan::of_regions(4, 103, 8);
         assert!(plan.check_calls(Kind::Scan { limit: 25 }).is_ok());
         let refused = plan.check_calls(Kind::Scan { limit: 26 });
@@ -279,7 +285,7 @@ mod tests {
             panic!("{refused:?}");
         };
         assert!(line.contains("--keys 104 "), "{line}");
-        // A plan with fewer keys than regions is fine for calls on one key.
+        // A plan with fewer keys than regions is fine for single-key calls.
         assert!(Plan::of_regions(7, 3, 8).check_calls(Kind::Get).is_ok());
     }
 }

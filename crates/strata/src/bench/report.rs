@@ -1,29 +1,29 @@
 //! The report of a run, as text and JSON.
 
 use super::kind::Kind;
-use super::load::Seen;
+use super::load::Results;
 use crate::args::{LoadArgs, Target};
 use crate::output;
 use serde_json::{Value, json};
 
-/// Percentiles of latency in the JSON.
+/// Latency percentiles included in the JSON output.
 const LATENCY_PERCENTILES: [f64; 9] = [10.0, 25.0, 50.0, 75.0, 90.0, 95.0, 99.0, 99.9, 99.99];
 
 /// A run with its results.
 pub struct Report {
-    /// The load was on the no-op server.
+    /// Whether the load ran against the no-op server.
     pub is_noop: bool,
     /// Kind of the calls.
     pub kind: Kind,
     /// Arguments of the load.
     pub args: LoadArgs,
     /// Results of all clients.
-    pub seen: Seen,
-    /// Number of regions that were reached.
+    pub results: Results,
+    /// Number of regions that were accessed.
     pub regions: usize,
-    /// Number of stores that lead them.
+    /// Number of stores that lead those regions.
     pub stores: usize,
-    /// Usage of the servers' processes.
+    /// Resource usage of the server processes.
     pub usage: Option<Value>,
 }
 
@@ -37,14 +37,14 @@ impl Report {
     }
 
     fn operations_per_second(&self) -> f64 {
-        self.seen.operations as f64 / self.seen.elapsed.as_secs_f64().max(f64::EPSILON)
+        self.results.operations as f64 / self.results.elapsed.as_secs_f64().max(f64::EPSILON)
     }
 
     fn percentile_us(&self, percentile: f64) -> u64 {
-        self.seen.latency.value_at_quantile(percentile / 100.0)
+        self.results.latency.value_at_quantile(percentile / 100.0)
     }
 
-    /// For programs.
+    /// Formats the report as JSON.
     pub fn to_json(&self) -> Value {
         json!({
             "target": match self.args.target {
@@ -55,37 +55,37 @@ impl Report {
             "kind": self.name(),
             "command": super::command_line(),
             "clients": self.args.clients,
-            "seconds": self.seen.elapsed.as_secs_f64(),
+            "seconds": self.results.elapsed.as_secs_f64(),
             "value_size": self.args.value_size,
             "keys": self.args.keys,
             "single_region": self.args.single_region,
             "connections": self.args.connections,
             "threads": super::threads(&self.args),
             "rate": self.args.rate,
-            "unsent": self.seen.unsent,
-            "calls": self.seen.latency.len(),
+            "unsent": self.results.unsent,
+            "calls": self.results.latency.len(),
             "keys_per_call": self.kind.keys_per_call(),
-            "written_user_bytes": self.seen.written_bytes,
-            "operations": self.seen.operations,
+            "written_user_bytes": self.results.written_bytes,
+            "operations": self.results.operations,
             "ops_per_second": self.operations_per_second(),
             "p50_us": self.percentile_us(50.0),
             "p99_us": self.percentile_us(99.0),
             "p999_us": self.percentile_us(99.9),
-            "max_us": self.seen.latency.max(),
+            "max_us": self.results.latency.max(),
             "latency_us": LATENCY_PERCENTILES
                 .map(|percentile| (percentile, self.percentile_us(percentile))),
-            "longest_gap_us": u64::try_from(self.seen.longest_gap.as_micros()).unwrap_or(u64::MAX),
-            "errors": self.seen.errors,
-            "first_error": self.seen.first_error,
-            "wrong_answers": self.seen.wrong,
-            "failures": self.seen.errors + self.seen.wrong,
+            "longest_gap_us": u64::try_from(self.results.longest_gap.as_micros()).unwrap_or(u64::MAX),
+            "errors": self.results.errors,
+            "first_error": self.results.first_error,
+            "wrong_answers": self.results.wrong,
+            "failures": self.results.errors + self.results.wrong,
             "regions": self.regions,
             "stores": self.stores,
             "servers": self.usage,
         })
     }
 
-    /// For people.
+    /// Formats the report as human-readable text.
     pub fn to_text(&self) -> String {
         let milliseconds = |percentile| self.percentile_us(percentile) as f64 / 1000.0;
         let mut text = format!(
@@ -102,18 +102,18 @@ impl Report {
             milliseconds(50.0),
             milliseconds(99.0),
             milliseconds(99.9),
-            self.seen.errors,
-            self.seen.wrong,
-            self.seen.operations,
-            self.seen.elapsed.as_secs_f64(),
+            self.results.errors,
+            self.results.wrong,
+            self.results.operations,
+            self.results.elapsed.as_secs_f64(),
             self.args.clients,
             self.args.value_size,
-            self.seen.longest_gap.as_secs_f64() * 1000.0,
+            self.results.longest_gap.as_secs_f64() * 1000.0,
         );
         if let Some(rate) = self.args.rate {
             text.push_str(&format!(
                 ", {rate} calls/s scheduled, {} not sent",
-                self.seen.unsent
+                self.results.unsent
             ));
         }
         if self.regions > 0 {
@@ -133,7 +133,7 @@ impl Report {
                 resident.join(", ")
             ));
         }
-        if let Some(error) = &self.seen.first_error {
+        if let Some(error) = &self.results.first_error {
             text.push_str(&format!("\nfirst error: {error}"));
         }
         text

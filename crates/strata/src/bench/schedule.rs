@@ -1,16 +1,17 @@
-//! When calls are sent: by each client after its last answer, or at a fixed rate.
+//! Decides when calls are sent: either as soon as a client gets its previous response, or at a
+//! fixed rate.
 //!
-//! With a rate, call number i is due i/rate seconds after the start. Free clients take the numbers in turn
-//! and send late calls at once. Latency counts from the due time, so that a server that stalls is charged for
-//! all calls that it delays, not only for those under way. Calls that no client was free to take by the end
-//! remain unsent.
+//! With a rate, call i is due i/rate seconds after the start. Each idle client claims the next
+//! call, and sends it immediately if it is overdue. Latency is measured from the due time, so a
+//! stalled server is charged for all calls that it delays, not only those in flight. Calls that no
+//! client has claimed by the end remain unsent.
 //!
 //! The runtime's timer has a resolution of a millisecond, so shorter latencies are not exact.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-/// Nanoseconds of a second.
+/// Nanoseconds per second.
 const NANOSECONDS: u128 = 1_000_000_000;
 
 /// Assigns calls to the clients of a load.
@@ -24,7 +25,8 @@ pub struct Schedule {
 }
 
 impl Schedule {
-    /// A schedule that begins at `started`. A rate is in calls a second, at least one.
+    /// Creates a schedule that begins at `started`. `rate` is in calls per second, and must be at
+    /// least 1.
     pub fn new(started: Instant, length: Duration, rate: Option<u64>) -> Self {
         Self {
             started,
@@ -35,11 +37,12 @@ impl Schedule {
         }
     }
 
-    /// Waits until the next call is due. Returns the time from which its latency counts, or `None` at the end
-    /// of the load.
+    /// Waits until the next call is due. Returns the time from which to measure its latency, or
+    /// `None` at the end of the load.
     pub async fn turn(&self) -> Option<Instant> {
         let Some(rate) = self.rate else {
-            // The first call is made however late it is, so that a stall does not leave a run empty.
+            // Always make the first call, however late, so that a stall does not leave the run
+            // empty.
             let is_first = self.next.load(Ordering::Relaxed) == 0;
             if is_first {
                 self.next.store(1, Ordering::Relaxed);
@@ -62,20 +65,20 @@ impl Schedule {
         Some(due)
     }
 
-    /// Number of calls that were due but not sent; 0 without a rate.
+    /// Returns the number of calls that were due but not sent, or 0 if there is no rate.
     pub fn unsent(&self) -> u64 {
         let due = self.rate.map_or(0, |rate| calls(rate, self.length));
         due.saturating_sub(self.sent.load(Ordering::Relaxed))
     }
 }
 
-/// Number of calls that are due within `length`.
+/// Returns the number of calls that are due within `length`.
 fn calls(rate: u64, length: Duration) -> u64 {
     let calls = u128::from(rate) * length.as_nanos() / NANOSECONDS;
     u64::try_from(calls).unwrap_or(u64::MAX)
 }
 
-/// Time from the start until a call is due.
+/// Returns the time from the start until a call is due.
 fn due_after(rate: u64, number: u64) -> Duration {
     let nanoseconds = u128::from(number) * NANOSECONDS / u128::from(rate);
     Duration::from_nanos(u64::try_from(nanoseconds).unwrap_or(u64::MAX))
@@ -86,21 +89,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn calls_are_due_at_equal_distances_and_none_is_lost_to_rounding() {
+    fn calls_are_evenly_spaced_and_none_is_lost_to_rounding() {
         let length = Duration::from_secs(10);
         assert_eq!(calls(3, length), 30);
         assert_eq!(due_after(3, 0), Duration::ZERO);
         assert_eq!(due_after(3, 1), Duration::from_nanos(333_333_333));
         assert_eq!(due_after(3, 3), Duration::from_secs(1));
-        // The last one is due within the time, the one behind it is not.
+        // The last call is due before the end, and the next one would not be.
         assert!(due_after(7_919, calls(7_919, length) - 1) < length);
         assert!(due_after(7_919, calls(7_919, length)) >= length);
         assert_eq!(calls(u64::MAX, Duration::from_secs(86_400)), u64::MAX);
     }
 
     #[tokio::test]
-    async fn a_late_call_counts_from_when_it_was_due_and_the_rest_is_unsent() {
-        // Thirty calls were due in the 7.5 seconds that are gone, and none was sent.
+    async fn late_calls_keep_their_due_time_and_missed_calls_count_as_unsent() {
+        // Thirty calls were due in the past 7.5 seconds, and none was sent.
         let started = Instant::now() - Duration::from_millis(7_500);
         let schedule = Schedule::new(started, Duration::from_secs(86_400), Some(4));
         for number in 0..30 {
@@ -113,8 +116,8 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_call_is_not_sent_before_it_is_due() {
-        // Starts a little later, so that a slow machine comes too early as well.
+    async fn call_is_not_sent_before_it_is_due() {
+        // Start in the future, so that even on a slow machine the first call has to wait.
         let started = Instant::now() + Duration::from_millis(50);
         let length = Duration::from_secs(3_600);
         let schedule = Schedule::new(started, length, Some(10));
@@ -123,14 +126,14 @@ mod tests {
             assert_eq!(due, started + Duration::from_millis(100 * number));
             assert!(Instant::now() >= due);
         }
-        // Behind the last call there is none.
+        // The schedule ends after the last call.
         schedule.next.store(calls(10, length), Ordering::Relaxed);
         assert_eq!(schedule.turn().await, None);
         assert_eq!(schedule.unsent(), calls(10, length) - 2);
     }
 
     #[tokio::test]
-    async fn without_a_rate_a_turn_is_now_until_the_time_is_over() {
+    async fn without_a_rate_calls_are_sent_immediately_until_the_end() {
         let started = Instant::now();
         let schedule = Schedule::new(started, Duration::from_secs(86_400), None);
         assert!(schedule.turn().await.unwrap() >= started);

@@ -10,10 +10,10 @@ use bytes::Bytes;
 use strata_client::{Options, RawClient, Scan, Scheduler};
 use tokio::task::JoinSet;
 
-/// Keys of a batch when many keys are written.
+/// Number of keys per batch when loading data.
 const BATCH: usize = 4096;
-/// Concurrent puts to a server without batches.
-const PUTS_AT_ONCE: usize = 128;
+/// Number of concurrent puts when loading a server that has no batch call.
+const CONCURRENT_PUTS: usize = 128;
 
 /// A cluster under load; clones share connections.
 #[derive(Clone)]
@@ -27,10 +27,10 @@ pub enum Server {
 }
 
 impl Server {
-    /// Connects to the endpoints of the flags.
+    /// Connects to the endpoints given on the command line.
     ///
     /// # Errors
-    /// As [`connect::connect_with`].
+    /// Same as [`connect::connect_with`].
     pub async fn connect(global: &Global, kind: Kind, args: &LoadArgs) -> Result<Self, Failure> {
         let options = Options {
             connections_per_store: args.connections as usize,
@@ -48,7 +48,7 @@ impl Server {
         })
     }
 
-    /// StrataKV's scheduler.
+    /// Returns StrataKV's scheduler, or `None` for etcd.
     pub fn scheduler(&self) -> Option<&Scheduler> {
         match self {
             Server::Strata(client) => Some(client.scheduler()),
@@ -60,7 +60,7 @@ impl Server {
     /// Makes all writes so far visible to later gets.
     ///
     /// # Errors
-    /// If there is no timestamp.
+    /// If no timestamp can be obtained.
     pub async fn settle(&mut self) -> Result<(), Failure> {
         if let Server::Txn(txn) = self {
             txn.settle().await?;
@@ -71,7 +71,7 @@ impl Server {
     /// Writes one key.
     ///
     /// # Errors
-    /// The client's error as text.
+    /// The client's error message.
     pub async fn put(&self, key: &Bytes, value: Bytes) -> Result<(), String> {
         match self {
             Server::Strata(client) => {
@@ -83,10 +83,11 @@ impl Server {
         }
     }
 
-    /// Reads one key: linearizably, or a transactional one as of [`Self::settle`].
+    /// Reads one key. The read is linearizable, except that a transactional key is read as of the
+    /// last [`Self::settle`].
     ///
     /// # Errors
-    /// As [`Self::put`].
+    /// Same as [`Self::put`].
     pub async fn get(&self, key: &Bytes) -> Result<Option<Bytes>, String> {
         match self {
             Server::Strata(client) => client.get(key).await.map_err(|error| error.to_string()),
@@ -95,28 +96,29 @@ impl Server {
         }
     }
 
-    /// Writes some keys with one request for each region.
+    /// Writes several keys with one request per region.
     ///
     /// # Errors
-    /// As [`Self::put`]; etcd is sent single keys only.
+    /// Same as [`Self::put`]. Also fails unless the load uses StrataKV's raw keys.
     pub async fn batch_put(&self, pairs: Vec<(Bytes, Bytes)>) -> Result<(), String> {
         let put = self.raw()?.batch_put(pairs, 0).await;
         put.map_err(|error| error.to_string())
     }
 
-    /// Reads some keys with one request for each region. Returns the existing ones in the order of `keys`.
+    /// Reads several keys with one request per region. Returns those that exist, in the order of
+    /// `keys`.
     ///
     /// # Errors
-    /// As [`Self::batch_put`].
+    /// Same as [`Self::batch_put`].
     pub async fn batch_get(&self, keys: Vec<Bytes>) -> Result<Vec<(Bytes, Bytes)>, String> {
         let found = self.raw()?.batch_get(keys).await;
         found.map_err(|error| error.to_string())
     }
 
-    /// Reads the first `limit` pairs from `start` on.
+    /// Reads up to `limit` pairs, starting at `start`.
     ///
     /// # Errors
-    /// As [`Self::batch_put`].
+    /// Same as [`Self::batch_put`].
     pub async fn scan(&self, start: Bytes, limit: usize) -> Result<Vec<(Bytes, Bytes)>, String> {
         let scan = Scan {
             start,
@@ -134,10 +136,10 @@ impl Server {
         }
     }
 
-    /// The transactional client.
+    /// Returns the transactional client.
     ///
     /// # Errors
-    /// If the load is on other keys.
+    /// If the load does not use transactional keys.
     pub fn transactions(&self) -> Result<&Transactions, String> {
         match self {
             Server::Txn(txn) => Ok(txn),
@@ -148,7 +150,7 @@ impl Server {
     /// Writes many keys, in batches if the server supports them.
     ///
     /// # Errors
-    /// As [`Self::put`], the first one.
+    /// The first error, as for [`Self::put`].
     pub async fn load(
         &self,
         pairs: impl Iterator<Item = (Bytes, Bytes)> + Send,
@@ -170,7 +172,7 @@ impl Server {
             Server::Etcd(client) => {
                 let mut running = JoinSet::new();
                 loop {
-                    while running.len() < PUTS_AT_ONCE {
+                    while running.len() < CONCURRENT_PUTS {
                         let Some((key, value)) = pairs.next() else {
                             break;
                         };

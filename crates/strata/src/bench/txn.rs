@@ -1,4 +1,4 @@
-//! Loads on transactional keys, and the transfer that etcd is compared with.
+//! Loads on transactional keys, and the transfer load that is also run against etcd.
 
 use super::etcd::EtcdClient;
 use super::plan::Plan;
@@ -11,18 +11,18 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use strata_client::txn::{Snapshot, TxnResult};
 use strata_client::{Scheduler, TxnClient};
 
-/// What each account holds before the transfers.
+/// Balance of each account before the transfers.
 const OPENING_BALANCE: i64 = 1000;
-/// How often etcd's transfer is attempted, as many times as StrataKV's.
+/// Maximum number of attempts for a transfer on etcd, the same as on StrataKV.
 const TRANSFER_ATTEMPTS: u32 = 64;
 
-/// StrataKV's transactional keys; clones share connections.
+/// A client for StrataKV's transactional keys. Clones share connections.
 #[derive(Clone)]
 pub struct Transactions {
     pub scheduler: Scheduler,
     pub api: Api,
     client: TxnClient,
-    /// What gets read.
+    /// The snapshot that gets read from.
     snapshot: Snapshot,
     /// The highest timestamp that a client has received.
     highest: Arc<AtomicU64>,
@@ -63,7 +63,7 @@ impl Transactions {
         written.await.map_err(|error| error.to_string())
     }
 
-    /// Gets a timestamp. True if it is above all that were received before the call.
+    /// Gets a timestamp, and returns whether it is greater than all those received before the call.
     pub async fn timestamp(&self) -> Result<bool, String> {
         let before = self.highest.load(Ordering::SeqCst);
         let timestamp = self.client.timestamp().await;
@@ -96,14 +96,15 @@ fn balance(value: Option<&Bytes>) -> Option<i64> {
     std::str::from_utf8(value?).ok()?.parse().ok()
 }
 
-/// The values after one unit has moved from the first account to the second. `None`: one is no balance.
+/// Returns the values after moving one unit from the first account to the second, or `None` if
+/// either balance is invalid.
 fn after_transfer([from, to]: [Option<&Bytes>; 2]) -> Option<[Bytes; 2]> {
     let balances = [balance(from)?.checked_sub(1)?, balance(to)?.checked_add(1)?];
     Some(balances.map(|balance| balance.to_string().into()))
 }
 
-/// Reads two accounts with one call and writes both atomically, starting over after a conflict. False if
-/// an account has no balance.
+/// Reads two accounts in one call and writes both atomically, retrying after a conflict. Returns
+/// false if an account has no valid balance.
 pub async fn transfer(server: &Server, keys: [Bytes; 2]) -> Result<bool, String> {
     match server {
         Server::Etcd(client) => transfer_in_etcd(client, keys).await,
@@ -128,7 +129,7 @@ async fn transfer_in_etcd(client: &EtcdClient, keys: [Bytes; 2]) -> Result<bool,
     Err(format!("a transfer conflicted {TRANSFER_ATTEMPTS} times"))
 }
 
-/// True if the accounts still hold their opening total.
+/// Returns whether the accounts still add up to their opening total.
 pub async fn is_total_unchanged(server: &Server, plan: &Plan) -> Result<bool, String> {
     let mut difference = 0;
     for index in 0..plan.keys() {

@@ -1,15 +1,15 @@
-//! CPU time, memory and writes of the servers' processes, from `/proc`.
+//! Reads the CPU time, memory usage and disk writes of the server processes from `/proc`.
 
 use procfs::process::Process;
 use procfs::ticks_per_second;
 use serde_json::{Value, json};
 
-/// The usage of some processes at one moment.
+/// The resource usage of a set of processes at one point in time.
 #[derive(Debug, Clone)]
 pub struct Usage {
     /// User and system time of all processes, in seconds.
     pub cpu_seconds: f64,
-    /// Resident memory of each, in bytes.
+    /// Resident memory of each process, in bytes.
     pub resident_bytes: Vec<u64>,
     /// Bytes that all processes caused to be written to disk (proc(5), `write_bytes`); `None` if the kernel
     /// does not count them.
@@ -17,7 +17,7 @@ pub struct Usage {
 }
 
 impl Usage {
-    /// Reads the usage; `None` without processes, or if one has ended.
+    /// Reads the current usage. Returns `None` if `pids` is empty or a process has exited.
     pub fn of(pids: &[u32]) -> Option<Self> {
         if pids.is_empty() {
             return None;
@@ -40,7 +40,7 @@ impl Usage {
         Some(usage)
     }
 
-    /// The usage since `before`, during which there were `operations` operations.
+    /// Returns the usage since `before`, in total and per operation.
     pub fn since(&self, before: &Usage, operations: u64) -> Value {
         let cpu_seconds = self.cpu_seconds - before.cpu_seconds;
         let written = self.written_bytes.zip(before.written_bytes);
@@ -64,7 +64,7 @@ mod tests {
     }
 
     #[test]
-    fn the_own_process_uses_something() {
+    fn usage_of_the_current_process_is_measured() {
         let pid = std::process::id();
         let before = Usage::of(&[pid]).unwrap();
         let deadline = std::time::Instant::now() + std::time::Duration::from_secs(60);

@@ -1,13 +1,14 @@
 //! Checks during the load that each region has at most one leader in a term.
 //!
-//! Poll   Each store is polled for `/debug/regions/ID` of the regions with keys: the term, and its
-//!        leader as far as this store knows.
-//! Note   An answer counts if the store gives it twice in a row. A page reads term and leader one after
-//!        the other, so one page may show an old leader in a new term; two in a row do not.
-//! Judge  Two leaders of one region in one term are a violation, whichever stores named them.
+//! 1. Each store is polled at `/debug/regions/ID` for its view of the term and leader of each
+//!    region under test.
+//! 2. A response counts only if the store returns it twice in a row. The handler does not read the
+//!    term and leader atomically, so a single response may show an old leader with a new term.
+//! 3. Two leaders for one region and term are a violation, whichever stores reported them.
 //!
-//! A leader that leads for less than two polls may be missed, and so are stores that do not answer.
-//! Indices that decrease are not checked: pages do not show whether the process was restarted.
+//! A leader that lasts for fewer than two polls may be missed, as may stores that do not respond.
+//! The check does not look for decreasing indexes, because the responses do not show whether the
+//! process has restarted.
 
 use super::plan::Plan;
 use crate::http_get::http_get;
@@ -18,34 +19,34 @@ use std::time::Duration;
 use strata_client::{Scheduler, Security};
 use tokio::task::JoinSet;
 
-/// Pause between two polls of a store.
+/// Interval between polls of a store.
 const POLL: Duration = Duration::from_millis(100);
-/// Longest wait for a page. Stores that are up answer far sooner.
-const PAGE_TIME: Duration = Duration::from_secs(1);
+/// Timeout of one poll. A running store responds much sooner.
+const POLL_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Term and leader from a page.
+/// The term and leader that a store reports.
 type TermAndLeader = (u64, Leader);
-/// Store id and peer id.
+/// Store ID and peer ID.
 type Leader = (u64, u64);
 
 /// The leaders of each region and term.
 #[derive(Debug, Default)]
 pub struct Leaders {
-    /// The last answer by store and region.
+    /// The last response, by store and region.
     last: BTreeMap<(u64, u64), TermAndLeader>,
-    /// By region and term.
+    /// The confirmed leaders, by region and term.
     seen: BTreeMap<(u64, u64), BTreeSet<Leader>>,
 }
 
 impl Leaders {
-    /// Adds a store's answer for a region.
+    /// Records a store's response for a region.
     fn add(&mut self, store_id: u64, region_id: u64, response: Option<TermAndLeader>) {
-        let place = (store_id, region_id);
+        let key = (store_id, region_id);
         let Some(response) = response else {
-            self.last.remove(&place);
+            self.last.remove(&key);
             return;
         };
-        if self.last.insert(place, response) == Some(response) {
+        if self.last.insert(key, response) == Some(response) {
             let (term, leader) = response;
             self.seen
                 .entry((region_id, term))
@@ -54,12 +55,12 @@ impl Leaders {
         }
     }
 
-    /// Terms in which a leader was seen, over all regions.
+    /// Returns the number of terms in which a leader was seen, summed over all regions.
     pub fn terms(&self) -> usize {
         self.seen.len()
     }
 
-    /// Terms with two leaders.
+    /// Returns a message for each term that had more than one leader.
     pub fn violations(&self) -> Vec<String> {
         let two = self.seen.iter().filter(|(_, leaders)| leaders.len() > 1);
         let line = |((region, term), leaders): (&(u64, u64), &BTreeSet<Leader>)| {
@@ -72,14 +73,15 @@ impl Leaders {
     }
 }
 
-/// The polls of all stores.
+/// The tasks that poll the stores.
 pub struct Watch {
     leaders: Arc<Mutex<Leaders>>,
     polls: JoinSet<()>,
 }
 
 impl Watch {
-    /// Begins to poll every store of the plan's regions whose address the scheduler knows.
+    /// Starts polling each store that hosts one of the plan's regions, if the scheduler knows its
+    /// address.
     pub async fn begin(scheduler: &Scheduler, plan: &Plan) -> Watch {
         let mut regions_of: BTreeMap<u64, Vec<u64>> = BTreeMap::new();
         for group in plan.groups.iter() {
@@ -105,7 +107,7 @@ impl Watch {
         watch
     }
 
-    /// Ends the polls and returns the leaders.
+    /// Stops polling and returns the observed leaders.
     pub async fn end(mut self) -> Leaders {
         self.polls.shutdown().await;
         std::mem::take(&mut *lock(&self.leaders))
@@ -113,7 +115,9 @@ impl Watch {
 }
 
 fn lock(leaders: &Mutex<Leaders>) -> std::sync::MutexGuard<'_, Leaders> {
-    leaders.lock().unwrap_or_else(|broken| broken.into_inner())
+    leaders
+        .lock()
+        .unwrap_or_else(|poisoned| poisoned.into_inner())
 }
 
 async fn poll(
@@ -126,7 +130,7 @@ async fn poll(
     loop {
         for region_id in &regions {
             let path = format!("/debug/regions/{region_id}");
-            let page = http_get(&address, &path, PAGE_TIME, security.as_deref()).await;
+            let page = http_get(&address, &path, POLL_TIMEOUT, security.as_deref()).await;
             let response = page.ok().and_then(|(_, body)| parse_page(&body));
             lock(&leaders).add(store_id, *region_id, response);
         }
@@ -134,7 +138,7 @@ async fn poll(
     }
 }
 
-/// Reads term and leader from a page; `None` without a leader.
+/// Parses the term and leader from a response. Returns `None` if there is no leader.
 fn parse_page(page: &str) -> Option<TermAndLeader> {
     let page: Value = serde_json::from_str(page).ok()?;
     let leader = &page["leader"];
@@ -147,18 +151,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn two_leaders_in_a_term_are_a_violation_when_each_was_said_twice() {
+    fn two_leaders_in_a_term_are_a_violation_once_both_are_confirmed() {
         let mut leaders = Leaders::default();
         for response in [(6, (1, 11)), (6, (1, 11)), (7, (2, 12)), (7, (2, 12))] {
             leaders.add(1, 4, Some(response));
         }
-        // Another region, another term: no violation.
+        // A different leader in another region or term is not a violation.
         for _ in 0..2 {
             leaders.add(2, 5, Some((6, (2, 22))));
             leaders.add(2, 4, Some((7, (2, 12))));
         }
         assert_eq!(leaders.terms(), 3);
-        // A page that was read while the term changed, and the next one.
+        // A response read during a term change counts only if the next one repeats it.
         leaders.add(3, 4, Some((7, (1, 11))));
         leaders.add(3, 4, None);
         leaders.add(3, 4, Some((7, (1, 11))));
@@ -171,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn a_page_names_term_and_leader_or_says_nothing() {
+    fn parse_page_returns_term_and_leader_or_none() {
         let page = r#"{"region_id":4,"term":7,"leader":{"peer_id":12,"store_id":2}}"#;
         assert_eq!(parse_page(page), Some((7, (2, 12))));
         for page in ["", "{}", r#"{"term":7,"leader":null}"#, "not found"] {

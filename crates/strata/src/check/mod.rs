@@ -1,25 +1,26 @@
-//! `strata check`: is a live cluster linearizable? Also: one leader a term, equal replicas.
+//! `strata check`: verifies that a live cluster is linearizable, has at most one leader per term,
+//! and has consistent replicas.
 //!
-//! Load      Concurrent clients work on shared keys (`workload`) and record their operations in
-//!           one history. Meanwhile all stores are polled for their leaders (`leaders`).
-//! Read      Every key is read once more, so that the end of the history is known.
-//! Write     The history is written to its file, before anything else can fail.
-//! Judge     The simulator's checker searches for an order that explains every answer
-//!           ([`strata_sim::linearizability`]).
-//! Compare   The replicas of each region must become equal (`replicas`).
-//! Clean up  The keys are removed.
+//! 1. Concurrent clients operate on shared keys (`workload`) and record their operations in one
+//!    history. Meanwhile, all stores are polled for their leaders (`leaders`).
+//! 2. Every key is read once more, to establish the final state.
+//! 3. The history is written to its file, before anything else can fail.
+//! 4. The simulator's checker searches for an order that explains every response
+//!    ([`strata_sim::linearizability`]).
+//! 5. The replicas of each region must converge (`replicas`).
+//! 6. The keys are deleted.
 //!
 //! A failed operation is removed from the history if the client library guarantees that it was not
-//! executed. Otherwise it stays with unknown outcome. An operation on several keys is one atomic step in
-//! each region that it touches.
+//! executed. Otherwise it stays, with an unknown outcome. A multi-key operation counts as one
+//! atomic step in each region that it touches.
 //!
 //! Invariants
 //! * Violations are reported even if the cluster cannot be reached at the end.
 //! * Each step after the load has a time limit; together they take less than a minute.
-//! * If regions changed their ranges meanwhile, operations on several keys were not atomic: then only
-//!   violations on single keys count.
+//! * If region ranges changed during the run, multi-key operations were not atomic, so only
+//!   single-key violations count.
 //!
-//! `--verify` judges a history from a file instead. `--txn` checks transactions (`txn`).
+//! `--verify` checks a history from a file instead. `--txn` checks transactions (`txn`).
 
 mod leaders;
 mod plan;
@@ -40,16 +41,17 @@ use strata_sim::history::History;
 use strata_sim::linearizability;
 use verdict::{Live, Report};
 
-/// Timeout of an operation of the load, unless `--timeout` is raised. Its outcome is unknown afterwards.
+/// Timeout of one operation, unless `--timeout` is raised. A write that times out may have an
+/// unknown outcome.
 const OPERATION_TIMEOUT: Duration = Duration::from_secs(3);
-/// Time for the removal of the keys, unless `--timeout` is raised.
+/// Timeout for deleting the keys, unless `--timeout` is raised.
 const REMOVAL_TIMEOUT: Duration = Duration::from_secs(5);
-/// Longest wait for the scheduler's list of regions at the end.
-const RANGES_MAX: Duration = Duration::from_secs(5);
+/// Timeout for listing the regions at the end.
+const LIST_REGIONS_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub fn run(global: &Global, args: CheckArgs) -> Outcome {
     if let Some(file) = &args.verify {
-        return judge(read(file)?).finish(global.format);
+        return check_history(read(file)?).finish(global.format);
     }
     let file = args.history.as_deref().map(create).transpose()?;
     let runtime = tokio::runtime::Builder::new_multi_thread()
@@ -66,7 +68,7 @@ pub fn run(global: &Global, args: CheckArgs) -> Outcome {
         std::io::Write::write_all(&mut file, history.to_text().as_bytes())
             .map_err(|error| cannot("written", path, &error))?;
     }
-    let mut report = judge(history);
+    let mut report = check_history(history);
     let compared = runtime.block_on(run.close());
     let live = Live {
         clients: args.clients,
@@ -80,7 +82,8 @@ pub fn run(global: &Global, args: CheckArgs) -> Outcome {
     report.finish(global.format)
 }
 
-/// A `--timeout` above the default also gives a slow cluster more time here.
+/// Returns the timeout of one operation. Raising `--timeout` gives a slow cluster more time here
+/// too.
 fn operation_timeout(global: &Global) -> Duration {
     let timeout = Duration::from_secs_f64(global.timeout);
     OPERATION_TIMEOUT.max(timeout / 4).min(timeout)
@@ -98,7 +101,7 @@ fn seed(args: &CheckArgs) -> u64 {
 }
 
 /// Checks a history.
-fn judge(history: History) -> Report {
+fn check_history(history: History) -> Report {
     let began = Instant::now();
     let verdict = linearizability::check(&history);
     Report {
@@ -109,7 +112,7 @@ fn judge(history: History) -> Report {
     }
 }
 
-/// A check of a cluster.
+/// One run of the check against a live cluster.
 struct Run {
     client: RawClient,
     plan: Plan,
@@ -124,7 +127,7 @@ impl Run {
         let seed = seed(args);
         let options = Options {
             operation_timeout: operation_timeout(global),
-            // Without a session a repeated write would be a second operation.
+            // Without a session, a retried write would be a second operation.
             repeat_unknown_writes: false,
             seed,
             ..connect::options(global)
@@ -141,45 +144,48 @@ impl Run {
         })
     }
 
-    /// Runs the load, and polls for leaders meanwhile.
+    /// Runs the load while polling for leaders.
     async fn load(&self) -> (History, Duration, leaders::Leaders) {
         let watch = Watch::begin(self.client.scheduler(), &self.plan).await;
         let (history, length) = workload::run(self).await;
         (history, length, watch.end().await)
     }
 
-    /// Compares replicas, and removes the keys as far as that is possible in time.
+    /// Compares the replicas, and deletes as many keys as time allows.
     async fn close(&self) -> replicas::Compared {
         let compared = replicas::compare(&self.client.admin(), &self.plan.groups).await;
         let removal = workload::remove_keys(&self.client, &self.plan);
-        // Keys that cannot be removed in time stay; no other check uses them.
+        // Keys that cannot be deleted in time are harmless, because no other check uses them.
         let _ = tokio::time::timeout(self.removal_timeout, removal).await;
         compared
     }
 
-    /// True if regions certainly have other ranges than at the beginning.
+    /// Returns whether region ranges are known to have changed since the start.
     async fn ranges_changed(&self) -> bool {
         let holds = self.plan.still_holds(&self.client);
-        matches!(tokio::time::timeout(RANGES_MAX, holds).await, Ok(Ok(false)))
+        matches!(
+            tokio::time::timeout(LIST_REGIONS_TIMEOUT, holds).await,
+            Ok(Ok(false))
+        )
     }
 }
 
 fn read(file: &Path) -> Result<History, Failure> {
     let bytes = std::fs::read(file).map_err(|error| cannot("read", file, &error))?;
-    let place = file.display();
+    let path = file.display();
     let text = String::from_utf8(bytes).map_err(|error| {
         let line = 1 + error.as_bytes()[..error.utf8_error().valid_up_to()]
             .iter()
             .filter(|byte| **byte == b'\n')
             .count();
         Failure::error(format!(
-            "{place}: line {line} is damaged: it is not valid UTF-8"
+            "{path}: line {line} is damaged: it is not valid UTF-8"
         ))
     })?;
     let history = History::from_text(&text);
-    let history = history.map_err(|error| Failure::error(format!("{place}: {error}")))?;
+    let history = history.map_err(|error| Failure::error(format!("{path}: {error}")))?;
     if history.is_empty() {
-        let line = format!("{place}: the history contains no operations to verify");
+        let line = format!("{path}: the history contains no operations to verify");
         return Err(Failure::error(line));
     }
     Ok(history)

@@ -1,4 +1,4 @@
-//! The keys of a check: a group in each of some regions.
+//! Chooses the keys of a check: one group of keys in each of several regions.
 
 use crate::exit::Failure;
 use crate::spread::key_in;
@@ -7,15 +7,15 @@ use std::sync::Arc;
 use strata_client::{RawClient, RegionInfo};
 use strata_proto::metapb::Region;
 
-/// Most regions with keys, spread over the key space. Few enough that clients compete for the same keys.
+/// Maximum number of regions to use, spread over the key space. It is low so that clients compete
+/// for the same keys.
 const REGIONS_MAX: usize = 8;
-/// Keys in a region.
+/// Number of keys in each region.
 const KEYS_PER_REGION: usize = 4;
 
 /// Keys of one region, in order.
 #[derive(Debug, Clone)]
 pub struct Group {
-    /// The keys.
     pub keys: Vec<Bytes>,
     region: Region,
 }
@@ -23,15 +23,15 @@ pub struct Group {
 /// The keys of a check.
 #[derive(Debug, Clone)]
 pub struct Plan {
-    /// At least one.
+    /// Never empty.
     pub groups: Arc<[Group]>,
 }
 
 impl Plan {
-    /// Keys that no other check uses.
+    /// Chooses keys that no other check uses.
     ///
     /// # Errors
-    /// When the cluster does not answer.
+    /// If the cluster does not respond.
     pub async fn new(client: &RawClient) -> Result<Plan, Failure> {
         let run = client.scheduler().alloc_ids(1).await?;
         let regions = client.scheduler().all_regions().await?;
@@ -49,10 +49,10 @@ impl Plan {
         Ok(Plan { groups })
     }
 
-    /// True if the regions have the ranges that they had when the plan was made.
+    /// Returns whether the regions still have the same ranges as when the plan was created.
     ///
     /// # Errors
-    /// When the cluster does not answer.
+    /// If the cluster does not respond.
     pub async fn still_holds(&self, client: &RawClient) -> Result<bool, Failure> {
         let now = client.scheduler().all_regions().await?;
         Ok(self.groups.iter().all(|group| {
@@ -70,7 +70,7 @@ impl Plan {
 impl Group {
     fn in_region(info: RegionInfo, run: u64) -> Option<Group> {
         let keys = (0..KEYS_PER_REGION)
-            .map(|place| key_in(&info.region, &format!("strata-check-{run}-{place}")))
+            .map(|index| key_in(&info.region, &format!("strata-check-{run}-{index}")))
             .collect::<Option<Vec<Bytes>>>()?;
         Some(Group {
             keys,
@@ -78,17 +78,17 @@ impl Group {
         })
     }
 
-    /// The region that holds the keys.
+    /// Returns the ID of the region that contains the keys.
     pub fn region_id(&self) -> u64 {
         self.region.id
     }
 
-    /// The stores that had a replica of it when the plan was made.
+    /// Returns the stores that had a replica of the region when the plan was created.
     pub fn stores(&self) -> impl Iterator<Item = u64> {
         self.region.peers.iter().map(|peer| peer.store_id)
     }
 
-    /// The smallest range with all keys, which has no others.
+    /// Returns the smallest range that contains the group's keys. It contains no other keys.
     pub fn range(&self) -> (Bytes, Bytes) {
         let last = &self.keys[self.keys.len() - 1];
         (self.keys[0].clone(), [last, &b"\0"[..]].concat().into())

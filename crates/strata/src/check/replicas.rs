@@ -1,16 +1,17 @@
-//! Compares the replicas of the regions with keys of a check, by checksums.
+//! Compares checksums across the replicas of each region under test, in two steps.
 //!
-//! Own keys  After the load each replica returns the checksum over the check's keys. No other client
-//!           writes them, so replicas become equal when the last writes have been applied. A difference
-//!           that lasts is a violation.
-//! Whole     Then the checksums over the whole region, in both raw key spaces. Other clients may write
-//!           there, so a region under load is not compared as a whole.
+//! 1. After the load, each replica returns a checksum of the check's own keys. No other client
+//!    writes them, so the replicas must converge once the last writes are applied. A persistent
+//!    difference is a violation.
+//! 2. Each replica returns checksums of the whole region, in both raw key spaces. Other clients may
+//!    be writing there, so this step has no result for a region under load.
 //!
-//! A difference counts if the first replica returns the same checksum before and after the others, and if
-//! several comparisons in a row show the same difference. One that comes from a write between two answers
-//! does not last.
+//! A difference counts only if the first replica returns the same checksum before and after the
+//! others are read, and several consecutive comparisons show the same difference. This rules out
+//! differences caused by a write between two reads.
 //!
-//! Replicas that do not answer are left out. A region with less than two answers is not compared.
+//! Replicas that do not respond are skipped. A region with fewer than two responses is not
+//! compared.
 
 use super::plan::Group;
 use bytes::Bytes;
@@ -20,48 +21,49 @@ use strata_client::{Admin, Checksum, ReplicaRange};
 use strata_proto::kvrpcpb::ApiVersion;
 use strata_proto::metapb::Region;
 
-/// How long replicas may differ. Late writes end within their deadlines, and replicas that lag catch up.
+/// How long replicas may differ. This allows late writes to reach their deadlines and lagging
+/// replicas to catch up.
 const DIFFERENT_MAX: Duration = Duration::from_secs(10);
-/// How long a silent replica is asked again.
+/// How long to keep retrying an unresponsive replica.
 const SILENT_MAX: Duration = Duration::from_secs(5);
-/// Longest time for the comparison of a region.
+/// Timeout for comparing one region.
 const COMPARE_MAX: Duration = Duration::from_secs(15);
-/// Longest time of one answer.
-const CALL_TIME: Duration = Duration::from_secs(2);
-/// Comparisons in a row that must show the same difference before it counts.
-const LOOKS_MIN: u32 = 10;
+/// Timeout of one checksum request.
+const CALL_TIMEOUT: Duration = Duration::from_secs(2);
+/// Number of consecutive comparisons that must show the same difference before it counts.
+const COMPARISONS_MIN: u32 = 10;
 /// Pause between two comparisons.
 const PAUSE: Duration = Duration::from_millis(100);
 
 /// The result of one comparison of a region's replicas.
 #[derive(Debug, Clone, PartialEq, Eq)]
-enum Look {
-    /// All answers are equal. `silent`: why a replica did not answer.
+enum Comparison {
+    /// All responses are equal. If a replica did not respond, `silent` holds the reason.
     Equal { silent: Option<String> },
-    /// Answers differ, and the first replica did not change meanwhile.
+    /// The responses differ, and the first replica did not change during the comparison.
     Different(String),
-    /// The first replica changed meanwhile.
+    /// The first replica changed during the comparison.
     Changing,
-    /// Less than two replicas answered.
+    /// Fewer than two replicas responded.
     Silent(String),
 }
 
-/// The results of all regions.
+/// The combined results for all regions.
 #[derive(Debug, Default)]
 pub struct Compared {
-    /// Regions with at least two replicas that are equal in the check's keys.
+    /// Number of regions whose replicas agree on the check's keys.
     pub equal: usize,
-    /// Those whose replicas are equal in all other keys, too.
+    /// Number of regions whose replicas also agree on all other keys.
     pub whole: usize,
     /// Differences between replicas.
     pub violations: Vec<String>,
     /// Regions that were not compared, with the reason.
     pub not_compared: Vec<String>,
-    /// Replicas that did not answer, with the reason.
+    /// Replicas that did not respond, with the reason.
     pub silent: Vec<String>,
 }
 
-/// Compares the replicas of all groups' regions, side by side.
+/// Compares the replicas of each group's region, all regions concurrently.
 pub async fn compare(admin: &Admin, groups: &[Group]) -> Compared {
     let mut regions = tokio::task::JoinSet::new();
     for group in groups {
@@ -69,112 +71,117 @@ pub async fn compare(admin: &Admin, groups: &[Group]) -> Compared {
         regions.spawn(async move { compare_region(&admin, &group).await });
     }
     let mut compared = Compared::default();
-    // Sorted by region.
-    let mut looks = BTreeMap::new();
+    // Keep the results sorted by region.
+    let mut results = BTreeMap::new();
     while let Some(done) = regions.join_next().await {
         let (region, own, whole) = done.expect("a comparison does not panic");
-        looks.insert(region, (own, whole));
+        results.insert(region, (own, whole));
     }
-    for (region, (own, whole)) in looks {
+    for (region, (own, whole)) in results {
         compared.add(region, own, whole);
     }
     compared
 }
 
 impl Compared {
-    fn add(&mut self, region: u64, own: Look, whole: Look) {
+    fn add(&mut self, region: u64, own: Comparison, whole: Comparison) {
         let different = |what: &str| format!("region {region}: replicas differ: {what}");
         match own {
-            Look::Equal { silent } => {
+            Comparison::Equal { silent } => {
                 self.equal += 1;
                 self.silent.extend(silent);
             }
-            Look::Different(what) => self.violations.push(different(&what)),
-            // The check's own writes have ended by now, and no other client has these keys.
-            Look::Changing => {
+            Comparison::Different(what) => self.violations.push(different(&what)),
+            // The check's own writes have ended by now, and no other client uses these keys.
+            Comparison::Changing => {
                 let what = "they keep changing although no client is writing";
                 self.not_compared.push(format!("region {region}: {what}"));
             }
-            Look::Silent(why) => self.not_compared.push(format!("region {region}: {why}")),
+            Comparison::Silent(why) => self.not_compared.push(format!("region {region}: {why}")),
         }
         match whole {
-            Look::Equal { .. } => self.whole += 1,
-            Look::Different(what) => self.violations.push(different(&what)),
-            Look::Changing | Look::Silent(_) => {}
+            Comparison::Equal { .. } => self.whole += 1,
+            Comparison::Different(what) => self.violations.push(different(&what)),
+            Comparison::Changing | Comparison::Silent(_) => {}
         }
     }
 }
 
-/// Compares a region's replicas by the check's keys, then as a whole.
-async fn compare_region(admin: &Admin, group: &Group) -> (u64, Look, Look) {
+/// Compares a region's replicas, first on the check's keys and then on all keys.
+async fn compare_region(admin: &Admin, group: &Group) -> (u64, Comparison, Comparison) {
     let began = Instant::now();
     let keys = [(ApiVersion::V1, group.range())];
-    let own = ask_until_equal(admin, group, &keys, began).await;
-    let whole = if matches!(own, Look::Equal { .. }) {
+    let own = compare_until_stable(admin, group, &keys, began).await;
+    let whole = if matches!(own, Comparison::Equal { .. }) {
         let spaces = [ApiVersion::V1, ApiVersion::V2];
         let spaces = spaces.map(|space| (space, (Bytes::new(), Bytes::new())));
-        ask_until_equal(admin, group, &spaces, began).await
+        compare_until_stable(admin, group, &spaces, began).await
     } else {
-        Look::Silent("its keys were not equal".into())
+        Comparison::Silent("its keys were not equal".into())
     };
     (group.region_id(), own, whole)
 }
 
 type Part = (ApiVersion, (Bytes, Bytes));
 
-async fn ask_until_equal(admin: &Admin, group: &Group, parts: &[Part], began: Instant) -> Look {
+async fn compare_until_stable(
+    admin: &Admin,
+    group: &Group,
+    parts: &[Part],
+    began: Instant,
+) -> Comparison {
     let mut streak = Streak::default();
     loop {
         let left = COMPARE_MAX.saturating_sub(began.elapsed());
-        let look = tokio::time::timeout(left, look(admin, group, parts)).await;
-        let look = look.unwrap_or_else(|_| {
-            Look::Silent(format!("not all replicas responded within {COMPARE_MAX:?}"))
+        let comparison = tokio::time::timeout(left, compare_once(admin, group, parts)).await;
+        let comparison = comparison.unwrap_or_else(|_| {
+            Comparison::Silent(format!("not all replicas responded within {COMPARE_MAX:?}"))
         });
-        if let Some(result) = streak.add(look, began.elapsed()) {
+        if let Some(result) = streak.add(comparison, began.elapsed()) {
             return result;
         }
         tokio::time::sleep(PAUSE).await;
     }
 }
 
-/// The latest comparison, and how many in a row had its result.
+/// The latest result, and how many consecutive comparisons have returned it.
 #[derive(Default)]
 struct Streak {
-    last: Option<Look>,
+    last: Option<Comparison>,
     same: u32,
 }
 
 impl Streak {
     /// Returns the final result, or `None` to compare again.
-    fn add(&mut self, look: Look, elapsed: Duration) -> Option<Look> {
-        let wait_max = match &look {
-            Look::Equal { silent: None } => return Some(look),
-            Look::Equal { silent: Some(_) } | Look::Silent(_) => {
-                // The silent replica may be the one that differs.
-                if matches!(self.last, Some(Look::Different(_))) {
+    fn add(&mut self, comparison: Comparison, elapsed: Duration) -> Option<Comparison> {
+        let wait_max = match &comparison {
+            Comparison::Equal { silent: None } => return Some(comparison),
+            Comparison::Equal { silent: Some(_) } | Comparison::Silent(_) => {
+                // The unresponsive replica may be the one that differs.
+                if matches!(self.last, Some(Comparison::Different(_))) {
                     self.same = 0;
-                    return (elapsed >= DIFFERENT_MAX).then_some(look);
+                    return (elapsed >= DIFFERENT_MAX).then_some(comparison);
                 }
                 SILENT_MAX
             }
-            Look::Different(_) | Look::Changing => DIFFERENT_MAX,
+            Comparison::Different(_) | Comparison::Changing => DIFFERENT_MAX,
         };
-        self.same = match self.last.replace(look.clone()) == Some(look.clone()) {
+        self.same = match self.last.replace(comparison.clone()) == Some(comparison.clone()) {
             true => self.same + 1,
             false => 1,
         };
-        (elapsed >= wait_max).then_some(match look {
-            Look::Different(_) if self.same < LOOKS_MIN => Look::Changing,
-            look => look,
+        (elapsed >= wait_max).then_some(match comparison {
+            Comparison::Different(_) if self.same < COMPARISONS_MIN => Comparison::Changing,
+            comparison => comparison,
         })
     }
 }
 
-/// Asks each replica once, and if they differ the first one again.
-async fn look(admin: &Admin, group: &Group, parts: &[Part]) -> Look {
+/// Reads each replica's checksums once. If they differ, reads the first replica again.
+async fn compare_once(admin: &Admin, group: &Group, parts: &[Part]) -> Comparison {
     let region = match admin.scheduler().region_by_id(group.region_id()).await {
         Ok(info) => info.region,
-        Err(error) => return Look::Silent(error.to_string()),
+        Err(error) => return Comparison::Silent(error.to_string()),
     };
     let mut sums: Vec<(u64, Vec<Checksum>)> = Vec::new();
     let mut silent = None;
@@ -186,18 +193,18 @@ async fn look(admin: &Admin, group: &Group, parts: &[Part]) -> Look {
     }
     // A region with a single replica counts as equal.
     if sums.len() < region.peers.len().min(2) {
-        return Look::Silent(silent.unwrap_or_else(|| "no replica".into()));
+        return Comparison::Silent(silent.unwrap_or_else(|| "no replica".into()));
     }
     let Some(((first, held), others)) = sums.split_first() else {
-        return Look::Silent("no replica".into());
+        return Comparison::Silent("no replica".into());
     };
     if others.iter().all(|(_, other)| other == held) {
-        return Look::Equal { silent };
+        return Comparison::Equal { silent };
     }
     match sums_of(admin, &region, *first, parts).await {
-        Ok(again) if again == *held => Look::Different(describe(&sums)),
-        Ok(_) => Look::Changing,
-        Err(error) => Look::Silent(format!("store {first}: {error}")),
+        Ok(again) if again == *held => Comparison::Different(describe(&sums)),
+        Ok(_) => Comparison::Changing,
+        Err(error) => Comparison::Silent(format!("store {first}: {error}")),
     }
 }
 
@@ -220,13 +227,13 @@ async fn sums_of(
             start: start.clone(),
             end: end.clone(),
         };
-        let sum = admin.replica_checksum(&address, &range, CALL_TIME).await;
+        let sum = admin.replica_checksum(&address, &range, CALL_TIMEOUT).await;
         sums.push(sum.map_err(|error| error.to_string())?);
     }
     Ok(sums)
 }
 
-/// Number of pairs and checksum of each store, in a line.
+/// Formats each store's pair count and checksum as one line.
 fn describe(sums: &[(u64, Vec<Checksum>)]) -> String {
     let of_store = |(store, sums): &(u64, Vec<Checksum>)| {
         let pairs: u64 = sums.iter().map(|sum| sum.pairs).sum();
@@ -241,19 +248,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_difference_that_stays_is_a_violation_and_silence_is_none() {
-        let equal = || Look::Equal { silent: None };
-        let different = || Look::Different("store 1 holds more".into());
+    fn persistent_difference_is_a_violation_but_no_response_is_not() {
+        let equal = || Comparison::Equal { silent: None };
+        let different = || Comparison::Different("store 1 holds more".into());
         let mut compared = Compared::default();
         compared.add(2, equal(), equal());
-        compared.add(3, equal(), Look::Changing);
-        compared.add(4, different(), Look::Changing);
+        compared.add(3, equal(), Comparison::Changing);
+        compared.add(4, different(), Comparison::Changing);
         compared.add(5, equal(), different());
-        compared.add(6, Look::Silent("nobody".into()), Look::Changing);
-        let one_down = Look::Equal {
+        compared.add(6, Comparison::Silent("nobody".into()), Comparison::Changing);
+        let one_down = Comparison::Equal {
             silent: Some("store 3: refused".into()),
         };
-        compared.add(7, one_down, Look::Silent("busy".into()));
+        compared.add(7, one_down, Comparison::Silent("busy".into()));
         assert_eq!((compared.equal, compared.whole), (4, 1));
         let violation = |region| format!("region {region}: replicas differ: store 1 holds more");
         assert_eq!(compared.violations, [violation(4), violation(5)]);
@@ -263,28 +270,28 @@ mod tests {
 
     #[test]
     fn one_late_response_does_not_hide_a_difference() {
-        let different = Look::Different("sums".into());
-        let late = Look::Equal {
+        let different = Comparison::Different("sums".into());
+        let late = Comparison::Equal {
             silent: Some("store 3".into()),
         };
-        let result_after = |looks_again: u32| {
+        let result_after = |repeats: u32| {
             let mut streak = Streak::default();
-            for _ in 0..LOOKS_MIN {
+            for _ in 0..COMPARISONS_MIN {
                 assert_eq!(streak.add(different.clone(), SILENT_MAX), None);
             }
             assert_eq!(streak.add(late.clone(), SILENT_MAX), None);
-            for _ in 1..looks_again {
+            for _ in 1..repeats {
                 assert_eq!(streak.add(different.clone(), SILENT_MAX), None);
             }
             streak.add(different.clone(), DIFFERENT_MAX)
         };
-        assert_eq!(result_after(LOOKS_MIN), Some(different.clone()));
-        // A replica that was paused may merely lag.
-        assert_eq!(result_after(1), Some(Look::Changing));
+        assert_eq!(result_after(COMPARISONS_MIN), Some(different.clone()));
+        // A replica that was paused may only be lagging.
+        assert_eq!(result_after(1), Some(Comparison::Changing));
     }
 
     #[test]
-    fn sums_are_told_by_store() {
+    fn checksums_are_reported_per_store() {
         let sum = |pairs, crc64| Checksum {
             pairs,
             crc64,

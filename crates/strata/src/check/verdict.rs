@@ -1,7 +1,7 @@
 //! The result of a check, as text, JSON and exit code.
 //!
-//! Violations decide first, also if the cluster could not be reached at the end; then an undecided
-//! history; then replicas that could not be compared.
+//! Violations take precedence, even if the cluster was unreachable at the end. Next comes an
+//! undecided history, and then replicas that could not be compared.
 
 use super::leaders::Leaders;
 use super::replicas::Compared;
@@ -17,27 +17,28 @@ use strata_sim::linearizability::{Checked, Fault, Violation};
 pub struct Report {
     pub history: History,
     pub verdict: Result<Checked, Fault>,
-    /// Duration of the judgement.
+    /// How long the linearizability check took.
     pub took: Duration,
     /// `None` for a history from a file.
     pub live: Option<Live>,
 }
 
-/// Results from the cluster itself.
+/// Results that come from the live cluster rather than the history.
 pub struct Live {
     pub clients: u64,
     pub seconds: u64,
-    /// Number of regions with keys of the check.
+    /// Number of regions that contain the check's keys.
     pub regions: usize,
     pub leaders: Leaders,
     pub compared: Compared,
-    /// Regions have changed their ranges during the check.
+    /// Whether region ranges changed during the check.
     pub ranges_changed: bool,
 }
 
 impl Report {
-    /// True for a violation on several keys. It is none if regions changed their ranges, as the operation
-    /// was not atomic then. Violations on one key do not depend on ranges.
+    /// Returns whether the violation involves several keys. Such a violation does not count if
+    /// region ranges changed, because multi-key operations were then not atomic. Single-key
+    /// violations always count.
     pub fn depends_on_ranges(&self) -> bool {
         self.violation().is_some_and(|found| found.keys.len() > 1)
     }
@@ -58,11 +59,11 @@ impl Report {
         operations.filter(|o| o.returned.is_none()).count()
     }
 
-    fn answered(&self) -> usize {
+    fn completed(&self) -> usize {
         self.history.len() - self.unknown()
     }
 
-    /// Violations by leaders and replicas, a line each.
+    /// Returns one line for each leader or replica violation.
     fn violations(&self) -> Vec<String> {
         let Some(live) = &self.live else {
             return Vec::new();
@@ -72,7 +73,7 @@ impl Report {
         lines
     }
 
-    fn word(&self) -> &'static str {
+    fn verdict_text(&self) -> &'static str {
         match &self.verdict {
             Ok(_) => "linearizable",
             Err(Fault::NotLinearizable(_)) if !self.ranges_changed() => "not linearizable",
@@ -82,14 +83,14 @@ impl Report {
 
     /// Prints the report and returns the command's result.
     pub fn finish(self, format: Format) -> Outcome {
-        if self.answered() > 0 || self.live.is_none() {
+        if self.completed() > 0 || self.live.is_none() {
             output::print(format, &self.to_json(), || self.to_text())?;
         }
         self.outcome()
     }
 
     fn outcome(&self) -> Outcome {
-        if self.word() == "not linearizable" || !self.violations().is_empty() {
+        if self.verdict_text() == "not linearizable" || !self.violations().is_empty() {
             return Err(Failure::Silent(1));
         }
         if self.ranges_changed() {
@@ -106,7 +107,7 @@ impl Report {
         let Some(live) = &self.live else {
             return Ok(());
         };
-        if self.answered() == 0 {
+        if self.completed() == 0 {
             return Err(Failure::error(
                 "no operation completed; see `strata status`, and run it again",
             ));
@@ -124,10 +125,10 @@ impl Report {
     fn to_json(&self) -> Value {
         let mut object = json!({
             "operations": self.history.len(),
-            "answered": self.answered(),
+            "answered": self.completed(),
             "unknown": self.unknown(),
             "keys": self.history.keys().len(),
-            "verdict": self.word(),
+            "verdict": self.verdict_text(),
             "checked_ms": self.took.as_millis() as u64,
         });
         if let Some(violation) = self.violation() {
@@ -160,7 +161,7 @@ impl Report {
         let mut counted = format!(
             "{} ({} completed, {} with unknown outcome) on {}",
             output::count(self.history.len() as u64, "operation"),
-            self.answered(),
+            self.completed(),
             self.unknown(),
             output::count(self.history.keys().len() as u64, "key"),
         );
@@ -178,14 +179,14 @@ impl Report {
                 self.took.as_millis(),
                 checked.steps
             ),
-            Err(fault) => format!("{}: {fault}", self.word()),
+            Err(fault) => format!("{}: {fault}", self.verdict_text()),
         });
         lines.join("\n")
     }
 }
 
 impl Live {
-    /// Leaders and replicas: what was compared, and what was not.
+    /// Returns lines that describe which leaders and replicas were checked, and which were skipped.
     fn lines(&self) -> Vec<String> {
         let compared = &self.compared;
         let mut lines = vec![
@@ -200,7 +201,7 @@ impl Live {
                 compared.whole
             ),
         ];
-        // One line a store, which has replicas of many regions.
+        // Print each store only once, although it has replicas of many regions.
         let mut silent = compared.silent.clone();
         silent.sort();
         silent.dedup();
@@ -215,7 +216,7 @@ impl Live {
 mod tests {
     use super::*;
     use bytes::Bytes;
-    use strata_sim::history::{Action, Outcome as Told};
+    use strata_sim::history::{Action, Outcome as KeyOutcome};
     use strata_sim::linearizability;
 
     fn live() -> Option<Live> {
@@ -233,7 +234,8 @@ mod tests {
         })
     }
 
-    /// A put of `keys` in one step, and a read of all that saw the first key only.
+    /// Builds a report for an atomic put of `keys`, followed by a read that sees only the first
+    /// key.
     fn report(keys: &[&'static str]) -> Report {
         let mut history = History::new();
         let all = |action: &dyn Fn() -> Action| {
@@ -241,10 +243,10 @@ mod tests {
             keys.collect::<Vec<_>>()
         };
         let put = history.invoke_all(1, all(&|| Action::Put("1".into())), 1);
-        history.complete_all(put, vec![Some(Told::Done); keys.len()], 2);
+        history.complete_all(put, vec![Some(KeyOutcome::Done); keys.len()], 2);
         let get = history.invoke_all(2, all(&|| Action::Get), 3);
-        let mut seen = vec![Some(Told::Value(None)); keys.len()];
-        seen[0] = Some(Told::Value(Some("1".into())));
+        let mut seen = vec![Some(KeyOutcome::Value(None)); keys.len()];
+        seen[0] = Some(KeyOutcome::Value(Some("1".into())));
         history.complete_all(get, seen, 4);
         Report {
             verdict: linearizability::check(&history),
@@ -270,25 +272,25 @@ mod tests {
     }
 
     #[test]
-    fn a_violation_wins_over_an_unreachable_cluster() {
+    fn violation_takes_precedence_over_an_unreachable_cluster() {
         let mut good = report(&["a"]);
         assert_eq!(code(good.outcome()), 0);
-        unreachable(good.live.as_mut().expect("a live one"));
+        unreachable(good.live.as_mut().expect("a live report"));
         assert_eq!(code(good.outcome()), 3);
         assert!(good.to_text().contains("not compared: region 2: refused"));
         assert!(good.to_text().ends_with("steps)"), "{}", good.to_text());
 
         let mut bad = report(&["a", "b"]);
         assert_eq!(code(bad.outcome()), 1);
-        unreachable(bad.live.as_mut().expect("a live one"));
+        unreachable(bad.live.as_mut().expect("a live report"));
         assert_eq!(code(bad.outcome()), 1);
         assert_eq!(bad.to_json()["verdict"], "not linearizable");
     }
 
     #[test]
-    fn replicas_that_differ_are_a_violation_of_a_linearizable_history() {
+    fn differing_replicas_fail_the_check_despite_a_linearizable_history() {
         let mut report = report(&["a"]);
-        let live = report.live.as_mut().expect("a live one");
+        let live = report.live.as_mut().expect("a live report");
         let line = "region 2: replicas differ: store 1 holds more";
         live.compared.violations.push(line.into());
         assert_eq!(code(report.outcome()), 1);
@@ -298,15 +300,15 @@ mod tests {
     }
 
     #[test]
-    fn ranges_that_changed_excuse_steps_over_several_keys_and_nothing_else() {
-        // A read sees half of a step that is under way: each key alone has an order.
+    fn multi_key_violation_is_undecided_if_region_ranges_changed() {
+        // A read sees half of a put that is in progress. Each key on its own is linearizable.
         let mut history = History::new();
         let all = |action: fn() -> Action| ["a", "b"].map(|key| (Bytes::from(key), action()));
         let put = history.invoke_all(1, all(|| Action::Put("1".into())).to_vec(), 1);
         let get = history.invoke_all(2, all(|| Action::Get).to_vec(), 2);
-        let seen = [Some("1"), None].map(|value| Some(Told::Value(value.map(Bytes::from))));
+        let seen = [Some("1"), None].map(|value| Some(KeyOutcome::Value(value.map(Bytes::from))));
         history.complete_all(get, seen.to_vec(), 3);
-        history.complete_all(put, vec![Some(Told::Done); 2], 4);
+        history.complete_all(put, vec![Some(KeyOutcome::Done); 2], 4);
         let mut report = Report {
             verdict: linearizability::check(&history),
             history,
@@ -315,16 +317,16 @@ mod tests {
         };
         assert!(report.depends_on_ranges());
         assert_eq!(code(report.outcome()), 1);
-        report.live.as_mut().expect("a live one").ranges_changed = true;
+        report.live.as_mut().expect("a live report").ranges_changed = true;
         assert_eq!(code(report.outcome()), 3);
         assert_eq!(report.to_json()["verdict"], "not decided");
     }
 
     #[test]
-    fn one_key_depends_on_no_ranges() {
+    fn single_key_violation_does_not_depend_on_region_ranges() {
         let mut history = History::new();
         let get = history.invoke(1, "a".into(), Action::Get, 1);
-        history.complete(get, Told::Value(Some("never written".into())), 2);
+        history.complete(get, KeyOutcome::Value(Some("never written".into())), 2);
         let report = Report {
             verdict: linearizability::check(&history),
             history,
@@ -336,7 +338,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_answered_is_no_verdict() {
+    fn check_without_completed_operations_is_an_error() {
         let mut history = History::new();
         history.invoke(1, "a".into(), Action::Put("1".into()), 1);
         let report = Report {

@@ -1,4 +1,4 @@
-//! The clients of a check: their operations, and how these are recorded in the history.
+//! The clients of a check: they run random operations and record them in the history.
 
 use super::Run;
 use super::plan::{Group, Plan};
@@ -14,17 +14,17 @@ use strata_client::{Error, RawClient, Scan, Swapped};
 use strata_sim::history::{Action, History, OperationId, Outcome};
 use tokio::task::JoinSet;
 
-/// Longest pause of a client between two operations.
+/// Maximum pause of a client between two operations.
 const PAUSE_MAX: Duration = Duration::from_millis(8);
-/// Pause after a failed operation, which spares an overloaded cluster.
+/// Pause after a failed operation, to relieve an overloaded cluster.
 const FAILED_PAUSE: Duration = Duration::from_millis(50);
-/// Longest time for all reads at the end.
-const READS_MAX: Duration = Duration::from_secs(10);
-/// What a shell reports for a process that SIGINT has ended.
+/// Total timeout for the final reads.
+const FINAL_READS_TIMEOUT: Duration = Duration::from_secs(10);
+/// The exit code that a shell reports for a process killed by SIGINT.
 const INTERRUPTED_EXIT_CODE: i32 = 130;
 
-/// The outcomes of a call: for each of its steps one for each key, `None` where the answer does not cover
-/// the key.
+/// The outcomes of a call, indexed by step and then by key. `None` means that the response does not
+/// cover the key.
 type Outcomes = Vec<Vec<Option<Outcome>>>;
 
 /// The history in which all clients record their operations.
@@ -43,12 +43,13 @@ struct Worker {
     recorder: Recorder,
     rng: ChaCha8Rng,
     values: u64,
-    /// The last key that this client read, with its value: what its next swap expects.
+    /// The last key that this client read, and its value. The next compare-and-swap expects that
+    /// value.
     seen: Option<(Bytes, Option<Bytes>)>,
 }
 
-/// Runs the clients of a check, then reads every key once more. Returns the history and the duration of
-/// the load, which Ctrl-C cuts short.
+/// Runs the clients of a check, then reads every key once more. Returns the history and the
+/// duration of the load, which Ctrl-C can shorten.
 pub(super) async fn run(check: &Run) -> (History, Duration) {
     let recorder = Recorder {
         history: Arc::default(),
@@ -76,9 +77,9 @@ pub(super) async fn run(check: &Run) -> (History, Duration) {
     while let Some(worker) = workers.join_next().await {
         worker.expect("a client does not panic");
     }
-    let limit = Instant::now() + READS_MAX;
+    let limit = Instant::now() + FINAL_READS_TIMEOUT;
     for key in check.plan.groups.iter().flat_map(|group| &group.keys) {
-        // A key that cannot be read in time has no final read; the rest is judged without it.
+        // If a key cannot be read in time, the history is checked without its final read.
         while Instant::now() < limit {
             let id = recorder.invoke(0, vec![(key.clone(), Action::Get)]);
             let seen = check.client.get(key).await;
@@ -94,7 +95,7 @@ pub(super) async fn run(check: &Run) -> (History, Duration) {
     (recorder.lock().clone(), length)
 }
 
-/// From now on, Ctrl-C ends the process at once.
+/// Makes the next Ctrl-C exit the process immediately.
 pub(super) fn exit_on_interrupt() {
     tokio::spawn(async {
         interrupted().await;
@@ -108,7 +109,7 @@ pub(super) async fn interrupted() {
     }
 }
 
-/// Removes the keys of a check; tries again until it succeeds.
+/// Deletes the keys of a check, retrying until it succeeds.
 pub async fn remove_keys(client: &RawClient, plan: &Plan) {
     for group in plan.groups.iter() {
         let (start, end) = group.range();
@@ -122,14 +123,14 @@ impl Recorder {
     fn lock(&self) -> MutexGuard<'_, History> {
         self.history
             .lock()
-            .unwrap_or_else(|broken| broken.into_inner())
+            .unwrap_or_else(|poisoned| poisoned.into_inner())
     }
 
     fn now(&self) -> u64 {
         self.began.elapsed().as_micros() as u64
     }
 
-    /// Records the begin of a step, which is in one region.
+    /// Records the start of a step, which covers keys of one region.
     fn invoke(&self, client: u64, actions: Vec<(Bytes, Action)>) -> OperationId {
         let now = self.now();
         self.lock().invoke_all(client, actions, now)
@@ -154,7 +155,7 @@ impl Recorder {
     }
 }
 
-/// True for errors that guarantee that the write was not and will not be executed.
+/// Returns whether the error guarantees that the write was not executed and never will be.
 fn changed_nothing(error: &Error) -> bool {
     match error {
         Error::BadEndpoint { .. }
@@ -179,7 +180,7 @@ impl Worker {
         }
     }
 
-    /// One operation, recorded.
+    /// Runs and records one random operation.
     async fn work(&mut self) -> Result<(), Error> {
         let (group, key) = self.draw_key();
         match self.rng.random_range(0..100) {
@@ -202,7 +203,7 @@ impl Worker {
         (group, key)
     }
 
-    /// A value that is unique in the history.
+    /// Returns a value that is unique within the history.
     fn value(&mut self) -> Bytes {
         self.values += 1;
         format!("{}.{};", self.number, self.values).into()
@@ -236,7 +237,7 @@ impl Worker {
     async fn put(&mut self, key: Bytes) -> Result<(), Error> {
         let value = self.value();
         let id = self.begin(&key, Action::Put(value.clone()));
-        // Three in four use a session, in which a write is repeated until it is answered.
+        // Three out of four puts use a session, which retries the write until it gets a response.
         let result = if self.rng.random_bool(0.75) {
             self.clerk.put(&key, value).await
         } else {
@@ -285,18 +286,18 @@ impl Worker {
         self.end(id, result.map(outcome))
     }
 
-    /// Some keys of one region, or of two.
+    /// Picks random keys from one or two regions, grouped by region.
     fn draw_parts(&mut self) -> Vec<Vec<Bytes>> {
         let regions = self.plan.groups.len();
         let first = self.rng.random_range(0..regions);
-        let mut places = vec![first];
+        let mut indexes = vec![first];
         if regions > 1 && self.rng.random_bool(0.3) {
-            places.push((first + self.rng.random_range(1..regions)) % regions);
+            indexes.push((first + self.rng.random_range(1..regions)) % regions);
         }
-        places
+        indexes
             .into_iter()
-            .map(|place| {
-                let mut keys = self.plan.groups[place].keys.clone();
+            .map(|index| {
+                let mut keys = self.plan.groups[index].keys.clone();
                 let count = self.rng.random_range(1..=keys.len());
                 while keys.len() > count {
                     keys.swap_remove(self.rng.random_range(0..keys.len()));
@@ -344,7 +345,7 @@ impl Worker {
             ..Scan::default()
         };
         let found = self.client.scan(scan).await;
-        // A scan that reached its limit does not cover the keys behind it.
+        // A scan that reached its limit does not cover the keys after its last pair.
         let pairs = found.as_deref().unwrap_or_default();
         let last = pairs.last().filter(|_| Some(pairs.len()) == limit);
         let last = last.map(|(key, _)| key.clone());

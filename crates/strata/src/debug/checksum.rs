@@ -15,20 +15,20 @@ pub fn run(global: &Global, kv: &impl ReadView, region_id: Option<u64>) -> Outco
     match region_id {
         Some(id) => {
             let state = read_region_state(kv, id).map_err(damaged)?;
-            one(global, kv, Some(id), &state.ok_or_else(|| no_region(id))?)
+            print_checksum(global, kv, Some(id), &state.ok_or_else(|| no_region(id))?)
         }
         None => {
             let states = read_all_region_states(kv).map_err(damaged)?;
-            let whole = states.iter().filter(|state| check_whole(state).is_ok());
-            whole
+            let complete = states.iter().filter(|state| check_complete(state).is_ok());
+            complete
                 .into_iter()
-                .try_for_each(|state| one(global, kv, None, state))
+                .try_for_each(|state| print_checksum(global, kv, None, state))
         }
     }
 }
 
-/// Refuses destroyed replicas and those that are installing a snapshot.
-fn check_whole(state: &RegionLocalState) -> Result<(), &'static str> {
+/// Rejects replicas that were destroyed or are installing a snapshot.
+fn check_complete(state: &RegionLocalState) -> Result<(), &'static str> {
     match state.state() {
         PeerState::Normal | PeerState::Merging | PeerState::Unavailable => Ok(()),
         PeerState::Tombstone => Err("its replica was destroyed on this store"),
@@ -38,7 +38,7 @@ fn check_whole(state: &RegionLocalState) -> Result<(), &'static str> {
     }
 }
 
-fn one(
+fn print_checksum(
     global: &Global,
     kv: &impl ReadView,
     requested: Option<u64>,
@@ -46,7 +46,7 @@ fn one(
 ) -> Outcome {
     let region = checked_region(requested, state)?;
     let id = region.id;
-    check_whole(state).map_err(|reason| {
+    check_complete(state).map_err(|reason| {
         Failure::error(format!("region {id} has no data on this store: {reason}"))
     })?;
     let apply_state = read_apply_state(kv, id)

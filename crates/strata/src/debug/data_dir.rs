@@ -1,4 +1,5 @@
-//! `strata debug store` and `convert`: the identity of a folder, and a change of its raft engine.
+//! `strata debug store` and `convert`: show a data directory's identity, and change its Raft
+//! engine.
 
 use std::path::Path;
 
@@ -9,7 +10,7 @@ use crate::args::{Global, RaftEngine};
 use crate::exit::{Failure, Outcome};
 use crate::output;
 
-/// Prints the store's identity and its raft engine.
+/// Prints the store's identity and its Raft engine.
 pub fn show(global: &Global, reader: &DataDirReader) -> Outcome {
     let (ident, raft_engine) = (reader.ident(), reader.raft_engine().to_string());
     let json = json!({
@@ -35,7 +36,7 @@ pub fn show(global: &Global, reader: &DataDirReader) -> Outcome {
     })
 }
 
-/// Changes the raft engine.
+/// Converts the data directory to another Raft engine.
 pub fn convert(global: &Global, data_dir: &Path, raft_engine: RaftEngine) -> Outcome {
     let to = match raft_engine {
         RaftEngine::Log => RaftEngineKind::Log,

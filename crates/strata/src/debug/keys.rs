@@ -1,4 +1,4 @@
-//! `strata debug keys`: keys of a column family as the engine holds them.
+//! `strata debug keys`: lists the keys stored in a column family.
 
 use super::{checked_region, damaged, no_region, print_pairs};
 use crate::args::{Family, Global, KeysArgs};
@@ -11,7 +11,7 @@ use strata_proto::stratapb::{LockRecord, RawSpace};
 use strata_storage::snapshot::Content;
 use strata_storage::{Cf, ReadView, keys, memcomparable, raw_value, read_region_state};
 
-/// How the engine keys of a family are formed.
+/// How a column family encodes its engine keys.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Form {
     Raw(RawSpace),
@@ -19,7 +19,7 @@ enum Form {
     Lock,
     /// An encoded key and a timestamp.
     Version,
-    /// Not derived from a user's key.
+    /// An internal key, not derived from a user key.
     Record,
 }
 
@@ -78,7 +78,7 @@ impl KeysArgs {
         }
     }
 
-    /// All keys of the family. No engine key of ours begins with 0xff.
+    /// Returns the range of all keys in the column family. No engine key starts with 0xff.
     fn family_range(&self) -> (Vec<u8>, Vec<u8>) {
         match self.cf {
             Family::Raft => (Vec::new(), vec![0xff]),
@@ -86,8 +86,8 @@ impl KeysArgs {
         }
     }
 
-    /// The share of a region: its range, or its sessions (region 1: the scheduler's records)
-    /// in the family of records.
+    /// Returns a region's key range in the column family. In the `raft` family, that covers the
+    /// region's sessions or, for region 1, the scheduler's records.
     fn region_range(&self, kv: &impl ReadView, id: u64) -> Result<(Vec<u8>, Vec<u8>), Failure> {
         let state = read_region_state(kv, id).map_err(damaged)?;
         let state = state.ok_or_else(|| no_region(id))?;
@@ -103,7 +103,8 @@ impl KeysArgs {
         ranges.next().ok_or_else(nothing)
     }
 
-    /// The engine's form of a key that a user wrote. Without a version it precedes all versions.
+    /// Converts a user key to an engine key. Without a version, the result sorts before all
+    /// versions of the key.
     fn engine_key(&self, key: &[u8], version: Option<u64>) -> Vec<u8> {
         match self.form() {
             Form::Raw(space) => keys::raw_key(space, key),
@@ -113,7 +114,7 @@ impl KeysArgs {
         }
     }
 
-    /// The inverse of [`Self::engine_key`]; `None` if the key is malformed.
+    /// The inverse of [`Self::engine_key`]. Returns `None` if the key is malformed.
     fn parse<'a>(&self, key: &'a [u8]) -> Option<(Cow<'a, [u8]>, Option<u64>)> {
         let form = match self.form() {
             Form::Raw(space) => return Some((keys::parse_raw_key(space, key)?, None)),
@@ -139,11 +140,11 @@ impl KeysArgs {
         match self.form() {
             Form::Raw(_) => match raw_value::decode(stored) {
                 Ok(raw) => (value, expires_at_ms) = (raw.value, raw.expires_at_ms),
-                Err(fault) => damage = Some(fault.to_string()),
+                Err(error) => damage = Some(error.to_string()),
             },
             Form::Lock => match LockRecord::decode(stored) {
                 Ok(lock) => timestamp = Some(lock.start_ts),
-                Err(fault) => damage = Some(fault.to_string()),
+                Err(error) => damage = Some(error.to_string()),
             },
             Form::Version | Form::Record => {}
         }

@@ -1,4 +1,4 @@
-//! `strata debug raft-log`: entries of a region's log, decoded.
+//! `strata debug raft-log`: decodes and prints the entries of a region's log.
 
 use super::{no_region, print_pairs};
 use crate::args::Global;
@@ -12,7 +12,7 @@ use strata_proto::stratapb::data_command::Body;
 use strata_proto::stratapb::{DataCommand, EntryCommand};
 use strata_storage::{Cf, ReadView, keys};
 
-/// Prints at most `limit` entries from index `from` on.
+/// Prints at most `limit` entries, starting at index `from`.
 pub fn run(
     global: &Global,
     raft: &impl ReadView,
@@ -41,7 +41,7 @@ pub fn run(
 
 fn print_entry(global: &Global, index: u64, stored: &[u8], hex: bool) -> Outcome {
     let entry = Entry::decode(Bytes::copy_from_slice(stored));
-    // An entry with another index than its key's is damaged, for raft too.
+    // An entry whose index differs from its key is corrupt, and Raft would treat it that way too.
     let Some(entry) = entry.ok().filter(|entry| entry.index == index) else {
         let line = json!({ "index": index, "damaged": true });
         return output::print(global.format, &line, || format!("{index}  damaged"));
@@ -77,7 +77,7 @@ fn print_entry(global: &Global, index: u64, stored: &[u8], hex: bool) -> Outcome
     })
 }
 
-/// The kind of an entry, and its commands or membership changes.
+/// Returns the kind of an entry, and its commands or membership changes.
 fn content(entry: &Entry, hex: bool) -> (&'static str, Value) {
     match entry.entry_type() {
         EntryType::EntryNormal if entry.data.is_empty() => ("empty", Value::Null),
@@ -163,7 +163,7 @@ fn data(command: &DataCommand, hex: bool) -> Value {
     line
 }
 
-/// A command as text: its name, then its fields.
+/// Formats a command as its name followed by its fields.
 fn words(content: &Value) -> String {
     match content {
         Value::Null => String::new(),

@@ -1,7 +1,7 @@
-//! `strata debug`: looks into the folder of a stopped node.
+//! `strata debug`: inspects the data directory of a stopped node.
 //!
-//! The folder is opened read-only, except by `convert`. The lock of a running node is respected. Records
-//! are printed as they are on disk, decoded.
+//! The directory is opened read-only, except by `convert`, and not at all if a running node has
+//! locked it. Records are decoded and printed as they are stored on disk.
 
 mod checksum;
 mod data_dir;
@@ -23,8 +23,8 @@ pub fn run(global: &Global, args: DebugArgs) -> Outcome {
             "--data-dir is required: specify the data directory of a stopped node".into(),
         ));
     };
-    // A long log has many files, and all of them are opened. If the limit cannot be raised and is too
-    // low, opening the folder fails with a message.
+    // A long log has many files, and all of them are opened. Ignore errors here: if the limit stays
+    // too low, opening the directory reports that.
     let _ = strata_server::raise_file_limit();
     if let DebugCommand::Convert { raft_engine } = args.command {
         return data_dir::convert(global, &data_dir, raft_engine);
@@ -33,13 +33,17 @@ pub fn run(global: &Global, args: DebugArgs) -> Outcome {
     let reader = DataDirReader::open(&data_dir, &options)
         .map_err(|error| Failure::error(error.to_string()))?;
     match args.command {
-        DebugCommand::Records(command) => look(global, reader.engines(), command),
+        DebugCommand::Records(command) => print_records(global, reader.engines(), command),
         DebugCommand::Store | DebugCommand::Convert { .. } => data_dir::show(global, &reader),
     }
 }
 
-/// Prints records of open engines.
-fn look(global: &Global, engines: &Engines<impl ReadView>, command: RecordsCommand) -> Outcome {
+/// Runs a command that prints records from the open engines.
+fn print_records(
+    global: &Global,
+    engines: &Engines<impl ReadView>,
+    command: RecordsCommand,
+) -> Outcome {
     match command {
         RecordsCommand::RaftLog {
             region,
@@ -52,12 +56,13 @@ fn look(global: &Global, engines: &Engines<impl ReadView>, command: RecordsComma
         RecordsCommand::RegionState { which, hex } => {
             records::region_states(global, engines, which.region, hex)
         }
-        RecordsCommand::Keys(look) => look.run(global, &engines.kv),
+        RecordsCommand::Keys(args) => args.run(global, &engines.kv),
         RecordsCommand::Checksum(which) => checksum::run(global, &engines.kv, which.region),
     }
 }
 
-/// Prints up to `limit` pairs of a range. Returns how many there were, and the next key if there is one.
+/// Prints up to `limit` pairs of a range. Returns the number printed, and the next key if there is
+/// one.
 fn print_pairs(
     view: &impl ReadView,
     cf: Cf,
@@ -98,7 +103,8 @@ fn no_region(region_id: u64) -> Failure {
     ))
 }
 
-/// The region of a record. If a certain region was requested, another one in its record is damage.
+/// Returns the region in a record. The record is corrupt if it has no region, or not the requested
+/// one.
 fn checked_region(requested: Option<u64>, state: &RegionLocalState) -> Result<&Region, Failure> {
     let found = state.region.as_ref().filter(|region| region.id != 0);
     match (found, requested) {
@@ -115,4 +121,4 @@ fn checked_region(requested: Option<u64>, state: &RegionLocalState) -> Result<&R
 }
 
 #[cfg(test)]
-mod fuzz_tests;
+mod tests;

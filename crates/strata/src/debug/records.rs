@@ -1,4 +1,4 @@
-//! `strata debug raft-state`, `apply-state` and `region-state`: the state records.
+//! `strata debug raft-state`, `apply-state` and `region-state`: print the state records.
 
 use super::{checked_region, damaged, no_region};
 use crate::args::{Format, Global};
@@ -14,7 +14,7 @@ use strata_storage::{
     read_raft_state, read_region_state,
 };
 
-/// Term, vote, commit and last index.
+/// Prints each region's term, vote, commit index and last index.
 pub fn raft_states(
     global: &Global,
     engines: &Engines<impl ReadView>,
@@ -38,7 +38,7 @@ pub fn raft_states(
     print_rows(global, region_id, &columns, &rows)
 }
 
-/// Applied and truncated index with their terms, and the clock.
+/// Prints each region's applied and truncated indexes with their terms, and its clock.
 pub fn apply_states(
     global: &Global,
     engines: &Engines<impl ReadView>,
@@ -69,7 +69,7 @@ pub fn apply_states(
     print_rows(global, region_id, &columns, &rows)
 }
 
-/// Range, epoch, peers and state of the replica.
+/// Prints each region's range, epoch, peers and replica state.
 pub fn region_states(
     global: &Global,
     engines: &Engines<impl ReadView>,
@@ -139,8 +139,8 @@ fn peer(peer: &Peer) -> Value {
     json!({ "peer_id": peer.id, "store_id": peer.store_id, "role": role })
 }
 
-/// The requested region, or all regions with a record in either engine. A replica that was created by a
-/// message has a raft state only.
+/// Returns the requested region ID, or the IDs of all regions with a record in either engine. A
+/// replica that was created by a Raft message has only a Raft state.
 fn ids(engines: &Engines<impl ReadView>, region_id: Option<u64>) -> Result<BTreeSet<u64>, Failure> {
     if let Some(id) = region_id {
         return Ok(BTreeSet::from([id]));
@@ -150,7 +150,7 @@ fn ids(engines: &Engines<impl ReadView>, region_id: Option<u64>) -> Result<BTree
         .iter()
         .filter_map(|state| Some(state.region.as_ref()?.id))
         .collect();
-    // Jumps from region to region, past their logs.
+    // Seek from one region to the next, skipping their logs.
     let (mut start, end) = keys::all_region_raft_range();
     loop {
         let mut first = None;
@@ -196,7 +196,7 @@ fn print_rows(
     output::write_out(format!("{}\n", output::table(columns, &cells)).as_bytes())
 }
 
-/// A value as a cell of a table.
+/// Formats a value as a table cell.
 fn cell(value: &Value) -> String {
     match value {
         Value::String(word) => text::escape(word.as_bytes()),

@@ -1,8 +1,8 @@
-//! `strata kv export`: pages of a scan, with times to live, as rows.
+//! `strata kv export`: scans a range page by page, and writes each pair with its TTL as a row.
 //!
-//! Scans return no times to live, so these are read key by key, some at a time. Keys that have expired or
-//! were deleted by then are left out. A page is consistent within each region, the export as a whole is not.
-//! A file appears only when it is complete (`output_file`).
+//! Scans do not return TTLs, so they are read separately for each key, several at a time. Keys that
+//! expire or are deleted in between are omitted. A page is consistent within each region, but the
+//! export as a whole is not. The output file appears only when it is complete (`output_file`).
 
 use super::check_range;
 use super::rows::{self, Row};
@@ -21,19 +21,20 @@ use strata_backup::Space;
 use strata_client::{RawClient, Scan};
 use tokio::task::JoinSet;
 
-/// Rows in the first page, when the size of rows is not known yet.
+/// Row limit for the first page, when the row size is not known yet.
 const PAGE_ROWS_FIRST: usize = 64;
-/// Most rows in a page.
+/// Maximum number of rows in a page.
 const PAGE_ROWS_MAX: usize = 1024;
-/// Intended bytes of a page. Its number of rows follows from the page before.
+/// Target size of a page, in bytes. Its row limit is estimated from the previous page.
 const PAGE_BYTES: usize = 4 << 20;
-/// Concurrent requests for times to live.
+/// Maximum number of concurrent TTL requests.
 const TTL_REQUESTS_MAX: usize = 64;
 
 /// Exports a range.
 pub async fn run(global: &Global, args: &ExportArgs, hex: bool) -> Outcome {
     let export = export(global, args, hex);
-    // A write to a pipe may block this thread, and with it a signal's handler. It leaves no file behind either.
+    // Keep the default signal handling for a pipe: a blocked write would also block our handler,
+    // and there is no temporary file to clean up.
     match args.file == "-" || std::fs::metadata(&args.file).is_ok_and(|found| !found.is_file()) {
         true => export.await,
         false => until_stopped("interrupted", export).await,
@@ -44,9 +45,9 @@ async fn export(global: &Global, args: &ExportArgs, hex: bool) -> Outcome {
     let start = text::parse(args.start.as_deref().unwrap_or_default(), hex)?;
     let end = text::parse(args.end.as_deref().unwrap_or_default(), hex)?;
     check_range(&start, &end)?;
-    let form = match (args.rows, rows::form_by_name(&args.file)) {
-        (Some(form), _) => form,
-        // CSV cannot hold all values: it must be asked for.
+    let row_format = match (args.rows, rows::format_by_extension(&args.file)) {
+        (Some(row_format), _) => row_format,
+        // CSV cannot represent all values, so it must be requested explicitly.
         (None, Some(Rows::Csv)) => {
             output::note(&format!(
                 "{}: rows are written as JSON unless you specify --rows csv",
@@ -54,16 +55,16 @@ async fn export(global: &Global, args: &ExportArgs, hex: bool) -> Outcome {
             ));
             Rows::Json
         }
-        (None, by_name) => by_name.unwrap_or(Rows::Json),
+        (None, by_extension) => by_extension.unwrap_or(Rows::Json),
     };
-    if args.escape_formulas && form != Rows::Csv {
+    if args.escape_formulas && row_format != Rows::Csv {
         return Err(Failure::CommandLine(
             "--escape-formulas applies only to CSV; add --rows csv".into(),
         ));
     }
     let client = connect(global).await?;
     let mut target = Target::open(&args.file)?;
-    target.write(rows::header(form).as_bytes())?;
+    target.write(rows::header(row_format).as_bytes())?;
     let bar = progress::bar(None);
     let (mut next, mut count, mut formulas) = (start, 0u64, 0u64);
     let mut limit = PAGE_ROWS_FIRST;
@@ -94,12 +95,12 @@ async fn export(global: &Global, args: &ExportArgs, hex: bool) -> Outcome {
                 ttl_seconds,
             };
             for cell in [&mut row.key, &mut row.value] {
-                match form == Rows::Csv && !hex && rows::is_formula(cell) {
+                match row_format == Rows::Csv && !hex && rows::is_formula(cell) {
                     true if args.escape_formulas => *cell = [b"'", &cell[..]].concat().into(),
                     is_formula => formulas += u64::from(is_formula),
                 }
             }
-            lines.push_str(&rows::write(&row, form, hex).map_err(Failure::error)?);
+            lines.push_str(&rows::write(&row, row_format, hex).map_err(Failure::error)?);
             count += 1;
         }
         target.write(lines.as_bytes())?;
@@ -124,7 +125,7 @@ async fn export(global: &Global, args: &ExportArgs, hex: bool) -> Outcome {
             format!("{} exported to {}", output::count(count, "row"), args.file)
         });
     }
-    // Stdout has the rows, so the summary goes to stderr.
+    // The rows went to stdout, so the summary goes to stderr.
     if global.format == Format::Text {
         output::note(&format!("{} exported", output::count(count, "row")));
     }
@@ -148,7 +149,7 @@ async fn warn_of_other_data(global: &Global, client: &RawClient) {
     ));
 }
 
-/// Rows of the page behind this one.
+/// Returns the row limit for the page after this one.
 fn page_rows(page: &[(Bytes, Bytes)]) -> usize {
     let bytes: usize = page
         .iter()
@@ -158,7 +159,8 @@ fn page_rows(page: &[(Bytes, Bytes)]) -> usize {
     (PAGE_BYTES / row_bytes).clamp(1, PAGE_ROWS_MAX)
 }
 
-/// The time to live of each key of a page, in seconds. 0: unlimited; `None`: the key is gone.
+/// Returns the TTL of each key of a page in seconds: 0 if it never expires, and `None` if it no
+/// longer exists.
 async fn times_to_live(
     client: &RawClient,
     page: &[(Bytes, Bytes)],
@@ -168,27 +170,28 @@ async fn times_to_live(
     let mut waiting = page.iter().enumerate();
     loop {
         while running.len() < TTL_REQUESTS_MAX {
-            let Some((place, (key, _))) = waiting.next() else {
+            let Some((index, (key, _))) = waiting.next() else {
                 break;
             };
             let (client, key) = (client.clone(), key.clone());
-            running.spawn(async move { (place, client.ttl(&key).await) });
+            running.spawn(async move { (index, client.ttl(&key).await) });
         }
         match running.join_next().await {
             None => return Ok(found),
-            Some(Ok((place, ttl))) => found[place] = ttl?,
+            Some(Ok((index, ttl))) => found[index] = ttl?,
             Some(Err(error)) => std::panic::resume_unwind(error.into_panic()),
         }
     }
 }
 
-/// Where the rows go.
+/// The destination of the rows.
 enum Target {
     Stdout,
     File(PathBuf, OutputFile),
 }
 
-/// Writes a file, which appears under its name only when it is complete; a device or a pipe directly.
+/// Writes a file that appears under its name only when it is complete. A device or pipe is written
+/// directly.
 pub fn write_whole(path: &Path, bytes: &[u8]) -> Outcome {
     let mut target = Target::open(path)?;
     target.write(bytes)?;
@@ -219,7 +222,7 @@ impl Target {
         }
     }
 
-    /// Completes the target. False for stdout.
+    /// Finishes writing. Returns false if the target is stdout.
     fn finish(self) -> Result<bool, Failure> {
         match self {
             Target::Stdout => Ok(false),
@@ -243,7 +246,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_gets_its_name_when_it_is_complete() {
+    fn output_file_appears_only_when_complete() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("rows.tsv");
         let name = path.to_str().unwrap();
@@ -253,7 +256,7 @@ mod tests {
         assert!(!path.exists());
         assert_eq!(files(), 1);
         drop(cut);
-        assert_eq!(files(), 0, "the part is left behind");
+        assert_eq!(files(), 0, "the temporary file was not removed");
         let mut whole = Target::open(name).unwrap();
         whole.write(b"a\t1\n").unwrap();
         assert!(whole.finish().unwrap());
@@ -263,9 +266,9 @@ mod tests {
         assert_eq!(files(), 1);
     }
 
-    /// Behind a link, so that a test that goes wrong replaces the link only.
+    /// Goes through a symlink, so that a failing test replaces only the link and not `/dev/null`.
     #[test]
-    fn a_device_stays_a_device() {
+    fn export_to_a_device_does_not_replace_it() {
         let dir = tempfile::tempdir().unwrap();
         let link = dir.path().join("null");
         std::os::unix::fs::symlink("/dev/null", &link).unwrap();
@@ -277,7 +280,7 @@ mod tests {
     }
 
     #[test]
-    fn pages_hold_fewer_rows_the_larger_these_are() {
+    fn larger_rows_reduce_the_page_row_limit() {
         let page = |bytes: usize| vec![(Bytes::from_static(b"k"), vec![0; bytes].into()); 4];
         assert_eq!(page_rows(&page(100)), PAGE_ROWS_MAX);
         assert_eq!(page_rows(&page((1 << 20) - 1)), 4);

@@ -1,6 +1,6 @@
-//! Rows of `strata kv import` and `export`: one key with its value.
+//! The rows of `strata kv import` and `export`. Each row is a key with its value and TTL.
 //!
-//! Every form preserves all bytes that it accepts, with and without `--hex`.
+//! Every format preserves all bytes that it accepts, with and without `--hex`.
 
 use crate::args::Rows;
 use crate::{output, text};
@@ -8,25 +8,23 @@ use bytes::Bytes;
 use serde_json::{Value, json};
 use std::path::Path;
 
-/// One row.
+/// A key-value pair with its TTL.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Row {
-    /// The key.
     pub key: Bytes,
-    /// Its value.
     pub value: Bytes,
-    /// Seconds to live; 0: unlimited.
+    /// Time to live in seconds, or 0 for no expiry.
     pub ttl_seconds: u64,
 }
 
-/// Reads a row of one form; `true`: in hexadecimal.
+/// A parser for one row format. The flag selects hexadecimal input.
 #[cfg(test)]
 pub type Parse = fn(&[u8], bool) -> Result<Row, String>;
 
-/// The form that belongs to the ending of a file's name.
-pub fn form_by_name(file: &str) -> Option<Rows> {
-    let ending = Path::new(file).extension()?.to_str()?.to_ascii_lowercase();
-    match ending.as_str() {
+/// Returns the format that a file's extension implies.
+pub fn format_by_extension(file: &str) -> Option<Rows> {
+    let extension = Path::new(file).extension()?.to_str()?.to_ascii_lowercase();
+    match extension.as_str() {
         "json" | "jsonl" | "ndjson" => Some(Rows::Json),
         "tsv" => Some(Rows::Tsv),
         "csv" => Some(Rows::Csv),
@@ -34,15 +32,16 @@ pub fn form_by_name(file: &str) -> Option<Rows> {
     }
 }
 
-/// True for a line of TSV without a row, such as the tabs of a spreadsheet's empty row. Spaces before a tab are a key.
+/// Returns whether a TSV line has no row, such as the tabs of an empty spreadsheet row. Spaces
+/// before a tab count as a key.
 pub fn is_blank(line: &[u8]) -> bool {
     line.trim_ascii().is_empty() && (line.starts_with(b"\t") || !line.contains(&b'\t'))
 }
 
-/// A key from a cell. An empty one is refused, as it is nearly always a mistake.
+/// Rejects an empty key, which is almost always a mistake.
 ///
 /// # Errors
-/// When it is empty.
+/// If the key is empty.
 pub fn checked_key(key: Bytes) -> Result<Bytes, String> {
     match key.is_empty() {
         true => Err("the key is empty; if this is intended, write the row as JSON".into()),
@@ -50,10 +49,10 @@ pub fn checked_key(key: Bytes) -> Result<Bytes, String> {
     }
 }
 
-/// Reads a row as one JSON object.
+/// Parses a row from a JSON object.
 ///
 /// # Errors
-/// Why it is not valid, in a few words.
+/// A short reason why the row is invalid.
 pub fn parse_json(line: &[u8], hex: bool) -> Result<Row, String> {
     let row: Value =
         serde_json::from_slice(line).map_err(|error| format!("not a JSON object ({error})"))?;
@@ -106,19 +105,19 @@ fn json_bytes(name: &str, field: &Value, hex: bool) -> Result<Bytes, String> {
     from_hex(name, digits)
 }
 
-/// The bytes of hexadecimal digits.
+/// Decodes hexadecimal digits.
 ///
 /// # Errors
-/// That `name` is not hexadecimal.
+/// A message that `name` is not hexadecimal.
 pub fn from_hex(name: &str, digits: &str) -> Result<Bytes, String> {
     text::parse(digits, true)
         .map_err(|_| format!("{name} is not hexadecimal: expected two digits 0-9 a-f per byte"))
 }
 
-/// The bytes of a CSV cell.
+/// Decodes a CSV cell.
 ///
 /// # Errors
-/// Why it is not valid, in a few words.
+/// A short reason why the cell is invalid.
 pub fn from_cell(name: &str, cell: &[u8], hex: bool) -> Result<Bytes, String> {
     let text = std::str::from_utf8(cell)
         .map_err(|_| format!("the {name} is not UTF-8 text; specify the file's --encoding"))?;
@@ -128,10 +127,10 @@ pub fn from_cell(name: &str, cell: &[u8], hex: bool) -> Result<Bytes, String> {
     }
 }
 
-/// The seconds to live in a cell. An empty cell and the word `null` mean unlimited.
+/// Parses a TTL in seconds. An empty cell or `null` means no expiry.
 ///
 /// # Errors
-/// When the cell is anything but a whole number.
+/// If the cell is not a whole number.
 pub fn ttl_from_cell(cell: &[u8]) -> Result<u64, String> {
     let word = cell.trim_ascii();
     if word.is_empty() || word.eq_ignore_ascii_case(b"null") {
@@ -145,10 +144,10 @@ pub fn ttl_from_cell(cell: &[u8]) -> Result<u64, String> {
     seconds.ok_or_else(|| "the TTL is not a whole number of seconds".into())
 }
 
-/// Reads a row as a line of TSV.
+/// Parses a row from a TSV line.
 ///
 /// # Errors
-/// Why it is not valid, in a few words.
+/// A short reason why the row is invalid.
 pub fn parse_tsv(line: &[u8], hex: bool) -> Result<Row, String> {
     let cells: Vec<&[u8]> = line.split(|byte| *byte == b'\t').collect();
     if cells.len() < 2 || cells.len() > 3 {
@@ -172,23 +171,23 @@ pub fn parse_tsv(line: &[u8], hex: bool) -> Result<Row, String> {
     })
 }
 
-/// Undoes [`text::escape`], and knows `\t`, `\n` and `\r` besides.
+/// Reverses [`text::escape`], and also accepts `\t`, `\n` and `\r`.
 ///
 /// # Errors
-/// Why an escape is not valid.
+/// The reason why an escape is invalid.
 pub fn unescape(cell: &[u8]) -> Result<Bytes, String> {
     let mut bytes = Vec::with_capacity(cell.len());
     let mut rest = cell;
-    while let Some((first, behind)) = rest.split_first() {
-        rest = behind;
+    while let Some((first, after)) = rest.split_first() {
+        rest = after;
         if *first != b'\\' {
             bytes.push(*first);
             continue;
         }
-        let (letter, behind) = rest
+        let (letter, after) = rest
             .split_first()
             .ok_or("trailing backslash: write it twice")?;
-        rest = behind;
+        rest = after;
         match letter {
             b'\\' => bytes.push(b'\\'),
             b't' => bytes.push(b'\t'),
@@ -212,25 +211,25 @@ pub fn unescape(cell: &[u8]) -> Result<Bytes, String> {
     Ok(bytes.into())
 }
 
-/// The header line, if the form has one.
-pub fn header(form: Rows) -> &'static str {
-    match form {
+/// Returns the format's header line, or an empty string if it has none.
+pub fn header(row_format: Rows) -> &'static str {
+    match row_format {
         Rows::Json | Rows::Tsv => "",
         Rows::Csv => "key,value,ttl\n",
     }
 }
 
-/// Writes a row with its end of line.
+/// Formats a row, including its line ending.
 ///
 /// # Errors
-/// Says which part cannot be written in this form.
-pub fn write(row: &Row, form: Rows, hex: bool) -> Result<String, String> {
-    if row.key.is_empty() && form != Rows::Json {
+/// If the format cannot represent the row.
+pub fn write(row: &Row, row_format: Rows, hex: bool) -> Result<String, String> {
+    if row.key.is_empty() && row_format != Rows::Json {
         return Err(
             "the data contains an empty key, which only JSON can represent: export as JSON".into(),
         );
     }
-    match form {
+    match row_format {
         Rows::Json => {
             let mut line = json!({
                 "key": text::to_json(&row.key, hex),
@@ -243,7 +242,7 @@ pub fn write(row: &Row, form: Rows, hex: bool) -> Result<String, String> {
         }
         Rows::Tsv => {
             let (mut key, value) = (text::show(&row.key, hex), text::show(&row.value, hex));
-            // At the beginning of a file this character would be taken for a byte-order mark.
+            // At the start of a file, this character would be mistaken for a byte-order mark.
             if let Some(rest) = key.strip_prefix('\u{feff}') {
                 key = format!("\\xef\\xbb\\xbf{rest}");
             }
@@ -256,7 +255,8 @@ pub fn write(row: &Row, form: Rows, hex: bool) -> Result<String, String> {
     }
 }
 
-/// Whether a spreadsheet would run this CSV cell. It reads a number with a sign as that number.
+/// Returns whether a spreadsheet would evaluate this CSV cell as a formula. A signed number is not
+/// a formula.
 pub fn is_formula(cell: &[u8]) -> bool {
     let is_number = |text: &str| {
         text.ends_with(|last: char| last.is_ascii_digit()) && text.parse::<f64>().is_ok()
@@ -281,11 +281,11 @@ fn write_csv(row: &Row, hex: bool) -> Result<String, String> {
         seconds => seconds.to_string(),
     };
     let cells = [cell(&row.key)?, cell(&row.value)?, ttl];
-    let room = cells.iter().map(String::len).sum::<usize>() + 16;
+    let capacity = cells.iter().map(String::len).sum::<usize>() + 16;
     let mut writer = csv::WriterBuilder::new()
-        .buffer_capacity(room)
+        .buffer_capacity(capacity)
         .from_writer(Vec::new());
-    // Writing text to memory fails in neither step.
+    // Neither step can fail, because the text is written to memory.
     let written = writer
         .write_record(&cells)
         .map_err(|error| error.to_string());
@@ -298,7 +298,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn rows_are_read_back_as_they_were_written() {
+    fn rows_round_trip_through_json_and_tsv() {
         let every_byte: Vec<u8> = (0..=255).collect();
         let values: [&[u8]; 5] = [
             b"",
@@ -308,7 +308,7 @@ mod tests {
             &every_byte,
         ];
         let tests: [(Rows, Parse); 2] = [(Rows::Json, parse_json), (Rows::Tsv, parse_tsv)];
-        for (form, parse) in tests {
+        for (row_format, parse) in tests {
             for hex in [false, true] {
                 for value in values {
                     for ttl_seconds in [0, 60] {
@@ -317,7 +317,7 @@ mod tests {
                             value: Bytes::copy_from_slice(value),
                             ttl_seconds,
                         };
-                        let line = write(&row, form, hex).unwrap();
+                        let line = write(&row, row_format, hex).unwrap();
                         let body = line.strip_suffix('\n').unwrap();
                         assert!(!body.contains('\n'), "{body:?}");
                         assert_eq!(parse(body.as_bytes(), hex), Ok(row), "{body:?}");
@@ -328,7 +328,7 @@ mod tests {
     }
 
     #[test]
-    fn row_of_white_space_is_a_row() {
+    fn row_with_a_whitespace_key_is_not_blank() {
         let row = Row {
             key: Bytes::from_static(b" "),
             value: Bytes::new(),
@@ -342,7 +342,7 @@ mod tests {
     }
 
     #[test]
-    fn key_that_begins_like_a_file_is_escaped() {
+    fn key_that_starts_with_a_byte_order_mark_is_escaped() {
         let row = Row {
             key: "\u{feff}k".into(),
             value: "\u{feff}".into(),
@@ -370,7 +370,7 @@ mod tests {
     }
 
     #[test]
-    fn time_to_live_may_be_left_open() {
+    fn ttl_accepts_empty_null_and_whole_numbers() {
         for (cell, expected) in [
             ("", 0),
             ("NULL", 0),
@@ -389,7 +389,7 @@ mod tests {
     }
 
     #[test]
-    fn bad_rows_say_what_is_wrong() {
+    fn invalid_rows_are_rejected_with_a_reason() {
         let json = |line: &str| parse_json(line.as_bytes(), false).unwrap_err();
         assert!(json("{").contains("not a JSON object"));
         assert!(json("[1]").contains("not a JSON object"));
@@ -415,9 +415,9 @@ mod tests {
     }
 
     #[test]
-    fn the_form_is_known_by_the_name() {
-        assert_eq!(form_by_name("a/b.TSV"), Some(Rows::Tsv));
-        assert_eq!(form_by_name("b.jsonl"), Some(Rows::Json));
-        assert_eq!(form_by_name("json"), None);
+    fn format_is_detected_from_the_file_extension() {
+        assert_eq!(format_by_extension("a/b.TSV"), Some(Rows::Tsv));
+        assert_eq!(format_by_extension("b.jsonl"), Some(Rows::Json));
+        assert_eq!(format_by_extension("json"), None);
     }
 }

@@ -1,7 +1,7 @@
-//! The state of a region's replicas, from `GET /debug/regions/ID` of each store.
+//! Reads the state of a region's replicas from each store's `GET /debug/regions/ID`.
 //!
-//! The scheduler knows the replicas and the leader, but not their indices. A store that does not answer
-//! gets a row with the reason.
+//! The scheduler knows the replicas and the leader, but not their log indexes. If a store does not
+//! respond, its row shows the reason.
 
 use crate::args::Global;
 use crate::exit::Failure;
@@ -12,10 +12,10 @@ use std::time::Duration;
 use strata_client::{RegionInfo, Scheduler};
 use strata_proto::metapb::{Peer, PeerRole};
 
-/// Longest wait for a page. Nodes that are up answer far sooner.
-const PAGE_TIME: Duration = Duration::from_secs(2);
+/// Timeout for fetching a page. A running node responds much sooner.
+const PAGE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Fields of the page that are columns of the table.
+/// Fields of the page that are shown as table columns.
 const NUMBERS: [&str; 5] = [
     "term",
     "first_index",
@@ -24,7 +24,7 @@ const NUMBERS: [&str; 5] = [
     "last_index",
 ];
 
-/// Fields about snapshots, for programs.
+/// Snapshot fields to include in the JSON output.
 const SNAPSHOTS: [&str; 4] = [
     "snapshots_sent",
     "snapshots_received",
@@ -32,33 +32,33 @@ const SNAPSHOTS: [&str; 4] = [
     "snapshots_under_way",
 ];
 
-/// Fields about log and data, for programs. Earlier versions do not have them.
+/// Log and data size fields to include in the JSON output. Older versions do not report them.
 const SIZES: [&str; 4] = ["size_bytes", "log_bytes", "log_room_bytes", "log_held_for"];
 
-/// One replica.
+/// A replica and the state that its store reports.
 pub struct Replica {
     peer: Peer,
     address: String,
-    /// The store's page, or the reason why there is none.
+    /// The store's page, or the reason why it could not be fetched.
     state: Result<Value, String>,
 }
 
-/// Asks all stores of a region, one after the other.
+/// Queries each store of a region in turn.
 ///
 /// # Errors
-/// When the scheduler does not answer; a store that does not is part of the result.
-pub async fn ask_all(
+/// If the scheduler does not respond. An unresponsive store is reported in the result instead.
+pub async fn query_all(
     global: &Global,
     scheduler: &Scheduler,
     region: &RegionInfo,
 ) -> Result<Vec<Replica>, Failure> {
-    let time = PAGE_TIME.min(Duration::from_secs_f64(global.timeout));
+    let time = PAGE_TIMEOUT.min(Duration::from_secs_f64(global.timeout));
     let security = scheduler.security().map(|security| &**security);
     let mut replicas = Vec::new();
     for peer in &region.region.peers {
         let address = scheduler.store(peer.store_id).await?.address;
         let path = format!("/debug/regions/{}", region.region.id);
-        // A store whose name is not resolved is part of the result.
+        // A store whose name cannot be resolved is reported in the result.
         let _ = crate::connect::wait_for_resolver(global, std::slice::from_ref(&address)).await;
         let state = json_page(&address, &path, time, security).await;
         replicas.push(Replica {
@@ -71,7 +71,7 @@ pub async fn ask_all(
 }
 
 impl Replica {
-    /// The role in the region's membership.
+    /// Returns the replica's role in the region's membership.
     fn role(&self) -> &'static str {
         match self.peer.role() {
             PeerRole::Voter => "voter",
@@ -81,7 +81,7 @@ impl Replica {
         }
     }
 
-    /// The replica's own view.
+    /// Returns the Raft state that the replica itself reports.
     fn raft_state(&self) -> &'static str {
         match &self.state {
             Err(_) => "unreachable",
@@ -91,7 +91,7 @@ impl Replica {
         }
     }
 
-    /// For programs.
+    /// Formats the replica as JSON.
     pub fn to_json(&self) -> Value {
         let mut json = json!({
             "store_id": self.peer.store_id,
@@ -121,7 +121,7 @@ impl Replica {
         match &self.state {
             Ok(state) => {
                 row.extend(NUMBERS.map(|name| state[name].to_string()));
-                let words = [under_way(state), held_log(state)];
+                let words = [snapshots_in_flight(state), held_log(state)];
                 row.push(words.into_iter().flatten().collect::<Vec<_>>().join(", "));
             }
             Err(reason) => {
@@ -134,8 +134,8 @@ impl Replica {
     }
 }
 
-/// The snapshots that a replica is sending or receiving, as text.
-fn under_way(state: &Value) -> Vec<String> {
+/// Describes the snapshots that a replica is sending or receiving.
+fn snapshots_in_flight(state: &Value) -> Vec<String> {
     let transfers = state["snapshots_under_way"].as_array();
     let words = transfers.into_iter().flatten().map(|transfer| {
         let bytes = |name: &str| u128::from(transfer[name].as_u64().unwrap_or_default());
@@ -146,7 +146,7 @@ fn under_way(state: &Value) -> Vec<String> {
     words.collect()
 }
 
-/// The stores for which a leader holds its log, as text.
+/// Describes the stores for which a leader is retaining its log.
 fn held_log(state: &Value) -> Vec<String> {
     let held = state["log_held_for"].as_array();
     let words = held.into_iter().flatten().map(|held| {
@@ -170,7 +170,7 @@ const COLUMNS: [&str; 10] = [
     "",
 ];
 
-/// For people.
+/// Formats the replicas as a human-readable table.
 pub fn table(replicas: &[Replica]) -> String {
     let rows: Vec<_> = replicas.iter().map(Replica::row).collect();
     output::table(&COLUMNS, &rows)
@@ -181,7 +181,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_replica_is_what_its_store_says() {
+    fn replica_row_shows_the_state_that_its_store_reports() {
         let peer = Peer {
             id: 7,
             store_id: 2,
@@ -226,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn fuzz_pages_of_stores() {
+    fn fuzz_store_debug_pages() {
         let page = json!({
             "leader": { "peer_id": 7, "store_id": 2 }, "term": 6, "first_index": 6,
             "applied_index": 9, "committed_index": 9, "last_index": 9,

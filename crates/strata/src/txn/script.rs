@@ -5,7 +5,7 @@ use crate::text;
 use bytes::Bytes;
 use strata_client::Scan;
 
-/// Most bytes of a word that an error message quotes.
+/// Maximum number of bytes of a word to quote in an error message.
 const QUOTED_BYTES_MAX: usize = 32;
 
 /// One line of a script.
@@ -20,7 +20,7 @@ pub enum Operation {
 /// Parses a whole script.
 ///
 /// # Errors
-/// The first invalid line's number and what is wrong with it, or that there is no operation.
+/// If a line is invalid, with its number and the reason, or if the script has no operations.
 pub fn parse(input: &[u8], hex: bool) -> Result<Vec<Operation>, String> {
     let mut operations = Vec::new();
     for (number, line) in (1u64..).zip(input.split(|byte| *byte == b'\n')) {
@@ -86,7 +86,7 @@ fn limit(word: &[u8]) -> Result<usize, String> {
     number.map_err(|_| "LIMIT is not a non-negative integer".into())
 }
 
-/// Splits a trimmed line at white space outside quotes, and removes the quotes.
+/// Splits a trimmed line at whitespace outside quotes, and removes the quotes.
 fn words(mut rest: &[u8]) -> Result<Vec<&[u8]>, String> {
     let mut words = Vec::new();
     while !rest.is_empty() {
@@ -118,7 +118,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn quotes_escapes_comments_and_windows_line_ends_are_understood() {
+    fn parser_accepts_quotes_escapes_comments_and_crlf() {
         let script =
             b"# setup\r\n\n put \"a b\"\t\"\"\r\nget \\x22#\ndelete k\nscan \"\" z 5\nscan";
         let scan = Scan {
@@ -139,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn an_invalid_line_is_named_with_its_reason() {
+    fn invalid_line_is_reported_with_its_number_and_reason() {
         for (line, hex, reason) in [
             ("set k v", false, "unknown operation \"set\""),
             ("put k", false, "expected `put KEY VALUE`"),

@@ -1,29 +1,29 @@
-//! Certificates of a local cluster: made once, in `tls` of its folder.
+//! The certificates of a local cluster. They are created once, in the `tls` subdirectory.
 //!
-//! The authority signs one for all nodes, which listen on this machine alone, and one for clients.
-//! Its key is not kept.
+//! The CA signs one certificate for all nodes, which listen only on this machine, and one for
+//! clients. The CA's key is not kept.
 
 use crate::exit::Failure;
 use std::path::{Path, PathBuf};
 use strata_client::CertificateFiles;
 use strata_socket::authority::Authority;
 
-/// Names in the certificates.
+/// Host names in the certificates.
 const HOSTS: [&str; 2] = ["127.0.0.1", "localhost"];
 /// Last year of validity. These certificates are for this machine only, so they need no renewal.
 const LAST_YEAR: i32 = 4000;
 
-/// Certificates of both sides.
+/// The certificates for nodes and clients.
 pub struct Certificates {
-    /// Those of the nodes.
+    /// The certificate files that the nodes use.
     pub nodes: CertificateFiles,
-    /// Those of clients.
+    /// The certificate files that clients use.
     pub clients: CertificateFiles,
 }
 
 impl Certificates {
-    /// The same certificate for both sides.
-    pub fn all_alike(files: CertificateFiles) -> Self {
+    /// Uses the same certificate for nodes and clients.
+    pub fn shared(files: CertificateFiles) -> Self {
         Self {
             nodes: files.clone(),
             clients: files,
@@ -31,16 +31,16 @@ impl Certificates {
     }
 }
 
-/// Finds the certificates in a cluster's folder, or makes them.
+/// Returns the certificates in a cluster's directory, creating them if necessary.
 ///
 /// # Errors
-/// When they cannot be written.
+/// If they cannot be written.
 pub fn in_dir(root: &Path) -> Result<Option<Certificates>, Failure> {
-    // The paths are printed for clients, which may run in other folders.
+    // Use absolute paths: they are printed for clients, which may run in other directories.
     let root = std::path::absolute(root)?;
     let dir = root.join("tls");
     if !dir.exists() {
-        make(&root, &dir).map_err(|error| {
+        create(&root, &dir).map_err(|error| {
             Failure::error(format!(
                 "cannot create certificates in {}: {error}",
                 dir.display()
@@ -53,19 +53,20 @@ pub fn in_dir(root: &Path) -> Result<Option<Certificates>, Failure> {
     }))
 }
 
-/// Writes to a temporary folder and renames it, so that there are all certificates or none.
-fn make(root: &Path, dir: &Path) -> std::io::Result<()> {
-    let aside: PathBuf = root.join("tls.new");
+/// Writes the certificates to a temporary directory and renames it, so that either all exist or
+/// none.
+fn create(root: &Path, dir: &Path) -> std::io::Result<()> {
+    let temporary: PathBuf = root.join("tls.new");
     let authority = Authority::new("strata up").map_err(std::io::Error::other)?;
     for side in ["node", "client"] {
         let signed = authority.sign(side, &HOSTS, LAST_YEAR);
         let signed = signed.map_err(std::io::Error::other)?;
-        signed.write(&authority, &aside.join(side))?;
+        signed.write(&authority, &temporary.join(side))?;
     }
-    std::fs::rename(aside, dir)
+    std::fs::rename(temporary, dir)
 }
 
-/// The flags that clients need, as a line of text.
+/// Returns a line that lists the flags that clients need.
 pub fn for_clients(files: &CertificateFiles) -> String {
     format!(
         "clients need --ca-path {} --cert-path {} --key-path {}, or the variables \

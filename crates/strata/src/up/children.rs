@@ -1,7 +1,7 @@
 //! The node processes of a local cluster.
 //!
-//! They end with this process, even if it is killed ([`end_with_parent`]). Therefore they are
-//! started on the main thread only.
+//! They exit with this process, even if it is killed ([`end_with_parent`]). This requires starting
+//! them from the main thread.
 
 use super::data_dir::ClusterDir;
 use crate::exit::{Failure, Outcome};
@@ -20,11 +20,11 @@ const MEMORY_VARIABLE: &str = "STRATA_SERVER_MEMORY_LIMIT";
 
 /// One node process.
 pub struct Node {
-    /// The store's id.
+    /// The store ID.
     pub id: u64,
-    /// Where it listens.
+    /// The address that the node listens on.
     pub address: String,
-    /// Its process id.
+    /// The process ID.
     pub pid: u32,
     log: PathBuf,
     process: Child,
@@ -37,10 +37,11 @@ pub struct Children {
 }
 
 impl Children {
-    /// Starts one process a node.
+    /// Starts one process per node.
     ///
     /// # Errors
-    /// When a process or its log cannot be made; those already started are killed.
+    /// If a process cannot be started or its log cannot be opened. Processes that were already
+    /// started are killed.
     pub fn start(
         dir: &ClusterDir,
         addresses: &[String],
@@ -63,17 +64,17 @@ impl Children {
         Ok(children)
     }
 
-    /// All nodes in the order of their ids.
+    /// Returns all nodes in ID order.
     pub fn all(&self) -> &[Node] {
         &self.nodes
     }
 
-    /// Number of nodes whose end was not noticed yet.
+    /// Returns the number of nodes that are not known to have exited.
     pub fn running(&self) -> usize {
         self.nodes.iter().filter(|node| !node.ended).count()
     }
 
-    /// Reports processes that have ended on stderr.
+    /// Prints a line on stderr for each process that has exited since the last call.
     pub fn report_ended(&mut self) {
         for node in &mut self.nodes {
             if node.ended {
@@ -92,10 +93,10 @@ impl Children {
         }
     }
 
-    /// Asks all nodes to stop, and kills those that still run after `grace`.
+    /// Sends SIGTERM to all nodes, and kills those that are still running after `grace`.
     ///
     /// # Errors
-    /// Names the nodes that had to be killed.
+    /// If any node had to be killed. The message lists those nodes.
     pub async fn stop(mut self, grace: Duration) -> Outcome {
         self.signal(Signal::SIGTERM);
         let deadline = Instant::now() + grace;
@@ -132,13 +133,14 @@ impl Children {
 
     fn signal(&self, signal: Signal) {
         for node in self.nodes.iter().filter(|node| !node.ended) {
-            // Before `wait` the process id cannot be another process's.
+            // The process ID cannot have been reused, because the child has not been reaped yet.
             let _ = kill(Pid::from_raw(node.pid as i32), signal);
         }
     }
 }
 
-/// Each node's share of the memory, in bytes; `None` if the user has set the limit, or the system reports none.
+/// Returns each node's share of the memory in bytes, or `None` if the user has set a limit or the
+/// system reports none.
 fn memory_share(nodes: u64) -> Option<u64> {
     if std::env::var(MEMORY_VARIABLE).is_ok_and(|text| !text.trim().is_empty()) {
         return None;
@@ -222,7 +224,7 @@ fn start_node(
     })
 }
 
-/// The exit status of a process, and the last line of its log if it failed.
+/// Describes a process's exit status, with the last line of its log if it failed.
 fn reason(status: ExitStatus, log: &Path) -> String {
     if status.code().is_none() || status.success() {
         return status.to_string();
@@ -233,7 +235,8 @@ fn reason(status: ExitStatus, log: &Path) -> String {
     }
 }
 
-/// The last line of a log, however long it has become; of a long line its end.
+/// Returns the last line of a log without reading the whole file. Only the end of a very long line
+/// is returned.
 fn last_line(log: &Path) -> Option<String> {
     const LINE_BYTES_MAX: u64 = 4096;
     let mut file = std::fs::File::open(log).ok()?;

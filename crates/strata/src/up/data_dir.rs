@@ -1,7 +1,8 @@
-//! The record of a local cluster, `cluster.json` in its folder: number of nodes and token.
+//! The directory of a local cluster. Its `cluster.json` records the number of nodes and the cluster
+//! token.
 //!
-//! It is written before the first node starts and again when the cluster grows. The token is random, so that two folders
-//! never found the same cluster.
+//! The file is written before the first node starts, and again when the cluster grows. The token is
+//! random, so two directories never bootstrap the same cluster.
 
 use crate::args::{NODES_MAX, REGIONS_RANGE, REPLICAS, UpArgs};
 use crate::exit::Failure;
@@ -10,46 +11,46 @@ use std::fs::File;
 use std::io::{Read, Write};
 use std::path::{Path, PathBuf};
 
-/// Nodes of a new folder.
+/// Default number of nodes in a new cluster.
 const NODES: u64 = 3;
-/// Regions of a new folder.
+/// Default number of regions in a new cluster.
 const REGIONS: u64 = 6;
 const FILE: &str = "cluster.json";
-/// Most bytes of a record that are read. A valid one has about 100.
+/// Maximum number of bytes to read from `cluster.json`. A valid file has about 100.
 const RECORD_BYTES_MAX: u64 = 64 << 10;
 
-/// The cluster of a folder, as `cluster.json` has it.
+/// The contents of `cluster.json`.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Record {
-    /// Tells the cluster from others.
+    /// Distinguishes this cluster from others.
     pub token: String,
     /// Number of bootstrap nodes.
     pub nodes: u64,
     /// Number of nodes that were added later.
     #[serde(default)]
     pub joined: u64,
-    /// Replicas of each region.
+    /// Number of replicas per region.
     pub replicas: u64,
-    /// Number of regions at the start.
+    /// Initial number of regions.
     pub regions: u64,
 }
 
-/// An opened folder.
+/// The directory of a local cluster.
 #[derive(Debug)]
 pub struct ClusterDir {
     root: PathBuf,
-    /// The cluster in it.
+    /// The cluster that the directory holds.
     pub cluster: Record,
-    /// The record is not written yet.
+    /// Whether the record still has to be written.
     is_new: bool,
 }
 
 impl ClusterDir {
-    /// Opens the folder. A new one is not created before [`ClusterDir::keep`].
+    /// Opens the directory. A new directory is not created until [`ClusterDir::save`] is called.
     ///
     /// # Errors
-    /// A wrong command line when more replicas than nodes are asked for; an error when the
-    /// folder has more nodes than were asked for, or cannot be used.
+    /// A usage error if more replicas than nodes are requested. Also fails if the directory has
+    /// more nodes than requested, or cannot be used.
     pub fn open(args: &UpArgs) -> Result<Self, Failure> {
         let file = args.data_dir.join(FILE);
         let mut is_new = false;
@@ -96,12 +97,12 @@ impl ClusterDir {
         })
     }
 
-    /// Creates a new folder with its record. Called when all checks have passed, so that a refused command
-    /// leaves nothing behind.
+    /// Creates the directory and writes the record, if it is new or has changed. Call this after
+    /// all checks have passed, so that a rejected command leaves no files.
     ///
     /// # Errors
-    /// When the folder cannot be made or written.
-    pub fn keep(&self) -> Result<(), Failure> {
+    /// If the directory cannot be created or written.
+    pub fn save(&self) -> Result<(), Failure> {
         if !self.is_new {
             return Ok(());
         }
@@ -113,18 +114,18 @@ impl ClusterDir {
         })
     }
 
-    /// The folder of a node.
+    /// Returns a node's data directory.
     pub fn node(&self, id: u64) -> PathBuf {
         self.root.join(format!("node-{id}"))
     }
 
-    /// Where a node's output goes.
+    /// Returns the path of a node's log file.
     pub fn log(&self, id: u64) -> PathBuf {
         self.root.join(format!("node-{id}.log"))
     }
 }
 
-/// Reads the record; a folder or a pipe of that name is an error.
+/// Reads the record file. Fails if it is not a regular file, such as a directory or a pipe.
 fn read(file: &Path) -> std::io::Result<Vec<u8>> {
     if !std::fs::metadata(file)?.is_file() {
         return Err(std::io::Error::other("it is not a regular file"));
@@ -158,7 +159,8 @@ fn parse(text: &[u8]) -> Result<Record, String> {
     Ok(record)
 }
 
-/// Refuses a folder that has nodes but no record: a new record would have another token than the nodes.
+/// Rejects a directory that has nodes but no record, because a new record's token would not match
+/// the nodes.
 fn check_no_nodes(dir: &Path) -> Result<(), Failure> {
     let first = dir.join("node-1");
     if !first.join("FORMAT").exists() {
@@ -202,11 +204,11 @@ fn random_token() -> Result<String, Failure> {
 /// Writes to a temporary file, syncs and renames it, so that a crash leaves the whole record or none.
 fn write(dir: &Path, record: &Record) -> std::io::Result<()> {
     std::fs::create_dir_all(dir)?;
-    let aside = dir.join(format!("{FILE}.new"));
-    let mut file = File::create(&aside)?;
+    let temporary = dir.join(format!("{FILE}.new"));
+    let mut file = File::create(&temporary)?;
     file.write_all(serde_json::to_string_pretty(record)?.as_bytes())?;
     file.sync_all()?;
-    std::fs::rename(&aside, dir.join(FILE))?;
+    std::fs::rename(&temporary, dir.join(FILE))?;
     File::open(dir)?.sync_all()
 }
 
@@ -233,12 +235,12 @@ mod tests {
     }
 
     #[test]
-    fn a_folder_remembers_its_cluster() {
+    fn reopened_directory_has_the_same_cluster() {
         let root = scratch("remember");
         let first = ClusterDir::open(&args(&root, Some(5), Some(5))).unwrap();
         assert_eq!(first.cluster.token.len(), 32);
-        assert!(!root.exists(), "a folder that is not kept is not made");
-        first.keep().unwrap();
+        assert!(!root.exists(), "the directory must not exist before `save`");
+        first.save().unwrap();
         let again = ClusterDir::open(&args(&root, None, None)).unwrap();
         assert_eq!((again.cluster.nodes, again.cluster.replicas), (5, 5));
         assert_eq!(again.cluster, first.cluster);
@@ -251,17 +253,17 @@ mod tests {
 
     fn check_refusal(refused: Failure) {
         let Failure::Error(line) = refused else {
-            panic!("{refused:?} is no error");
+            panic!("expected an error, got {refused:?}");
         };
         assert!(line.contains(FILE) && line.contains("restore it"), "{line}");
         assert!(!line.contains('\n'), "{line:?}");
     }
 
     #[test]
-    fn fuzz_records_of_a_local_cluster() {
+    fn fuzz_local_cluster_records() {
         let whole = new_record(&args(Path::new("."), Some(5), Some(3))).unwrap();
         let whole = serde_json::to_vec_pretty(&whole).unwrap();
-        let (mut taken, mut refused) = (0, 0);
+        let (mut accepted, mut refused) = (0, 0);
         strata_fuzz::run("records of a local cluster", 5_000, |mutator| {
             let mut text = mutator.bytes(&whole);
             if mutator.one_in(2) {
@@ -273,7 +275,7 @@ mod tests {
             }
             match parse(&text) {
                 Ok(record) => {
-                    taken += 1;
+                    accepted += 1;
                     assert!((1..=NODES_MAX).contains(&record.nodes));
                     assert!(record.replicas <= record.nodes && record.replicas % 2 == 1);
                     assert!(REGIONS_RANGE.contains(&record.regions));
@@ -287,18 +289,18 @@ mod tests {
         });
         if strata_fuzz::is_whole_run() {
             assert!(
-                taken > 100 && refused > 1_000,
-                "{taken} taken, {refused} refused"
+                accepted > 100 && refused > 1_000,
+                "{accepted} accepted, {refused} refused"
             );
         }
     }
 
     #[test]
-    fn bad_input_record_of_a_local_cluster_is_damaged_missing_or_no_file() {
+    fn bad_input_damaged_or_missing_cluster_record_is_refused() {
         let root = scratch("missing");
         ClusterDir::open(&args(&root, None, None))
             .unwrap()
-            .keep()
+            .save()
             .unwrap();
         let record = root.join("data").join(FILE);
         let open = || ClusterDir::open(&args(&root, None, None));
@@ -312,7 +314,7 @@ mod tests {
         nix::unistd::mkfifo(&record, nix::sys::stat::Mode::S_IRWXU).unwrap();
         check_refusal(open().unwrap_err());
         std::fs::remove_file(&record).unwrap();
-        // Without nodes the folder is as good as new.
+        // Without nodes, the directory is treated as new.
         open().unwrap();
         std::fs::create_dir(root.join("data/node-1")).unwrap();
         std::fs::write(root.join("data/node-1/FORMAT"), "strata 1\n").unwrap();
@@ -321,13 +323,13 @@ mod tests {
     }
 
     #[test]
-    fn replicas_fit_the_nodes() {
+    fn replica_count_cannot_exceed_node_count() {
         let root = scratch("replicas");
         assert!(matches!(
             ClusterDir::open(&args(&root, Some(1), Some(3))),
             Err(Failure::CommandLine(_))
         ));
-        assert!(!root.exists(), "a wrong command line leaves nothing behind");
+        assert!(!root.exists(), "a usage error must not create files");
         let two = ClusterDir::open(&args(&root, Some(2), None)).unwrap();
         assert_eq!(two.cluster.replicas, 1);
     }

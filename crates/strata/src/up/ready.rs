@@ -1,6 +1,8 @@
-//! Waits until a local cluster is ready: every node answers, every region has a leader, a put and a get
-//! through the scheduler's lookups have succeeded in the first and the last region, and every node uses the
-//! highest cluster level, which splits and transactions need. The probes are raw, so they do not decide API v1.
+//! Waits until a local cluster is ready, which means:
+//! * Every node responds, and every region has a leader.
+//! * A put and a get, routed through the scheduler, succeed in the first and the last region. These
+//!   probes are raw, so they do not decide the API v1 mode.
+//! * Every node uses the highest cluster level, which splits and transactions need.
 
 use crate::http_get::{http_get, json_page};
 use crate::spread;
@@ -11,12 +13,12 @@ use strata_client::{Options, RawClient, RegionInfo, Security};
 
 /// Pause between two checks.
 const PAUSE: Duration = Duration::from_millis(20);
-/// Longest wait for a node's `/healthz` or `/status`.
-const HEALTH_TIME: Duration = Duration::from_millis(500);
-/// Longest wait for the cluster level, before all checks are repeated.
-const LEVEL_TIME: Duration = Duration::from_secs(2);
-/// How often the missing condition is printed on stderr.
-const COMPLAIN_EVERY: Duration = Duration::from_secs(10);
+/// Timeout for a node's `/healthz` or `/status`.
+const HEALTH_TIMEOUT: Duration = Duration::from_millis(500);
+/// How long to wait for the cluster level before repeating all checks.
+const LEVEL_TIMEOUT: Duration = Duration::from_secs(2);
+/// How often the unmet condition is printed on stderr.
+const REPORT_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Returns when the cluster is ready.
 pub async fn wait(addresses: Vec<String>, options: Options, security: Option<Arc<Security>>) {
@@ -24,15 +26,15 @@ pub async fn wait(addresses: Vec<String>, options: Options, security: Option<Arc
         operation_timeout: Duration::from_secs(2),
         ..options
     };
-    let mut complain = tokio::time::Instant::now() + COMPLAIN_EVERY;
+    let mut next_report = tokio::time::Instant::now() + REPORT_INTERVAL;
     loop {
         let missing = match check(&addresses, &options, &security).await {
             Ok(()) => return,
             Err(missing) => missing,
         };
-        if tokio::time::Instant::now() >= complain {
+        if tokio::time::Instant::now() >= next_report {
             crate::output::note(&format!("not ready yet: {missing}"));
-            complain += COMPLAIN_EVERY;
+            next_report += REPORT_INTERVAL;
         }
         tokio::time::sleep(PAUSE).await;
     }
@@ -44,7 +46,7 @@ async fn check(
     security: &Option<Arc<Security>>,
 ) -> Result<(), String> {
     for (id, address) in (1..).zip(addresses) {
-        let healthy = http_get(address, "/healthz", HEALTH_TIME, security.as_deref()).await;
+        let healthy = http_get(address, "/healthz", HEALTH_TIMEOUT, security.as_deref()).await;
         if !matches!(healthy, Ok((200, _))) {
             let id: u64 = id;
             return Err(format!("node {id} is not responding on {address}"));
@@ -69,14 +71,14 @@ async fn check(
     await_level(addresses, security.as_deref()).await
 }
 
-/// Waits until no node's level is about to rise.
+/// Waits until every node has reached the highest cluster level that it is going to reach.
 async fn await_level(addresses: &[String], security: Option<&Security>) -> Result<(), String> {
-    let until = tokio::time::Instant::now() + LEVEL_TIME;
+    let until = tokio::time::Instant::now() + LEVEL_TIMEOUT;
     for (id, address) in (1u64..).zip(addresses) {
         loop {
-            let status = json_page(address, "/status", HEALTH_TIME, security).await;
+            let status = json_page(address, "/status", HEALTH_TIMEOUT, security).await;
             if !is_level_rising(
-                &status.map_err(|fault| format!("node {id}: {fault}"))?,
+                &status.map_err(|error| format!("node {id}: {error}"))?,
                 addresses,
             ) {
                 break;
@@ -90,7 +92,8 @@ async fn await_level(addresses: &[String], security: Option<&Security>) -> Resul
     Ok(())
 }
 
-/// By a node's `/status`. The level may never rise on a removed node, or with members that run another binary.
+/// Returns whether a node's `/status` shows that its level will still rise. It may never rise on a
+/// removed node, or if some members run a different binary.
 fn is_level_rising(status: &Value, addresses: &[String]) -> bool {
     let is_removed = status["removed"]
         .as_array()
@@ -100,18 +103,18 @@ fn is_level_rising(status: &Value, addresses: &[String]) -> bool {
     status["level"] != status["supported_level"] && is_all_local && !is_removed
 }
 
-/// Puts, gets and removes a key in a region.
+/// Puts, gets and deletes a key in a region.
 async fn probe(client: &RawClient, info: &RegionInfo) -> Result<(), String> {
     let name = format!("strata-up-probe-{}", std::process::id());
-    let place = format!("region {}", info.region.id);
+    let region = format!("region {}", info.region.id);
     let key = spread::key_in(&info.region, &name)
-        .ok_or_else(|| format!("{place} is too narrow for a key"))?;
-    let met = |error: strata_client::Error| format!("{place}: {error}");
-    client.put(&key, name.clone()).await.map_err(met)?;
-    let value = client.get(&key).await.map_err(met)?;
-    client.delete(&key).await.map_err(met)?;
+        .ok_or_else(|| format!("{region} is too narrow for a key"))?;
+    let describe = |error: strata_client::Error| format!("{region}: {error}");
+    client.put(&key, name.clone()).await.map_err(describe)?;
+    let value = client.get(&key).await.map_err(describe)?;
+    client.delete(&key).await.map_err(describe)?;
     if value.as_deref() != Some(name.as_bytes()) {
-        return Err(format!("{place} does not return what was written"));
+        return Err(format!("{region} does not return what was written"));
     }
     Ok(())
 }
@@ -122,7 +125,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn level_is_awaited_only_where_it_will_rise() {
+    fn cluster_level_is_awaited_only_if_it_will_rise() {
         let rising = |level: u64, other: &str, removed: u64| {
             let status = json!({
                 "store_id": 1, "level": level, "supported_level": 4,

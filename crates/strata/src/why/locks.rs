@@ -1,7 +1,7 @@
-//! The lock of a key and its waiters, for `strata why KEY` and the errors of `strata txn`.
+//! Inspects a key's lock and its waiters, for `strata why KEY` and the errors of `strata txn`.
 //!
-//! The key is looked up in API v1 and in the keyspace DEFAULT of API v2. A cluster that has no transactions in one of
-//! them, or runs an earlier version, has nothing to show for it.
+//! The key is looked up in API v1 and in the `DEFAULT` keyspace of API v2. An API version is
+//! skipped if the cluster has no transactions in it, or runs an older version.
 
 use std::time::Duration;
 
@@ -14,9 +14,9 @@ use strata_storage::memcomparable;
 use crate::args::Api;
 use crate::text;
 
-/// Longest time for one API version.
-const INSPECT_TIME: Duration = Duration::from_secs(2);
-/// Waiters that the text lists.
+/// Timeout for inspecting the key in one API version.
+const INSPECT_TIMEOUT: Duration = Duration::from_secs(2);
+/// Maximum number of waiters to list in the text output.
 const WAITERS_SHOWN: usize = 10;
 /// Each API version with its name and the prefix of its transactional keys.
 const APIS: [(ApiVersion, &str, &[u8]); 2] = [
@@ -24,28 +24,30 @@ const APIS: [(ApiVersion, &str, &[u8]); 2] = [
     (ApiVersion::V2, "v2", b"x\0\0\0"),
 ];
 
-/// The key in each API version in which it has records, or why that is not known.
+/// The key's records, or the lookup error, for each API version. Versions without records are
+/// omitted.
 pub struct Inspected(Vec<(&'static str, Result<Records, String>)>);
 
 struct Records {
     region: RegionInfo,
-    /// With the primary key as the user knows it.
+    /// The key's lock, with the API prefix removed from its primary key.
     lock: Option<MvccLock>,
-    /// By the cluster's clock, which the TTL refers to.
+    /// Age of the lock according to the cluster's clock, which is also used for the TTL.
     lock_age_ms: u64,
-    /// The longest-waiting first.
+    /// Sorted by wait time, longest first.
     waiters: Vec<WaitForEntry>,
 }
 
-/// Never fails: the rest of the diagnosis does not depend on it.
+/// Inspects a key in both API versions. Never fails, because the rest of the diagnosis does not
+/// depend on it.
 pub async fn inspect(client: &RawClient, key: &[u8]) -> Inspected {
     let one = async |(api, name, prefix): (ApiVersion, &'static str, &[u8])| {
         let found =
-            match tokio::time::timeout(INSPECT_TIME, records(client, api, prefix, key)).await {
+            match tokio::time::timeout(INSPECT_TIMEOUT, records(client, api, prefix, key)).await {
                 Ok(Ok(records)) => Ok(records?),
                 Ok(Err(Error::Refused { .. })) => return None,
                 Ok(Err(error)) => Err(error.to_string()),
-                Err(_) => Err(format!("no response within {INSPECT_TIME:?}")),
+                Err(_) => Err(format!("no response within {INSPECT_TIMEOUT:?}")),
             };
         Some((name, found))
     };
@@ -53,8 +55,8 @@ pub async fn inspect(client: &RawClient, key: &[u8]) -> Inspected {
     Inspected(v1.into_iter().chain(v2).collect())
 }
 
-/// The primary key and remaining TTL of the transaction that started at `holder`. `None` if it no longer locks
-/// `key`, or that is not known in time.
+/// Describes the primary key and remaining TTL of the transaction that started at `holder`. Returns
+/// `None` if it no longer locks `key`, or the lookup fails or times out.
 pub async fn describe_holder(
     client: &RawClient,
     api: Api,
@@ -78,7 +80,7 @@ pub async fn describe_holder(
         let (primary, left) = (text::show(&primary, hex), seconds(left_ms));
         Some(format!("primary key \"{primary}\", remaining TTL {left}"))
     };
-    tokio::time::timeout(INSPECT_TIME, describe).await.ok()?
+    tokio::time::timeout(INSPECT_TIMEOUT, describe).await.ok()?
 }
 
 async fn records(
@@ -94,7 +96,7 @@ async fn records(
         .await?;
     let (mut info, mut waiters) = client
         .admin()
-        .inspect_key(&region, api, &key, INSPECT_TIME)
+        .inspect_key(&region, api, &key, INSPECT_TIMEOUT)
         .await?;
     if info.lock.is_none() && info.writes.is_empty() {
         return Ok(None);
@@ -133,14 +135,14 @@ fn kind(lock: &MvccLock) -> &'static str {
 }
 
 impl Inspected {
-    /// The region of the transactional key, if there is one.
+    /// Returns the region of the transactional key, if it has records.
     pub fn region(&self) -> Option<&RegionInfo> {
         self.0
             .iter()
             .find_map(|(_, found)| Some(&found.as_ref().ok()?.region))
     }
 
-    /// One object for each API version.
+    /// Returns a JSON array with one object for each API version.
     pub fn json(&self, hex: bool) -> Value {
         let entry = |(api, found): &(&str, Result<Records, String>)| match found {
             Err(error) => json!({ "api": api, "error": error }),
@@ -163,7 +165,7 @@ impl Inspected {
         self.0.iter().map(entry).collect()
     }
 
-    /// Lines that each start with a line break.
+    /// Formats the result as text. Each line is preceded by a newline.
     pub fn text(&self, hex: bool) -> String {
         let mut lines = vec![String::new()];
         for (api, found) in &self.0 {

@@ -1,13 +1,15 @@
-//! The lock timeout, against a store in which another transaction holds the key `a`.
+//! Tests the lock timeout against a store in which another transaction has locked the key `a`.
 
 use super::*;
 use crate::Scan;
 
-/// Also the operation timeout, as on the command line. Not a multiple of a store's longest wait.
+/// Used as both lock timeout and operation timeout, as on the command line. Deliberately not a
+/// multiple of a store's maximum wait.
 const TIMEOUT: Duration = Duration::from_millis(2500);
-/// The time of each request, apart from its wait for the lock.
+/// Latency of each request, excluding its wait for the lock.
 const LATENCY: Duration = Duration::from_millis(20);
-/// The attempt in flight at the deadline and one more, each with a status check, and a rollback.
+/// Allowed overrun: the attempt in flight at the deadline and one more, each with a status check,
+/// plus a rollback.
 const LATE_MAX: Duration = LATENCY.saturating_mul(5);
 
 struct Store {
@@ -77,9 +79,11 @@ impl Backend for Store {
     }
 }
 
-/// Runs each kind of call against each kind of lock. `check` gets the result, the holder and the time taken.
+/// Runs each kind of call against each kind of lock. `check` gets the result, the lock holder and
+/// the elapsed time.
 async fn each_wait(until: Duration, check: impl Fn(TxnResult<()>, u64, Duration)) {
-    // The last holder is newer than the first attempt only, so the second one waits in its commit.
+    // The last holder is newer than the first attempt but older than the second, so the second
+    // attempt waits in its commit.
     let holders = [
         (Op::PessimisticLock, START - 1),
         (Op::Put, START - 1),
@@ -122,7 +126,7 @@ async fn each_wait(until: Duration, check: impl Fn(TxnResult<()>, u64, Duration)
 }
 
 #[tokio::test(start_paused = true)]
-async fn every_wait_ends_on_time_and_names_the_holder() {
+async fn every_lock_wait_times_out_and_reports_the_holder() {
     each_wait(Duration::MAX, |result, holder, time| {
         let key = "a".into();
         assert_eq!(result, Err(TxnError::Locked { key, holder }));
@@ -132,7 +136,7 @@ async fn every_wait_ends_on_time_and_names_the_holder() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_lock_that_is_released_just_in_time_is_no_error() {
+async fn call_succeeds_if_the_lock_is_released_just_in_time() {
     each_wait(TIMEOUT - 2 * LATENCY, |result, _, _| {
         assert_eq!(result, Ok(()))
     })

@@ -1,11 +1,11 @@
-//! What a correct cluster of one store would answer: three regions, a key for each letter.
+//! The correct responses of a cluster with one store, three regions, and one key for each letter.
 
 use bytes::Bytes;
 use prost::Message;
 use strata_proto::stratapb::{self, execute_response, session_answer};
 use strata_proto::{kvrpcpb, metapb, pdpb};
 
-/// Where regions begin and end; the first has the id 2.
+/// Region boundaries. The first region has ID 2.
 pub const BOUNDS: [&[u8]; 4] = [b"", b"h", b"p", b""];
 pub const STORE: u64 = 7;
 pub const CLUSTER: u64 = 9;
@@ -17,39 +17,39 @@ pub fn header() -> Option<pdpb::ResponseHeader> {
     })
 }
 
-pub fn region(place: usize) -> metapb::Region {
+pub fn region(index: usize) -> metapb::Region {
     metapb::Region {
-        id: place as u64 + 2,
-        start_key: Bytes::from_static(BOUNDS[place]),
-        end_key: Bytes::from_static(BOUNDS[place + 1]),
+        id: index as u64 + 2,
+        start_key: Bytes::from_static(BOUNDS[index]),
+        end_key: Bytes::from_static(BOUNDS[index + 1]),
         region_epoch: Some(metapb::RegionEpoch {
             conf_ver: 1,
             version: 5,
         }),
-        peers: vec![peer(place)],
+        peers: vec![peer(index)],
         ..Default::default()
     }
 }
 
-pub fn peer(place: usize) -> metapb::Peer {
+pub fn peer(index: usize) -> metapb::Peer {
     metapb::Peer {
-        id: place as u64 + 20,
+        id: index as u64 + 20,
         store_id: STORE,
         ..Default::default()
     }
 }
 
-pub fn found(place: usize) -> pdpb::GetRegionResponse {
+pub fn found(index: usize) -> pdpb::GetRegionResponse {
     pdpb::GetRegionResponse {
         header: header(),
-        region: Some(region(place)),
-        leader: Some(peer(place)),
+        region: Some(region(index)),
+        leader: Some(peer(index)),
         ..Default::default()
     }
 }
 
-fn place_of(key: &[u8]) -> usize {
-    (0..3).rev().find(|place| BOUNDS[*place] <= key).unwrap()
+fn region_index(key: &[u8]) -> usize {
+    (0..3).rev().find(|index| BOUNDS[*index] <= key).unwrap()
 }
 
 pub fn pairs() -> Vec<kvrpcpb::KvPair> {
@@ -70,7 +70,7 @@ fn store(address: &str) -> metapb::Store {
     }
 }
 
-/// The answer to a call, encoded. A request that cannot be read is taken for an empty one.
+/// Returns the encoded response to a call. A request that cannot be decoded is treated as empty.
 pub fn response(address: &str, path: &str, request: Bytes) -> Vec<u8> {
     let (service, call) = path[1..].split_once('/').unwrap();
     match service {
@@ -98,14 +98,14 @@ fn scheduler(address: &str, call: &str, request: Bytes) -> Vec<u8> {
             }
             .encode_to_vec()
         }
-        "GetRegion" => found(place_of(&key().region_key)).encode_to_vec(),
-        "GetPrevRegion" => found(place_of(&key().region_key).max(1) - 1).encode_to_vec(),
+        "GetRegion" => found(region_index(&key().region_key)).encode_to_vec(),
+        "GetPrevRegion" => found(region_index(&key().region_key).max(1) - 1).encode_to_vec(),
         "GetRegionByID" => found(0).encode_to_vec(),
         "ScanRegions" => {
             let request = pdpb::ScanRegionsRequest::decode(request).unwrap_or_default();
-            let regions = (place_of(&request.start_key)..3).map(|place| pdpb::Region {
-                region: Some(region(place)),
-                leader: Some(peer(place)),
+            let regions = (region_index(&request.start_key)..3).map(|index| pdpb::Region {
+                region: Some(region(index)),
+                leader: Some(peer(index)),
                 ..Default::default()
             });
             pdpb::ScanRegionsResponse {
@@ -197,7 +197,7 @@ fn raw(call: &str, request: Bytes) -> Vec<u8> {
             ..Default::default()
         }
         .encode_to_vec(),
-        // Writes are answered by nothing but an error.
+        // A successful write has an empty response.
         _ => Vec::new(),
     }
 }

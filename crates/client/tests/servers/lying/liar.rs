@@ -1,4 +1,4 @@
-//! A server of all services that answers what a test tells it, as bytes.
+//! A mock server for all services, which responds with bytes that the test supplies.
 
 use bytes::{Buf, BufMut, Bytes};
 use std::convert::Infallible;
@@ -14,18 +14,18 @@ use tonic::codegen::{Service, http};
 use tonic::server::{Grpc, NamedService, StreamingService};
 use tonic::{Request, Response, Status, Streaming};
 
-/// What becomes of one message of a call.
-pub enum Say {
-    /// These bytes are the answer.
-    Answer(Vec<u8>),
-    /// The call ends with this status.
+/// How the server reacts to one request message.
+pub enum Reply {
+    /// Respond with these bytes.
+    Respond(Vec<u8>),
+    /// End the call with this status.
     Refuse(Status),
-    /// The answer begins, and nothing of it ever comes.
-    Nothing,
+    /// Send the response headers, but never a message.
+    Hang,
 }
 
-/// Answers by the path of the call and the request's bytes.
-pub type Script = Arc<dyn Fn(&str, Bytes) -> Say + Send + Sync>;
+/// Chooses the reply from the call's path and the encoded request.
+pub type Script = Arc<dyn Fn(&str, Bytes) -> Reply + Send + Sync>;
 
 /// A server that runs until it is dropped.
 pub struct Liar {
@@ -35,8 +35,10 @@ pub struct Liar {
 }
 
 impl Liar {
-    /// Serves a script, which is given the server's own address.
-    pub async fn start(script: impl Fn(&str, &str, Bytes) -> Say + Send + Sync + 'static) -> Liar {
+    /// Starts a server that runs `script`. The script's first argument is the server's address.
+    pub async fn start(
+        script: impl Fn(&str, &str, Bytes) -> Reply + Send + Sync + 'static,
+    ) -> Liar {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
         let requests = Arc::new(AtomicUsize::new(0));
@@ -62,7 +64,7 @@ impl Liar {
         }
     }
 
-    /// Messages that came.
+    /// Returns the number of request messages received.
     pub fn requests(&self) -> usize {
         self.requests.load(Ordering::Relaxed)
     }
@@ -103,7 +105,7 @@ macro_rules! services {
 
 services!(Pd "pdpb.PD", Tikv "tikvpb.Tikv", Clerk "stratapb.Clerk", Strata "stratapb.Strata");
 
-/// One call. On the wire, a call with one message is a stream of one.
+/// One call. On the wire, a unary call is a stream with one message.
 struct Call {
     script: Script,
     path: String,
@@ -122,9 +124,9 @@ impl StreamingService<Bytes> for Call {
             let (script, path) = (script.clone(), path.clone());
             async move {
                 match script(&path, message?) {
-                    Say::Answer(bytes) => Ok(bytes.into()),
-                    Say::Refuse(status) => Err(status),
-                    Say::Nothing => std::future::pending().await,
+                    Reply::Respond(bytes) => Ok(bytes.into()),
+                    Reply::Refuse(status) => Err(status),
+                    Reply::Hang => std::future::pending().await,
                 }
             }
         });
@@ -133,7 +135,7 @@ impl StreamingService<Bytes> for Call {
     }
 }
 
-/// Messages as they are on the wire.
+/// A codec that passes messages through as raw bytes.
 #[derive(Clone, Copy, Default)]
 struct Raw;
 

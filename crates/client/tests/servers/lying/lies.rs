@@ -1,35 +1,35 @@
-//! One lie after the other, each of which a client has believed once.
+//! Regression tests for specific incorrect responses.
 
 use super::*;
 
-/// One that says of every key that it lies in the first region.
+/// The scheduler returns the first region for every key.
 #[tokio::test(start_paused = true)]
-async fn a_region_that_does_not_hold_the_key_is_not_believed() {
+async fn region_that_does_not_contain_the_key_is_rejected() {
     crate::clock::drive();
     let server = server(|path, _| {
-        let first = || Say::Answer(found(0).encode_to_vec());
+        let first = || Reply::Respond(found(0).encode_to_vec());
         (path == GET_REGION || path == GET_PREVIOUS).then(first)
     })
     .await;
     let client = client(&server).await;
     for scan in [everything(), backwards()] {
-        let error = ends(client.scan(scan)).await.unwrap_err();
+        let error = finishes(client.scan(scan)).await.unwrap_err();
         assert!(
             error.to_string().contains("covers another range"),
             "{error}"
         );
     }
-    let error = ends(client.delete_range(b"b", b"")).await.unwrap_err();
+    let error = finishes(client.delete_range(b"b", b"")).await.unwrap_err();
     assert!(error.is_retryable(), "{error:?}");
-    let error = ends(client.checksum(b"b", b"")).await.unwrap_err();
+    let error = finishes(client.checksum(b"b", b"")).await.unwrap_err();
     assert!(error.is_retryable(), "{error:?}");
     assert!(server.requests() < 400, "{} requests", server.requests());
 }
 
-/// A scheduler that lags behind the stores: it still has the region as it was before the
-/// split of which a store has told.
+/// The scheduler lags behind the stores: it still returns the region from before a split that the
+/// client already knows about.
 #[tokio::test(start_paused = true)]
-async fn an_older_range_from_the_scheduler_does_not_send_a_scan_back() {
+async fn stale_range_from_the_scheduler_does_not_rewind_a_scan() {
     crate::clock::drive();
     let lagging = |version, end: &'static [u8]| {
         let mut found = found(0);
@@ -47,21 +47,22 @@ async fn an_older_range_from_the_scheduler_does_not_send_a_scan_back() {
             b"" => lagging(6, b"h"),
             _ => lagging(5, b""),
         };
-        Some(Say::Answer(found.encode_to_vec()))
+        Some(Reply::Respond(found.encode_to_vec()))
     })
     .await;
     let client = client(&server).await;
     let mut seen = Vec::new();
     let walk = client.scan_each(everything(), |key, _| seen.push(key));
-    let error = ends(walk).await.unwrap_err();
+    let error = finishes(walk).await.unwrap_err();
     assert!(error.to_string().contains("stale range"), "{error}");
     assert!(seen.windows(2).all(|two| two[0] < two[1]), "{seen:?}");
     assert_eq!(seen.len(), 7, "the first region's keys, once");
 }
 
-/// A full page is followed by the one behind its last key, wherever that is.
+/// The next page starts after the last key of a full page, so a misplaced key would derail the
+/// scan.
 #[tokio::test(start_paused = true)]
-async fn pairs_outside_of_a_scan_or_out_of_order_are_refused() {
+async fn scan_rejects_pairs_that_are_out_of_range_or_out_of_order() {
     crate::clock::drive();
     for out_of_place in [&b"b"[..], b"z", b"f"] {
         let server = server(move |path, request| {
@@ -75,7 +76,7 @@ async fn pairs_outside_of_a_scan_or_out_of_order_are_refused() {
                     kvs: vec![pair(out_of_place); request.limit as usize],
                     ..Default::default()
                 };
-                Say::Answer(response.encode_to_vec())
+                Reply::Respond(response.encode_to_vec())
             })
         })
         .await;
@@ -87,15 +88,16 @@ async fn pairs_outside_of_a_scan_or_out_of_order_are_refused() {
                 reverse,
                 ..Scan::default()
             };
-            let error = ends(client.scan(scan)).await.unwrap_err();
+            let error = finishes(client.scan(scan)).await.unwrap_err();
             assert!(matches!(error, Error::Malformed(_)), "{error:?}");
         }
     }
 }
 
-/// Followed once, then looked up again: an operation does not end over a wrong hint.
+/// The client follows the hint once and then looks up the region again, so a wrong hint does not
+/// fail the operation.
 #[tokio::test(start_paused = true)]
-async fn a_leader_that_does_not_exist_is_forgotten() {
+async fn client_recovers_from_a_hint_to_a_nonexistent_leader() {
     crate::clock::drive();
     let hints = Arc::new(Mutex::new(0));
     let count = hints.clone();
@@ -118,7 +120,7 @@ async fn a_leader_that_does_not_exist_is_forgotten() {
                 region_error: Some(error),
                 ..Default::default()
             };
-            Some(Say::Answer(response.encode_to_vec()))
+            Some(Reply::Respond(response.encode_to_vec()))
         }
         "/pdpb.PD/GetStore" => {
             let request = pdpb::GetStoreRequest::decode(request).unwrap();
@@ -132,21 +134,21 @@ async fn a_leader_that_does_not_exist_is_forgotten() {
                     header: Some(header),
                     ..Default::default()
                 };
-                Say::Answer(response.encode_to_vec())
+                Reply::Respond(response.encode_to_vec())
             })
         }
         _ => None,
     })
     .await;
     let client = client(&server).await;
-    let value = ends(client.get(b"a")).await.unwrap();
+    let value = finishes(client.get(b"a")).await.unwrap();
     assert_eq!(value.as_deref(), Some(&b"v"[..]));
     assert_eq!(*hints.lock(), 3);
 }
 
-/// Members that are no nodes are not asked, and no more of them than a cluster has.
+/// Members with invalid addresses are ignored, and the number of endpoints is capped.
 #[tokio::test(start_paused = true)]
-async fn members_that_are_no_nodes_are_left_out() {
+async fn members_with_invalid_addresses_are_ignored() {
     crate::clock::drive();
     let server = server(|path, _| {
         (path == GET_MEMBERS).then(|| {
@@ -163,7 +165,7 @@ async fn members_that_are_no_nodes_are_left_out() {
                 members: vec![member],
                 ..Default::default()
             };
-            Say::Answer(response.encode_to_vec())
+            Reply::Respond(response.encode_to_vec())
         })
     })
     .await;
@@ -177,7 +179,7 @@ async fn members_that_are_no_nodes_are_left_out() {
     );
 }
 
-/// The nodes of another cluster that has come to the same port.
+/// Another cluster has taken over the same port.
 #[tokio::test(start_paused = true)]
 async fn members_of_another_cluster_are_refused() {
     crate::clock::drive();
@@ -191,7 +193,7 @@ async fn members_of_another_cluster_are_refused() {
                 }),
                 ..Default::default()
             };
-            Say::Answer(response.encode_to_vec())
+            Reply::Respond(response.encode_to_vec())
         })
     })
     .await;
@@ -205,7 +207,7 @@ async fn members_of_another_cluster_are_refused() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_answer_that_begins_and_never_comes_ends_in_time() {
+async fn call_times_out_if_the_response_body_never_arrives() {
     crate::clock::drive();
     let server = server(|path, _| match path {
         "/pdpb.PD/GetRegionByID" => {
@@ -216,25 +218,25 @@ async fn an_answer_that_begins_and_never_comes_ends_in_time() {
                 ..Default::default()
             };
             found.region.as_mut().unwrap().peers.push(other);
-            Some(Say::Answer(found.encode_to_vec()))
+            Some(Reply::Respond(found.encode_to_vec()))
         }
-        _ => path.starts_with("/stratapb.").then_some(Say::Nothing),
+        _ => path.starts_with("/stratapb.").then_some(Reply::Hang),
     })
     .await;
     let client = client(&server).await;
     let admin = client.admin();
-    let error = ends(admin.status()).await.unwrap_err();
+    let error = finishes(admin.status()).await.unwrap_err();
     assert!(error.is_retryable(), "{error:?}");
     let moving = admin.transfer_leader(2, honest::STORE + 1);
-    let error = ends(moving).await.unwrap_err();
+    let error = finishes(moving).await.unwrap_err();
     assert!(error.is_retryable(), "{error:?}");
     let mut clerk = Clerk::new(client);
-    let error = ends(clerk.append(b"a", "v")).await.unwrap_err();
+    let error = finishes(clerk.append(b"a", "v")).await.unwrap_err();
     assert!(error.is_retryable(), "{error:?}");
 }
 
 #[tokio::test(start_paused = true)]
-async fn timestamps_that_are_missing_or_go_back_are_refused() {
+async fn missing_or_non_increasing_timestamps_are_rejected() {
     crate::clock::drive();
     let given = Arc::new(Mutex::new(
         [Some(5), None, Some(5), Some(4), Some(6)].into_iter(),
@@ -250,31 +252,31 @@ async fn timestamps_that_are_missing_or_go_back_are_refused() {
                     ..Default::default()
                 }),
             };
-            Say::Answer(response.encode_to_vec())
+            Reply::Respond(response.encode_to_vec())
         })
     })
     .await;
     let client = client(&server).await;
     let mut timestamps = Timestamps::new(client.scheduler());
-    assert_eq!(ends(timestamps.take(1)).await.unwrap().physical, 5);
+    assert_eq!(finishes(timestamps.take(1)).await.unwrap().physical, 5);
     for _ in 0..3 {
-        let error = ends(timestamps.take(1)).await.unwrap_err();
+        let error = finishes(timestamps.take(1)).await.unwrap_err();
         assert!(matches!(error, Error::Malformed(_)), "{error:?}");
     }
-    assert_eq!(ends(timestamps.take(1)).await.unwrap().physical, 6);
+    assert_eq!(finishes(timestamps.take(1)).await.unwrap().physical, 6);
 }
 
-/// What a server says is one line of the user's terminal.
+/// A server's message is printed as one line on the user's terminal.
 #[tokio::test(start_paused = true)]
-async fn words_of_a_server_are_one_line_and_nothing_for_a_terminal() {
+async fn server_message_is_cut_to_one_line_without_control_characters() {
     crate::clock::drive();
-    let words = format!("\u{1b}[2J\r{}\nmore", "x".repeat(100_000));
+    let message = format!("\u{1b}[2J\r{}\nmore", "x".repeat(100_000));
     let server = server(move |path, _| {
         let response = kvrpcpb::RawGetResponse {
-            error: words.clone(),
+            error: message.clone(),
             ..Default::default()
         };
-        (path == "/tikvpb.Tikv/RawGet").then(|| Say::Answer(response.encode_to_vec()))
+        (path == "/tikvpb.Tikv/RawGet").then(|| Reply::Respond(response.encode_to_vec()))
     })
     .await;
     let error = client(&server).await.get(b"a").await.unwrap_err();

@@ -1,8 +1,7 @@
-//! The client against servers that lie, or that are newer than it knows.
+//! Tests the client against servers that send incorrect or unfamiliar responses.
 //!
-//! Whatever a server answers, an operation ends in time, with a value or with an error in one
-//! line; it neither panics nor goes round for ever, and it does not send more than its pauses
-//! allow.
+//! Whatever a server sends, an operation must finish in time with a value or a one-line error. It
+//! must not panic, loop forever, or send more requests than its backoff allows.
 
 mod honest;
 mod liar;
@@ -10,7 +9,7 @@ mod lies;
 
 use bytes::Bytes;
 use honest::{CLUSTER, found, header, region};
-use liar::{Liar, Say};
+use liar::{Liar, Reply};
 use parking_lot::Mutex;
 use prost::Message;
 use std::future::Future;
@@ -22,10 +21,10 @@ use strata_fuzz::Mutator;
 use strata_proto::{errorpb, kvrpcpb, metapb, pdpb};
 use tonic::{Code, Status};
 
-/// Time that one operation of these tests may take.
+/// Operation timeout in these tests.
 const OPERATION_TIME: Duration = Duration::from_millis(120);
-/// Time after which an operation is taken for endless.
-const PATIENCE: Duration = Duration::from_secs(20);
+/// Time after which an operation is considered to hang.
+const HANG_TIMEOUT: Duration = Duration::from_secs(20);
 
 fn options() -> Options {
     Options {
@@ -37,18 +36,18 @@ fn options() -> Options {
     }
 }
 
-/// Calls within the service of the scheduler and of a store.
+/// gRPC paths of scheduler and store calls.
 const GET_REGION: &str = "/pdpb.PD/GetRegion";
 
 const GET_PREVIOUS: &str = "/pdpb.PD/GetPrevRegion";
 const GET_MEMBERS: &str = "/pdpb.PD/GetMembers";
 const RAW_SCAN: &str = "/tikvpb.Tikv/RawScan";
 
-/// A server that is honest but for what `lie` answers.
-async fn server(lie: impl Fn(&str, Bytes) -> Option<Say> + Send + Sync + 'static) -> Liar {
+/// Starts a server that responds correctly, except where `lie` overrides the response.
+async fn server(lie: impl Fn(&str, Bytes) -> Option<Reply> + Send + Sync + 'static) -> Liar {
     Liar::start(move |own, path, request| {
         let lie = lie(path, request.clone());
-        lie.unwrap_or_else(|| Say::Answer(honest::response(own, path, request)))
+        lie.unwrap_or_else(|| Reply::Respond(honest::response(own, path, request)))
     })
     .await
 }
@@ -59,10 +58,10 @@ async fn client(server: &Liar) -> RawClient {
         .unwrap()
 }
 
-/// An operation that ends.
-async fn ends<T>(operation: impl Future<Output = T>) -> T {
-    let ended = tokio::time::timeout(PATIENCE, operation).await;
-    ended.unwrap_or_else(|_| panic!("no end after {PATIENCE:?}"))
+/// Awaits an operation, and panics if it hangs.
+async fn finishes<T>(operation: impl Future<Output = T>) -> T {
+    let ended = tokio::time::timeout(HANG_TIMEOUT, operation).await;
+    ended.unwrap_or_else(|_| panic!("still running after {HANG_TIMEOUT:?}"))
 }
 
 fn check_line(error: &Error) {
@@ -86,7 +85,7 @@ fn backwards() -> Scan {
     }
 }
 
-/// Pairs of a scan are in order, in the range and within the limit, or it has failed.
+/// Checks that a successful scan returned its pairs in order, in range and within the limit.
 fn check_scan(scan: &Scan, response: &Result<Vec<(Bytes, Bytes)>>) {
     let Ok(pairs) = response else { return };
     assert!(pairs.len() <= scan.limit.unwrap_or(usize::MAX));
@@ -96,7 +95,7 @@ fn check_scan(scan: &Scan, response: &Result<Vec<(Bytes, Bytes)>>) {
     assert!(pairs.iter().all(|(key, _)| within(key)), "{pairs:?}");
 }
 
-/// One operation of many kinds, drawn; its outcome only has to be one.
+/// Runs one randomly chosen operation. Any result is acceptable, as long as there is one.
 async fn operate(mutator: &mut Mutator, client: &RawClient, clerk: &mut Clerk) -> Result<()> {
     let key = vec![b'a' + (mutator.number() % 26) as u8];
     let keys: Vec<Bytes> = (b'a'..=b'z').map(|letter| vec![letter].into()).collect();
@@ -134,7 +133,7 @@ async fn operate(mutator: &mut Mutator, client: &RawClient, clerk: &mut Clerk) -
         16 => client.admin().transfer_leader(2, honest::STORE).await,
         _ => match client.admin().watch_regions().await {
             Ok(mut stream) => {
-                // A stream may say nothing as long as it likes.
+                // A stream may stay silent indefinitely.
                 let first = tokio::time::timeout(Duration::from_millis(20), stream.message());
                 let _ = first.await;
                 Ok(())
@@ -144,22 +143,23 @@ async fn operate(mutator: &mut Mutator, client: &RawClient, clerk: &mut Clerk) -
     }
 }
 
-/// What stands in the place of an honest answer.
-fn damage(mutator: &mut Mutator, honest: Vec<u8>) -> Say {
+/// Randomly keeps, corrupts or replaces a correct response.
+fn damage(mutator: &mut Mutator, honest: Vec<u8>) -> Reply {
     match mutator.number() % 12 {
-        0..4 => Say::Answer(honest),
-        4 => Say::Answer(mutator.noise(60)),
-        5 => Say::Answer(region_error(mutator)),
-        6 if mutator.one_in(4) => Say::Nothing,
+        0..4 => Reply::Respond(honest),
+        4 => Reply::Respond(mutator.noise(60)),
+        5 => Reply::Respond(region_error(mutator)),
+        6 if mutator.one_in(4) => Reply::Hang,
         7 => {
             let code = Code::from_i32((mutator.number() % 20) as i32);
-            Say::Refuse(Status::new(code, mutator.text(&["one\ntwo", "\u{1b}[2J"])))
+            Reply::Refuse(Status::new(code, mutator.text(&["one\ntwo", "\u{1b}[2J"])))
         }
-        _ => Say::Answer(mutator.message(&honest)),
+        _ => Reply::Respond(mutator.message(&honest)),
     }
 }
 
-/// The client would dial a damaged address, which may be anybody's.
+/// Returns whether a response names a foreign address. The client would dial it, and a corrupted
+/// address could belong to anyone.
 fn names_another_server(own: &str, path: &str, bytes: &[u8]) -> bool {
     let addresses: Vec<String> = match path {
         GET_MEMBERS => {
@@ -183,16 +183,17 @@ fn names_another_server(own: &str, path: &str, bytes: &[u8]) -> bool {
         .any(|address| !address.is_empty() && !is_own(address))
 }
 
-/// A region error in the place where all raw answers have it, with any of its parts.
+/// Builds a response with a random region error. All raw responses use the same field number for
+/// it.
 fn region_error(mutator: &mut Mutator) -> Vec<u8> {
     let some = |mutator: &mut Mutator| mutator.one_in(4);
-    let place = (mutator.number() % 3) as usize;
+    let index = (mutator.number() % 3) as usize;
     let strange = metapb::Peer {
         id: mutator.number(),
         store_id: mutator.number(),
         ..Default::default()
     };
-    let mut other = region(place);
+    let mut other = region(index);
     other.region_epoch = some(mutator).then(|| metapb::RegionEpoch {
         conf_ver: mutator.near(1),
         version: mutator.near(5),
@@ -228,7 +229,8 @@ fn region_error(mutator: &mut Mutator) -> Vec<u8> {
     }
 }
 
-/// Operations of one client against a server of its own.
+/// Runs random operations against a dedicated server. Returns how many succeeded and how many
+/// failed.
 async fn case(seed: u64) -> (u64, u64) {
     let lies = Arc::new(Mutex::new(Mutator::new(seed)));
     let connected = Arc::new(std::sync::atomic::AtomicBool::new(false));
@@ -237,12 +239,12 @@ async fn case(seed: u64) -> (u64, u64) {
         let honest = honest::response(own, path, request);
         match begun.load(std::sync::atomic::Ordering::Relaxed) {
             true => match damage(&mut lies.lock(), honest) {
-                Say::Answer(bytes) if names_another_server(own, path, &bytes) => {
-                    Say::Answer(Vec::new())
+                Reply::Respond(bytes) if names_another_server(own, path, &bytes) => {
+                    Reply::Respond(Vec::new())
                 }
                 damaged => damaged,
             },
-            false => Say::Answer(honest),
+            false => Reply::Respond(honest),
         }
     })
     .await;
@@ -250,47 +252,47 @@ async fn case(seed: u64) -> (u64, u64) {
     connected.store(true, std::sync::atomic::Ordering::Relaxed);
     let mut clerk = Clerk::new(client.clone());
     let mut mutator = Mutator::new(!seed);
-    let (mut answered, mut failed) = (0, 0);
+    let (mut succeeded, mut failed) = (0, 0);
     for _ in 0..6 {
         let before = server.requests();
-        let outcome = ends(operate(&mut mutator, &client, &mut clerk)).await;
+        let outcome = finishes(operate(&mut mutator, &client, &mut clerk)).await;
         let sent = server.requests() - before;
         assert!(
             sent < 1_500,
             "seed {seed}: {sent} requests of one operation"
         );
         match outcome {
-            Ok(()) => answered += 1,
+            Ok(()) => succeeded += 1,
             Err(error) => {
                 failed += 1;
                 check_line(&error);
             }
         }
     }
-    (answered, failed)
+    (succeeded, failed)
 }
 
-/// Cases run side by side: most of their time is pauses.
+/// Cases run concurrently, because they spend most of their time backing off.
 #[tokio::test(start_paused = true)]
-async fn fuzz_answers_of_servers() {
-    const AT_ONCE: usize = 16;
+async fn fuzz_server_responses() {
+    const CONCURRENCY: usize = 16;
     crate::clock::drive();
     let seeds = strata_fuzz::seeds("answers of servers", 240);
-    let (mut answered, mut failed) = (0, 0);
-    for some in seeds.chunks(AT_ONCE) {
+    let (mut succeeded, mut failed) = (0, 0);
+    for some in seeds.chunks(CONCURRENCY) {
         let run = |seed: &u64| (*seed, tokio::spawn(case(*seed)));
         let running: Vec<_> = some.iter().map(run).collect();
         for (seed, case) in running {
             let ended = case.await;
             let (one, other) = ended.unwrap_or_else(|_| panic!("repeat it with FUZZ_SEED={seed}"));
-            answered += one;
+            succeeded += one;
             failed += other;
         }
     }
     if strata_fuzz::is_whole_run() {
         assert!(
-            answered > 300 && failed > 200,
-            "{answered} answered, {failed} failed"
+            succeeded > 300 && failed > 200,
+            "{succeeded} succeeded, {failed} failed"
         );
     }
 }

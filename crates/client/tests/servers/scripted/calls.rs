@@ -1,10 +1,11 @@
-//! What the client makes of each answer: where it goes on, what it repeats, what it calls unknown.
+//! Tests how the client handles each response: when it continues, retries or reports an unknown
+//! outcome.
 
 use super::*;
 use strata_client::{Error, Scan};
 
 #[tokio::test(start_paused = true)]
-async fn scans_walk_over_regions_in_both_directions() {
+async fn scans_cross_regions_in_both_directions() {
     crate::clock::drive();
     let server = Scripted::start().await;
     let client = server.client(|_| {}).await;
@@ -42,7 +43,7 @@ async fn scans_walk_over_regions_in_both_directions() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn refusals_are_repeated_until_the_leader_is_found() {
+async fn refused_request_is_retried_until_the_leader_is_found() {
     crate::clock::drive();
     let server = Scripted::start().await;
     let client = server.client(|_| {}).await;
@@ -53,7 +54,7 @@ async fn refusals_are_repeated_until_the_leader_is_found() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn nodes_that_point_at_each_other_do_not_burn_the_budget() {
+async fn circular_leader_hints_do_not_cause_a_busy_loop() {
     crate::clock::drive();
     let server = Scripted::start().await;
     let client = server.client(|_| {}).await;
@@ -69,7 +70,7 @@ async fn nodes_that_point_at_each_other_do_not_burn_the_budget() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_lost_answer_of_a_write_is_unknown_and_a_swap_is_never_repeated() {
+async fn lost_write_response_is_unknown_and_cas_is_never_retried() {
     crate::clock::drive();
     let server = Scripted::start().await;
     let client = server.client(|_| {}).await;
@@ -77,7 +78,7 @@ async fn a_lost_answer_of_a_write_is_unknown_and_a_swap_is_never_repeated() {
     let error = client.compare_and_swap(b"a", None, "1").await.unwrap_err();
     assert!(matches!(error, Error::Unknown { .. }), "{error:?}");
     assert_eq!(server.requests(), 1);
-    // A put may be repeated, and is unless that was switched off.
+    // A put is retried, unless `repeat_unknown_writes` is off.
     server.plant([Fault::Hang]);
     client.put(b"a", "2").await.unwrap();
     assert_eq!(server.requests(), 3);
@@ -88,7 +89,7 @@ async fn a_lost_answer_of_a_write_is_unknown_and_a_swap_is_never_repeated() {
     let error = careful.put(b"a", "3").await.unwrap_err();
     assert!(matches!(error, Error::Unknown { .. }), "{error:?}");
     assert_eq!(server.requests(), 4);
-    // A refusal after it does not make it known.
+    // A later refusal does not make the outcome known.
     server.plant([Fault::Hang]);
     server.plant((0..10_000).map(|_| not_leader(None)));
     let error = client.put(b"a", "4").await.unwrap_err();
@@ -96,7 +97,7 @@ async fn a_lost_answer_of_a_write_is_unknown_and_a_swap_is_never_repeated() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_undetermined_answer_is_unknown_whatever_stands_beside_it() {
+async fn undetermined_result_is_unknown_even_with_a_leader_hint() {
     crate::clock::drive();
     let server = Scripted::start().await;
     let client = server.client(|_| {}).await;
@@ -114,24 +115,24 @@ async fn an_undetermined_answer_is_unknown_whatever_stands_beside_it() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_new_epoch_is_taken_from_the_answer() {
+async fn new_epoch_is_learned_from_the_region_error() {
     crate::clock::drive();
     let server = Scripted::start().await;
     let client = server.client(|_| {}).await;
     client.put(b"a", "1").await.unwrap();
-    let look_ups = server.state.lock().unwrap().look_ups;
+    let lookups = server.state.lock().unwrap().lookups;
     server.state.lock().unwrap().version = 2;
     client.put(b"a", "2").await.unwrap();
     client.put(b"z", "2").await.unwrap();
     assert_eq!(
-        server.state.lock().unwrap().look_ups,
-        look_ups,
-        "the scheduler was asked"
+        server.state.lock().unwrap().lookups,
+        lookups,
+        "the client queried the scheduler"
     );
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_server_that_never_answers_ends_in_time_and_typed() {
+async fn call_to_an_unresponsive_server_times_out_as_exhausted() {
     crate::clock::drive();
     let server = Scripted::start().await;
     let client = server
@@ -149,7 +150,7 @@ async fn a_server_that_never_answers_ends_in_time_and_typed() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_answer_that_is_too_large_is_asked_for_in_halves() {
+async fn oversized_read_is_retried_in_halves() {
     crate::clock::drive();
     let store = Scripted::start().await;
     let client = store.client(|_| {}).await;
@@ -173,7 +174,7 @@ async fn an_answer_that_is_too_large_is_asked_for_in_halves() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn split_whose_answer_was_lost_is_known_by_its_parts() {
+async fn split_with_a_lost_response_is_confirmed_by_region_lookup() {
     crate::clock::drive();
     let server = Scripted::start().await;
     let client = server.client(|_| {}).await;
@@ -187,7 +188,7 @@ async fn split_whose_answer_was_lost_is_known_by_its_parts() {
     let parts = split(&["p", "h"]).await.unwrap();
     let ids: Vec<u64> = parts.iter().map(|part| part.id).collect();
     assert_eq!(ids, [2, 3, 4]);
-    // Regions that begin elsewhere are not those that were asked for.
+    // No region starts at `q`, so the lost request cannot have split the region.
     server.plant([Fault::Lose]);
     let refused = split(&["h", "q"]).await;
     assert!(matches!(refused, Err(Error::Refused { .. })), "{refused:?}");

@@ -1,7 +1,7 @@
-//! The client against a server that answers as it is told: three regions of one store,
-//! with pairs in a map, and a list of faults for the next requests.
+//! A scripted server with one store and three regions. It keeps its pairs in a map, and has a queue
+//! of faults to inject into the next requests.
 //!
-//! Here is the server; `calls` has what the client does with it.
+//! This module implements the server. The tests are in `calls`.
 
 mod calls;
 
@@ -16,14 +16,14 @@ use strata_proto::tikvpb::tikv_server::{Tikv, TikvServer};
 use strata_proto::{errorpb, kvrpcpb, metapb, pdpb, stratapb};
 use tonic::{Request, Response, Status};
 
-/// What happens to the next raw request instead of its answer.
+/// A fault to inject into the next raw request.
 #[derive(Clone)]
 enum Fault {
-    /// This region error, nothing executed.
+    /// Return this region error without executing the request.
     Refuse(Box<errorpb::Error>),
-    /// Executed, and the answer never comes.
+    /// Execute the request, but never respond.
     Lose,
-    /// Nothing executed, and no answer either.
+    /// Neither execute the request nor respond.
     Hang,
 }
 
@@ -32,9 +32,9 @@ struct State {
     pairs: BTreeMap<Bytes, Bytes>,
     faults: VecDeque<Fault>,
     requests: usize,
-    /// Most bytes of keys and values in an answer, beyond one pair.
+    /// Maximum bytes of keys and values in a response with more than one pair.
     response_bytes_max: Option<usize>,
-    look_ups: usize,
+    lookups: usize,
     version: u64,
 }
 
@@ -47,9 +47,9 @@ struct Scripted {
 const BOUNDS: [&[u8]; 4] = [b"", b"h", b"p", b""];
 const STORE: u64 = 7;
 
-type Answer<T> = Result<Response<T>, Status>;
+type RpcResult<T> = Result<Response<T>, Status>;
 
-fn ok<T>(message: T) -> Answer<T> {
+fn ok<T>(message: T) -> RpcResult<T> {
     Ok(Response::new(message))
 }
 
@@ -108,38 +108,38 @@ impl Scripted {
         self.state.lock().unwrap().requests
     }
 
-    fn region(&self, place: usize) -> metapb::Region {
+    fn region(&self, index: usize) -> metapb::Region {
         metapb::Region {
-            id: place as u64 + 2,
-            start_key: Bytes::from_static(BOUNDS[place]),
-            end_key: Bytes::from_static(BOUNDS[place + 1]),
+            id: index as u64 + 2,
+            start_key: Bytes::from_static(BOUNDS[index]),
+            end_key: Bytes::from_static(BOUNDS[index + 1]),
             region_epoch: Some(metapb::RegionEpoch {
                 conf_ver: 1,
                 version: self.state.lock().unwrap().version,
             }),
-            peers: vec![peer(place as u64 + 20)],
+            peers: vec![peer(index as u64 + 20)],
             ..Default::default()
         }
     }
 
-    fn found(&self, place: usize) -> pdpb::GetRegionResponse {
-        self.state.lock().unwrap().look_ups += 1;
+    fn found(&self, index: usize) -> pdpb::GetRegionResponse {
+        self.state.lock().unwrap().lookups += 1;
         pdpb::GetRegionResponse {
             header: header(),
-            region: Some(self.region(place)),
-            leader: Some(peer(place as u64 + 20)),
+            region: Some(self.region(index)),
+            leader: Some(peer(index as u64 + 20)),
             ..Default::default()
         }
     }
 
-    /// Executes on the pairs, unless a fault comes first. Checks that the range asked for
-    /// lies in the region addressed.
+    /// Executes a request on the pairs, after applying the next fault and checking the region
+    /// epoch.
     async fn execute<T>(
         &self,
         context: Option<kvrpcpb::Context>,
         execute: impl FnOnce(&mut BTreeMap<Bytes, Bytes>) -> T,
         refuse: impl FnOnce(errorpb::Error) -> T,
-    ) -> Answer<T> {
+    ) -> RpcResult<T> {
         let context = context.expect("every request has a context");
         let fault = {
             let mut state = self.state.lock().unwrap();
@@ -156,7 +156,7 @@ impl Scripted {
         if context.region_epoch != current.region_epoch {
             return ok(refuse(errorpb::Error {
                 epoch_not_match: Some(errorpb::EpochNotMatch {
-                    current_regions: (0..3).map(|place| self.region(place)).collect(),
+                    current_regions: (0..3).map(|index| self.region(index)).collect(),
                 }),
                 ..Default::default()
             }));
@@ -169,7 +169,7 @@ impl Scripted {
     }
 }
 
-/// As a store judges it: a single pair always goes.
+/// Returns whether a response is too large. As on a real store, a single pair is always allowed.
 fn exceeds(pairs: &[kvrpcpb::KvPair], bytes_max: Option<usize>) -> bool {
     let bytes: usize = pairs.iter().map(|p| p.key.len() + p.value.len()).sum();
     pairs.len() > 1 && bytes_max.is_some_and(|max| bytes > max)
@@ -177,7 +177,7 @@ fn exceeds(pairs: &[kvrpcpb::KvPair], bytes_max: Option<usize>) -> bool {
 
 fn too_large() -> errorpb::Error {
     errorpb::Error {
-        message: "the answer is too large".into(),
+        message: "the response is too large".into(),
         raft_entry_too_large: Some(errorpb::RaftEntryTooLarge {
             region_id: 2,
             entry_size: 100,
@@ -186,8 +186,8 @@ fn too_large() -> errorpb::Error {
     }
 }
 
-fn place_of(key: &[u8]) -> usize {
-    (0..3).rev().find(|place| BOUNDS[*place] <= key).unwrap()
+fn region_index(key: &[u8]) -> usize {
+    (0..3).rev().find(|index| BOUNDS[*index] <= key).unwrap()
 }
 
 #[tonic::async_trait]
@@ -195,7 +195,7 @@ impl Pd for Scripted {
     async fn get_members(
         &self,
         _: Request<pdpb::GetMembersRequest>,
-    ) -> Answer<pdpb::GetMembersResponse> {
+    ) -> RpcResult<pdpb::GetMembersResponse> {
         ok(pdpb::GetMembersResponse {
             header: header(),
             ..Default::default()
@@ -204,7 +204,7 @@ impl Pd for Scripted {
     async fn get_store(
         &self,
         request: Request<pdpb::GetStoreRequest>,
-    ) -> Answer<pdpb::GetStoreResponse> {
+    ) -> RpcResult<pdpb::GetStoreResponse> {
         ok(pdpb::GetStoreResponse {
             header: header(),
             store: Some(metapb::Store {
@@ -218,24 +218,24 @@ impl Pd for Scripted {
     async fn get_region(
         &self,
         request: Request<pdpb::GetRegionRequest>,
-    ) -> Answer<pdpb::GetRegionResponse> {
-        ok(self.found(place_of(&request.get_ref().region_key)))
+    ) -> RpcResult<pdpb::GetRegionResponse> {
+        ok(self.found(region_index(&request.get_ref().region_key)))
     }
     async fn get_prev_region(
         &self,
         request: Request<pdpb::GetRegionRequest>,
-    ) -> Answer<pdpb::GetRegionResponse> {
-        ok(self.found(place_of(&request.get_ref().region_key) - 1))
+    ) -> RpcResult<pdpb::GetRegionResponse> {
+        ok(self.found(region_index(&request.get_ref().region_key) - 1))
     }
 }
 
-/// Its regions are split already, as a request would have it whose answer never comes.
+/// The regions are already split, as if by an earlier request whose response was lost.
 #[tonic::async_trait]
 impl Strata for Scripted {
     async fn split_region(
         &self,
         _: Request<stratapb::SplitRegionRequest>,
-    ) -> Answer<stratapb::SplitRegionResponse> {
+    ) -> RpcResult<stratapb::SplitRegionResponse> {
         let fault = self.state.lock().unwrap().faults.pop_front();
         if let Some(Fault::Lose) = fault {
             std::future::pending::<()>().await;
@@ -244,7 +244,7 @@ impl Strata for Scripted {
     }
 }
 
-/// Answers that hold nothing but a region error.
+/// Builds a response that contains only a region error.
 macro_rules! refusing {
     ($name:ident) => {
         |error| kvrpcpb::$name {
@@ -259,7 +259,7 @@ impl Tikv for Scripted {
     async fn raw_get(
         &self,
         request: Request<kvrpcpb::RawGetRequest>,
-    ) -> Answer<kvrpcpb::RawGetResponse> {
+    ) -> RpcResult<kvrpcpb::RawGetResponse> {
         let request = request.into_inner();
         self.execute(
             request.context,
@@ -276,7 +276,7 @@ impl Tikv for Scripted {
     async fn raw_put(
         &self,
         request: Request<kvrpcpb::RawPutRequest>,
-    ) -> Answer<kvrpcpb::RawPutResponse> {
+    ) -> RpcResult<kvrpcpb::RawPutResponse> {
         let request = request.into_inner();
         self.execute(
             request.context,
@@ -292,17 +292,17 @@ impl Tikv for Scripted {
     async fn raw_scan(
         &self,
         request: Request<kvrpcpb::RawScanRequest>,
-    ) -> Answer<kvrpcpb::RawScanResponse> {
+    ) -> RpcResult<kvrpcpb::RawScanResponse> {
         let request = request.into_inner();
-        let place = request.context.as_ref().unwrap().region_id as usize - 2;
+        let index = request.context.as_ref().unwrap().region_id as usize - 2;
         let (low, high) = if request.reverse {
             (&request.end_key, &request.start_key)
         } else {
             (&request.start_key, &request.end_key)
         };
-        assert!(low >= BOUNDS[place], "below the region");
+        assert!(low >= BOUNDS[index], "below the region");
         let response_bytes_max = self.state.lock().unwrap().response_bytes_max;
-        assert!(BOUNDS[place + 1].is_empty() || (!high.is_empty() && high <= BOUNDS[place + 1]));
+        assert!(BOUNDS[index + 1].is_empty() || (!high.is_empty() && high <= BOUNDS[index + 1]));
         self.execute(
             request.context,
             |pairs| {
@@ -338,7 +338,7 @@ impl Tikv for Scripted {
     async fn raw_batch_get(
         &self,
         request: Request<kvrpcpb::RawBatchGetRequest>,
-    ) -> Answer<kvrpcpb::RawBatchGetResponse> {
+    ) -> RpcResult<kvrpcpb::RawBatchGetResponse> {
         let request = request.into_inner();
         let response_bytes_max = self.state.lock().unwrap().response_bytes_max;
         self.execute(
@@ -373,7 +373,7 @@ impl Tikv for Scripted {
     async fn raw_compare_and_swap(
         &self,
         request: Request<kvrpcpb::RawCompareAndSwapRequest>,
-    ) -> Answer<kvrpcpb::RawCompareAndSwapResponse> {
+    ) -> RpcResult<kvrpcpb::RawCompareAndSwapResponse> {
         let request = request.into_inner();
         self.execute(
             request.context,
@@ -394,14 +394,14 @@ impl Tikv for Scripted {
     async fn raw_batch_put(
         &self,
         request: Request<kvrpcpb::RawBatchPutRequest>,
-    ) -> Answer<kvrpcpb::RawBatchPutResponse> {
+    ) -> RpcResult<kvrpcpb::RawBatchPutResponse> {
         let request = request.into_inner();
-        let place = request.context.as_ref().unwrap().region_id as usize - 2;
+        let index = request.context.as_ref().unwrap().region_id as usize - 2;
         assert!(
             request
                 .pairs
                 .iter()
-                .all(|pair| place_of(&pair.key) == place)
+                .all(|pair| region_index(&pair.key) == index)
         );
         self.execute(
             request.context,

@@ -15,23 +15,25 @@ use strata_client::txn::{CommitMode, TxnResult};
 use strata_client::{Scan, Scheduler, Timestamp, Transaction, TxnClient, TxnError, TxnOptions};
 use tokio::task::JoinSet;
 
-/// Most regions with accounts.
+/// Maximum number of regions with accounts.
 const REGIONS_MAX: usize = 8;
-/// Longest pause of a client between two transactions.
+/// Maximum pause of a client between two transactions.
 const PAUSE_MAX: Duration = Duration::from_millis(8);
-/// Pause after an error other than a conflict, which spares an overloaded cluster.
+/// Pause after an error other than a conflict, to relieve an overloaded cluster.
 const FAILED_PAUSE: Duration = Duration::from_millis(50);
-/// One transaction in so many is an audit.
+/// One in this many transactions is an audit.
 const AUDIT_ONE_IN: u32 = 4;
-/// One transfer in so many writes values of [`PADDED_BYTES`].
+/// One in this many transfers writes values of [`PADDED_BYTES`].
 const PADDED_ONE_IN: u32 = 4;
-/// Two such values need two requests, so a commit has several parts even within one region.
+/// Two values of this size need two requests, so the commit has several batches even within one
+/// region.
 const PADDED_BYTES: usize = 9 << 10;
-/// One transfer in so many is abandoned during its commit, so that others must resolve its locks.
+/// One in this many transfers is abandoned during its commit, so that others must resolve its
+/// locks.
 const ABANDONED_ONE_IN: u32 = 50;
-/// It is abandoned within this time.
+/// Maximum time after which such a commit is abandoned.
 const ABANDONED_WITHIN: Duration = Duration::from_millis(5);
-/// Its locks expire after this time.
+/// Lock TTL of a transfer that will be abandoned.
 const ABANDONED_TTL: Duration = Duration::from_millis(100);
 
 /// The accounts of one check.
@@ -42,7 +44,7 @@ pub struct Bank {
     keys: Vec<Bytes>,
     /// The highest commit timestamp that has been returned.
     last_commit: AtomicU64,
-    /// Apart from conflicts.
+    /// The first error that was not a conflict.
     first_error: OnceLock<String>,
     stop: AtomicBool,
 }
@@ -83,8 +85,8 @@ impl Bank {
         self.first_error.get().map(String::as_str)
     }
 
-    /// Runs the clients, then a last audit. Returns the history and the duration of the load, which Ctrl-C
-    /// cuts short.
+    /// Runs the clients and then a final audit. Returns the history and the duration of the load,
+    /// which Ctrl-C can shorten.
     pub async fn run(
         self: &Arc<Self>,
         clients: u64,
@@ -109,7 +111,7 @@ impl Bank {
         (records, length)
     }
 
-    /// Removes the accounts; tries again until it succeeds.
+    /// Deletes the accounts, retrying until it succeeds.
     pub async fn close(&self) {
         self.client.flush().await;
         for Scan { start, end, .. } in self.prefixes.iter().map(range) {
@@ -193,10 +195,10 @@ impl Bank {
         let mut options = TxnOptions::default();
         options.commit_mode = modes[random.random_range(0..modes.len())];
         options.pessimistic = random.random();
-        let mut patience = Duration::MAX;
+        let mut commit_timeout = Duration::MAX;
         if random.random_ratio(1, ABANDONED_ONE_IN) {
             options.lock_ttl = ABANDONED_TTL;
-            patience = random.random_range(Duration::ZERO..ABANDONED_WITHIN);
+            commit_timeout = random.random_range(Duration::ZERO..ABANDONED_WITHIN);
         }
         let (mut txn, mut record) = self.begin(options).await?;
         if let Err(error) = self.move_money(&mut txn, &mut record, random).await {
@@ -204,7 +206,7 @@ impl Bank {
             self.on_error(&error).await;
             return Ok(record);
         }
-        match tokio::time::timeout(patience, txn.commit()).await {
+        match tokio::time::timeout(commit_timeout, txn.commit()).await {
             Ok(Ok(timestamp)) => {
                 record.end = End::Committed(timestamp.version());
                 self.last_commit
@@ -221,7 +223,8 @@ impl Bank {
         Ok(record)
     }
 
-    /// The accounts are in random order, so pessimistic transfers also deadlock.
+    /// Moves money between two accounts. They are locked in random order, so pessimistic transfers
+    /// can deadlock.
     async fn move_money(
         &self,
         txn: &mut Transaction,
@@ -252,7 +255,8 @@ impl Bank {
     }
 }
 
-/// The accounts under a prefix, whose numbers are digits.
+/// Returns a scan over the accounts under a prefix. Account numbers are digits, which sort before
+/// `:`.
 fn range(prefix: &Bytes) -> Scan {
     Scan {
         start: prefix.clone(),

@@ -10,9 +10,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Few enough that clients compete for them.
+/// Number of accounts. It is low so that clients compete for them.
 pub const ACCOUNTS: usize = 24;
-/// An account without a value.
+/// The balance of an account that has never been written.
 const OPENING: Balance = Balance {
     amount: 100,
     writer: 0,
@@ -27,12 +27,12 @@ pub struct Balance {
 }
 
 impl Balance {
-    /// Padded with spaces to at least `length` bytes.
+    /// Formats the balance, padded with spaces to at least `length` bytes.
     pub fn to_text(self, length: usize) -> String {
         format!("{:length$}", format!("{} {}", self.amount, self.writer))
     }
 
-    /// `None` for a value that no transfer writes.
+    /// Parses a stored value. Returns `None` if no transfer could have written it.
     pub fn parse(value: Option<&[u8]>) -> Option<Self> {
         let Some(value) = value else {
             return Some(OPENING);
@@ -46,21 +46,21 @@ impl Balance {
     }
 }
 
-/// One transaction.
+/// The record of one transaction.
 #[derive(Debug, Clone)]
 pub struct Record {
     pub start: u64,
-    /// The highest commit timestamp that had been returned when it began.
+    /// The highest commit timestamp that had been returned when this transaction began.
     pub earlier_commit: u64,
     pub accesses: Vec<Access>,
     pub end: End,
 }
 
-/// A read of an account, and the amount that replaces it.
+/// A read of an account, and the new amount that was written, if any.
 #[derive(Debug, Clone)]
 pub struct Access {
     pub account: usize,
-    /// The start timestamp, or that of a pessimistic lock.
+    /// The read timestamp: the start timestamp, or the timestamp of a pessimistic lock.
     pub at: u64,
     pub read: Option<Balance>,
     pub written: Option<i64>,
@@ -72,11 +72,11 @@ pub enum End {
     Committed(u64),
     Failed,
     Unknown,
-    /// It has read all accounts and written nothing.
+    /// The transaction read all accounts and wrote nothing.
     Audited,
 }
 
-/// Every violation, as one line.
+/// Returns a one-line message for each violation.
 pub fn violations(records: &[Record]) -> Vec<String> {
     let history = History::new(records);
     let mut found = Vec::new();
@@ -122,13 +122,13 @@ fn check_record(record: &Record) -> Result<(), String> {
 struct Version {
     commit: u64,
     writer: u64,
-    /// When the writer read the account.
+    /// The timestamp at which the writer read the account.
     since: u64,
 }
 
 struct History<'a> {
     by_start: BTreeMap<u64, &'a Record>,
-    /// For each account, in commit order.
+    /// The committed versions of each account, in commit order.
     versions: Vec<Vec<Version>>,
 }
 
@@ -238,7 +238,8 @@ fn lost_updates(records: &[Record]) -> Vec<String> {
 mod tests {
     use super::*;
 
-    /// A transaction on accounts 0 and 1, given what it read of each as (amount, writer).
+    /// Builds a transaction on accounts 0 and 1. `reads` holds the (amount, writer) that it read
+    /// from each.
     fn record(start: u64, end: End, reads: [(i64, u64); 2]) -> Record {
         let access = |account: usize| {
             let (amount, writer) = reads[account];
@@ -274,7 +275,7 @@ mod tests {
     }
 
     #[test]
-    fn a_valid_history_with_unknown_outcomes_passes() {
+    fn valid_history_with_unknown_outcomes_passes() {
         assert_eq!(violations(&valid()), [""; 0]);
     }
 

@@ -1,4 +1,4 @@
-//! `strata check --txn`: do a live cluster's transactions have snapshot isolation?
+//! `strata check --txn`: verifies that a live cluster's transactions have snapshot isolation.
 //!
 //! Clients move money between a few accounts and audit the total (`bank`). Every value names the
 //! transaction that wrote it, so each read can be checked against the commit timestamps (`history`).
@@ -17,7 +17,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use strata_client::Options;
 
-/// Most violations that are printed.
+/// Maximum number of violations to print.
 const PRINTED_MAX: usize = 10;
 
 pub async fn run(global: &Global, args: &CheckArgs) -> Outcome {
@@ -31,7 +31,7 @@ pub async fn run(global: &Global, args: &CheckArgs) -> Outcome {
     let bank = Arc::new(Bank::open(raw.scheduler(), args.api.unwrap_or(Api::V2)).await?);
     let length = Duration::from_secs(args.seconds);
     let (records, length) = bank.run(args.clients, length, seed).await;
-    // Keys that cannot be removed in time stay; no other check uses them.
+    // Keys that cannot be deleted in time are harmless, because no other check uses them.
     let _ = tokio::time::timeout(removal_timeout(global), bank.close()).await;
 
     let violations = history::violations(&records);

@@ -1,4 +1,4 @@
-//! CSV of spreadsheets and databases: detects separator and columns, and reads rows.
+//! Reads CSV as spreadsheets and databases write it, detecting the separator and columns.
 
 use super::input::Input;
 use super::records::Found;
@@ -8,41 +8,41 @@ use crate::kv::rows::{self, Row};
 use csv::{ByteRecord, ReaderBuilder};
 use csv_core::ReadRecordResult;
 
-/// Separators that are tried where none is given.
+/// Separators to try if none is specified.
 const SEPARATORS: [u8; 4] = [b',', b';', b'\t', b'|'];
-/// Rows that are inspected to find the separator and the header.
+/// Number of rows that are inspected to find the separator and the header.
 const FIRST_ROWS: usize = 64;
-/// Most cells of a row.
+/// Maximum number of cells in a row.
 const CELLS_MAX: usize = 16 << 10;
-/// Most bytes of a row's cells. The largest value is shorter.
+/// Maximum total size of a row's cells. This exceeds the largest allowed value.
 const ROW_BYTES_MAX: usize = 64 << 20;
 
 /// Separator and columns of a file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Layout {
     separator: u8,
-    /// Rows before the first one to import: the header, and titles above it.
+    /// Number of rows to skip at the start: the header, and any titles above it.
     skipped: usize,
     key: usize,
     value: usize,
     ttl: Option<usize>,
-    /// Number of columns of the first row. Later rows must not have more filled cells.
+    /// Number of columns in the first row. Later rows must not have non-empty cells beyond it.
     width: usize,
-    /// Each separator is followed by a space.
+    /// Whether each separator is followed by a space.
     is_spaced: bool,
 }
 
 /// Detects the layout of a file from its beginning, `head`.
 ///
 /// # Errors
-/// When there is no possible layout or more than one. Names the flag that helps.
+/// If no layout fits, or more than one does. The message names the flag that resolves it.
 pub fn layout(
     head: &[u8],
     is_all: bool,
     separator: Option<u8>,
     columns: &CsvColumns,
 ) -> Result<Layout, String> {
-    // Excel's line that names the separator.
+    // Excel may start the file with a line that declares the separator.
     let separator_line = head.strip_prefix(b"sep=").and_then(|rest| match rest {
         [byte, rest @ ..] if matches!(rest.first(), Some(b'\r' | b'\n')) => Some((*byte, rest)),
         _ => None,
@@ -79,7 +79,7 @@ pub fn layout(
                  --columns id,name, or their numbers if there is no header: --columns 1,2"
             ))
         }
-        ([], CsvColumns::Placed { .. }) => Err(
+        ([], CsvColumns::Indexed { .. }) => Err(
             "with any separator, the first rows have fewer columns than --columns requires; \
              specify --separator or other column numbers"
                 .into(),
@@ -94,7 +94,7 @@ fn find(head: &[u8], is_all: bool, separator: u8, columns: &CsvColumns) -> Optio
     let rows = first_rows(head, is_all, separator);
     let is_filled = |cell: &&[u8]| !cell.trim_ascii().is_empty();
     match columns {
-        CsvColumns::Placed { key, value, ttl } => {
+        CsvColumns::Indexed { key, value, ttl } => {
             let last = *key.max(value);
             let fits =
                 |row: &ByteRecord| row.len() > last || !row.iter().any(|cell| is_filled(&cell));
@@ -115,28 +115,30 @@ fn find(head: &[u8], is_all: bool, separator: u8, columns: &CsvColumns) -> Optio
             ttl,
             ttl_optional,
         } => {
-            // A title has one cell.
+            // A title row has at most one non-empty cell.
             let titles = rows
                 .iter()
                 .take_while(|row| row.iter().filter(is_filled).count() < 2)
                 .count();
             let header = rows.get(titles)?;
-            let place = |name: &str| {
+            let column = |name: &str| {
                 let same = |cell: &[u8]| cell.trim_ascii().eq_ignore_ascii_case(name.as_bytes());
-                let mut places = (0..header.len()).filter(|place| same(&header[*place]));
+                let mut columns_found = (0..header.len()).filter(|column| same(&header[*column]));
                 // A name that occurs twice is ambiguous.
-                places.next().filter(|_| places.next().is_none())
+                columns_found
+                    .next()
+                    .filter(|_| columns_found.next().is_none())
             };
-            let ttl_place = ttl.as_deref().and_then(place);
-            if ttl.is_some() && ttl_place.is_none() && !ttl_optional {
+            let ttl_column = ttl.as_deref().and_then(column);
+            if ttl.is_some() && ttl_column.is_none() && !ttl_optional {
                 return None;
             }
             Some(Layout {
                 separator,
                 skipped: titles + 1,
-                key: place(key)?,
-                value: place(value)?,
-                ttl: ttl_place,
+                key: column(key)?,
+                value: column(value)?,
+                ttl: ttl_column,
                 width: header.len(),
                 is_spaced: header.iter().skip(1).all(|cell| cell.starts_with(b" ")),
             })
@@ -144,7 +146,7 @@ fn find(head: &[u8], is_all: bool, separator: u8, columns: &CsvColumns) -> Optio
     }
 }
 
-/// The complete rows of the head.
+/// Parses the first complete rows in `head`.
 fn first_rows(head: &[u8], is_all: bool, separator: u8) -> Vec<ByteRecord> {
     let reader = ReaderBuilder::new()
         .has_headers(false)
@@ -164,7 +166,7 @@ fn first_rows(head: &[u8], is_all: bool, separator: u8) -> Vec<ByteRecord> {
 pub struct CsvRows {
     core: csv_core::Reader,
     layout: Layout,
-    /// The cells of a row, concatenated, and the end of each.
+    /// The cells of the current row, concatenated. `ends` holds the end offset of each.
     cells: Vec<u8>,
     ends: Vec<usize>,
 }
@@ -180,7 +182,7 @@ impl CsvRows {
     /// Skips the header.
     ///
     /// # Errors
-    /// The input cannot be read.
+    /// If the input cannot be read.
     pub fn open(input: &mut Input, layout: Layout) -> Result<Self, Failure> {
         let mut core = csv_core::ReaderBuilder::new();
         let mut rows = CsvRows {
@@ -195,10 +197,10 @@ impl CsvRows {
         Ok(rows)
     }
 
-    /// The next row with its first line; `None` at the end.
+    /// Returns the next row with the number of its first line, or `None` at the end of the input.
     ///
     /// # Errors
-    /// The input cannot be read; a row is too long.
+    /// If the input cannot be read.
     pub fn next(&mut self, input: &mut Input, hex: bool) -> Result<Option<Found>, Failure> {
         loop {
             skip_line_ends(input)?;
@@ -208,7 +210,7 @@ impl CsvRows {
                 Ok(Taken::Cells(count)) => {
                     let all = self.ends[..count].last().copied().unwrap_or(0);
                     let row = self.row(count, hex);
-                    // Spaces are a row only if they make a key and a value.
+                    // A row of only whitespace is skipped, unless it yields a valid key and value.
                     if row.is_ok() || !self.cells[..all].trim_ascii().is_empty() {
                         return Ok(Some((line, row)));
                     }
@@ -219,18 +221,18 @@ impl CsvRows {
     }
 
     fn row(&self, count: usize, hex: bool) -> Result<Row, String> {
-        let cell = |place: usize| {
-            let begin = if place == 0 { 0 } else { self.ends[place - 1] };
-            (place < count).then(|| &self.cells[begin..self.ends[place]])
+        let cell = |index: usize| {
+            let begin = if index == 0 { 0 } else { self.ends[index - 1] };
+            (index < count).then(|| &self.cells[begin..self.ends[index]])
         };
-        let needed = |name: &str, place: usize| {
+        let needed = |name: &str, index: usize| {
             let missing = || {
                 format!(
                     "it has {count} columns, and no {name} in column {}",
-                    place + 1
+                    index + 1
                 )
             };
-            rows::from_cell(name, cell(place).ok_or_else(missing)?, hex)
+            rows::from_cell(name, cell(index).ok_or_else(missing)?, hex)
         };
         let width = self.layout.width;
         if (width..count).filter_map(cell).any(|cell| !cell.is_empty()) {
@@ -251,11 +253,11 @@ impl CsvRows {
         let (mut bytes, mut count) = (0, 0);
         let mut quotes = Quotes::new(self.layout.separator);
         loop {
-            let there = input.fill()?;
+            let buffered = input.fill()?;
             let (result, read, written, ended) =
                 self.core
-                    .read_record(there, &mut self.cells[bytes..], &mut self.ends[count..]);
-            quotes.see(&there[..read]);
+                    .read_record(buffered, &mut self.cells[bytes..], &mut self.ends[count..]);
+            quotes.feed(&buffered[..read]);
             input.take(read)?;
             bytes += written;
             count += ended;
@@ -299,72 +301,74 @@ impl CsvRows {
     }
 }
 
-/// Checks the quotes of a row. The reader accepts any, and with a missing quote it would swallow the
-/// following rows.
+/// Validates the quotes in a row. The CSV reader accepts any quoting, and would swallow the
+/// following rows if a closing quote were missing.
 struct Quotes {
     separator: u8,
-    place: Place,
-    /// A closing quote is followed by something else than a separator.
+    state: QuoteState,
+    /// Whether a closing quote was followed by something other than a separator.
     is_broken: bool,
-    /// An opening quote follows spaces. The reader takes it for a part of the cell, which then ends at the
-    /// next separator.
+    /// Whether an opening quote followed spaces. The reader treats such a quote as part of the
+    /// cell, which then ends at the next separator.
     is_spaced: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Place {
-    /// Before a cell.
+enum QuoteState {
+    /// At the start of a cell.
     Start,
-    /// Behind spaces at the begin of a cell.
+    /// After leading spaces in a cell.
     Spaces,
-    /// In a cell without quotes around it.
+    /// In an unquoted cell.
     Bare,
     Quoted,
-    /// Behind a quote that closes the cell, or is the first of two within it.
-    Behind,
+    /// After a quote that either closes the cell or starts a doubled quote.
+    AfterQuote,
 }
 
 impl Quotes {
     fn new(separator: u8) -> Self {
         Quotes {
             separator,
-            place: Place::Start,
+            state: QuoteState::Start,
             is_broken: false,
             is_spaced: false,
         }
     }
 
-    fn see(&mut self, bytes: &[u8]) {
+    fn feed(&mut self, bytes: &[u8]) {
         for byte in bytes {
             let ends = *byte == self.separator || matches!(byte, b'\r' | b'\n');
-            self.place = match (self.place, *byte) {
-                (Place::Quoted, b'"') => Place::Behind,
-                (Place::Quoted, _) | (Place::Behind | Place::Start, b'"') => Place::Quoted,
-                _ if ends => Place::Start,
-                (Place::Start | Place::Spaces, b' ') => Place::Spaces,
-                (Place::Spaces, b'"') => {
+            self.state = match (self.state, *byte) {
+                (QuoteState::Quoted, b'"') => QuoteState::AfterQuote,
+                (QuoteState::Quoted, _) | (QuoteState::AfterQuote | QuoteState::Start, b'"') => {
+                    QuoteState::Quoted
+                }
+                _ if ends => QuoteState::Start,
+                (QuoteState::Start | QuoteState::Spaces, b' ') => QuoteState::Spaces,
+                (QuoteState::Spaces, b'"') => {
                     self.is_spaced = true;
-                    Place::Bare
+                    QuoteState::Bare
                 }
-                (Place::Behind, _) => {
+                (QuoteState::AfterQuote, _) => {
                     self.is_broken = true;
-                    Place::Bare
+                    QuoteState::Bare
                 }
-                (Place::Start | Place::Spaces | Place::Bare, _) => Place::Bare,
+                (QuoteState::Start | QuoteState::Spaces | QuoteState::Bare, _) => QuoteState::Bare,
             };
         }
     }
 
     fn is_open(&self) -> bool {
-        self.place == Place::Quoted
+        self.state == QuoteState::Quoted
     }
 }
 
 /// Skips empty lines.
 fn skip_line_ends(input: &mut Input) -> Result<(), Failure> {
     loop {
-        let there = input.fill()?;
-        let ends = there
+        let buffered = input.fill()?;
+        let ends = buffered
             .iter()
             .take_while(|byte| matches!(byte, b'\r' | b'\n'));
         match ends.count() {
@@ -383,7 +387,7 @@ mod tests {
     }
 
     #[test]
-    fn header_tells_separator_and_columns() {
+    fn separator_and_columns_are_detected_from_the_header() {
         let expected = |separator, skipped, key, value, ttl, width| {
             Ok(Layout {
                 separator,
@@ -404,7 +408,7 @@ mod tests {
             found("key\tvalue,x\tvalue"),
             expected(b'\t', 1, 0, 2, None, 3)
         );
-        // A title, an empty row, and Excel's line.
+        // A title, an empty row and Excel's `sep=` line are all skipped.
         assert_eq!(
             found("Stock, 2026\n\nkey|value\n"),
             expected(b'|', 2, 0, 1, None, 2)
@@ -423,7 +427,7 @@ mod tests {
     }
 
     #[test]
-    fn columns_by_number_need_one_separator() {
+    fn numbered_columns_require_an_unambiguous_separator() {
         let columns: CsvColumns = "2,1".parse().unwrap();
         let by_number = |head: &str| layout(head.as_bytes(), true, None, &columns);
         let semicolon = by_number("a;1,5\nb;2").unwrap();

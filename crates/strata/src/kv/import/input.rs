@@ -1,5 +1,5 @@
-//! The input of an import: a file, a pipe or stdin, converted to UTF-8. Its beginning can be inspected before
-//! rows are read, and positions in it can be found again by a later run.
+//! The input of an import: a file, a pipe or stdin, converted to UTF-8. Its first bytes, the head,
+//! can be inspected before rows are read, and a later run can resume from a saved position.
 
 use crate::exit::{Failure, Outcome};
 use crate::progress;
@@ -9,19 +9,20 @@ use serde::{Deserialize, Serialize};
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, Cursor, Read};
 
-/// Bytes that can be inspected before rows are read.
+/// Size of the head, which can be inspected before rows are read.
 const HEAD_BYTES: u64 = 64 << 10;
-/// Bytes of one read.
+/// Size of the read buffer.
 const READ_BYTES: usize = 1 << 20;
 
 /// A position in the input.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Position {
-    /// Lines, empty ones too.
+    /// Number of lines before this position, including empty ones.
     pub lines: u64,
-    /// CRC-32 (IEEE) of everything before it.
+    /// CRC-32 (IEEE) of everything before this position.
     pub crc32: u32,
-    /// Bytes. Missing in notes of version 0.1.0, whose positions are ends of lines.
+    /// Byte offset. Missing in checkpoints of version 0.1.0, whose positions are always at the end
+    /// of a line.
     pub bytes: Option<u64>,
 }
 
@@ -30,7 +31,7 @@ pub struct Input {
     name: String,
     from: Box<dyn BufRead>,
     head: Vec<u8>,
-    /// The head is the whole input.
+    /// Whether the head is the whole input.
     is_short: bool,
     bar: ProgressBar,
     lines: u64,
@@ -39,7 +40,8 @@ pub struct Input {
 }
 
 impl Input {
-    /// Opens a file; `-` is stdin. Without an encoding and with `is_text`, a byte-order mark selects UTF-16.
+    /// Opens a file, or stdin for `-`. If `is_text` is set and no encoding is given, a byte-order
+    /// mark can select UTF-16.
     pub fn open(
         name: &str,
         encoding: Option<&'static Encoding>,
@@ -50,8 +52,8 @@ impl Input {
         }
         let cannot = |error: io::Error| Failure::error(format!("cannot read {name}: {error}"));
         let file = File::open(name).map_err(cannot)?;
-        let there = file.metadata().map_err(cannot)?;
-        let total = there.is_file().then_some(there.len());
+        let metadata = file.metadata().map_err(cannot)?;
+        let total = metadata.is_file().then_some(metadata.len());
         Self::new(name, Box::new(file), total, encoding, is_text)
     }
 
@@ -63,8 +65,8 @@ impl Input {
         is_text: bool,
     ) -> Result<Self, Failure> {
         let cannot = |error: io::Error| Failure::error(format!("cannot read {name}: {error}"));
-        let mut from: Box<dyn Read> = Box::new(Repeated(from));
-        let mut head = first_of(&mut from).map_err(cannot)?;
+        let mut from: Box<dyn Read> = Box::new(RetryInterrupted(from));
+        let mut head = read_head(&mut from).map_err(cannot)?;
         if head.starts_with(GZIP_MAGIC) {
             return Err(Failure::error(format!(
                 "{name}: it is compressed with gzip; decompress it, as in `zcat FILE | strata kv import -`"
@@ -74,7 +76,7 @@ impl Input {
         let marked = marked.filter(|marked| is_text && *marked != encoding_rs::UTF_8);
         if let Some(encoding) = encoding.or(marked) {
             from = Box::new(Decoded::new(Cursor::new(head).chain(from), encoding));
-            head = first_of(&mut from).map_err(cannot)?;
+            head = read_head(&mut from).map_err(cannot)?;
         }
         let rest = BufReader::with_capacity(READ_BYTES, from);
         Ok(Input {
@@ -89,32 +91,32 @@ impl Input {
         })
     }
 
-    /// The first 64 KiB without a byte-order mark; true if that is the whole input.
+    /// Returns the first 64 KiB without any byte-order mark, and whether that is the whole input.
     pub fn head(&self) -> (&[u8], bool) {
-        let head = self.head.strip_prefix(MARK).unwrap_or(&self.head);
+        let head = self.head.strip_prefix(BOM).unwrap_or(&self.head);
         (head, self.is_short)
     }
 
-    /// True if the input begins with a byte-order mark.
-    pub fn is_marked(&self) -> bool {
-        self.head.starts_with(MARK)
+    /// Returns whether the input starts with a byte-order mark.
+    pub fn has_bom(&self) -> bool {
+        self.head.starts_with(BOM)
     }
 
-    /// Skips the byte-order mark, if any. Called before anything else is taken.
-    pub fn skip_mark(&mut self) -> Outcome {
-        if self.is_marked() {
+    /// Skips the byte-order mark, if any. Must be called before anything else is consumed.
+    pub fn skip_bom(&mut self) -> Outcome {
+        if self.has_bom() {
             self.fill()?;
-            self.take(MARK.len())?;
+            self.take(BOM.len())?;
         }
         Ok(())
     }
 
-    /// The progress bar, which counts the bytes taken.
+    /// Returns the progress bar, which counts the bytes consumed.
     pub fn bar(&self) -> ProgressBar {
         self.bar.clone()
     }
 
-    /// The current position.
+    /// Returns the current position.
     pub fn position(&self) -> Position {
         Position {
             lines: self.lines,
@@ -123,25 +125,25 @@ impl Input {
         }
     }
 
-    /// The line of the next byte, counted from 1.
+    /// Returns the line number of the next byte, starting at 1.
     pub fn line(&self) -> u64 {
         self.lines + 1
     }
 
-    /// The next bytes, without taking them; empty at the end.
+    /// Returns the next bytes without consuming them. The result is empty at the end of the input.
     pub fn fill(&mut self) -> Result<&[u8], Failure> {
         let (name, line) = (&self.name, self.lines + 1);
         let cannot = |error| Failure::error(format!("cannot read {name} at line {line}: {error}"));
         self.from.fill_buf().map_err(cannot)
     }
 
-    /// Takes `count` bytes, at most as many as [`Input::fill`] returned.
+    /// Consumes `count` bytes, which must not exceed what [`Input::fill`] returned.
     pub fn take(&mut self, count: usize) -> Outcome {
         if count == 0 {
             return Ok(());
         }
         self.fill()?;
-        let taken = &self.from.fill_buf().expect("it is not empty")[..count];
+        let taken = &self.from.fill_buf().expect("the buffer is not empty")[..count];
         self.crc32.update(taken);
         self.lines += taken.iter().filter(|byte| **byte == b'\n').count() as u64;
         self.bytes += count as u64;
@@ -150,10 +152,10 @@ impl Input {
         Ok(())
     }
 
-    /// Skips to the position of an earlier run.
+    /// Skips to the position that an earlier run saved.
     ///
     /// # Errors
-    /// When the checksum shows other content before it.
+    /// If the checksum shows that the content before that position has changed.
     pub fn skip_to(&mut self, position: &Position) -> Outcome {
         loop {
             let left = match position.bytes {
@@ -161,15 +163,15 @@ impl Input {
                 None if self.lines < position.lines => u64::MAX,
                 None => 0,
             };
-            let there = self.fill()?;
-            if left == 0 || there.is_empty() {
+            let buffered = self.fill()?;
+            if left == 0 || buffered.is_empty() {
                 break;
             }
-            let line = there.iter().position(|byte| *byte == b'\n');
-            let line = line.map_or(there.len(), |place| place + 1);
+            let line = buffered.iter().position(|byte| *byte == b'\n');
+            let line = line.map_or(buffered.len(), |index| index + 1);
             self.take(usize::try_from(left).unwrap_or(usize::MAX).min(line))?;
         }
-        // The last line of a file may have no end.
+        // Compare bytes rather than lines, because the last line may have no newline.
         if position.bytes.is_some_and(|bytes| bytes != self.bytes)
             || self.position().crc32 != position.crc32
         {
@@ -182,21 +184,22 @@ impl Input {
     }
 }
 
-/// The first bytes of a gzip file (RFC 1952). An export writes such bytes as escapes.
+/// The first bytes of a gzip file (RFC 1952). An export never starts with them, because it escapes
+/// such bytes.
 const GZIP_MAGIC: &[u8] = b"\x1f\x8b\x08";
 /// The byte-order mark in UTF-8.
-const MARK: &[u8] = b"\xef\xbb\xbf";
+const BOM: &[u8] = b"\xef\xbb\xbf";
 
-fn first_of(from: &mut impl Read) -> io::Result<Vec<u8>> {
+fn read_head(from: &mut impl Read) -> io::Result<Vec<u8>> {
     let mut head = Vec::new();
     from.take(HEAD_BYTES).read_to_end(&mut head)?;
     Ok(head)
 }
 
-/// Repeats reads that were interrupted by a signal.
-struct Repeated(Box<dyn Read>);
+/// Retries reads that were interrupted by a signal.
+struct RetryInterrupted(Box<dyn Read>);
 
-impl Read for Repeated {
+impl Read for RetryInterrupted {
     fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
         loop {
             match self.0.read(out) {
@@ -207,15 +210,16 @@ impl Read for Repeated {
     }
 }
 
-/// Converts text from another encoding to UTF-8. Malformed text is an error and never replaced.
+/// Converts text from another encoding to UTF-8. Malformed text is an error, rather than being
+/// replaced.
 struct Decoded<R> {
     from: R,
     encoding: &'static Encoding,
-    /// `None` at the end.
+    /// `None` after the end of the input.
     decoder: Option<Decoder>,
     raw: Vec<u8>,
     text: Vec<u8>,
-    /// Bytes of `text` that were returned.
+    /// Number of bytes of `text` that have already been returned.
     read: usize,
 }
 
@@ -233,15 +237,15 @@ impl<R: Read> Decoded<R> {
         }
     }
 
-    /// Reads and decodes the next part of the source; false at its end.
+    /// Reads and decodes the next part of the source. Returns false at the end.
     fn decode(&mut self) -> io::Result<bool> {
         let Some(decoder) = &mut self.decoder else {
             return Ok(false);
         };
         let raw = self.from.read(&mut self.raw)?;
         self.read = 0;
-        let room = decoder.max_utf8_buffer_length_without_replacement(raw);
-        self.text.resize(room.unwrap_or(usize::MAX), 0);
+        let capacity = decoder.max_utf8_buffer_length_without_replacement(raw);
+        self.text.resize(capacity.unwrap_or(usize::MAX), 0);
         let (result, _, written) =
             decoder.decode_to_utf8_without_replacement(&self.raw[..raw], &mut self.text, raw == 0);
         self.text.truncate(written);

@@ -1,24 +1,26 @@
-//! `strata kv import`: rows of a file as batches of puts.
+//! `strata kv import`: writes the rows of a file as batches of puts.
 //!
-//! Look       Without `--rows` the form of the rows is guessed from the first 64 KiB. A file that another
-//!            form would read differently is refused (`look`).
-//! Read       Rows are parsed one after the other and collected into a batch. A batch is full by rows or
-//!            bytes, and never has a key twice: the parts of a batch are written concurrently, but of two
-//!            rows with one key the later one must win.
-//! Write      Each batch is written before the next one is read. Puts are idempotent, so a batch with
-//!            unknown outcome may be repeated.
-//! Note       After each batch `FILE.strata-import` records how much of the file is written, with a
-//!            checksum. It is synced, then renamed, and removed when the import is complete. If it cannot
-//!            be written, the import goes on without it.
-//! Bad row    The rows before it are written and noted, then the error names its line. A row that the
-//!            store refuses is found by writing its batch row by row.
-//! Resume     The noted part of the file is skipped if its checksum still matches. Otherwise nothing is
-//!            written.
+//! 1. Without `--rows`, the format is detected from the first 64 KiB. A file that would be read
+//!    differently in another format is rejected (`detect`).
+//! 2. Rows are parsed in order and collected into a batch, up to a row and size limit. A batch
+//!    never contains a key twice, because its parts are written concurrently and the later row must
+//!    win.
+//! 3. Each batch is written before the next is read. Puts are idempotent, so a batch with an
+//!    unknown outcome may be retried.
+//! 4. After each batch, the checkpoint file `FILE.strata-import` records how much of the input has
+//!    been written, with a checksum. It is synced and then renamed into place, and is removed when
+//!    the import completes. If it cannot be written, the import continues without it.
+//!
+//! At an invalid row, the preceding rows are written and checkpointed, and the error names the
+//! line. If the store refuses a batch, it is written row by row to find the offending row.
+//!
+//! `--resume` skips the checkpointed part of the file if its checksum still matches. Otherwise
+//! nothing is written.
 
+mod checkpoint;
 mod csv;
+mod detect;
 mod input;
-mod look;
-mod note;
 mod records;
 
 use super::rows::{self, Row};
@@ -27,39 +29,39 @@ use crate::connect::connect;
 use crate::exit::{Failure, Outcome};
 use crate::output;
 use bytes::Bytes;
+use checkpoint::{Checkpoint, Written};
 use indicatif::ProgressBar;
 use input::{Input, Position};
-use note::{Note, Written};
 use records::Records;
 use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet};
 use strata_client::{Error, RawClient};
 
-/// Rows in a batch.
+/// Maximum number of rows in a batch.
 const BATCH_ROWS_MAX: usize = 4096;
-/// Bytes of keys and values after which a batch is full.
+/// A batch is full once its keys and values reach this many bytes.
 const BATCH_BYTES_MAX: usize = 2 << 20;
 
 /// Imports a file.
 pub async fn run(global: &Global, args: &ImportArgs, hex: bool) -> Outcome {
-    let note = Note::beside(&args.file);
-    if args.resume && note.is_none() {
+    let checkpoint = Checkpoint::beside(&args.file);
+    if args.resume && checkpoint.is_none() {
         return Err(Failure::CommandLine(
             "--resume requires a file: a pipe cannot be reread".into(),
         ));
     }
-    let by_name = rows::form_by_name(&args.file);
-    let is_text = matches!(args.rows.or(by_name), Some(Rows::Json | Rows::Csv));
+    let by_extension = rows::format_by_extension(&args.file);
+    let is_text = matches!(args.rows.or(by_extension), Some(Rows::Json | Rows::Csv));
     let mut input = Input::open(&args.file, args.encoding, is_text)?;
-    let mut records = open_records(&mut input, args, by_name)?;
-    if args.rows == Some(Rows::Tsv) && input.is_marked() {
+    let mut records = open_records(&mut input, args, by_extension)?;
+    if args.rows == Some(Rows::Tsv) && input.has_bom() {
         output::note(&format!(
             "{}: it starts with a byte-order mark, which --rows tsv makes part of the first key",
             args.file
         ));
     }
-    let resumed = match &note {
-        Some(note) if args.resume => note.read()?,
+    let resumed = match &checkpoint {
+        Some(checkpoint) if args.resume => checkpoint.read()?,
         _ => Written::default(),
     };
     if resumed != Written::default() {
@@ -68,7 +70,7 @@ pub async fn run(global: &Global, args: &ImportArgs, hex: bool) -> Outcome {
     let client = connect(global).await?;
     let mut import = Import {
         client,
-        note,
+        checkpoint,
         file: args.file.clone(),
         bar: input.bar(),
         written: resumed.clone(),
@@ -77,8 +79,8 @@ pub async fn run(global: &Global, args: &ImportArgs, hex: bool) -> Outcome {
     let result = import.all(&mut input, &mut records, hex).await;
     import.bar.finish_and_clear();
     result?;
-    if let Some(note) = &import.note {
-        note.remove()?;
+    if let Some(checkpoint) = &import.checkpoint {
+        checkpoint.remove()?;
     }
     let rows = import.written.rows - resumed.rows;
     let line = json!({ "rows": rows, "resumed_after_line": resumed.upto.lines });
@@ -89,37 +91,38 @@ pub async fn run(global: &Global, args: &ImportArgs, hex: bool) -> Outcome {
     })
 }
 
-/// Determines the form of the rows, and moves to the first one.
+/// Determines the row format, and advances to the first row.
 fn open_records(
     input: &mut Input,
     args: &ImportArgs,
-    by_name: Option<Rows>,
+    by_extension: Option<Rows>,
 ) -> Result<Records, Failure> {
     let refused = |reason: String| Failure::error(format!("{}: {reason}", args.file));
-    let is_csv_asked = args.columns.is_some() || args.separator.is_some();
+    let has_csv_flags = args.columns.is_some() || args.separator.is_some();
     let (head, is_all) = input.head();
-    let form = match args.rows {
-        // Any bytes are allowed.
+    let row_format = match args.rows {
+        // Explicit TSV may contain any bytes.
         Some(Rows::Tsv) => Rows::Tsv,
-        Some(form) => {
-            look::check_text(head, false).map_err(refused)?;
-            form
+        Some(row_format) => {
+            detect::check_text(head, false).map_err(refused)?;
+            row_format
         }
-        None if is_csv_asked && !matches!(by_name, Some(Rows::Json | Rows::Tsv)) => Rows::Csv,
+        None if has_csv_flags && !matches!(by_extension, Some(Rows::Json | Rows::Tsv)) => Rows::Csv,
         None => {
-            let (form, word) = look::guess(by_name, head, is_all).map_err(refused)?;
-            if let Some(word) = word {
-                output::note(&format!("{}: {word}", args.file));
+            let (row_format, warning) =
+                detect::guess(by_extension, head, is_all).map_err(refused)?;
+            if let Some(warning) = warning {
+                output::note(&format!("{}: {warning}", args.file));
             }
-            form
+            row_format
         }
     };
-    let layout = match form {
+    let layout = match row_format {
         Rows::Csv => {
             let columns = args.columns.clone().unwrap_or_default();
             Some(csv::layout(head, is_all, args.separator, &columns).map_err(refused)?)
         }
-        Rows::Json | Rows::Tsv if is_csv_asked => {
+        Rows::Json | Rows::Tsv if has_csv_flags => {
             return Err(Failure::CommandLine(
                 "--columns and --separator apply only to CSV; add --rows csv".into(),
             ));
@@ -127,10 +130,10 @@ fn open_records(
         Rows::Json | Rows::Tsv => None,
     };
     if args.rows != Some(Rows::Tsv) {
-        input.skip_mark()?;
+        input.skip_bom()?;
     }
     let is_guessed = args.rows.is_none();
-    Records::open(input, form, is_guessed, layout)
+    Records::open(input, row_format, is_guessed, layout)
 }
 
 /// Rows to be written together.
@@ -157,10 +160,10 @@ impl Batch {
 
 struct Import {
     client: RawClient,
-    note: Option<Note>,
+    checkpoint: Option<Checkpoint>,
     file: String,
     bar: ProgressBar,
-    /// The part of the file that is written and noted.
+    /// The part of the file that has been written and checkpointed.
     written: Written,
     batch: Batch,
 }
@@ -186,7 +189,7 @@ impl Import {
         self.write(before).await
     }
 
-    /// Writes the batch, whose rows end at the position `upto`, and notes that.
+    /// Writes the batch, whose rows end at position `upto`, and saves a checkpoint.
     async fn write(&mut self, upto: Position) -> Outcome {
         let batch = std::mem::take(&mut self.batch);
         let mut by_ttl: BTreeMap<u64, Vec<(Bytes, Bytes)>> = BTreeMap::new();
@@ -226,33 +229,37 @@ impl Import {
         Err(Failure::error(format!(
             "{}: the store rejected a batch, but accepted each of its rows individually{}",
             self.file,
-            self.way_on("run")
+            self.resume_hint("run")
         )))
     }
 
-    /// Notes the written part. If that fails, as in a read-only folder, the import goes on without a note.
+    /// Saves a checkpoint. If that fails, for example in a read-only directory, the import
+    /// continues without checkpoints.
     fn save(&mut self) {
-        let Some(note) = &self.note else { return };
-        if let Err(error) = note.write(&self.written) {
+        let Some(checkpoint) = &self.checkpoint else {
+            return;
+        };
+        if let Err(error) = checkpoint.write(&self.written) {
             self.bar.suspend(|| {
                 output::note(&format!(
                     "{}: cannot save the import progress ({error}), so --resume will not work",
                     self.file
                 ));
             });
-            // An outdated note would make `--resume` repeat rows.
-            let _ = note.remove();
-            self.note = None;
+            // A stale checkpoint would make `--resume` repeat rows.
+            let _ = checkpoint.remove();
+            self.checkpoint = None;
         }
     }
 
-    /// `rows`: number of rows before the bad one, all written.
+    /// Builds the error for an invalid row. `rows` is the number of rows before it, all of which
+    /// were written.
     fn bad_row(&self, line: u64, reason: &str, rows: u64) -> Failure {
         Failure::error(format!(
             "{} line {line}: {reason}; written before it: {}{}",
             self.file,
             output::count(rows, "row"),
-            self.way_on("fix the line and run")
+            self.resume_hint("fix the line and run")
         ))
     }
 
@@ -261,12 +268,12 @@ impl Import {
             "{}: {error}; the first {} lines were written, and some later ones may have been{}",
             self.file,
             self.written.upto.lines,
-            self.way_on("run")
+            self.resume_hint("run")
         ))
     }
 
-    fn way_on(&self, what: &str) -> String {
-        match &self.note {
+    fn resume_hint(&self, what: &str) -> String {
+        match &self.checkpoint {
             Some(_) => format!("; {what} again with --resume"),
             None => String::new(),
         }

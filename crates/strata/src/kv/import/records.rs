@@ -1,43 +1,44 @@
 //! Reads rows from an input, each with the number of its first line.
 
 use super::csv::{CsvRows, Layout};
+use super::detect;
 use super::input::Input;
-use super::look;
 use crate::args::Rows;
 use crate::exit::Failure;
 use crate::kv::rows::{self, Row};
 
-/// Most bytes of a row in the file. Even the largest value with every byte escaped is shorter.
+/// Maximum size of a row in the file. It fits the largest allowed value, even with every byte
+/// escaped.
 const ROW_BYTES_MAX: usize = 64 << 20;
 
 /// The number of a row's first line, and the row or the reason why it is invalid.
 pub type Found = (u64, Result<Row, String>);
 
-/// Takes the rows of a file that is written in one form.
+/// A row reader for one of the formats.
 pub enum Records {
     Tsv {
-        /// The form was guessed, not given.
+        /// Whether the format was detected rather than specified.
         is_guessed: bool,
     },
     Json {
-        /// The rows stand in one array.
+        /// Whether the rows are enclosed in an array.
         in_array: bool,
     },
     Csv(Box<CsvRows>),
 }
 
 impl Records {
-    /// Begins before the first row. CSV needs its layout.
+    /// Creates a reader that is positioned before the first row. CSV requires `layout`.
     ///
     /// # Errors
-    /// The input cannot be read.
+    /// If the input cannot be read.
     pub fn open(
         input: &mut Input,
-        form: Rows,
+        row_format: Rows,
         is_guessed: bool,
         layout: Option<Layout>,
     ) -> Result<Self, Failure> {
-        Ok(match (form, layout) {
+        Ok(match (row_format, layout) {
             (Rows::Csv, Some(layout)) => Records::Csv(Box::new(CsvRows::open(input, layout)?)),
             (Rows::Json, _) => {
                 let in_array = next_visible(input)? == Some(b'[');
@@ -50,10 +51,10 @@ impl Records {
         })
     }
 
-    /// The next row; `None` at the end.
+    /// Returns the next row, or `None` at the end of the input.
     ///
     /// # Errors
-    /// The input cannot be read.
+    /// If the input cannot be read.
     pub fn next(&mut self, input: &mut Input, hex: bool) -> Result<Option<Found>, Failure> {
         match self {
             Records::Tsv { is_guessed } => next_tsv(input, *is_guessed, hex),
@@ -71,11 +72,11 @@ fn next_tsv(input: &mut Input, is_guessed: bool, hex: bool) -> Result<Option<Fou
         };
         match line {
             Ok(line) if rows::is_blank(&line) => {}
-            Ok(line) if is_guessed && !hex && look::has_path(&line) => {
-                let reason = format!("it {}; use --rows csv or --rows tsv", look::PATH);
+            Ok(line) if is_guessed && !hex && detect::has_path(&line) => {
+                let reason = format!("it {}; use --rows csv or --rows tsv", detect::PATH);
                 return Ok(Some((number, Err(reason))));
             }
-            // An export has all other bytes as escapes.
+            // An export escapes all bytes that are not valid UTF-8.
             Ok(line) if is_guessed && !hex && std::str::from_utf8(&line).is_err() => {
                 let reason = "it is not UTF-8 text; specify --encoding, or --rows tsv for bytes";
                 return Ok(Some((number, Err(reason.into()))));
@@ -86,21 +87,21 @@ fn next_tsv(input: &mut Input, is_guessed: bool, hex: bool) -> Result<Option<Fou
     }
 }
 
-/// A line without its end; `None` behind the last one.
+/// Consumes a line and returns it without its line ending. Returns `None` at the end of the input.
 fn take_line(input: &mut Input) -> Result<Option<Result<Vec<u8>, String>>, Failure> {
     let mut line = Vec::new();
     loop {
-        let there = input.fill()?;
-        if there.is_empty() {
+        let buffered = input.fill()?;
+        if buffered.is_empty() {
             let is_none = line.is_empty();
             if line.ends_with(b"\r") {
                 line.pop();
             }
             return Ok((!is_none).then_some(Ok(line)));
         }
-        let end = there.iter().position(|byte| *byte == b'\n');
-        let count = end.map_or(there.len(), |end| end + 1);
-        line.extend_from_slice(&there[..count]);
+        let end = buffered.iter().position(|byte| *byte == b'\n');
+        let count = end.map_or(buffered.len(), |end| end + 1);
+        line.extend_from_slice(&buffered[..count]);
         input.take(count)?;
         if end.is_some() {
             line.pop();
@@ -119,14 +120,14 @@ fn too_long() -> String {
     format!("longer than {ROW_BYTES_MAX} bytes; check the file format")
 }
 
-/// The next byte that is neither white space nor a comma, without taking it.
+/// Skips whitespace and commas, and returns the next byte without consuming it.
 fn next_visible(input: &mut Input) -> Result<Option<u8>, Failure> {
     loop {
-        let there = input.fill()?;
+        let buffered = input.fill()?;
         let is_between = |byte: &&u8| byte.is_ascii_whitespace() || **byte == b',';
-        let between = there.iter().take_while(is_between).count();
-        let found = there.get(between).copied();
-        let at_end = there.is_empty();
+        let between = buffered.iter().take_while(is_between).count();
+        let found = buffered.get(between).copied();
+        let at_end = buffered.is_empty();
         input.take(between)?;
         if found.is_some() || at_end {
             return Ok(found);
@@ -134,7 +135,8 @@ fn next_visible(input: &mut Input) -> Result<Option<u8>, Failure> {
     }
 }
 
-/// Reads an object. Objects may span lines and share them.
+/// Reads the next JSON object. An object may span several lines, and a line may hold several
+/// objects.
 fn next_json(input: &mut Input, in_array: bool, hex: bool) -> Result<Option<Found>, Failure> {
     let first = next_visible(input)?;
     let line = input.line();
@@ -146,9 +148,9 @@ fn next_json(input: &mut Input, in_array: bool, hex: bool) -> Result<Option<Foun
         None => Ok(None),
         Some(b']') if in_array => {
             input.take(1)?;
-            let behind = next_visible(input)?;
+            let after = next_visible(input)?;
             let reason = || "unexpected data after the array of rows".to_owned();
-            Ok(behind.map(|_| (input.line(), Err(reason()))))
+            Ok(after.map(|_| (input.line(), Err(reason()))))
         }
         Some(_) => {
             let row = take_object(input)?;
@@ -161,23 +163,24 @@ fn next_json(input: &mut Input, in_array: bool, hex: bool) -> Result<Option<Foun
     }
 }
 
-/// Takes the end of the line if only white space is left before it, so that the position counts the line as
-/// done.
+/// Consumes the rest of the line if it has only whitespace and commas, so that the position counts
+/// the line as complete.
 fn take_line_end(input: &mut Input) -> Result<(), Failure> {
     loop {
-        let there = input.fill()?;
+        let buffered = input.fill()?;
         let is_blank = |byte: &&u8| matches!(byte, b' ' | b'\t' | b'\r' | b',');
-        let blank = there.iter().take_while(is_blank).count();
-        match there.get(blank) {
+        let blank = buffered.iter().take_while(is_blank).count();
+        match buffered.get(blank) {
             Some(b'\n') => return input.take(blank + 1),
             Some(_) => return Ok(()),
-            None if there.is_empty() => return Ok(()),
+            None if buffered.is_empty() => return Ok(()),
             None => input.take(blank)?,
         }
     }
 }
 
-/// Takes an object from its first brace to its last, or a line if there is no object.
+/// Consumes a JSON object up to its closing brace, or one line if the input does not start with a
+/// brace.
 fn take_object(input: &mut Input) -> Result<Result<Vec<u8>, String>, Failure> {
     if input.fill()?.first() != Some(&b'{') {
         return Ok(take_line(input)?.unwrap_or(Ok(Vec::new())));
@@ -185,8 +188,8 @@ fn take_object(input: &mut Input) -> Result<Result<Vec<u8>, String>, Failure> {
     let mut text = Vec::new();
     let (mut depth, mut in_string, mut escaped) = (0_u32, false, false);
     loop {
-        let there = input.fill()?;
-        if there.is_empty() {
+        let buffered = input.fill()?;
+        if buffered.is_empty() {
             return Ok(Ok(text));
         }
         let mut ends = |byte: &u8| {
@@ -200,9 +203,9 @@ fn take_object(input: &mut Input) -> Result<Result<Vec<u8>, String>, Failure> {
             }
             depth == 0
         };
-        let end = there.iter().position(&mut ends);
-        let count = end.map_or(there.len(), |end| end + 1);
-        text.extend_from_slice(&there[..count]);
+        let end = buffered.iter().position(&mut ends);
+        let count = end.map_or(buffered.len(), |end| end + 1);
+        text.extend_from_slice(&buffered[..count]);
         input.take(count)?;
         if end.is_some() {
             return Ok(Ok(text));

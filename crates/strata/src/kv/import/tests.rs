@@ -1,4 +1,4 @@
-//! Imports of files as programs save them, and of damaged ones.
+//! Tests importing files as other programs save them, and corrupt files.
 
 use super::*;
 use crate::args::{Cli, Command, KvArgs, KvCommand};
@@ -15,7 +15,7 @@ fn row(key: &'static str, value: usize) -> Row {
 }
 
 #[test]
-fn a_batch_ends_before_a_key_that_it_holds() {
+fn batch_is_full_at_a_duplicate_key_or_the_size_limit() {
     let mut batch = Batch::default();
     assert!(!batch.is_full_for(&row("a", 1)));
     batch.push(1, row("a", 1));
@@ -25,8 +25,8 @@ fn a_batch_ends_before_a_key_that_it_holds() {
     assert!(batch.is_full_for(&row("c", 1)));
 }
 
-/// All rows of a file, as `line: key=value/ttl` or with what is wrong, and the position behind each
-/// good one.
+/// Returns each row of a file as `line: key=value/ttl` or as its error, with the position after
+/// each valid row.
 fn rows_of(
     name: &str,
     content: &[u8],
@@ -36,16 +36,16 @@ fn rows_of(
     let words = [&["strata", "kv", "import", name], args].concat();
     let command = Cli::try_parse_from(words).unwrap().command;
     let Command::Kv(KvArgs { hex, command }) = command else {
-        unreachable!("a word of kv")
+        unreachable!("expected a kv command")
     };
     let KvCommand::Import(args) = command else {
-        unreachable!("an import")
+        unreachable!("expected an import")
     };
-    let by_name = rows::form_by_name(name);
-    let is_text = matches!(args.rows.or(by_name), Some(Rows::Json | Rows::Csv));
+    let by_extension = rows::format_by_extension(name);
+    let is_text = matches!(args.rows.or(by_extension), Some(Rows::Json | Rows::Csv));
     let from = Box::new(Cursor::new(content.to_vec()));
     let mut input = Input::new(name, from, None, args.encoding, is_text)?;
-    let mut records = open_records(&mut input, &args, by_name)?;
+    let mut records = open_records(&mut input, &args, by_extension)?;
     if *upto != Position::default() {
         input.skip_to(upto)?;
     }
@@ -76,28 +76,24 @@ fn message(failure: Failure) -> String {
 
 fn imported(name: &str, content: &[u8], args: &[&str]) -> Result<Vec<String>, String> {
     let rows = rows_of(name, content, args, &Position::default()).map_err(message)?;
-    // An import that resumes behind a row finds the following ones.
-    for (place, (_, upto)) in rows.iter().enumerate() {
+    // Resuming after any row must yield exactly the remaining rows.
+    for (index, (_, upto)) in rows.iter().enumerate() {
         let Some(upto) = upto else { continue };
         let rest = rows_of(name, content, args, upto).map_err(message)?;
-        assert_eq!(
-            rest,
-            rows[place + 1..],
-            "{name} {args:?} behind row {place}"
-        );
+        assert_eq!(rest, rows[index + 1..], "{name} {args:?} after row {index}");
     }
     Ok(rows.into_iter().map(|(row, _)| row).collect())
 }
 
 #[test]
-fn rows_as_people_save_them() {
+fn common_file_formats_and_encodings_are_imported() {
     let ab = ["1: a=1/0", "2: b=2/0"];
     let utf16 = |text: &str, mark: bool| -> Vec<u8> {
         let mark = mark.then_some(0xfeff);
         let units = mark.into_iter().chain(text.encode_utf16());
         units.flat_map(u16::to_le_bytes).collect()
     };
-    /// Name, content, flags, rows.
+    /// File name, content, flags and expected rows.
     type Case<'a> = (&'a str, &'a [u8], &'a [&'a str], &'a [&'a str]);
     let tests: &[Case<'_>] = &[
         ("a.tsv", b"a\t1\nb\t2", &[], &ab),
@@ -196,8 +192,8 @@ fn rows_as_people_save_them() {
 }
 
 #[test]
-fn bad_input_import_says_what_is_wrong() {
-    // The first byte that is not UTF-8 is behind the inspected head.
+fn bad_input_import_reports_the_reason() {
+    // The first invalid UTF-8 byte comes after the inspected head.
     let long = [b"a\t", &[b'1'; 8000][..], b"\n"].concat();
     let late = [&long.repeat(10)[..], b"gr\xfcn\t1\n"].concat();
     for (name, content, args, words) in [
@@ -281,7 +277,7 @@ fn bad_input_import_says_what_is_wrong() {
 }
 
 #[test]
-fn noted_rows_are_skipped_only_if_they_are_the_same() {
+fn resume_skips_imported_rows_only_if_they_are_unchanged() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("rows.tsv");
     let name = path.to_str().unwrap();
@@ -293,36 +289,37 @@ fn noted_rows_are_skipped_only_if_they_are_the_same() {
         rows: 1,
         upto: rows[0].1.clone().unwrap(),
     };
-    let note = Note::beside(name).unwrap();
-    assert_eq!(note.read().unwrap(), Written::default());
-    note.write(&written).unwrap();
-    assert_eq!(note.read().unwrap(), written);
-    // As version 0.1.0 noted it.
-    let noted = std::fs::read_to_string(format!("{name}.strata-import")).unwrap();
+    let checkpoint = Checkpoint::beside(name).unwrap();
+    assert_eq!(checkpoint.read().unwrap(), Written::default());
+    checkpoint.write(&written).unwrap();
+    assert_eq!(checkpoint.read().unwrap(), written);
+    // Also test the checkpoint format of version 0.1.0, which has no byte offset.
+    let saved = std::fs::read_to_string(format!("{name}.strata-import")).unwrap();
     let crc32 = written.upto.crc32;
-    assert!(noted.contains(&format!("\"crc32\":{crc32}")), "{noted}");
+    assert!(saved.contains(&format!("\"crc32\":{crc32}")), "{saved}");
     let older = format!("{{\"lines\": 1, \"rows\": 1, \"crc32\": {crc32}}}");
     std::fs::write(format!("{name}.strata-import"), older).unwrap();
-    let older = note.read().unwrap();
-    for noted in [&written, &older] {
-        let rest = rows_of(name, content, &[], &noted.upto)
+    let older = checkpoint.read().unwrap();
+    for saved in [&written, &older] {
+        let rest = rows_of(name, content, &[], &saved.upto)
             .map_err(message)
             .unwrap();
         assert_eq!(rest, rows[1..]);
         for changed in [&b"x\t1\r\n\nb\t2"[..], b"a\t1"] {
             assert!(
-                rows_of(name, changed, &[], &noted.upto).is_err(),
+                rows_of(name, changed, &[], &saved.upto).is_err(),
                 "{changed:?}"
             );
         }
     }
-    note.remove().unwrap();
-    note.remove().unwrap();
+    checkpoint.remove().unwrap();
+    checkpoint.remove().unwrap();
 }
 
-/// Damaged files of all forms: rows or a reason, and every row behind which an import may go on.
+/// A corrupt file in any format must yield rows or an error, and must be resumable after every
+/// valid row.
 #[test]
-fn fuzz_files_of_rows() {
+fn fuzz_import_files() {
     let corpus: [(&str, &[u8], &[&str]); 6] = [
         ("a.tsv", b"a\t1\t60\r\nb\\x00\t\"2\"\n", &[]),
         ("a", b"\xef\xbb\xbfa\t1\n{b}\t2", &["--rows", "tsv"]),
@@ -343,7 +340,7 @@ fn fuzz_files_of_rows() {
             &["--encoding", "utf-16"],
         ),
     ];
-    let (mut taken, mut refused) = (0, 0);
+    let (mut accepted, mut refused) = (0, 0);
     strata_fuzz::run("files of rows", 5_000, |mutator| {
         let (name, content, args) = *mutator.pick(&corpus);
         let content = match mutator.one_in(8) {
@@ -351,7 +348,7 @@ fn fuzz_files_of_rows() {
             false => mutator.bytes(content),
         };
         match imported(name, &content, args) {
-            Ok(_) => taken += 1,
+            Ok(_) => accepted += 1,
             Err(reason) => {
                 refused += 1;
                 assert!(!reason.is_empty());
@@ -360,13 +357,13 @@ fn fuzz_files_of_rows() {
     });
     if strata_fuzz::is_whole_run() {
         assert!(
-            taken > 500 && refused > 500,
-            "{taken} taken, {refused} refused"
+            accepted > 500 && refused > 500,
+            "{accepted} accepted, {refused} refused"
         );
     }
 }
 
-/// A source of which every other read is interrupted by a signal.
+/// A reader for which every second read is interrupted by a signal.
 struct Interrupted {
     from: Cursor<Vec<u8>>,
     is_next: bool,
@@ -383,7 +380,7 @@ impl std::io::Read for Interrupted {
 }
 
 #[test]
-fn reads_that_are_interrupted_lose_and_repeat_nothing() {
+fn interrupted_reads_neither_lose_nor_repeat_data() {
     let text: String = (0..200_000).map(|n| format!("key-{n}\t{n}\n")).collect();
     for encoding in [None, Some(encoding_rs::WINDOWS_1252)] {
         let from = Interrupted {
@@ -394,12 +391,12 @@ fn reads_that_are_interrupted_lose_and_repeat_nothing() {
         let mut input = input.map_err(message).unwrap();
         let mut read = Vec::new();
         loop {
-            let there = input.fill().map_err(message).unwrap().to_vec();
-            if there.is_empty() {
+            let buffered = input.fill().map_err(message).unwrap().to_vec();
+            if buffered.is_empty() {
                 break;
             }
-            input.take(there.len()).map_err(message).unwrap();
-            read.extend(there);
+            input.take(buffered.len()).map_err(message).unwrap();
+            read.extend(buffered);
         }
         let is_whole = read == text.as_bytes();
         assert!(is_whole, "{} of {} bytes", read.len(), text.len());

@@ -1,4 +1,4 @@
-//! Words, rows and pages of any content where the command line reads them.
+//! Fuzzes the parsers for arguments, import rows and transaction scripts.
 
 use bytes::Bytes;
 use clap::Parser;
@@ -10,7 +10,7 @@ use crate::text;
 use crate::txn::script::{self, Operation};
 
 #[test]
-fn fuzz_rows_of_an_import() {
+fn fuzz_import_rows() {
     let corpus = [
         r#"{"key": "k", "value": "v", "ttl": 60}"#,
         r#"{"key": {"hex": "00ff"}, "value": {"hex": ""}}"#,
@@ -18,7 +18,7 @@ fn fuzz_rows_of_an_import() {
         "k\\x00\\t\\\\\tv\\n",
         "6b\t76",
     ];
-    let (mut taken, mut refused) = (0, 0);
+    let (mut accepted, mut refused) = (0, 0);
     run("rows", 10_000, |mutator| {
         let line = mutator.pick(&corpus).as_bytes();
         let line = if mutator.one_in(6) {
@@ -27,15 +27,16 @@ fn fuzz_rows_of_an_import() {
         } else {
             mutator.bytes(line)
         };
-        let forms: [(Rows, rows::Parse); 2] =
+        let row_formats: [(Rows, rows::Parse); 2] =
             [(Rows::Json, rows::parse_json), (Rows::Tsv, rows::parse_tsv)];
-        for (form, parse) in forms {
+        for (row_format, parse) in row_formats {
             for hex in [false, true] {
                 match parse(&line, hex) {
                     Ok(row) => {
-                        taken += 1;
+                        accepted += 1;
                         assert!(!row.key.is_empty());
-                        let written = rows::write(&row, form, hex).expect("a form for all bytes");
+                        let written = rows::write(&row, row_format, hex)
+                            .expect("the format accepts any bytes");
                         let body = written.strip_suffix('\n').expect("a row ends its line");
                         assert_eq!(parse(body.as_bytes(), hex), Ok(row));
                     }
@@ -46,22 +47,23 @@ fn fuzz_rows_of_an_import() {
                 }
             }
         }
-        // What is written comes back, whatever it holds.
+        // Any row must round-trip, whatever bytes it contains.
         let row = Row {
             key: Bytes::from([&b"k"[..], &mutator.noise(20)].concat()),
             value: mutator.noise(20).into(),
             ttl_seconds: mutator.number(),
         };
-        for (form, parse) in forms {
-            let written = rows::write(&row, form, false).expect("a form for all bytes");
+        for (row_format, parse) in row_formats {
+            let written =
+                rows::write(&row, row_format, false).expect("the format accepts any bytes");
             let body = written.trim_end_matches('\n').as_bytes();
             assert_eq!(parse(body, false).as_ref(), Ok(&row), "{written:?}");
         }
     });
     if strata_fuzz::is_whole_run() {
         assert!(
-            taken > 2_000 && refused > 3_000,
-            "{taken} taken, {refused} refused"
+            accepted > 2_000 && refused > 3_000,
+            "{accepted} accepted, {refused} refused"
         );
     }
 }
@@ -73,14 +75,14 @@ fn fuzz_transaction_scripts() {
         "# comment\nput \"a b\" \"\"\r\ndelete \\x00\\t\n",
         "scan 61 7a 10\nscan\nput 6b 00ff",
     ];
-    let (mut taken, mut refused) = (0, 0);
+    let (mut accepted, mut refused) = (0, 0);
     run("scripts", 10_000, |mutator| {
         let input = mutator.pick(&corpus).as_bytes();
         let input = mutator.bytes(input);
         for hex in [false, true] {
             match script::parse(&input, hex) {
                 Ok(operations) => {
-                    taken += 1;
+                    accepted += 1;
                     assert!(!operations.is_empty());
                 }
                 Err(reason) => {
@@ -90,7 +92,7 @@ fn fuzz_transaction_scripts() {
                 }
             }
         }
-        // Whatever a scan prints can be written back.
+        // Anything that a scan prints can be used as input to a put.
         let key = [&b"k"[..], &mutator.noise(20)].concat();
         let value = mutator.noise(20);
         let quoted = |bytes| format!("\"{}\"", text::escape(bytes).replace('"', "\\x22"));
@@ -100,14 +102,14 @@ fn fuzz_transaction_scripts() {
     });
     if strata_fuzz::is_whole_run() {
         assert!(
-            taken > 500 && refused > 3_000,
-            "{taken} taken, {refused} refused"
+            accepted > 500 && refused > 3_000,
+            "{accepted} accepted, {refused} refused"
         );
     }
 }
 
 #[test]
-fn fuzz_words_in_hexadecimal() {
+fn fuzz_hexadecimal_arguments() {
     run("hexadecimal", 20_000, |mutator| {
         let bytes = mutator.noise(12);
         let digits = hex::encode(&bytes);
@@ -120,7 +122,7 @@ fn fuzz_words_in_hexadecimal() {
     });
 }
 
-/// Words of a command line with damage in any of them: a command, or a refusal.
+/// A command line with corrupt arguments must either parse or be rejected with a message.
 #[test]
 fn fuzz_command_lines() {
     let lines: [&[&str]; 7] = [
@@ -160,7 +162,7 @@ fn fuzz_command_lines() {
         &["region", "transfer-leader", "2", "--to", "3"],
         &["region", "split", "2", "--key", "m", "--key", "p"],
     ];
-    let (mut taken, mut refused) = (0, 0);
+    let (mut accepted, mut refused) = (0, 0);
     run("command lines", 1_500, |mutator| {
         let mut words: Vec<String> = mutator.pick(&lines).iter().map(|w| (*w).into()).collect();
         for _ in 0..1 + mutator.number() % 2 {
@@ -173,10 +175,10 @@ fn fuzz_command_lines() {
         words.insert(0, "strata".to_owned());
         match Cli::try_parse_from(&words) {
             Ok(cli) => {
-                taken += 1;
+                accepted += 1;
                 let timeout = cli.global.timeout;
                 assert!(timeout > 0.0 && timeout <= 86_400.0, "{words:?}");
-                // No setting of the client overflows.
+                // Deriving the client options must not overflow.
                 let options = crate::connect::options(&cli.global);
                 assert!(
                     options.attempt_timeout <= options.operation_timeout,
@@ -191,8 +193,8 @@ fn fuzz_command_lines() {
     });
     if strata_fuzz::is_whole_run() {
         assert!(
-            taken > 50 && refused > 200,
-            "{taken} taken, {refused} refused"
+            accepted > 50 && refused > 200,
+            "{accepted} accepted, {refused} refused"
         );
     }
 }

@@ -1,4 +1,4 @@
-//! The progress of an import, in a file next to the imported one.
+//! Saves the progress of an import in a checkpoint file next to the input.
 
 use super::input::Position;
 use crate::exit::{Failure, Outcome};
@@ -8,31 +8,31 @@ use std::fs::File;
 use std::io::{self, Write};
 use std::path::PathBuf;
 
-/// The part of a file that is written.
+/// The part of the input that has been written.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Written {
-    /// Rows.
+    /// Number of rows written.
     pub rows: u64,
-    /// The end of the last one.
+    /// The position after the last row written.
     #[serde(flatten)]
     pub upto: Position,
 }
 
-/// The file with the progress of an import.
-pub struct Note {
+/// The checkpoint file of an import.
+pub struct Checkpoint {
     path: PathBuf,
 }
 
-impl Note {
-    /// The note of a file; stdin and pipes have none.
+impl Checkpoint {
+    /// Returns the checkpoint for a file, or `None` for stdin and pipes.
     pub fn beside(file: &str) -> Option<Self> {
-        let is_pipe = std::fs::metadata(file).is_ok_and(|there| !there.is_file());
+        let is_pipe = std::fs::metadata(file).is_ok_and(|metadata| !metadata.is_file());
         (file != "-" && !is_pipe).then(|| Self {
             path: PathBuf::from(format!("{file}.strata-import")),
         })
     }
 
-    /// The noted progress; the default if there is no note.
+    /// Reads the saved progress. Returns the default if there is no checkpoint file.
     pub fn read(&self) -> Result<Written, Failure> {
         let text = match std::fs::read(&self.path) {
             Ok(text) => text,
@@ -49,10 +49,10 @@ impl Note {
         })
     }
 
-    /// Writes and syncs the note.
+    /// Writes and syncs the checkpoint.
     ///
     /// # Errors
-    /// The folder cannot be written.
+    /// If the directory is not writable.
     pub fn write(&self, written: &Written) -> io::Result<()> {
         let temporary = self.path.with_extension("strata-import.tmp");
         let mut file = File::create(&temporary)?;
@@ -62,10 +62,10 @@ impl Note {
         crate::output_file::sync_directory_of(&self.path)
     }
 
-    /// Removes the note, if there is one.
+    /// Removes the checkpoint file, if there is one.
     ///
     /// # Errors
-    /// When it cannot be removed.
+    /// If the file cannot be removed.
     pub fn remove(&self) -> Outcome {
         match std::fs::remove_file(&self.path) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => {

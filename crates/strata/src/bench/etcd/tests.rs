@@ -1,7 +1,9 @@
-//! The client against a server that answers Put and Range from a map, in etcd's words.
+//! Tests the messages, and the client against a fake etcd server that serves Put and Range
+//! from a map.
 
 use super::*;
 use parking_lot::Mutex;
+use prost::Message;
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::future::Future;
@@ -11,11 +13,11 @@ use tonic::codegen::Service;
 use tonic::codegen::http;
 use tonic::server::NamedService;
 
-/// What the servers of a test share.
+/// State shared by the servers of one test.
 #[derive(Default)]
 struct State {
     pairs: BTreeMap<Bytes, Bytes>,
-    /// Requests that are refused before others are served.
+    /// Number of requests to refuse before serving any.
     refuse: usize,
     served: usize,
 }
@@ -23,7 +25,7 @@ struct State {
 #[derive(Clone, Default)]
 struct Fake(Arc<Mutex<State>>);
 
-type Answer<T> = Pin<Box<dyn Future<Output = Result<T, Infallible>> + Send>>;
+type BoxedFuture<T> = Pin<Box<dyn Future<Output = Result<T, Infallible>> + Send>>;
 
 impl Fake {
     fn admit(&self) -> Result<(), Status> {
@@ -71,7 +73,7 @@ impl tonic::server::UnaryService<RangeRequest> for Fake {
 impl Service<http::Request<tonic::body::Body>> for Fake {
     type Response = http::Response<tonic::body::Body>;
     type Error = Infallible;
-    type Future = Answer<Self::Response>;
+    type Future = BoxedFuture<Self::Response>;
 
     fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
         Poll::Ready(Ok(()))
@@ -99,7 +101,7 @@ impl NamedService for Fake {
     const NAME: &'static str = "etcdserverpb.KV";
 }
 
-/// A server on a port of its own, and the place where it listens.
+/// Starts a server on a free port and returns its address.
 async fn serve(fake: Fake) -> String {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
@@ -141,7 +143,7 @@ async fn values_are_written_and_read_over_all_endpoints() {
 }
 
 #[tokio::test]
-async fn a_refused_request_is_repeated_until_its_time_is_over() {
+async fn refused_request_is_retried_until_it_times_out() {
     let fake = Fake::default();
     let endpoints = [serve(fake.clone()).await];
     let client = EtcdClient::new(&endpoints, options(60_000)).unwrap();
@@ -155,4 +157,25 @@ async fn a_refused_request_is_repeated_until_its_time_is_over() {
     assert!(error.contains("leader changed"), "{error}");
     let wrong = EtcdClient::new(&["no endpoint".to_string()], options(50));
     assert!(matches!(wrong, Err(Failure::CommandLine(_))));
+}
+
+/// The expected bytes are the output of `protoc --encode` with etcd's own definitions.
+#[test]
+fn messages_use_the_field_numbers_of_etcd() {
+    let put = PutRequest {
+        key: Bytes::from_static(b"k"),
+        value: Bytes::from_static(b"v"),
+    };
+    assert_eq!(put.encode_to_vec(), b"\x0a\x01k\x12\x01v");
+    let range = RangeRequest {
+        key: Bytes::from_static(b"k"),
+    };
+    assert_eq!(range.encode_to_vec(), b"\x0a\x01k");
+    // A header with a revision, one pair with its revisions, version and value, and a count.
+    let response = b"\x0a\x02\x18\x07\x12\x0c\x0a\x01k\x10\x02\x18\x03\x20\x01\x2a\x01v\x20\x01";
+    let response = RangeResponse::decode(&response[..]).unwrap();
+    assert_eq!(response.kvs.len(), 1);
+    assert_eq!(response.kvs[0].key, "k");
+    assert_eq!(response.kvs[0].value, "v");
+    assert_eq!(response.kvs[0].mod_revision, 3);
 }

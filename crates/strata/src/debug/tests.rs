@@ -1,4 +1,5 @@
-//! `strata debug` on engines with damaged records: each command succeeds or prints one line.
+//! Runs `strata debug` on engines with corrupt records. Each command must succeed or print a
+//! one-line error.
 
 use bytes::Bytes;
 use clap::Parser;
@@ -18,7 +19,7 @@ use strata_storage::{
     write_region_state,
 };
 
-use super::look;
+use super::print_records;
 use crate::args::{Cli, Command, DebugArgs, DebugCommand, RecordsCommand};
 use crate::exit::Failure;
 
@@ -64,7 +65,8 @@ fn entry(index: u64) -> Entry {
     }
 }
 
-/// The records of a healthy store with three regions, as batches for the kv and the raft engine.
+/// Returns the records of a healthy store with three regions, as batches for the data engine and
+/// the Raft engine.
 fn healthy() -> [WriteBatch; 2] {
     let (mut kv, mut raft) = (WriteBatch::new(), WriteBatch::new());
     for id in REGIONS {
@@ -107,7 +109,7 @@ fn healthy() -> [WriteBatch; 2] {
     [kv, raft]
 }
 
-/// Every record of an engine.
+/// Returns every record in the given column families.
 fn records(engine: &impl ReadView, families: &[Cf]) -> Vec<(Cf, Vec<u8>, Vec<u8>)> {
     let mut found = Vec::new();
     for cf in families {
@@ -121,13 +123,14 @@ fn records(engine: &impl ReadView, families: &[Cf]) -> Vec<(Cf, Vec<u8>, Vec<u8>
     found
 }
 
-/// Damages a stored record. Sometimes its checksum is corrected, so that the checks after it are reached.
+/// Corrupts a stored record. Sometimes recomputes its checksum, so that later checks are reached
+/// too.
 fn damaged(mutator: &mut Mutator, key: &[u8], stored: &[u8]) -> Vec<u8> {
     let bytes = mutator.message(stored);
     if mutator.one_in(3) {
         return bytes;
     }
-    // The checksum of a state record stands behind it.
+    // A state record ends with its checksum.
     match stored.split_last_chunk::<4>() {
         Some((body, _)) => with_checksum(key, &mutator.message(body)),
         None => bytes,
@@ -141,7 +144,7 @@ fn with_checksum(key: &[u8], body: &[u8]) -> Vec<u8> {
     [body, &hasher.finalize().to_be_bytes()].concat()
 }
 
-/// Puts one to three damaged records, sometimes under a damaged key.
+/// Corrupts or deletes one to three records. Sometimes the key is corrupted too.
 fn damage(mutator: &mut Mutator, engines: &Engines<impl Engine>) {
     let kv = records(&engines.kv, &[Cf::Raft, Cf::Raw]);
     let raft = records(&engines.raft, &[Cf::RaftLog]);
@@ -162,7 +165,7 @@ fn damage(mutator: &mut Mutator, engines: &Engines<impl Engine>) {
     }
 }
 
-/// Either engine.
+/// An object-safe way to write to either engine.
 trait WriteOne {
     fn write_one(&self, batch: &WriteBatch);
 }
@@ -173,7 +176,7 @@ impl<E: Engine> WriteOne for E {
     }
 }
 
-const LOOKS: [&str; 15] = [
+const COMMANDS: [&str; 15] = [
     "raft-log --region 7",
     "raft-log --region 18446744073709551615 --hex --format json",
     "raft-log --region 1 --from 7 --limit 1",
@@ -191,38 +194,38 @@ const LOOKS: [&str; 15] = [
     "checksum --region 7",
 ];
 
-fn parse(words: &str) -> (crate::args::Global, crate::args::DebugArgs) {
-    let words = format!("strata debug {words}");
-    let cli = Cli::try_parse_from(words.split(' ')).unwrap();
+fn parse(args_text: &str) -> (crate::args::Global, crate::args::DebugArgs) {
+    let args_text = format!("strata debug {args_text}");
+    let cli = Cli::try_parse_from(args_text.split(' ')).unwrap();
     match cli.command {
         Command::Debug(args) => (cli.global, args),
-        _ => panic!("{words} is another command"),
+        _ => panic!("{args_text} is another command"),
     }
 }
 
-/// Runs a command on engines without a folder.
-fn look_of(args: DebugArgs) -> RecordsCommand {
+/// Extracts a command that can run on engines without a data directory.
+fn records_command(args: DebugArgs) -> RecordsCommand {
     match args.command {
         DebugCommand::Records(command) => command,
-        other => panic!("{other:?} looks at a folder"),
+        other => panic!("{other:?} needs a data directory"),
     }
 }
 
-/// Asserts that a failure is one line; true for success.
-fn check(outcome: crate::exit::Outcome, words: &str) -> bool {
+/// Returns whether the command succeeded, and asserts that any error is one line.
+fn check(outcome: crate::exit::Outcome, args_text: &str) -> bool {
     match outcome {
         Ok(()) => true,
         Err(Failure::No(line) | Failure::Error(line)) => {
-            assert!(!line.is_empty(), "{words}");
-            assert!(!line.chars().any(char::is_control), "{words}: {line:?}");
+            assert!(!line.is_empty(), "{args_text}");
+            assert!(!line.chars().any(char::is_control), "{args_text}: {line:?}");
             false
         }
-        Err(other) => panic!("{words}: {other:?}"),
+        Err(other) => panic!("{args_text}: {other:?}"),
     }
 }
 
 #[test]
-fn fuzz_looks_at_damaged_engines() {
+fn fuzz_debug_commands_on_damaged_engines() {
     let (mut shown, mut refused) = (0, 0);
     run("looks at damaged engines", 600, |mutator| {
         let engines = MemEngine::new_pair();
@@ -230,9 +233,12 @@ fn fuzz_looks_at_damaged_engines() {
         engines.kv.write(&kv, Durability::Synced).unwrap();
         engines.raft.write(&raft, Durability::Synced).unwrap();
         damage(mutator, &engines);
-        for words in LOOKS {
-            let (global, args) = parse(words);
-            match check(look(&global, &engines, look_of(args)), words) {
+        for args_text in COMMANDS {
+            let (global, args) = parse(args_text);
+            match check(
+                print_records(&global, &engines, records_command(args)),
+                args_text,
+            ) {
                 true => shown += 1,
                 false => refused += 1,
             }
@@ -246,9 +252,9 @@ fn fuzz_looks_at_damaged_engines() {
     }
 }
 
-/// The same over a real folder, from its opening on.
+/// The same test on a real data directory, including the code that opens it.
 #[test]
-fn fuzz_looks_at_damaged_folders() {
+fn fuzz_debug_commands_on_damaged_data_dirs() {
     run("looks at damaged folders", 8, |mutator| {
         let dir = tempfile::tempdir().unwrap();
         let options = EngineOptions::default();
@@ -266,26 +272,26 @@ fn fuzz_looks_at_damaged_folders() {
         engines.raft.write(&raft, Durability::Synced).unwrap();
         damage(mutator, &engines);
         drop((open, engines));
-        for words in LOOKS {
-            let (global, mut args) = parse(words);
+        for args_text in COMMANDS {
+            let (global, mut args) = parse(args_text);
             args.data_dir = Some(dir.path().to_owned());
-            check(super::run(&global, args), words);
+            check(super::run(&global, args), args_text);
         }
     });
 }
 
-/// Records that can be decoded but have impossible content.
+/// These records can be decoded, but their content is impossible.
 #[test]
-fn debug_names_a_record_of_another_region_and_an_entry_of_another_index() {
+fn debug_reports_a_record_with_a_wrong_or_missing_region() {
     let engines = MemEngine::new_pair();
     let [kv, raft] = healthy();
     engines.kv.write(&kv, Durability::Synced).unwrap();
     engines.raft.write(&raft, Durability::Synced).unwrap();
-    let fails = |words: &str, part: &str| {
-        let (global, args) = parse(words);
-        match look(&global, &engines, look_of(args)) {
-            Err(Failure::Error(line)) => assert!(line.contains(part), "{words}: {line}"),
-            other => panic!("{words}: {other:?}"),
+    let fails = |args_text: &str, part: &str| {
+        let (global, args) = parse(args_text);
+        match print_records(&global, &engines, records_command(args)) {
+            Err(Failure::Error(line)) => assert!(line.contains(part), "{args_text}: {line}"),
+            other => panic!("{args_text}: {other:?}"),
         }
     };
     let put = |state: RegionLocalState| {
@@ -299,12 +305,12 @@ fn debug_names_a_record_of_another_region_and_an_entry_of_another_index() {
         region: Some(region(8)),
         ..RegionLocalState::default()
     });
-    for words in [
+    for args_text in [
         "region-state --region 7",
         "checksum --region 7",
         "keys --region 7",
     ] {
-        fails(words, "contains region 8");
+        fails(args_text, "contains region 8");
     }
     put(RegionLocalState::default());
     fails("region-state", "contains no region");

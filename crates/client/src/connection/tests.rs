@@ -1,4 +1,4 @@
-//! Calls over a connection to a server of HTTP/2 that does as each test says.
+//! Tests of `Connection` against an HTTP/2 server that each test scripts.
 
 use std::pin::pin;
 
@@ -13,7 +13,7 @@ use tokio_stream::wrappers::UnboundedReceiverStream;
 
 use super::*;
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 async fn listen() -> (TcpListener, String) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -33,27 +33,27 @@ fn body(bytes: impl Into<Bytes>) -> Body {
     Body::new(http_body_util::Full::new(bytes.into()))
 }
 
-/// A body whose pieces come from the sender.
-fn pieces() -> (mpsc::UnboundedSender<Bytes>, Body) {
-    let (pieces, stream) = mpsc::unbounded_channel();
+/// Returns a sender, and a body that streams the chunks sent through it.
+fn chunks() -> (mpsc::UnboundedSender<Bytes>, Body) {
+    let (chunks, stream) = mpsc::unbounded_channel();
     let frames = UnboundedReceiverStream::new(stream)
-        .map(|piece| Ok::<_, tonic::Status>(Frame::data(piece)));
-    (pieces, Body::new(StreamBody::new(frames)))
+        .map(|chunk| Ok::<_, tonic::Status>(Frame::data(chunk)));
+    (chunks, Body::new(StreamBody::new(frames)))
 }
 
-async fn whole(mut stream: RecvStream) -> Bytes {
+async fn read_body(mut stream: RecvStream) -> Bytes {
     let mut all = BytesMut::new();
-    while let Some(piece) = stream.data().await {
-        let piece = piece.unwrap();
-        stream.flow_control().release_capacity(piece.len()).unwrap();
-        all.extend_from_slice(&piece);
+    while let Some(chunk) = stream.data().await {
+        let chunk = chunk.unwrap();
+        stream.flow_control().release_capacity(chunk.len()).unwrap();
+        all.extend_from_slice(&chunk);
     }
     all.freeze()
 }
 
-/// Answers with what came, and a trailer.
+/// Responds with the request body, followed by a trailer.
 async fn echo(asked: Request<RecvStream>, mut response: SendResponse<Bytes>) {
-    let bytes = whole(asked.into_body()).await;
+    let bytes = read_body(asked.into_body()).await;
     let mut stream = response.send_response(Response::new(()), false).unwrap();
     stream.send_data(bytes, false).unwrap();
     let mut trailers = tonic::codegen::http::HeaderMap::new();
@@ -61,22 +61,22 @@ async fn echo(asked: Request<RecvStream>, mut response: SendResponse<Bytes>) {
     stream.send_trailers(trailers).unwrap();
 }
 
-/// Serves one connection, each call by [`echo`]; ends after `calls`, and closes it.
+/// Accepts one connection, handles `calls` calls with [`echo`], and then closes it.
 async fn serve(listener: &TcpListener, calls: usize) -> Vec<Request<()>> {
     let (socket, _) = listener.accept().await.unwrap();
     let mut server = h2::server::handshake(socket).await.unwrap();
     let mut heads = Vec::new();
-    let mut answering = tokio::task::JoinSet::new();
+    let mut responding = tokio::task::JoinSet::new();
     loop {
         tokio::select! {
             accepted = server.accept() => {
                 let Some(Ok((asked, response))) = accepted else { break };
                 let (head, stream) = asked.into_parts();
                 heads.push(Request::from_parts(head, ()));
-                answering.spawn(echo(Request::new(stream), response));
+                responding.spawn(echo(Request::new(stream), response));
             }
-            Some(_) = answering.join_next() => {
-                if heads.len() == calls && answering.is_empty() {
+            Some(_) = responding.join_next() => {
+                if heads.len() == calls && responding.is_empty() {
                     server.graceful_shutdown();
                 }
             }
@@ -85,7 +85,7 @@ async fn serve(listener: &TcpListener, calls: usize) -> Vec<Request<()>> {
     heads
 }
 
-async fn ask(connection: &Connection, body: Body) -> Result<(Bytes, usize), StdError> {
+async fn round_trip(connection: &Connection, body: Body) -> Result<(Bytes, usize), StdError> {
     let response = connection.clone().call(request(body)).await?;
     let collected = response.into_body().collect().await?;
     let trailers = collected.trailers().map_or(0, |trailers| trailers.len());
@@ -97,11 +97,11 @@ fn is_never_sent(error: &StdError) -> bool {
 }
 
 #[tokio::test]
-async fn calls_share_a_connection_and_say_where_they_go() {
+async fn calls_share_a_connection_and_set_uri_and_user_agent() {
     let (listener, address) = listen().await;
-    let connection = Connection::new(&address, PATIENCE).unwrap();
-    let calls = (0..50).map(|number| ask(&connection, body(format!("call {number}"))));
-    // The server accepts once.
+    let connection = Connection::new(&address, TIMEOUT).unwrap();
+    let calls = (0..50).map(|number| round_trip(&connection, body(format!("call {number}"))));
+    // The server accepts only one connection.
     let (responses, heads) = tokio::join!(join_all(calls), serve(&listener, 50));
     for (number, response) in responses.into_iter().enumerate() {
         let (bytes, trailers) = response.unwrap();
@@ -124,20 +124,21 @@ async fn calls_share_a_connection_and_say_where_they_go() {
 }
 
 #[tokio::test]
-async fn a_connection_that_was_closed_is_opened_again() {
+async fn closed_connection_is_reopened() {
     let (listener, address) = listen().await;
-    let connection = Connection::new(&address, PATIENCE).unwrap();
+    let connection = Connection::new(&address, TIMEOUT).unwrap();
     for round in 0..3 {
-        let (response, _) = tokio::join!(ask(&connection, body("again")), serve(&listener, 1));
+        let (response, _) =
+            tokio::join!(round_trip(&connection, body("again")), serve(&listener, 1));
         let (bytes, _) = response.unwrap_or_else(|error| panic!("round {round}: {error}"));
         assert_eq!(bytes, "again");
     }
 }
 
 #[tokio::test]
-async fn a_call_that_was_under_way_fails_and_may_have_been_executed() {
+async fn call_in_flight_on_a_broken_connection_may_have_been_executed() {
     let (listener, address) = listen().await;
-    let connection = Connection::new(&address, PATIENCE).unwrap();
+    let connection = Connection::new(&address, TIMEOUT).unwrap();
     let dies = async {
         let (socket, _) = listener.accept().await.unwrap();
         let mut server = h2::server::handshake(socket).await.unwrap();
@@ -145,47 +146,47 @@ async fn a_call_that_was_under_way_fails_and_may_have_been_executed() {
         drop(server);
         drop(accepted);
     };
-    let (lost, ()) = tokio::join!(ask(&connection, body("lost")), dies);
+    let (lost, ()) = tokio::join!(round_trip(&connection, body("lost")), dies);
     let error = lost.unwrap_err();
     assert!(!is_never_sent(&error), "{error:?}");
-    let (response, _) = tokio::join!(ask(&connection, body("next")), serve(&listener, 1));
+    let (response, _) = tokio::join!(round_trip(&connection, body("next")), serve(&listener, 1));
     assert_eq!(response.unwrap().0, "next");
 }
 
 #[tokio::test]
-async fn calls_to_a_node_that_is_not_there_were_not_sent() {
-    // Refuses connections, and keeps other processes from taking the port.
+async fn calls_to_an_unreachable_node_count_as_never_sent() {
+    // A bound socket that does not listen refuses connections, and keeps the port reserved.
     let socket = tokio::net::TcpSocket::new_v4().unwrap();
     socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
     let address = socket.local_addr().unwrap().to_string();
-    let connection = Connection::new(&address, PATIENCE).unwrap();
-    let calls = (0..20).map(|_| ask(&connection, body("nobody")));
+    let connection = Connection::new(&address, TIMEOUT).unwrap();
+    let calls = (0..20).map(|_| round_trip(&connection, body("nobody")));
     for response in join_all(calls).await {
         let error = response.unwrap_err();
         assert!(is_never_sent(&error), "{error:?}");
     }
-    // A node that comes later is found.
+    // The client connects once the node starts listening.
     let listener = socket.listen(16).unwrap();
-    let (response, _) = tokio::join!(ask(&connection, body("there")), serve(&listener, 1));
+    let (response, _) = tokio::join!(round_trip(&connection, body("there")), serve(&listener, 1));
     assert_eq!(response.unwrap().0, "there");
 }
 
 #[tokio::test]
-async fn a_connection_that_takes_too_long_is_given_up() {
+async fn slow_connection_attempt_times_out() {
     const SHORT: Duration = Duration::from_millis(50);
     let socket = tokio::net::TcpSocket::new_v4().unwrap();
     socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
     let listener = socket.listen(0).unwrap();
     let address = listener.local_addr().unwrap();
-    // Nobody accepts: once the queue is full the system lets further ones wait.
+    // Nothing accepts connections, so once the backlog is full, further attempts hang.
     let mut queued = Vec::new();
     while let Ok(socket) = tokio::time::timeout(SHORT, TcpStream::connect(address)).await {
         queued.push(socket.unwrap());
-        assert!(queued.len() < 100, "the queue has no end");
+        assert!(queued.len() < 100, "the backlog never filled up");
     }
     let connection = Connection::new(&address.to_string(), SHORT).unwrap();
-    let asked = tokio::time::timeout(PATIENCE, ask(&connection, body("late"))).await;
-    let error = asked.expect("a connection was made").unwrap_err();
+    let asked = tokio::time::timeout(TIMEOUT, round_trip(&connection, body("late"))).await;
+    let error = asked.expect("the attempt should time out").unwrap_err();
     assert!(is_never_sent(&error), "{error:?}");
     assert!(
         error.to_string().contains("no connection within 50ms"),
@@ -194,60 +195,63 @@ async fn a_connection_that_takes_too_long_is_given_up() {
 }
 
 #[tokio::test]
-async fn a_call_that_nobody_polls_holds_up_no_other() {
+async fn unpolled_call_does_not_block_other_calls() {
     let (listener, address) = listen().await;
-    let connection = Connection::new(&address, PATIENCE).unwrap();
-    // It has asked for the connection, and is left alone.
-    let mut idle = pin!(ask(&connection, body("idle")));
+    let connection = Connection::new(&address, TIMEOUT).unwrap();
+    // This call starts connecting, and is then never polled again.
+    let mut idle = pin!(round_trip(&connection, body("idle")));
     assert!(futures::poll!(idle.as_mut()).is_pending());
-    let (response, _) = tokio::join!(ask(&connection, body("other")), serve(&listener, 1));
+    let (response, _) = tokio::join!(round_trip(&connection, body("other")), serve(&listener, 1));
     assert_eq!(response.unwrap().0, "other");
 }
 
 #[tokio::test]
-async fn a_call_that_waits_for_room_holds_up_none_that_has_it() {
+async fn queued_call_does_not_block_a_call_that_finds_a_free_stream() {
     let (listener, address) = listen().await;
-    let connection = Connection::new(&address, PATIENCE).unwrap();
+    let connection = Connection::new(&address, TIMEOUT).unwrap();
     let calls = async {
-        ask(&connection, body("first")).await.unwrap();
+        round_trip(&connection, body("first")).await.unwrap();
         let open = connection.shared.open().await.unwrap();
-        // As one that waited when there was no room, and is not polled.
+        // Simulates a call that queued for a free stream and is no longer polled.
         let _turn = open.turn.lock().await;
-        ask(&connection, body("second")).await
+        round_trip(&connection, body("second")).await
     };
     let (second, _) = tokio::join!(calls, serve(&listener, 2));
     assert_eq!(second.unwrap().0, "second");
 }
 
 #[test]
-fn an_attempt_whose_runtime_ended_is_made_again() {
+fn connection_attempt_is_retried_after_its_runtime_shuts_down() {
     let runtime = || {
         let mut builder = tokio::runtime::Builder::new_current_thread();
         builder.enable_all().build().unwrap()
     };
     let second = runtime();
     let (listener, address) = second.block_on(listen());
-    let connection = Connection::new(&address, PATIENCE).unwrap();
+    let connection = Connection::new(&address, TIMEOUT).unwrap();
     let first = runtime();
     first.block_on(async {
-        let mut asked = pin!(ask(&connection, body("cut off")));
+        let mut asked = pin!(round_trip(&connection, body("cut off")));
         assert!(futures::poll!(asked.as_mut()).is_pending());
     });
     drop(first);
     second.block_on(async {
-        let error = ask(&connection, body("too early")).await.unwrap_err();
+        let error = round_trip(&connection, body("too early"))
+            .await
+            .unwrap_err();
         assert!(is_never_sent(&error), "{error:?}");
-        let (response, _) = tokio::join!(ask(&connection, body("anew")), serve(&listener, 1));
+        let (response, _) =
+            tokio::join!(round_trip(&connection, body("anew")), serve(&listener, 1));
         assert_eq!(response.unwrap().0, "anew");
     });
 }
 
 #[tokio::test]
-async fn calls_beyond_the_limit_of_the_node_wait() {
+async fn calls_beyond_the_stream_limit_wait() {
     const LIMIT: u32 = 3;
     const CALLS: usize = 300;
     let (listener, address) = listen().await;
-    let connection = Connection::new(&address, PATIENCE).unwrap();
+    let connection = Connection::new(&address, TIMEOUT).unwrap();
     let server = tokio::spawn(async move {
         let (socket, _) = listener.accept().await.unwrap();
         let mut builder = h2::server::Builder::new();
@@ -257,9 +261,9 @@ async fn calls_beyond_the_limit_of_the_node_wait() {
             tokio::spawn(echo(asked, response));
         }
     });
-    // The node's settings are there when the first is answered.
-    ask(&connection, body("first")).await.unwrap();
-    let calls = (0..CALLS).map(|number| ask(&connection, body(format!("call {number}"))));
+    // After the first response, the client has received the node's settings.
+    round_trip(&connection, body("first")).await.unwrap();
+    let calls = (0..CALLS).map(|number| round_trip(&connection, body(format!("call {number}"))));
     for (number, response) in join_all(calls).await.into_iter().enumerate() {
         assert_eq!(response.unwrap().0, format!("call {number}"));
     }
@@ -267,9 +271,9 @@ async fn calls_beyond_the_limit_of_the_node_wait() {
 }
 
 #[tokio::test]
-async fn a_stream_that_the_node_refuses_was_not_executed() {
+async fn refused_stream_counts_as_never_sent() {
     let (listener, address) = listen().await;
-    let connection = Connection::new(&address, PATIENCE).unwrap();
+    let connection = Connection::new(&address, TIMEOUT).unwrap();
     let refuses = async {
         let (socket, _) = listener.accept().await.unwrap();
         let mut server = h2::server::handshake(socket).await.unwrap();
@@ -278,70 +282,70 @@ async fn a_stream_that_the_node_refuses_was_not_executed() {
         server.accept().await.is_none()
     };
     let error = tokio::select! {
-        error = ask(&connection, body("refused")) => error.unwrap_err(),
+        error = round_trip(&connection, body("refused")) => error.unwrap_err(),
         _ = refuses => panic!("the connection ended"),
     };
     assert!(is_never_sent(&error), "{error:?}");
 }
 
 #[tokio::test]
-async fn a_call_that_is_given_up_is_reset_at_the_node() {
+async fn cancelled_call_resets_its_stream() {
     let (listener, address) = listen().await;
-    let connection = Connection::new(&address, PATIENCE).unwrap();
-    // One with a whole body, one whose body never ends.
+    let connection = Connection::new(&address, TIMEOUT).unwrap();
+    // Test both a complete body and a body that never ends.
     let never = StreamBody::new(tokio_stream::pending::<Result<Frame<Bytes>, tonic::Status>>());
     for body in [body("whole"), Body::new(never)] {
-        let asking = tokio::spawn({
+        let calling = tokio::spawn({
             let connection = connection.clone();
-            async move { ask(&connection, body).await }
+            async move { round_trip(&connection, body).await }
         });
         let (socket, _) = listener.accept().await.unwrap();
         let mut server = h2::server::handshake::<_>(socket).await.unwrap();
         let (_asked, mut response) = server.accept().await.unwrap().unwrap();
-        asking.abort();
-        let reset = tokio::time::timeout(PATIENCE, async {
+        calling.abort();
+        let reset = tokio::time::timeout(TIMEOUT, async {
             tokio::select! {
                 reset = poll_fn(|context| response.poll_reset(context)) => reset.unwrap(),
                 _ = server.accept() => panic!("the connection ended"),
             }
         });
         assert_eq!(reset.await.expect("no reset"), Reason::CANCEL);
-        // The next one is to have a connection of its own.
+        // Make the next call open a new connection.
         *connection.shared.state.lock() = State::Closed;
     }
 }
 
 #[tokio::test]
-async fn a_body_in_pieces_is_sent_as_it_comes_and_as_there_is_room() {
-    // Far more than the window of 64 KiB that a server gives unless it says otherwise.
-    const PIECE: usize = 100_000;
+async fn streamed_body_larger_than_the_window_arrives_intact() {
+    // Much larger than the server's default window of 64 KiB.
+    const CHUNK: usize = 100_000;
     let (listener, address) = listen().await;
-    let connection = Connection::new(&address, PATIENCE).unwrap();
-    let (pieces, streamed) = pieces();
-    let asking = pin!(ask(&connection, streamed));
+    let connection = Connection::new(&address, TIMEOUT).unwrap();
+    let (chunks, streamed) = chunks();
+    let calling = pin!(round_trip(&connection, streamed));
     let sending = async {
         for number in 0..10u8 {
-            pieces.send(vec![number; PIECE].into()).unwrap();
+            chunks.send(vec![number; CHUNK].into()).unwrap();
             tokio::task::yield_now().await;
         }
-        drop(pieces);
+        drop(chunks);
     };
-    let (response, (), _) = tokio::join!(asking, sending, serve(&listener, 1));
+    let (response, (), _) = tokio::join!(calling, sending, serve(&listener, 1));
     let (bytes, _) = response.unwrap();
-    assert_eq!(bytes.len(), 10 * PIECE);
+    assert_eq!(bytes.len(), 10 * CHUNK);
     assert!(
         bytes
-            .chunks(PIECE)
+            .chunks(CHUNK)
             .zip(0..)
-            .all(|(piece, number)| piece.iter().all(|byte| *byte == number))
+            .all(|(chunk, number)| chunk.iter().all(|byte| *byte == number))
     );
 }
 
 #[tokio::test]
-async fn an_answer_begins_before_the_request_ends() {
+async fn response_can_start_before_the_request_ends() {
     let (listener, address) = listen().await;
-    let connection = Connection::new(&address, PATIENCE).unwrap();
-    let (pieces, streamed) = pieces();
+    let connection = Connection::new(&address, TIMEOUT).unwrap();
+    let (chunks, streamed) = chunks();
     let server = tokio::spawn(async move {
         let (socket, _) = listener.accept().await.unwrap();
         let mut server = h2::server::handshake(socket).await.unwrap();
@@ -349,53 +353,54 @@ async fn an_answer_begins_before_the_request_ends() {
         tokio::spawn(async move { while server.accept().await.is_some() {} });
         let mut out = response.send_response(Response::new(()), false).unwrap();
         let mut asked = asked.into_body();
-        while let Some(piece) = asked.data().await {
-            out.send_data(piece.unwrap(), false).unwrap();
+        while let Some(chunk) = asked.data().await {
+            out.send_data(chunk.unwrap(), false).unwrap();
         }
         out.send_data(Bytes::new(), true).unwrap();
     });
     let asked = request(streamed);
     let response = connection.clone().call(asked).await.unwrap();
     let mut responses = response.into_body();
-    for piece in ["one", "two"] {
-        pieces.send(Bytes::from(piece)).unwrap();
+    for chunk in ["one", "two"] {
+        chunks.send(Bytes::from(chunk)).unwrap();
         let frame = responses.frame().await.unwrap().unwrap();
-        assert_eq!(frame.into_data().unwrap(), piece);
+        assert_eq!(frame.into_data().unwrap(), chunk);
     }
-    drop(pieces);
+    drop(chunks);
     let rest = responses.collect().await.unwrap().to_bytes();
     assert!(rest.is_empty(), "{rest:?}");
     server.await.unwrap();
 }
 
 #[tokio::test]
-async fn a_body_that_fails_sends_nothing() {
+async fn call_is_not_sent_if_its_body_fails() {
     let (listener, address) = listen().await;
-    let connection = Connection::new(&address, PATIENCE).unwrap();
+    let connection = Connection::new(&address, TIMEOUT).unwrap();
     let fails = tokio_stream::once(Err::<Frame<Bytes>, _>(tonic::Status::internal("no body")));
-    let error = ask(&connection, Body::new(StreamBody::new(fails)))
+    let error = round_trip(&connection, Body::new(StreamBody::new(fails)))
         .await
         .unwrap_err();
     assert!(error.to_string().contains("no body"), "{error}");
-    let (response, heads) = tokio::join!(ask(&connection, body("whole")), serve(&listener, 1));
+    let (response, heads) =
+        tokio::join!(round_trip(&connection, body("whole")), serve(&listener, 1));
     assert_eq!(response.unwrap().0, "whole");
     assert_eq!(heads.len(), 1, "the failed call was sent");
 }
 
-/// A node that is gone without a word: the call fails although it has no time limit, and the next one
-/// opens a connection anew.
+/// If a node disappears silently, a call fails even though it has no timeout, and the next call
+/// reconnects.
 #[tokio::test]
-async fn connection_whose_other_end_is_silent_is_given_up() {
+async fn connection_to_an_unresponsive_node_is_closed() {
     let (listener, address) = listen().await;
-    let mut connection = Connection::new(&address, PATIENCE).unwrap();
+    let mut connection = Connection::new(&address, TIMEOUT).unwrap();
     let waiting = tokio::spawn(connection.call(request(body("lost"))));
     let (socket, _) = listener.accept().await.unwrap();
     let mut server = h2::server::handshake(socket).await.unwrap();
     let asked = server.accept().await;
     assert!(asked.is_some_and(|asked| asked.is_ok()));
-    // From here on nobody reads what comes.
-    let lost = tokio::time::timeout(PATIENCE, waiting).await;
-    assert!(lost.expect("an end").unwrap().is_err());
+    // From here on, the server reads nothing from the connection.
+    let lost = tokio::time::timeout(TIMEOUT, waiting).await;
+    assert!(lost.expect("the call should not hang").unwrap().is_err());
     let (served, response) =
         tokio::join!(serve(&listener, 1), connection.call(request(body("again"))));
     assert_eq!(
@@ -405,16 +410,16 @@ async fn connection_whose_other_end_is_silent_is_given_up() {
     drop(server);
 }
 
-/// Answers that come when nobody waits for them any more, however many, cost no connection.
+/// Responses to cancelled calls never close the connection, however many arrive.
 #[tokio::test]
-async fn late_answers_wear_out_no_connection() {
+async fn late_responses_do_not_close_the_connection() {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     const ROUNDS: usize = 14;
     const CALLS: usize = 150;
     const HEADERS: u8 = 1;
     const RST_STREAM: u8 = 3;
-    const END_OF_BOTH: u8 = 5;
-    /// Kind, flags and stream of the next frame (RFC 9113, section 4.1).
+    const END_STREAM_AND_HEADERS: u8 = 5;
+    /// Reads the next frame, and returns its type and stream ID (RFC 9113, section 4.1).
     async fn next(socket: &mut TcpStream) -> (u8, u32) {
         let mut head = [0; 9];
         socket.read_exact(&mut head).await.unwrap();
@@ -427,22 +432,22 @@ async fn late_answers_wear_out_no_connection() {
     async fn of_kind(socket: &mut TcpStream, kind: u8) -> u32 {
         loop {
             let (found, stream) = next(socket).await;
-            assert_ne!(found, 7, "the connection was given up");
+            assert_ne!(found, 7, "the client sent GOAWAY");
             if found == kind {
                 return stream;
             }
         }
     }
-    /// A head that says 200, and the end of the answer.
+    /// Sends a HEADERS frame with status 200 that also ends the stream.
     async fn response(socket: &mut TcpStream, stream: u32) {
-        let mut frame = vec![0, 0, 1, HEADERS, END_OF_BOTH];
+        let mut frame = vec![0, 0, 1, HEADERS, END_STREAM_AND_HEADERS];
         frame.extend(stream.to_be_bytes());
         frame.push(0x88);
         socket.write_all(&frame).await.unwrap();
     }
 
     let (listener, address) = listen().await;
-    let connection = Connection::new(&address, PATIENCE).unwrap();
+    let connection = Connection::new(&address, TIMEOUT).unwrap();
     let call = |connection: &Connection| {
         let mut connection = connection.clone();
         tokio::spawn(async move { connection.call(request(Body::empty())).await.is_ok() })
@@ -451,7 +456,7 @@ async fn late_answers_wear_out_no_connection() {
     let (mut socket, _) = listener.accept().await.unwrap();
     let mut preface = [0; 24];
     socket.read_exact(&mut preface).await.unwrap();
-    // Settings of our own, and a word that the client's were taken.
+    // Send the server's SETTINGS frame, and acknowledge the client's.
     socket
         .write_all(&[0, 0, 0, 4, 0, 0, 0, 0, 0])
         .await

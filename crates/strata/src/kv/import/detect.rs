@@ -1,31 +1,31 @@
-//! Guesses the form of a file's rows from its beginning.
+//! Detects the row format of a file from its first bytes.
 //!
-//! A file that another form would read differently is refused before any row is written, as a wrong guess
-//! would store wrong data. The user then gives the form.
+//! A file that would be read differently in another format is rejected before any row is written,
+//! because a wrong guess would store wrong data. The user must then specify the format.
 
 use crate::args::{CsvColumns, Rows};
 use serde_json::Value;
 
-/// The form of a file that begins with `head`, by the ending of its name or by its first row; and a warning
+/// Detects the format from the file extension or the first row in `head`. Also returns a warning
 /// for the user, if any.
 ///
 /// # Errors
-/// When the form is doubtful. Names the flag that decides it.
+/// If the format is ambiguous. The message names the flag that resolves it.
 pub fn guess(
-    by_name: Option<Rows>,
+    by_extension: Option<Rows>,
     head: &[u8],
     is_all: bool,
 ) -> Result<(Rows, Option<&'static str>), String> {
-    let form = match by_name {
-        // Version 0.1.0 exported JSON under such a name.
+    let row_format = match by_extension {
+        // Version 0.1.0 exported JSON even to files named `.csv`.
         Some(Rows::Csv) if is_json(head) => Rows::Json,
-        Some(form) => form,
+        Some(row_format) => row_format,
         None => by_first_row(head, is_all),
     };
-    check_text(head, form == Rows::Tsv)?;
-    if form == Rows::Tsv {
+    check_text(head, row_format == Rows::Tsv)?;
+    if row_format == Rows::Tsv {
         let lines = whole_lines(head, is_all);
-        let suspicions = [returns(head), quotes(&lines), paths(&lines)];
+        let suspicions = [bare_carriage_returns(head), quotes(&lines), paths(&lines)];
         if let Some(suspicion) = suspicions.into_iter().flatten().next() {
             return Err(format!(
                 "{suspicion}; use --rows csv if it is CSV, or --rows tsv to import it as is"
@@ -42,7 +42,7 @@ pub fn guess(
             }
             Header::Unlikely => {
                 return Ok((
-                    form,
+                    row_format,
                     Some(
                         "its first line is imported as a row; use --rows csv to treat it as a header",
                     ),
@@ -50,14 +50,14 @@ pub fn guess(
             }
         }
     }
-    Ok((form, None))
+    Ok((row_format, None))
 }
 
-/// Refuses a head that is not UTF-8. `may_be_bytes`: the error also offers `--rows tsv`, which accepts any
-/// bytes.
+/// Rejects a head that is not UTF-8. If `may_be_bytes` is set, the error also suggests
+/// `--rows tsv`, which accepts any bytes.
 ///
 /// # Errors
-/// Names the likely encoding and the flag for it.
+/// The message names the likely encoding and the flag that selects it.
 pub fn check_text(head: &[u8], may_be_bytes: bool) -> Result<(), String> {
     let tsv = match may_be_bytes {
         true => ", or --rows tsv to import the bytes as is",
@@ -75,7 +75,7 @@ pub fn check_text(head: &[u8], may_be_bytes: bool) -> Result<(), String> {
         return Err(format!("it is UTF-16 text; use --encoding utf-16be{tsv}"));
     }
     match std::str::from_utf8(head) {
-        // Not for an incomplete character at the end of the head.
+        // An incomplete character at the end of the head is not an error.
         Err(error) if error.error_len().is_some() => {
             let line = head[..error.valid_up_to()]
                 .split(|byte| *byte == b'\n')
@@ -106,7 +106,8 @@ fn is_json(head: &[u8]) -> bool {
         || inner(b'{').is_some_and(is_field)
 }
 
-/// True if this can follow the opening brace of a JSON object. Keys of TSV may begin with a brace, too.
+/// Returns whether `inner` can follow the opening brace of a JSON object. A TSV key may also start
+/// with a brace.
 fn is_field(inner: &[u8]) -> bool {
     let Some((first, rest)) = inner.split_first() else {
         return true;
@@ -124,7 +125,7 @@ fn is_field(inner: &[u8]) -> bool {
     }
 }
 
-/// The complete lines of the head that are not blank, with their numbers.
+/// Returns the complete, non-blank lines of the head, with their line numbers.
 fn whole_lines(head: &[u8], is_all: bool) -> Vec<(usize, &[u8])> {
     let mut lines: Vec<_> = (1..).zip(head.split(|byte| *byte == b'\n')).collect();
     if !is_all {
@@ -145,7 +146,7 @@ fn cells(line: &[u8]) -> impl Iterator<Item = &[u8]> {
 enum Header {
     None,
     Likely,
-    /// As a row it would be in the right order for an export.
+    /// The line looks like a header, but is also in the right key order to be an exported row.
     Unlikely,
 }
 
@@ -162,8 +163,9 @@ fn header(lines: &[(usize, &[u8])]) -> Header {
     }
 }
 
-/// Lines that end with `\r` alone, as old Apple programs write them, would be read as a single line.
-fn returns(head: &[u8]) -> Option<String> {
+/// Detects lines that end with a bare `\r`, as old Mac programs write them. They would be read as a
+/// single line.
+fn bare_carriage_returns(head: &[u8]) -> Option<String> {
     let trimmed = head.strip_suffix(b"\r").unwrap_or(head);
     let is_one = trimmed.contains(&b'\r') && !head.contains(&b'\n');
     is_one
@@ -173,13 +175,14 @@ fn returns(head: &[u8]) -> Option<String> {
 /// How a cell uses quotes.
 #[derive(PartialEq, Eq)]
 enum Quotes {
-    /// None around it.
+    /// The cell is not enclosed in quotes.
     Bare,
-    /// Around it, without quotes inside. `comma`: the cell has a comma, for which CSV needs the quotes.
+    /// The cell is quoted, with no quotes inside. `comma` is set if it contains a comma, which CSV
+    /// must quote.
     Plain { comma: bool },
-    /// Around it, with doubled quotes inside, as only spreadsheets write them.
+    /// The cell is quoted, with doubled quotes inside, which only spreadsheets write.
     Doubled,
-    /// The closing quote is missing in this line.
+    /// The closing quote is not on this line.
     Open,
 }
 
@@ -191,8 +194,8 @@ fn quotes_of(cell: &[u8]) -> Quotes {
         return Quotes::Plain { comma: false };
     }
     let mut doubled = false;
-    while let Some(place) = rest.iter().position(|byte| *byte == b'"') {
-        rest = &rest[place + 1..];
+    while let Some(index) = rest.iter().position(|byte| *byte == b'"') {
+        rest = &rest[index + 1..];
         match rest.first() {
             None if doubled => return Quotes::Doubled,
             None => {
@@ -204,35 +207,36 @@ fn quotes_of(cell: &[u8]) -> Quotes {
                 doubled = true;
                 rest = &rest[1..];
             }
-            // A single quote inside: the quotes are part of the value.
+            // An undoubled quote inside the cell means that the quotes are part of the value.
             Some(_) => return Quotes::Bare,
         }
     }
     Quotes::Open
 }
 
-/// Finds cells that are quoted as in CSV. Values may also be JSON strings, whose quotes belong to them.
+/// Detects cells that are quoted as in CSV. Values may also be JSON strings, whose quotes are part
+/// of the value.
 fn quotes(lines: &[(usize, &[u8])]) -> Option<String> {
     let found = |line: &usize| Some(format!("line {line} appears to contain a quoted field"));
     let closes = |cell: &[u8]| cell.ends_with(b"\"") && !cell.starts_with(b"\"");
     let last_close = lines.iter().rposition(|(_, line)| cells(line).any(closes));
     let (mut plain_with_comma, mut bare, mut keys) = (None, 0, 0);
-    for (place, (number, line)) in lines.iter().enumerate() {
+    for (index, (number, line)) in lines.iter().enumerate() {
         for (column, cell) in cells(line).enumerate() {
             match quotes_of(cell) {
                 Quotes::Doubled => return found(number),
-                Quotes::Open if last_close > Some(place) => return found(number),
+                Quotes::Open if last_close > Some(index) => return found(number),
                 Quotes::Open => {}
                 Quotes::Plain { .. } if column == 0 => keys += 1,
                 Quotes::Plain { comma: true } => {
                     plain_with_comma = plain_with_comma.or(Some(number))
                 }
-                // JSON strings.
+                // CSV would not quote this cell, so it is probably a JSON string.
                 Quotes::Plain { comma: false } => bare = usize::MAX,
                 Quotes::Bare if column == 1 && cell.iter().any(|byte| b",\"".contains(byte)) => {
                     bare = usize::MAX;
                 }
-                // Other JSON values are usual next to JSON strings.
+                // Other JSON values commonly appear alongside JSON strings.
                 Quotes::Bare if column == 1 && serde_json::from_slice::<Value>(cell).is_ok() => {}
                 Quotes::Bare if column == 1 => bare = bare.saturating_add(1),
                 Quotes::Bare => {}
@@ -242,7 +246,7 @@ fn quotes(lines: &[(usize, &[u8])]) -> Option<String> {
     if keys > 0 && keys == lines.len() {
         return found(&lines[0].0);
     }
-    // Quotes only around cells with a comma: that is CSV.
+    // If only the cells with a comma are quoted, the file is CSV.
     plain_with_comma
         .filter(|_| (1..usize::MAX).contains(&bare))
         .and_then(found)
@@ -254,17 +258,17 @@ fn paths(lines: &[(usize, &[u8])]) -> Option<String> {
     found.map(|(number, _)| format!("line {number} {PATH}"))
 }
 
-/// The message about such a line.
+/// The error message for a line that contains a Windows path.
 pub const PATH: &str = "looks like a Windows path, whose backslashes TSV treats as escapes";
 
-/// True for a line of TSV with a path of Windows.
+/// Returns whether a TSV line contains a Windows path.
 pub fn has_path(line: &[u8]) -> bool {
     line.contains(&b'\\') && cells(line).any(is_path)
 }
 
 fn is_path(cell: &[u8]) -> bool {
     match cell {
-        // A byte in hexadecimal, as `export` writes it.
+        // This is a hexadecimal escape, as `export` writes it.
         [_, b':', b'\\', b'x', high, low, ..]
             if high.is_ascii_hexdigit() && low.is_ascii_hexdigit() =>
         {
@@ -289,12 +293,12 @@ mod tests {
     use super::*;
 
     fn guessed(name: &str, text: impl AsRef<[u8]>) -> Result<Rows, String> {
-        let by_name = crate::kv::rows::form_by_name(name);
-        guess(by_name, text.as_ref(), true).map(|(form, _)| form)
+        let by_extension = crate::kv::rows::format_by_extension(name);
+        guess(by_extension, text.as_ref(), true).map(|(row_format, _)| row_format)
     }
 
     #[test]
-    fn the_form_is_known_by_name_or_by_the_first_row() {
+    fn format_is_detected_from_the_extension_or_first_row() {
         for (text, expected) in [
             (" {\"key\"  : 1", Rows::Json),
             ("{\n  \"key\": \"a\"", Rows::Json),
@@ -317,7 +321,7 @@ mod tests {
     }
 
     #[test]
-    fn bad_input_import_what_another_form_would_read_differently() {
+    fn bad_input_import_rejects_a_file_with_an_ambiguous_format() {
         for (text, words) in [
             (
                 &b"a\t\"first line\nsecond line\"\t3600\n"[..],
@@ -358,9 +362,9 @@ mod tests {
         );
     }
 
-    /// What `export` writes is imported without a question.
+    /// Anything that `export` writes can be imported without extra flags.
     #[test]
-    fn values_that_only_resemble_another_form_are_taken() {
+    fn tsv_values_that_resemble_another_format_are_accepted() {
         for value in [
             "\"a JSON string\"",
             "\"one, two\"",
@@ -379,16 +383,16 @@ mod tests {
         }
     }
 
-    /// Files that version 0.1.0 wrote, and read again.
+    /// Version 0.1.0 could import these files, which it had exported itself.
     #[test]
-    fn exports_of_the_first_version_are_taken() {
-        for (name, text, form) in [
+    fn exports_of_the_first_release_are_accepted() {
+        for (name, text, row_format) in [
             ("rows.csv", "{\"key\":\"a\",\"value\":\"1\"}\n", Rows::Json),
             ("a.tsv", "key\tvalue\n", Rows::Tsv),
             ("a.tsv", "key\tvalue\nkey-2\tx\n", Rows::Tsv),
             ("a.tsv", "a\t42\nb\t\"Hello, world\"\nc\ttrue\n", Rows::Tsv),
         ] {
-            assert_eq!(guessed(name, text), Ok(form), "{text}");
+            assert_eq!(guessed(name, text), Ok(row_format), "{text}");
         }
     }
 }
