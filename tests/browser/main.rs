@@ -1,4 +1,4 @@
-//! The page of a cluster in a browser.
+//! Loads a cluster's status page in a real browser.
 
 use std::os::unix::fs::MetadataExt;
 use std::process::{Command, Stdio};
@@ -7,18 +7,18 @@ use std::time::Duration;
 use serde_json::Value;
 use strata_tests::{Cluster, eventually_sync, is_soak};
 
-/// A page in a browser.
-struct Seen {
-    /// Its final elements.
+/// The result of loading a page in a browser.
+struct LoadedPage {
+    /// The final DOM.
     elements: String,
-    /// The browser's messages.
-    complaints: Vec<String>,
-    /// All addresses that the page requested.
+    /// Messages on the browser's console.
+    console_messages: Vec<String>,
+    /// All URLs that the page requested.
     requests: Vec<String>,
 }
 
-/// Opens a page of a node in a window of some width.
-fn open(address: &str, path: &str, width: u32, flags: &[&str]) -> Seen {
+/// Opens a node's page in a window of the given width.
+fn open(address: &str, path: &str, width: u32, flags: &[&str]) -> LoadedPage {
     let dir = tempfile::tempdir().unwrap();
     let log = dir.path().join("requests.json");
     let mut browser = Command::new("chromium");
@@ -40,7 +40,7 @@ fn open(address: &str, path: &str, width: u32, flags: &[&str]) -> Seen {
         ])
         // Containers have little shared memory.
         .arg("--disable-dev-shm-usage")
-        // Without requests of the browser's own services.
+        // Keep the browser's own services from sending requests.
         .arg("--disable-features=NetworkTimeServiceQuerying,OptimizationHints,MediaRouter")
         .arg("--host-resolver-rules=MAP * ~NOTFOUND , EXCLUDE 127.0.0.1")
         .arg(format!("--user-data-dir={}", dir.path().display()))
@@ -48,22 +48,22 @@ fn open(address: &str, path: &str, width: u32, flags: &[&str]) -> Seen {
         .arg(format!("--window-size={width},900"))
         .args(flags);
     if std::fs::metadata("/proc/self").is_ok_and(|own| own.uid() == 0) {
-        // Chromium requires this as root.
+        // Chromium requires this flag when it runs as root.
         browser.arg("--no-sandbox");
     }
     let url = format!("http://{address}{path}");
     let ended = browser.arg(url).stdin(Stdio::null()).output();
-    let ended = ended.expect("chromium starts; scripts/test-tools.sh brings it");
+    let ended = ended.expect("chromium starts; scripts/test-tools.sh installs it");
     let printed = String::from_utf8_lossy(&ended.stderr);
-    let complaints = printed.lines().filter(|line| line.contains("CONSOLE"));
-    Seen {
+    let console_messages = printed.lines().filter(|line| line.contains("CONSOLE"));
+    LoadedPage {
         elements: String::from_utf8_lossy(&ended.stdout).into_owned(),
-        complaints: complaints.map(str::to_owned).collect(),
+        console_messages: console_messages.map(str::to_owned).collect(),
         requests: requests(&std::fs::read(log).unwrap_or_default(), address),
     }
 }
 
-/// The addresses in a browser's log of its network which a page of `address` asked for.
+/// Returns the URLs in the browser's network log that were requested by a page of `address`.
 fn requests(log: &[u8], address: &str) -> Vec<String> {
     let log: Value = serde_json::from_slice(log).unwrap_or_default();
     let events = log["events"].as_array().into_iter().flatten();
@@ -74,13 +74,13 @@ fn requests(log: &[u8], address: &str) -> Vec<String> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn page_says_in_a_browser_how_the_cluster_is() {
+async fn status_page_shows_cluster_health_in_a_browser() {
     let mut cluster = Cluster::start().await;
     let address = cluster.address(1);
     let assert_shows = async |path: &str, width: u32, flags: &[&str], text: &str| {
         eventually_sync(text, || {
             let seen = open(&address, path, width, flags);
-            assert_eq!(seen.complaints, Vec::<String>::new(), "{path}");
+            assert_eq!(seen.console_messages, Vec::<String>::new(), "{path}");
             let own = format!("http://{address}/");
             let is_other = |url: &&String| !url.starts_with(&own);
             let others: Vec<_> = seen.requests.iter().filter(is_other).collect();
@@ -102,7 +102,7 @@ async fn page_says_in_a_browser_how_the_cluster_is() {
     cluster.kill(2);
     let outage = "Some keys cannot be read or written.";
     assert_shows("/", 1200, &[], outage).await;
-    // It does not wait for other nodes.
+    // The page does not wait for other nodes.
     let begun = std::time::Instant::now();
     assert!(cluster.page(1, "/").unwrap().body.contains(outage));
     assert!(!is_soak() || begun.elapsed() < Duration::from_secs(10));

@@ -1,19 +1,22 @@
-//! Clusters and faults for the transaction tests of all official clients, each of which includes this file.
+//! Clusters and faults for the transaction tests of all official clients, each of which includes
+//! this file.
 //!
-//! Every test program writes the keys `key-0000` to `key-3999`, and its bank `account-00` to `account-39`.
-//! A bank runs an auditor and several tellers, and reports when each of them has made progress.
+//! Every test program writes the keys `key-0000` to `key-3999`, and its bank workload uses
+//! `account-00` to `account-39`. The bank runs an auditor and several tellers, and reports when all
+//! have made progress.
 
 use strata_storage::memcomparable;
 use strata_tests::{Cluster, ClusterOptions, eventually, is_soak};
 
-/// What precedes a transactional key in API v1, and in the default keyspace of API v2.
+/// The prefix of a transactional key in API v1, and in the default keyspace of API v2.
 const PREFIXES: [&[u8]; 2] = [b"", b"x\0\0\0"];
 
-/// A cluster with stable leaders in which each thousand keys have their own region, in both API versions.
+/// Starts a cluster with stable leaders and one region per thousand keys, in both API versions.
 pub async fn for_calls() -> Cluster {
     // The Rust client would use up its retries while a new region elects its leader.
     let options = ClusterOptions::default().with("STRATA_SERVER_PARK_TIME", "10s");
-    // Longer than any transaction of the tests. GC then reacts to a client's request within seconds.
+    // This GC life time exceeds every test transaction, but is short enough for GC to react to a
+    // client's request within seconds.
     let options = options.with("STRATA_GC_LIFE_TIME", "3m");
     let cluster = Cluster::start_with(options.stable()).await;
     for key in ["key-1000", "key-2000", "key-3000"] {
@@ -22,16 +25,18 @@ pub async fn for_calls() -> Cluster {
     cluster
 }
 
-/// A cluster in which the accounts start in two regions.
+/// Starts a cluster in which the accounts initially span two regions.
 pub async fn for_bank() -> Cluster {
-    // An election outlasts the wait of a region lookup, so clients see the region without a leader.
+    // An election takes longer than a region lookup waits, so clients see the region without a
+    // leader.
     let options = ClusterOptions::default().with("STRATA_RAFT_ELECTION_TICKS", 15);
     let cluster = Cluster::start_with(options).await;
     split(&cluster, "account-20").await;
     cluster
 }
 
-/// Splits the accounts' regions and kills their leader. `progress` waits until the bank has made some.
+/// Splits the accounts' regions and kills their leader. `progress` waits until the bank has made
+/// progress.
 pub async fn disturb(cluster: &mut Cluster, mut progress: impl AsyncFnMut()) {
     let rounds = if is_soak() { 9 } else { 1 };
     for round in 1..=rounds {

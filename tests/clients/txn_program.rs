@@ -1,4 +1,5 @@
-//! Drives the transaction test programs of the Go, Java and Python clients, which print the same lines.
+//! Drives the transaction test programs of the Go, Java and Python clients, which print the same
+//! lines.
 
 use strata_tests::{ClientProgram, Cluster};
 
@@ -13,7 +14,8 @@ pub async fn check_calls(start: impl FnOnce(&Cluster) -> ClientProgram) {
     calls.succeeded().await;
 }
 
-/// Runs the command `bank` of some programs on a new cluster, while regions split and a node restarts.
+/// Runs the command `bank` of some programs on a new cluster, while regions split and a node
+/// restarts.
 pub async fn check_banks<const N: usize>(start: impl FnOnce(&Cluster) -> [ClientProgram; N]) {
     let mut cluster = txn_cluster::for_bank().await;
     let mut banks = start(&cluster);

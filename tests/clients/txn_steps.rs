@@ -1,4 +1,5 @@
-//! Single steps of a transaction as bare gRPC calls in API v1, for states that a client reaches only by accident.
+//! Runs single steps of a transaction as direct API v1 gRPC calls, to create states that a client
+//! reaches only by accident.
 
 use bytes::Bytes;
 use strata_client::{RawClient, Timestamps};
@@ -7,20 +8,22 @@ use strata_proto::tikvpb::tikv_client::TikvClient;
 use strata_storage::memcomparable;
 use strata_tests::{Cluster, eventually};
 
-/// The TTL of prewritten locks in milliseconds. They outlast the test.
+/// The TTL of prewritten locks in milliseconds, long enough to outlast the test.
 const LONG_TTL: u64 = 3_600_000;
-/// How often a test leaves a pessimistic lock for its client. The cluster may clear one before the client meets it.
+/// Maximum number of times that a test leaves a pessimistic lock for its client. The cluster may
+/// clear a lock before the client encounters it.
 pub const LEFTOVERS_MAX: usize = 10;
 
-/// A transaction whose requests the test sends.
+/// A transaction that the test drives one request at a time.
 pub struct Steps<'a> {
     cluster: &'a Cluster,
     client: RawClient,
-    /// Its start timestamp.
+    /// The transaction's start timestamp.
     pub start: u64,
 }
 
-/// Sends a request to the leader of a key's region until there is no region error, and returns the response.
+/// Sends a request to the leader of a key's region until there is no region error, and returns the
+/// response.
 macro_rules! call {
     ($steps:expr, $key:expr, $method:ident, $request:expr) => {
         eventually(stringify!($method), || async {
@@ -57,14 +60,14 @@ fn mutation(op: Op, key: &str, value: &str) -> Vec<Mutation> {
 }
 
 impl<'a> Steps<'a> {
-    /// A new transaction.
+    /// Begins a new transaction.
     pub async fn begin(cluster: &'a Cluster) -> Self {
         let mut steps = Self::resume(cluster, 0).await;
         steps.start = steps.now().await;
         steps
     }
 
-    /// A transaction that a client has begun.
+    /// Continues a transaction that a client has begun.
     pub async fn resume(cluster: &'a Cluster, start: u64) -> Self {
         let client = cluster.client().await;
         Self {
@@ -107,8 +110,8 @@ impl<'a> Steps<'a> {
         assert_eq!(call!(self, keys[0], kv_commit, request()).error, None);
     }
 
-    /// Leaves a pessimistic lock that expires at once and names itself as the primary, as an abandoned first lock
-    /// request does.
+    /// Leaves a pessimistic lock that expires at once and names itself as the primary, as an
+    /// abandoned first lock request does.
     pub async fn leave_pessimistic_lock(&self, key: &str) {
         let for_update_ts = self.now().await;
         let request = || kvrpcpb::PessimisticLockRequest {
@@ -122,7 +125,8 @@ impl<'a> Steps<'a> {
         assert_eq!(call!(self, key, kv_pessimistic_lock, request()).errors, []);
     }
 
-    /// Whether this transaction has a lock on the key. Unlike a read, it resolves nothing.
+    /// Returns whether this transaction has a lock on the key. Unlike a read, this resolves no
+    /// locks.
     pub async fn locks(&self, key: &str) -> bool {
         let request = || kvrpcpb::MvccGetByKeyRequest {
             context: None,

@@ -1,5 +1,5 @@
-//! Thousands of clients, each with its own connection: a small load is served, and the excess of a load that
-//! is too large for the disks is refused.
+//! Thousands of clients, each with its own connection: a light load is served, and load beyond the
+//! capacity of the disks is refused.
 
 use crate::{DEADLINE, SLOW_SYNC, assert_excess_is_refused, slow_disks};
 use std::time::Duration;
@@ -8,11 +8,11 @@ use strata_tests::overload::{
 };
 use strata_tests::{Cluster, open_loop};
 
-/// Calls a second of all clients together that the cluster can serve.
+/// Total calls per second of all clients, a rate that the cluster can serve.
 const RATE: f64 = 250.0;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn overload_five_thousand_clients_are_served_and_their_excess_is_refused() {
+async fn overload_5000_clients_are_served_and_excess_load_is_refused() {
     let clients = clients_that_fit();
     assert!(clients >= 100, "too few descriptors to show anything");
     let mut cluster = Cluster::start_with(slow_disks(SLOW_SYNC)).await;
@@ -28,7 +28,7 @@ async fn overload_five_thousand_clients_are_served_and_their_excess_is_refused()
         "{clients} clients: {}; {connected} MiB when all were connected, at most {memory} MiB",
         responses.summary()
     );
-    assert_eq!(before, terms(&cluster).await, "somebody was elected");
+    assert_eq!(before, terms(&cluster).await, "there was an election");
     let refused = responses.busy.len() + responses.unsent;
     assert!(
         refused == 0 && responses.other.is_empty(),

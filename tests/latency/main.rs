@@ -1,9 +1,10 @@
-//! Overload: excess writes are refused as busy, and accepted ones are answered in time.
+//! Overload: excess writes are refused as busy, and accepted writes complete in time.
 //!
-//! Closed-loop clients first measure how much the cluster can serve. Syncs of the logs are slowed by
-//! [`SLOW_SYNC`], and few writes share a round to the followers, so that the disk is the bottleneck and not
-//! the processor or the load generator. The limits are wall-clock times, so only `make soak` runs these tests,
-//! one at a time. Limits are raised on a machine that was slow in the first measurement, too.
+//! Closed-loop clients first measure the cluster's capacity. Log syncs are delayed by
+//! [`SLOW_SYNC`], and few writes share a replication round, so that the bottleneck is the disk and
+//! not the CPU or the load generator. The limits are wall-clock times, so only `make soak` runs
+//! these tests, one at a time. The limits are raised if the machine was already slow in the first
+//! measurement.
 
 mod connections;
 
@@ -15,27 +16,28 @@ use strata_tests::{
     percentile,
 };
 
-/// Delay of each sync of a raft engine's log.
+/// Delay added to each sync of a Raft engine's log.
 const SLOW_SYNC: Duration = Duration::from_millis(40);
 /// Deadline of a call.
 const DEADLINE: Duration = Duration::from_secs(2);
-/// Longest time of an accepted write on an otherwise idle machine. A write is refused if it would wait for
-/// more than half of its deadline.
+/// Maximum latency of an accepted write on an otherwise idle machine. A write is refused if it
+/// would wait for more than half of its deadline.
 const ACCEPTED_MAX: Duration = Duration::from_millis(1500);
-/// Longest time of a write after the load, likewise.
+/// Maximum latency of a write after the overload has ended, on an otherwise idle machine.
 const AFTERWARDS_MAX: Duration = Duration::from_secs(1);
-/// Longest time until a refusal, likewise: far less than the deadline.
+/// Maximum latency of a refusal on an otherwise idle machine. It is far below the deadline.
 const REFUSED_MAX: Duration = Duration::from_millis(400);
-/// Longest time without an answer to small writes during a write of the largest size, likewise.
+/// Maximum latency of small writes during a write of the largest size, on an otherwise idle
+/// machine.
 const STALL_MAX: Duration = Duration::from_millis(200);
-/// Clients that keep the disk busy.
+/// Number of closed-loop clients, enough to keep the disk busy.
 const CLOSED_CLIENTS: usize = 64;
-/// Load in the test, in times of what the cluster can serve.
-const OFFERED_TIMES: f64 = 3.0;
-/// Duration of that load.
+/// The offered load, as a multiple of the cluster's capacity.
+const OVERLOAD_FACTOR: f64 = 3.0;
+/// Duration of the offered load.
 const OFFERED_TIME: Duration = Duration::from_secs(6);
 
-/// Three nodes whose logs take `delay` longer to sync.
+/// Returns options for three nodes whose logs take `delay` longer to sync.
 fn slow_disks(delay: Duration) -> ClusterOptions {
     let mut environment = SyncShim::build().slow_environment(delay);
     for (key, value) in [
@@ -51,15 +53,15 @@ fn slow_disks(delay: Duration) -> ClusterOptions {
     }
 }
 
-/// Runs clients that wait for their answers.
+/// Runs closed-loop clients, each of which waits for a response before its next call.
 async fn closed(puts: &DirectPuts, clients: usize, seconds: u64) -> LoadResponses {
     let puts = puts.clone();
     let time = Duration::from_secs(seconds);
     closed_loop(clients, time, move |number| puts.put(number)).await
 }
 
-/// Sends three times as many puts as a cluster can serve, over so many connections, and checks the answers
-/// during and after that load. No node may have more than `memory_max` resident bytes.
+/// Sends puts at three times the cluster's capacity over `connections` connections, and checks the
+/// responses during and after that load. No node may have more than `memory_max` resident bytes.
 async fn assert_excess_is_refused(connections: usize, memory_max: u64) {
     let mut cluster = Cluster::start_with(slow_disks(SLOW_SYNC)).await;
     let puts = direct_puts(&cluster, b"overload", connections, DEADLINE).await;
@@ -68,7 +70,7 @@ async fn assert_excess_is_refused(connections: usize, memory_max: u64) {
     cluster.assert_replicas_equal().await;
 }
 
-/// The error is the first check that failed.
+/// Runs the overload, and returns the first failed check as the error.
 async fn excess_is_refused(cluster: &Cluster, puts: &DirectPuts) -> Result<(), String> {
     let hold = |holds: bool, what: String| if holds { Ok(()) } else { Err(what) };
     let idle = closed(puts, 1, 2).await;
@@ -82,25 +84,26 @@ async fn excess_is_refused(cluster: &Cluster, puts: &DirectPuts) -> Result<(), S
 
     let before = terms(cluster).await;
     let load = puts.clone();
-    let rate = OFFERED_TIMES * served.rate();
+    let rate = OVERLOAD_FACTOR * served.rate();
     let offered = open_loop(rate, OFFERED_TIME, move |number| load.put(number)).await;
     let after = closed(puts, 1, 2).await;
     println!("offered {rate:.0} a second: {}", offered.summary());
     println!("afterwards: {}", after.summary());
 
     let elected = before != terms(cluster).await;
-    hold(!elected, "somebody was elected".to_owned())?;
+    hold(!elected, "there was an election".to_owned())?;
     hold(
         offered.other.is_empty() && offered.unsent == 0,
         format!("{:?}, {} unsent", offered.other, offered.unsent),
     )?;
-    // A third is served and the rest refused. The bounds allow for a machine whose speed changes meanwhile.
+    // About a third of the calls are served and the rest are refused. The bounds are loose, because
+    // the machine's speed may vary during the test.
     let all = offered.acknowledged.len() + offered.busy.len();
     hold(
         offered.busy.len() * 4 >= all && offered.acknowledged.len() * 8 >= all,
         "too few are refused, or too few acknowledged".to_owned(),
     )?;
-    // On a quiet machine the fixed limit is the larger one, here and below.
+    // On an idle machine the fixed limit is larger than the measured one, here and below.
     let usual = percentile(&served.acknowledged, 0.99);
     let accepted = percentile(&offered.acknowledged, 0.99);
     hold(
@@ -113,7 +116,7 @@ async fn excess_is_refused(cluster: &Cluster, puts: &DirectPuts) -> Result<(), S
         refused <= REFUSED_MAX.max(usual * 4),
         format!("a refusal takes {refused:?}, a write on idle nodes {usual:?}"),
     )?;
-    // All accepted writes are answered by now, so the region is idle.
+    // All accepted writes have completed by now, so the region is idle.
     hold(
         after.other.is_empty() && after.busy.is_empty(),
         format!("afterwards {:?}", after.other),
@@ -126,12 +129,13 @@ async fn excess_is_refused(cluster: &Cluster, puts: &DirectPuts) -> Result<(), S
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn overload_excess_is_refused_and_what_is_accepted_is_in_time() {
+async fn overload_refuses_excess_writes_and_serves_the_rest_in_time() {
     assert_excess_is_refused(8, MEMORY_MAX).await;
 }
 
-/// The longest time of small writes during writes of the largest size, and its limit: [`STALL_MAX`], or on a
-/// busy machine a fifth more than both kinds take alone.
+/// Returns the maximum latency of small writes during writes of the largest size, and its limit.
+/// The limit is [`STALL_MAX`], or on a busy machine 120% of the sum of both latencies measured
+/// separately.
 async fn stall_of_small_clients(cluster: &mut Cluster) -> (Duration, Duration) {
     const SMALL_CLIENTS: usize = 255;
     const SECONDS: u64 = 3;
@@ -145,7 +149,7 @@ async fn stall_of_small_clients(cluster: &mut Cluster) -> (Duration, Duration) {
             .await
             .connections,
         prefix: Bytes::from_static(b"large-one"),
-        // Room for the entry around it.
+        // Leave space for the entry's overhead.
         value: Bytes::from(vec![b'L'; (8 << 20) - 1024]),
         ..puts.clone()
     };
@@ -172,7 +176,7 @@ async fn stall_of_small_clients(cluster: &mut Cluster) -> (Duration, Duration) {
         beside.summary()
     );
 
-    assert_eq!(before, terms(cluster).await, "somebody was elected");
+    assert_eq!(before, terms(cluster).await, "there was an election");
     assert!(!large.is_empty(), "no large value was sent");
     for (response, _) in &large {
         assert_eq!(*response, strata_tests::CallResponse::Acknowledged);
@@ -182,14 +186,14 @@ async fn stall_of_small_clients(cluster: &mut Cluster) -> (Duration, Duration) {
         "{:?}",
         beside.other
     );
-    // The nodes share this machine's disk and processor, which write the value three times.
+    // The nodes share this machine's disk and CPU, so the value is written three times on one disk.
     let alone = percentile(&usual.acknowledged, 1.0) + percentile(&large_alone.acknowledged, 1.0);
     let bound = STALL_MAX.max(alone * 6 / 5);
     (percentile(&beside.acknowledged, 1.0), bound)
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn overload_largest_value_beside_small_clients() {
+async fn overload_largest_value_does_not_stall_small_writes() {
     let (stall, bound) = stall_of_small_clients(&mut Cluster::start().await).await;
     assert!(
         stall <= bound,

@@ -1,4 +1,4 @@
-//! Writes that were acknowledged, each to a key of its own: all must be present.
+//! Tracks acknowledged writes to unique keys, all of which must be present later.
 
 use bytes::Bytes;
 use std::collections::BTreeMap;
@@ -11,10 +11,10 @@ pub struct Acknowledged {
 }
 
 impl Acknowledged {
-    /// Notes an acknowledged put. No key is put twice.
+    /// Records an acknowledged put. Each key may be put only once.
     ///
     /// # Panics
-    /// When the key was noted before.
+    /// If the key has already been recorded.
     pub fn note(&mut self, key: Bytes, value: Bytes) {
         let before = self.pairs.insert(key, value);
         assert!(before.is_none(), "a key was put twice");
@@ -27,17 +27,17 @@ impl Acknowledged {
         }
     }
 
-    /// How many there are.
+    /// Returns the number of acknowledged puts.
     pub fn len(&self) -> usize {
         self.pairs.len()
     }
 
-    /// True when there is none.
+    /// Returns whether no put has been acknowledged.
     pub fn is_empty(&self) -> bool {
         self.pairs.is_empty()
     }
 
-    /// The key noted for the smallest name.
+    /// Returns the smallest recorded key.
     pub fn first(&self) -> Option<&Bytes> {
         self.pairs.keys().next()
     }
@@ -45,7 +45,7 @@ impl Acknowledged {
     /// Reads all keys back. Returns those that are missing or have another value.
     ///
     /// # Errors
-    /// When the cluster does not answer.
+    /// If the cluster does not respond.
     pub async fn missing(&self, client: &RawClient) -> Result<Vec<Bytes>, strata_client::Error> {
         let keys: Vec<Bytes> = self.pairs.keys().cloned().collect();
         let mut missing = Vec::new();
@@ -61,14 +61,14 @@ impl Acknowledged {
         Ok(missing)
     }
 
-    /// Checks that all are present.
+    /// Asserts that all acknowledged writes are present.
     ///
     /// # Panics
-    /// When one is not, or none was noted, or the cluster does not answer in time.
+    /// If a write is missing, no write was recorded, or the cluster does not respond in time.
     pub async fn assert_present(&self, client: &RawClient) {
         assert!(
             !self.is_empty(),
-            "nothing was acknowledged, so nothing is shown"
+            "no write was acknowledged, so the check proves nothing"
         );
         let missing = crate::eventually("acknowledged writes to be read", || self.missing(client));
         let missing = missing.await;

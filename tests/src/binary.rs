@@ -3,10 +3,10 @@
 use anyhow::{Context, ensure};
 use std::path::{Path, PathBuf};
 
-/// The binary that `STRATA_BIN` names, or else the one that was built in the profile of this test.
+/// Returns the binary that `STRATA_BIN` names, or else the binary built in this test's profile.
 ///
 /// # Panics
-/// If the latter is missing or older than its sources, as after `cargo test -p strata-tests`.
+/// If the built binary is missing or older than its sources, as after `cargo test -p strata-tests`.
 pub fn strata_binary() -> PathBuf {
     if let Some(path) = std::env::var_os("STRATA_BIN") {
         return path.into();
@@ -20,19 +20,19 @@ pub fn strata_binary() -> PathBuf {
     path
 }
 
-/// Cargo's target directory, where tests keep what they build.
+/// Returns Cargo's target directory, where tests keep their build output.
 pub(crate) fn target_dir() -> PathBuf {
     ancestor(3)
 }
 
-/// A directory above this test, which is `TARGET/PROFILE/deps/NAME`.
+/// Returns an ancestor directory of this test binary, whose path is `TARGET/PROFILE/deps/NAME`.
 fn ancestor(levels: usize) -> PathBuf {
     let test = std::env::current_exe().expect("the path of this test");
     let directory = test.ancestors().nth(levels);
     directory.expect("a target directory").to_owned()
 }
 
-/// Compares the binary with the sources that Cargo lists beside it.
+/// Checks that the binary is not older than any source in its Cargo dep-info file.
 fn check_not_older(binary: &Path, repository: &Path) -> anyhow::Result<()> {
     let modified = |path: &Path| path.metadata()?.modified();
     let built = modified(binary).with_context(|| binary.display().to_string())?;
@@ -45,7 +45,8 @@ fn check_not_older(binary: &Path, repository: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Only `cargo build` writes that list. After `cargo test` there are those of the libraries.
+/// Returns the dep-info of the libraries. Only `cargo build` writes the binary's own dep-info file;
+/// `cargo test` does not.
 fn library_rules(binary: &Path) -> String {
     let deps = binary.with_file_name("deps");
     let rules = deps.read_dir().into_iter().flatten().filter_map(|entry| {

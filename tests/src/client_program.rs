@@ -1,14 +1,14 @@
 //! Programs in other languages that use a published client against a cluster.
 //!
-//! Find   Looks for the tools of the language. If one is missing, the test is skipped, or fails in CI.
-//! Build  Compiles the program below cargo's target folder. Nothing is installed on the machine.
+//! Find   Looks for the language's tools. If a tool is missing, the test is skipped, or fails in CI.
+//! Build  Compiles the program in Cargo's target directory. Nothing is installed on the machine.
 //! Run    The program prints a line for each step. The test waits for lines, changes the cluster
 //!        between them, and writes lines to the program's input.
 //!
-//! The program's output goes to a file, of which the end is shown when the test fails.
+//! The program's output goes to a file, whose last lines are shown if the test fails.
 
 use crate::binary::target_dir;
-use crate::process::end_with_thread;
+use crate::process::kill_with_thread;
 use nix::fcntl::{Flock, FlockArg};
 use nix::sys::signal::{Signal, killpg};
 use nix::unistd::Pid;
@@ -20,22 +20,23 @@ use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-/// Longest time of one step of a program.
+/// Timeout for one step of a program.
 pub const CLIENT_DEADLINE: Duration = Duration::from_secs(600);
-/// Longest time of a build command. A first build downloads and compiles all dependencies, which takes more than
-/// ten minutes for SeaweedFS. The timeout in `.config/nextest.toml` must be longer.
+/// Timeout for a build command. A first build downloads and compiles all dependencies, which takes
+/// more than ten minutes for SeaweedFS. The timeout in `.config/nextest.toml` must be longer.
 const BUILD_DEADLINE: Duration = Duration::from_secs(1800);
 
 const PAUSE: Duration = Duration::from_millis(20);
-/// Lines at the end of a program's output that a failed test shows.
+/// Number of lines from the end of a program's output that a failed test shows.
 const SHOWN_LINES_MAX: usize = 60;
-/// Last lines of a failed program in the panic message, without its stack trace.
+/// Number of a failed program's last lines to include in the panic message, not counting its stack
+/// trace.
 const REASON_LINES: usize = 4;
-/// Characters of each of them.
+/// Maximum number of characters per line in the panic message.
 const REASON_CHARS: usize = 300;
 
-/// True if all `tools` of a language are on the machine. Otherwise a line on standard error says that the
-/// test is skipped, even if the test harness captures output.
+/// Returns whether all `tools` of a language are installed. If not, prints to standard error that
+/// the test is skipped, even if the test harness captures output.
 ///
 /// # Panics
 /// If a tool is missing and `CI` is set.
@@ -51,15 +52,16 @@ pub fn has_tools(language: &str, tools: &[&str]) -> bool {
     false
 }
 
-/// The folder in which the program of a language is built, below cargo's target folder. Creates it.
+/// Creates and returns the build directory for a language's program, inside Cargo's target
+/// directory.
 ///
 /// # Panics
-/// When it cannot be made.
+/// If the directory cannot be created.
 pub fn client_dir(language: &str) -> PathBuf {
     let dir = target_dir().join("clients").join(language);
-    std::fs::create_dir_all(&dir).expect("the client's folder can be made");
-    // Tools run in folders of their own.
-    dir.canonicalize().expect("the client's folder is there")
+    std::fs::create_dir_all(&dir).expect("the client's directory can be created");
+    // Return an absolute path, because tools run in their own working directories.
+    dir.canonicalize().expect("the client's directory exists")
 }
 
 /// A running program. Dropping it kills it and all processes that it started.
@@ -70,16 +72,16 @@ pub struct ClientProgram {
     output: PathBuf,
     /// Reads the output for [`ClientProgram::wait_for_line`].
     reader: BufReader<File>,
-    /// The beginning of a line that is not whole yet.
+    /// The start of a line that has not been read completely yet.
     line: Vec<u8>,
 }
 
 impl ClientProgram {
-    /// Excludes other tests of a language, in any process, until the result is dropped. They share a build
-    /// folder and output files.
+    /// Blocks other tests of the same language, in any process, until the returned lock is dropped.
+    /// These tests share a build directory and output files.
     ///
     /// # Panics
-    /// When the file system has no locks.
+    /// If the file system does not support locks.
     #[must_use]
     pub fn lock(language: &str) -> Flock<File> {
         let path = client_dir(language).with_extension("lock");
@@ -91,7 +93,7 @@ impl ClientProgram {
     /// succeeded with the same `inputs`. The caller holds [`ClientProgram::lock`].
     ///
     /// # Panics
-    /// As [`ClientProgram::run_build`].
+    /// See [`ClientProgram::run_build`].
     pub async fn build(language: &str, inputs: impl Hash, commands: Vec<Command>) {
         let mut hasher = DefaultHasher::new();
         inputs.hash(&mut hasher);
@@ -101,21 +103,21 @@ impl ClientProgram {
             return;
         }
         std::fs::remove_dir_all(&dir).expect("the old build can be removed");
-        std::fs::create_dir(&dir).expect("the build folder can be created");
+        std::fs::create_dir(&dir).expect("the build directory can be created");
         for command in commands {
             Self::run_build(&format!("{language}-build"), command).await;
         }
         std::fs::write(stamp, "").expect("the stamp can be written");
     }
 
-    /// Starts a program. `name` is also the name of the file with its output. Must be called on a thread that
-    /// outlives the program, as the kernel kills it with the thread that started it.
+    /// Starts a program. `name` is also the name of its output file. The calling thread must
+    /// outlive the program, because the kernel kills the program when that thread exits.
     ///
     /// # Panics
-    /// When it cannot be started.
+    /// If the program cannot be started.
     pub fn start(name: &str, mut command: Command) -> Self {
         let dir = target_dir().join("clients");
-        std::fs::create_dir_all(&dir).expect("the folder for output can be made");
+        std::fs::create_dir_all(&dir).expect("the output directory can be created");
         let output = dir.join(format!("{name}.out"));
         let file = File::create(&output).expect("the output can be written");
         command
@@ -123,7 +125,7 @@ impl ClientProgram {
             .stdout(file.try_clone().expect("the output can be shared"))
             .stderr(file)
             .process_group(0);
-        end_with_thread(&mut command);
+        kill_with_thread(&mut command);
         let process = command
             .spawn()
             .unwrap_or_else(|error| panic!("{name}: {command:?} does not start: {error}"));
@@ -136,77 +138,79 @@ impl ClientProgram {
         }
     }
 
-    /// Runs a command to its end.
+    /// Runs a command to completion.
     ///
     /// # Panics
-    /// When it fails or takes longer than [`CLIENT_DEADLINE`].
+    /// If the command fails or takes longer than [`CLIENT_DEADLINE`].
     pub async fn run(name: &str, command: Command) {
         Self::start(name, command).succeeded().await;
     }
 
-    /// Runs a build command to its end.
+    /// Runs a build command to completion.
     ///
     /// # Panics
-    /// When it fails or hangs.
+    /// If the command fails or hangs.
     pub async fn run_build(name: &str, command: Command) {
         Self::start(name, command)
             .succeeded_within(BUILD_DEADLINE)
             .await;
     }
 
-    /// Waits for a line that begins with `words`, and returns the rest of it. Earlier lines are skipped.
+    /// Waits for a line that begins with `prefix`, and returns the rest of it. Earlier lines are
+    /// skipped.
     ///
     /// # Panics
-    /// When the program ends before, or takes longer than [`CLIENT_DEADLINE`].
-    pub async fn wait_for_line(&mut self, words: &str) -> String {
+    /// If the program exits first, or takes longer than [`CLIENT_DEADLINE`].
+    pub async fn wait_for_line(&mut self, prefix: &str) -> String {
         let until = Instant::now() + CLIENT_DEADLINE;
         loop {
-            // Checked before the output is read, so that the last lines are not missed.
+            // Check for an exit before reading the output, so that the last lines are not missed.
             let ended = self.process.try_wait().expect("the program is a child");
-            if let Some(rest) = self.next_line(words) {
-                println!("{}: {words}{rest}", self.name);
+            if let Some(rest) = self.next_line(prefix) {
+                println!("{}: {prefix}{rest}", self.name);
                 return rest;
             }
             if let Some(status) = ended {
                 let (name, reason) = (&self.name, self.last_lines());
-                panic!("{name} ended with {status} without \"{words}\": {reason}");
+                panic!("{name} ended with {status} without \"{prefix}\": {reason}");
             }
             assert!(
                 Instant::now() < until,
-                "{} did not say \"{words}\" within {CLIENT_DEADLINE:?}",
+                "{} did not say \"{prefix}\" within {CLIENT_DEADLINE:?}",
                 self.name
             );
             tokio::time::sleep(PAUSE).await;
         }
     }
 
-    /// The rest of the next line that begins with `words`, if it was printed already.
-    fn next_line(&mut self, words: &str) -> Option<String> {
+    /// Returns the rest of the next line that begins with `prefix`, if such a line has been
+    /// printed.
+    fn next_line(&mut self, prefix: &str) -> Option<String> {
         loop {
             let read = self.reader.read_until(b'\n', &mut self.line);
             read.expect("the output can be read");
-            // The rest of this line is not written yet.
+            // Without a newline, the rest of this line has not been written yet.
             self.line.pop_if(|last| *last == b'\n')?;
             let line = String::from_utf8_lossy(&std::mem::take(&mut self.line)).into_owned();
-            if let Some(rest) = line.strip_prefix(words) {
+            if let Some(rest) = line.strip_prefix(prefix) {
                 return Some(rest.to_owned());
             }
         }
     }
 
-    /// Writes a line to its input.
+    /// Writes a line to the program's standard input.
     ///
     /// # Panics
-    /// When it has ended.
+    /// If the program has exited.
     pub fn write_line(&mut self, line: &str) {
         let input = self.process.stdin.as_mut().expect("the input is a pipe");
         writeln!(input, "{line}").expect("the program reads");
     }
 
-    /// Waits until it has ended by itself, with success.
+    /// Waits until the program exits successfully.
     ///
     /// # Panics
-    /// When it fails or takes longer than [`CLIENT_DEADLINE`].
+    /// If the program fails or takes longer than [`CLIENT_DEADLINE`].
     pub async fn succeeded(self) {
         self.succeeded_within(CLIENT_DEADLINE).await;
     }
@@ -233,7 +237,7 @@ impl ClientProgram {
         String::from_utf8_lossy(&bytes).into_owned()
     }
 
-    /// The last lines of its output, shortened.
+    /// Returns the last lines of the program's output, each truncated.
     fn last_lines(&self) -> String {
         let output = self.output();
         let lines = output
@@ -251,7 +255,8 @@ impl ClientProgram {
 
 impl Drop for ClientProgram {
     fn drop(&mut self) {
-        // Only while the program runs: afterwards the id may belong to another process group.
+        // Kill the group only while the program runs: afterwards the id may belong to another
+        // process group.
         if let Ok(None) = self.process.try_wait() {
             let _ = killpg(Pid::from_raw(self.process.id() as i32), Signal::SIGKILL);
             let _ = self.process.wait();
@@ -281,7 +286,7 @@ mod tests {
     }
 
     #[test]
-    fn a_missing_tool_is_found_out() {
+    fn missing_tool_is_detected() {
         assert!(has_tools("Shell", &["sh"]));
         let missing = std::panic::catch_unwind(|| has_tools("No", &["sh", "strata-no-such-tool"]));
         assert_eq!(
@@ -291,7 +296,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_program_is_heard_and_told() {
+    async fn test_can_exchange_lines_with_a_program() {
         let script = "echo noise; echo ready 7; read word; echo got $word >&2; echo ready 8";
         let mut program = ClientProgram::start("helper-heard", shell(script));
         assert_eq!(program.wait_for_line("ready ").await, "7");
@@ -303,7 +308,7 @@ mod tests {
 
     #[tokio::test]
     #[should_panic(expected = "ended with exit status: 3")]
-    async fn a_program_that_fails_fails_the_test() {
+    async fn failing_program_fails_the_test() {
         ClientProgram::run("helper-fails", shell("exit 3")).await;
     }
 }

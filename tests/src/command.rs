@@ -1,33 +1,33 @@
-//! Runs the command line and returns its output.
+//! Runs `strata` commands and returns their output.
 
-use crate::process::{end_with_thread, strata_command};
+use crate::process::{kill_with_thread, strata_command};
 use crate::{DEADLINE, strata_binary};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use std::io::Write;
 use std::process::{Child, ChildStdin, ChildStdout, Stdio};
 
-/// How a command ended.
+/// The result of a finished command.
 #[derive(Debug, Clone)]
 pub struct Finished {
-    /// Its exit code.
+    /// The exit code.
     pub code: i32,
-    /// Its standard output.
+    /// The standard output.
     pub stdout: String,
-    /// Its standard error.
+    /// The standard error.
     pub stderr: String,
 }
 
-/// Runs `strata` with these words and this input, to its end.
+/// Runs `strata` to completion with these arguments and this standard input.
 ///
 /// # Panics
-/// When it cannot be started or is killed by a signal.
-pub fn strata(words: &[&str], input: &[u8]) -> Finished {
-    let mut process = Running::start(words).0;
+/// If the command cannot be started or is killed by a signal.
+pub fn strata(args: &[&str], input: &[u8]) -> Finished {
+    let mut process = Running::start(args).0;
     let mut stdin = process.stdin.take().expect("stdin is a pipe");
     let input = input.to_vec();
-    // On a thread, as the command may print before it has read everything; it may also
-    // end without reading.
+    // Write from a separate thread, because the command may print before it has read everything. It
+    // may also exit without reading.
     let writer = std::thread::spawn(move || {
         let _ = stdin.write_all(&input);
     });
@@ -36,7 +36,7 @@ pub fn strata(words: &[&str], input: &[u8]) -> Finished {
     finished
 }
 
-/// A command in the background. It is killed with the thread that started it.
+/// A command that runs in the background. It is killed when the thread that started it exits.
 #[derive(Debug)]
 pub struct Running(Child);
 
@@ -45,19 +45,19 @@ impl Running {
     ///
     /// # Panics
     /// If it cannot be started.
-    pub fn start(words: &[&str]) -> Self {
+    pub fn start(args: &[&str]) -> Self {
         let mut command = strata_command(strata_binary());
         command
-            .args(words)
+            .args(args)
             .env_remove("STRATA_ENDPOINTS")
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .stderr(Stdio::piped());
-        end_with_thread(&mut command);
+        kill_with_thread(&mut command);
         Self(command.spawn().expect("the binary starts"))
     }
 
-    /// Presses Ctrl-C and waits for the end.
+    /// Sends SIGINT, as Ctrl-C does, and waits for the command to exit.
     ///
     /// # Panics
     /// If the command does not exit by itself within [`DEADLINE`].
@@ -70,23 +70,23 @@ impl Running {
             .expect("it has an exit code")
     }
 
-    /// Its standard input.
+    /// Takes the command's standard input.
     ///
     /// # Panics
-    /// If that was taken before.
+    /// If the input has already been taken.
     pub fn take_stdin(&mut self) -> ChildStdin {
         self.0.stdin.take().expect("stdin is a pipe")
     }
 
-    /// Its standard output, which [`Self::wait`] then does not return.
+    /// Takes the command's standard output, which [`Self::wait`] then does not return.
     ///
     /// # Panics
-    /// If that was taken before.
+    /// If the output has already been taken.
     pub fn take_stdout(&mut self) -> ChildStdout {
         self.0.stdout.take().expect("stdout is a pipe")
     }
 
-    /// Waits for the end.
+    /// Waits for the command to exit.
     ///
     /// # Panics
     /// If a signal kills the command.
@@ -101,10 +101,10 @@ impl Running {
 }
 
 impl Finished {
-    /// Checks the exit code, and that an error is one line.
+    /// Asserts the exit code, and that an error message is a single line.
     ///
     /// # Panics
-    /// When they are not as expected.
+    /// If either assertion fails.
     pub fn expect(self, code: i32) -> Self {
         assert_eq!(self.code, code, "{self:?}");
         if code >= 2 {

@@ -8,13 +8,13 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 /// Status and body of a response.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HttpResponse {
-    /// 200 and the like.
+    /// The HTTP status code.
     pub status: u16,
-    /// The body.
+    /// The response body.
     pub body: String,
 }
 
-/// Gets a path of a node.
+/// Fetches a path from a node.
 ///
 /// # Errors
 /// The node sent no HTTP response.
@@ -22,10 +22,10 @@ pub fn http_get(address: &str, path: &str) -> anyhow::Result<HttpResponse> {
     page(address, path, None)
 }
 
-/// Gets a path of a node, with TLS if there are certificates.
+/// Fetches a path from a node, over TLS if `security` is set.
 ///
 /// # Errors
-/// As [`http_get`].
+/// See [`http_get`].
 pub(crate) fn page(
     address: &str,
     path: &str,
@@ -36,7 +36,7 @@ pub(crate) fn page(
         let runtime = runtime.enable_all().build()?;
         runtime.block_on(strata_socket::http_get(address, path, TIMEOUT, security))
     };
-    // On its own thread: the caller's may have a runtime already.
+    // Use a separate thread, because the caller's thread may already have a runtime.
     let response = std::thread::scope(|scope| scope.spawn(run).join().expect("it does not panic"));
     let (status, body) = response?;
     Ok(HttpResponse { status, body })

@@ -1,24 +1,25 @@
-//! Cluster tests with real processes and real clients: the harness.
+//! The harness for cluster tests with real processes and real clients.
 //!
-//! A [`Cluster`] is a set of `strata node` processes on ports that the kernel gives, with their data in a
-//! temporary folder. Tests kill, restart and disconnect them, and watch them through the scheduler's calls
-//! and `GET /debug/regions/ID`.
+//! A [`Cluster`] is a set of `strata node` processes on kernel-assigned ports, with their data in a
+//! temporary directory. Tests kill, restart and disconnect the nodes, and observe them through the
+//! scheduler's API and `GET /debug/regions/ID`.
 //!
 //! | for | use |
 //! |---|---|
-//! | operations that are recorded and judged | [`Load`] with [`strata_sim::linearizability`] |
+//! | operations that are recorded and checked | [`Load`] with [`strata_sim::linearizability`] |
 //! | writes that must be present | [`Acknowledged`] |
 //! | equal replicas | [`Cluster::assert_replicas_equal`] |
-//! | load by schedule, however much is served | [`open_loop()`] |
-//! | a power cut on real files | [`SyncShim`], [`cut_to_synced`] |
+//! | load at a fixed rate, regardless of responses | [`open_loop()`] |
+//! | a power cut on real files | [`SyncShim`], [`truncate_to_synced`] |
 //! | a full disk | [`SmallDisk`] |
 //! | broken connections | [`Proxy`] |
-//! | regions that split meanwhile | [`Splits`] |
+//! | region splits in the background | [`Splits`] |
 //! | faults of all kinds, with a [`network`] and clocks ([`NodeClocks`]) for each node | [`nemesis`] |
 //! | the published client of another language | [`ClientProgram`] |
 //!
 //! Invariants
-//! * A test waits for a condition, at most [`DEADLINE`]; it asserts a time only if [`is_soak`].
+//! * A test waits for a condition for at most [`DEADLINE`], and asserts on elapsed time only if
+//!   [`is_soak`] returns true.
 //! * No process outlives its test.
 
 mod acknowledged;
@@ -54,12 +55,12 @@ pub use http_get::{HttpResponse, http_get};
 pub use load::{Load, LoadOptions, Recorded};
 pub use node_shim::NodeClocks;
 pub use open_loop::{
-    CALLS_UNDER_WAY_MAX, CallResponse, DirectPuts, LoadResponses, closed_loop, open_loop,
+    CALLS_IN_FLIGHT_MAX, CallResponse, DirectPuts, LoadResponses, closed_loop, open_loop,
     percentile,
 };
-pub use power_cut::cut_to_synced;
+pub use power_cut::truncate_to_synced;
 pub use process::{Node, NodeSpec, RAFT_DIRS};
-pub use proxy::{Link, Proxy, Weather};
+pub use proxy::{Impairment, Link, Proxy};
 pub use read_shim::ReadShim;
 pub use replicas::replicas_equal;
 pub use reserve::{ReservedPort, reserve_consecutive};

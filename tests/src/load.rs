@@ -1,8 +1,9 @@
 //! Writers that record their operations.
 //!
-//! Each writer puts keys of its own, which go to [`Acknowledged`], and puts, gets and swaps registers that
-//! all writers share. These operations are recorded in one history for [`strata_sim::linearizability`]. No
-//! request is sent twice, so that each recorded operation is executed at most once.
+//! Each writer puts unique keys, which are tracked in [`Acknowledged`]. It also puts, gets and
+//! swaps registers that all writers share, and records these operations in one history for
+//! [`strata_sim::linearizability`]. No request is sent twice, so each recorded operation is
+//! executed at most once.
 
 use crate::{Acknowledged, Cluster};
 use bytes::Bytes;
@@ -17,19 +18,19 @@ use strata_sim::history::{Action, History, OperationId, Outcome};
 use strata_sim::linearizability;
 use tokio::task::JoinSet;
 
-/// Longest time of one operation.
+/// Timeout for one operation.
 const OPERATION_TIME: Duration = Duration::from_secs(5);
 
 /// Settings of a load.
 #[derive(Debug, Clone)]
 pub struct LoadOptions {
-    /// Clients that work side by side.
+    /// Number of concurrent clients.
     pub writers: usize,
-    /// Registers that they share; they lie in all regions.
+    /// Number of shared registers, which are spread over all regions.
     pub registers: usize,
     /// Pause of a writer between two operations.
     pub pause: Duration,
-    /// Seed of the writers' choices.
+    /// Seed for the writers' random choices.
     pub seed: u64,
 }
 
@@ -52,16 +53,16 @@ pub struct Load {
     writers: JoinSet<Writer>,
 }
 
-/// The record of a load.
+/// The recorded results of a finished load.
 #[derive(Debug, Clone)]
 pub struct Recorded {
-    /// Puts to keys of their own.
+    /// Acknowledged puts to unique keys.
     pub acknowledged: Acknowledged,
     /// Operations on the registers.
     pub history: History,
     /// The registers' keys.
     pub registers: Arc<[Bytes]>,
-    /// Longest time without any acknowledgement of any writer.
+    /// The longest interval in which no writer received an acknowledgement.
     pub longest_gap: Duration,
     recorder: Recorder,
 }
@@ -88,7 +89,7 @@ impl Recorder {
         self.lock().invoke(client as u64, key.clone(), action, now)
     }
 
-    /// Records the outcome of an operation; true if it was answered.
+    /// Records the outcome of an operation. Returns whether the operation succeeded.
     fn finish(&self, id: OperationId, writes: bool, result: Result<Outcome, Error>) -> bool {
         let now = self.now();
         let mut history = self.lock();
@@ -104,7 +105,7 @@ impl Recorder {
     }
 }
 
-/// One writer.
+/// The state of one writer.
 struct Writer {
     number: usize,
     client: RawClient,
@@ -113,19 +114,19 @@ struct Writer {
     pause: Duration,
     random: ChaCha8Rng,
     acknowledged: Acknowledged,
-    /// Last known values of registers, with which some swaps succeed.
+    /// The last known value of each register. Swaps expect this value, so that some succeed.
     seen: BTreeMap<Bytes, Option<Bytes>>,
     times: Vec<Instant>,
     written: u64,
 }
 
-/// Beginnings of keys, one in each region.
+/// Returns one key prefix in each region.
 async fn prefixes(client: &RawClient) -> Arc<[Bytes]> {
     let regions = crate::eventually("regions", || client.scheduler().all_regions()).await;
     regions.iter().map(prefix).collect()
 }
 
-/// The beginning of keys in a region.
+/// Returns a key prefix that lies in the region.
 pub(crate) fn prefix(info: &RegionInfo) -> Bytes {
     match info.region.start_key.len() {
         0 => Bytes::from_static(b"\0\0"),
@@ -141,7 +142,7 @@ impl Load {
     /// Starts writers against a cluster.
     ///
     /// # Panics
-    /// When the cluster does not answer in time.
+    /// If the cluster does not respond in time.
     pub async fn start(endpoints: &[String], options: LoadOptions) -> Self {
         let stop = Arc::new(AtomicBool::new(false));
         let acknowledgements = Arc::new(AtomicUsize::new(0));
@@ -190,15 +191,15 @@ impl Load {
         }
     }
 
-    /// How many operations were answered so far.
+    /// Returns the number of operations that have been acknowledged so far.
     pub fn acknowledgements(&self) -> usize {
         self.acknowledgements.load(Ordering::Relaxed)
     }
 
-    /// Waits until `more` further operations were answered.
+    /// Waits until `more` additional operations have been acknowledged.
     ///
     /// # Panics
-    /// When that takes too long.
+    /// If the wait times out.
     pub async fn wait_for(&self, more: usize) {
         let goal = self.acknowledgements() + more;
         crate::eventually_sync("acknowledgements", || match self.acknowledgements() {
@@ -211,7 +212,7 @@ impl Load {
     /// Stops the writers and returns their records.
     ///
     /// # Panics
-    /// When a writer panicked.
+    /// If a writer panicked.
     pub async fn stop(mut self) -> Recorded {
         self.stop.store(true, Ordering::Relaxed);
         let mut acknowledged = Acknowledged::default();
@@ -238,7 +239,7 @@ impl Recorded {
     /// Reads every register once more, so that the history includes the final values.
     ///
     /// # Panics
-    /// When the cluster does not answer in time.
+    /// If the cluster does not respond in time.
     pub async fn read_registers(&mut self, client: &RawClient) {
         for key in self.registers.iter() {
             let begun = self.recorder.now();
@@ -249,10 +250,10 @@ impl Recorded {
         }
     }
 
-    /// Checks the history.
+    /// Asserts that the history is linearizable.
     ///
     /// # Panics
-    /// When it fits no order, with the shortest part that does not.
+    /// If it is not. The message shows the shortest part of the history that is not linearizable.
     pub fn assert_linearizable(&self) {
         if let Err(fault) = linearizability::check(&self.history) {
             panic!(
@@ -263,11 +264,11 @@ impl Recorded {
         }
     }
 
-    /// All checks that every run ends in: acknowledged writes present, histories
-    /// linearizable, replicas equal.
+    /// Runs the final checks of every run: acknowledged writes are present, the history is
+    /// linearizable, and the replicas are equal.
     ///
     /// # Panics
-    /// When one fails.
+    /// If a check fails.
     pub async fn assert_all(mut self, cluster: &Cluster) {
         let client = cluster.client().await;
         self.acknowledged.assert_present(&client).await;
@@ -282,7 +283,7 @@ impl Recorded {
     }
 }
 
-/// A client that sends no write again after a lost answer.
+/// Connects a client that does not resend a write after a lost response.
 pub(crate) async fn connect(
     endpoints: &[String],
     operation_timeout: Duration,
@@ -335,7 +336,7 @@ impl Writer {
     async fn use_register(&mut self) -> bool {
         let place = self.random.random_range(0..self.recorder.registers.len());
         let key = self.recorder.registers[place].clone();
-        // Unique over all writers of the load.
+        // The value is unique across all writers of the load.
         let new = Bytes::from(format!("{}.{}", self.number, self.written));
         match self.random.random_range(0..10) {
             0..4 => {
@@ -350,7 +351,7 @@ impl Writer {
                         let outcome = (Outcome::Value(value.clone()), value);
                         self.end(key, id, Ok(outcome))
                     }
-                    // A read without an answer is removed from the history.
+                    // A read without a response is removed from the history.
                     Err(error) => self.recorder.finish(id, false, Err(error)),
                 }
             }
@@ -383,7 +384,7 @@ impl Writer {
         self.recorder.invoke(self.number + 1, key, action)
     }
 
-    /// Records the outcome, and remembers the value that the register has then.
+    /// Records the outcome, and remembers the register's resulting value.
     fn end(
         &mut self,
         key: Bytes,

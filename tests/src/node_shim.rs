@@ -1,19 +1,19 @@
 //! A preloaded library that gives a node its own clocks, and redirects its connections to proxies.
 //!
-//! Clocks   `CLOCK_REALTIME` gets an offset, `CLOCK_BOOTTIME`, which measures leases, a rate. Both are
-//!          in a small file that the test writes and the node maps, so that they can change while the
-//!          node runs and survive its restarts. `CLOCK_MONOTONIC`, with which the kernel measures waits,
-//!          is unchanged.
-//! Ports    `NEMESIS_REDIRECTS` maps ports of other nodes to ports of the proxies between this node and
-//!          them.
+//! * Clocks: `CLOCK_REALTIME` gets an offset, and `CLOCK_BOOTTIME`, which measures leases, gets a
+//!   rate. Both values are in a small file that the test writes and the node maps, so they can
+//!   change while the node runs and survive its restarts. `CLOCK_MONOTONIC`, which the kernel uses
+//!   for timeouts, is unchanged.
+//! * Ports: `NEMESIS_REDIRECTS` maps the port of each other node to the port of the proxy that
+//!   leads to that node.
 //!
-//! It is compiled once with the system's C compiler, as [`crate::SyncShim`].
+//! Like [`crate::SyncShim`], the library is compiled once with the system's C compiler.
 //!
-//! Invariant: a node's `CLOCK_BOOTTIME` never goes back and never jumps. A reader first reads the true
-//! time, then the state, and waits while the state is being written. The writer takes the time from which a
-//! new rate holds while readers wait. So readers of the old state have an earlier time, for which both
-//! states give the same result. The state holds only one earlier rate, so a reader that was descheduled
-//! across several changes reads the true time again.
+//! Invariant: a node's `CLOCK_BOOTTIME` never goes backwards and never jumps. A reader first reads
+//! the real time, then the state, and waits while the state is being written. The writer chooses
+//! the time of a rate change while readers are blocked. So a reader that saw the old state has an
+//! earlier time, for which both states give the same result. The state holds only one earlier rate,
+//! so a reader that was descheduled across several changes reads the real time again.
 
 use crate::shim::compile;
 use nix::time::{ClockId, clock_gettime};
@@ -164,13 +164,13 @@ int connect(int socket, const struct sockaddr *to, socklen_t length) {
 }
 "#;
 
-/// The library, compiled if it is not there yet.
+/// Returns the path of the library, compiling it if necessary.
 fn library() -> &'static Path {
     static BUILT: OnceLock<PathBuf> = OnceLock::new();
     BUILT.get_or_init(|| compile("node-shim", SOURCE))
 }
 
-/// Variables of a node: its clocks, and which port is reached through which other.
+/// Returns the environment variables that give a node its clocks and port redirects.
 pub(crate) fn environment(
     clocks: &NodeClocks,
     redirects: &BTreeMap<u16, u16>,
@@ -195,7 +195,8 @@ pub struct NodeClocks {
     state: State,
 }
 
-/// As the node reads it, in nanoseconds; rates in parts per million above the true one.
+/// The clock state that the node reads. Times are in nanoseconds, and rates in parts per million
+/// above the real rate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct State {
     wall_offset: i64,
@@ -205,7 +206,7 @@ struct State {
     rate_after: i64,
 }
 
-/// The machine's own `CLOCK_BOOTTIME`, in nanoseconds.
+/// Returns the machine's real `CLOCK_BOOTTIME`, in nanoseconds.
 fn boottime() -> i64 {
     let time = clock_gettime(ClockId::CLOCK_BOOTTIME).expect("every Linux has CLOCK_BOOTTIME");
     time.tv_sec() * 1_000_000_000 + time.tv_nsec()
@@ -225,10 +226,10 @@ impl State {
 }
 
 impl NodeClocks {
-    /// True clocks, in a file of that name.
+    /// Creates clocks that show the real time, backed by a file at `path`.
     ///
     /// # Panics
-    /// When the file cannot be made.
+    /// If the file cannot be created.
     pub fn create(path: &Path) -> Self {
         let file = OpenOptions::new()
             .create(true)
@@ -253,22 +254,22 @@ impl NodeClocks {
         clocks
     }
 
-    /// Variables of a node that has these clocks.
+    /// Returns the environment variables that make a node use these clocks.
     #[must_use]
     pub fn environment(&self) -> Vec<(String, String)> {
         environment(self, &BTreeMap::new())
     }
 
-    /// Sets the offset of the wall clock from the true time, in seconds.
+    /// Sets the offset of the wall clock from the real time, in seconds.
     pub fn set_wall_offset(&mut self, seconds: i64) {
         self.change(|state| state.wall_offset = seconds * 1_000_000_000);
     }
 
-    /// Sets how much faster `CLOCK_BOOTTIME` runs than the true time, in parts per million. Negative: slower;
-    /// -1,000,000: it stands still.
+    /// Sets how much faster than real time `CLOCK_BOOTTIME` runs, in parts per million. A negative
+    /// value slows the clock down, and -1,000,000 stops it.
     ///
     /// # Panics
-    /// When the clock would go back.
+    /// If the clock would run backwards.
     pub fn set_rate(&mut self, parts_per_million: i64) {
         assert!(parts_per_million >= -1_000_000, "the clock would go back");
         self.change(|state| {
@@ -283,19 +284,19 @@ impl NodeClocks {
         });
     }
 
-    /// Changes the state while all readers wait.
+    /// Changes the state while readers are blocked.
     fn change(&mut self, change: impl FnOnce(&mut State)) {
         self.put(&(self.version + 1).to_ne_bytes(), 0);
         change(&mut self.state);
         let state = &self.state;
-        let words = [
+        let fields = [
             state.wall_offset,
             state.turn,
             state.boottime_at_turn,
             state.rate_before,
             state.rate_after,
         ];
-        let bytes: Vec<u8> = words.iter().flat_map(|word| word.to_ne_bytes()).collect();
+        let bytes: Vec<u8> = fields.iter().flat_map(|word| word.to_ne_bytes()).collect();
         self.put(&bytes, 8);
         self.version += 2;
         self.put(&self.version.to_ne_bytes(), 0);
@@ -312,7 +313,7 @@ mod tests {
     use super::*;
     use std::process::Command;
 
-    /// What a process under these clocks reads: seconds since 1970.
+    /// Returns the Unix time in seconds, as a process that uses these clocks sees it.
     fn wall(clocks: &NodeClocks) -> i64 {
         let output = Command::new("date")
             .arg("+%s")
@@ -325,7 +326,7 @@ mod tests {
     }
 
     #[test]
-    fn nemesis_wall_clock_of_a_process_jumps_both_ways() {
+    fn wall_clock_offset_moves_time_in_both_directions() {
         let dir = tempfile::tempdir().unwrap();
         let mut clocks = NodeClocks::create(&dir.path().join("clocks"));
         let start = wall(&clocks);
@@ -337,7 +338,7 @@ mod tests {
     }
 
     #[test]
-    fn nemesis_boottime_runs_at_its_rate_and_never_jumps() {
+    fn boottime_follows_its_rate_and_never_jumps() {
         let mut state = State {
             wall_offset: 0,
             turn: 1_000,

@@ -1,15 +1,15 @@
-//! Load by schedule, as many independent clients make it.
+//! Open-loop and closed-loop load generators.
 //!
-//! Closed loop   Each client sends its next call after the answer to the last. Measures how much
-//!               the server can serve.
-//! Open loop     Calls are sent by a schedule, independently of earlier answers. Latency counts
-//!               from the due time, so that a server cannot hide a stall by slowing its clients.
+//! * Closed loop: each client sends its next call after the response to its previous call. This
+//!   measures the server's capacity.
+//! * Open loop: calls are sent on a schedule, regardless of earlier responses, as many independent
+//!   clients would send them. Latency is measured from the scheduled time, so that a server cannot
+//!   hide a stall by slowing its clients down.
 //!
-//! Answers are sorted into three: acknowledged, `ServerIsBusy`, and all else. Nothing is sent
-//! twice.
+//! Responses are classified as acknowledged, `ServerIsBusy`, or other. No call is retried.
 //!
-//! `strata bench --rate` has a schedule of its own: its client retries, and these tests must see each
-//! `ServerIsBusy`.
+//! `strata bench --rate` has a separate implementation: its client retries, whereas these tests
+//! must see every `ServerIsBusy`.
 
 use bytes::Bytes;
 use std::collections::BTreeMap;
@@ -23,35 +23,36 @@ use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tonic::transport::Channel;
 
-/// Most concurrent calls of an open loop. Further calls that are due are not sent, but counted.
-pub const CALLS_UNDER_WAY_MAX: usize = 50_000;
+/// Maximum number of concurrent calls in an open loop. Calls beyond this limit are counted but not
+/// sent.
+pub const CALLS_IN_FLIGHT_MAX: usize = 50_000;
 
-/// How often the schedule is looked at.
+/// How often the schedule is checked for due calls.
 const SCHEDULE_STEP: Duration = Duration::from_millis(1);
 
-/// How a call was answered.
+/// The outcome of a call.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum CallResponse {
-    /// It was done.
+    /// The call succeeded.
     Acknowledged,
-    /// `ServerIsBusy`: it was not done, and may be tried again.
+    /// `ServerIsBusy`: the call was not executed, and may be retried.
     Busy,
-    /// Anything else, in words.
+    /// Any other outcome, with its description.
     Other(String),
 }
 
-/// The answers to a load.
+/// The responses to all calls of a load.
 #[derive(Debug, Default)]
 pub struct LoadResponses {
     /// Latencies of acknowledged calls.
     pub acknowledged: Vec<Duration>,
     /// Latencies of calls that were refused as busy.
     pub busy: Vec<Duration>,
-    /// Counts of all other answers.
+    /// The number of occurrences of each other outcome.
     pub other: BTreeMap<String, usize>,
-    /// Calls that were not sent because of [`CALLS_UNDER_WAY_MAX`].
+    /// Calls that were not sent because of [`CALLS_IN_FLIGHT_MAX`].
     pub unsent: usize,
-    /// From the first call to the last answer.
+    /// Time from the first call to the last response.
     pub time: Duration,
 }
 
@@ -60,25 +61,25 @@ impl LoadResponses {
         match response {
             CallResponse::Acknowledged => self.acknowledged.push(took),
             CallResponse::Busy => self.busy.push(took),
-            CallResponse::Other(words) => *self.other.entry(words).or_default() += 1,
+            CallResponse::Other(description) => *self.other.entry(description).or_default() += 1,
         }
     }
 
     fn merge(&mut self, other: LoadResponses) {
         self.acknowledged.extend(other.acknowledged);
         self.busy.extend(other.busy);
-        for (words, count) in other.other {
-            *self.other.entry(words).or_default() += count;
+        for (description, count) in other.other {
+            *self.other.entry(description).or_default() += count;
         }
         self.unsent += other.unsent;
     }
 
-    /// Acknowledged calls in a second.
+    /// Returns the number of acknowledged calls per second.
     pub fn rate(&self) -> f64 {
         self.acknowledged.len() as f64 / self.time.as_secs_f64()
     }
 
-    /// One line for people.
+    /// Returns a human-readable one-line summary.
     pub fn summary(&self) -> String {
         let share = |times: &[Duration]| {
             let of = |part| percentile(times, part).as_secs_f64() * 1000.0;
@@ -100,8 +101,7 @@ impl LoadResponses {
     }
 }
 
-/// The time within which this part (0 to 1) of all calls was answered; zero where there are
-/// none.
+/// Returns the latency at quantile `part` (0 to 1), or zero if `times` is empty.
 pub fn percentile(times: &[Duration], part: f64) -> Duration {
     let mut sorted = times.to_vec();
     sorted.sort_unstable();
@@ -110,11 +110,11 @@ pub fn percentile(times: &[Duration], part: f64) -> Duration {
     sorted.get(place).copied().unwrap_or_default()
 }
 
-/// Runs `clients` clients for `time`, each with one call under way and at least one in all. `call` gets
-/// unique numbers from 0 on.
+/// Runs `clients` clients for `time`. Each client has one call in flight at a time, and makes at
+/// least one call. `call` receives unique numbers, starting at 0.
 ///
 /// # Panics
-/// When a call panics.
+/// If a call panics.
 pub async fn closed_loop<C, F>(clients: usize, time: Duration, call: C) -> LoadResponses
 where
     C: Fn(u64) -> F + Send + Sync + 'static,
@@ -145,18 +145,18 @@ where
     responses
 }
 
-/// `rate` calls a second for `time`, by schedule; returns when all are answered. `call` gets
-/// numbers from 0 on.
+/// Sends `rate` calls per second for `time`, and returns when all have completed. `call` receives
+/// consecutive numbers, starting at 0.
 ///
 /// # Panics
-/// When a call panics.
+/// If a call panics.
 pub async fn open_loop<C, F>(rate: f64, time: Duration, call: C) -> LoadResponses
 where
     C: Fn(u64) -> F + Send + Sync + 'static,
     F: Future<Output = CallResponse> + Send + 'static,
 {
     let calls = (rate * time.as_secs_f64()) as u64;
-    let places = Arc::new(Semaphore::new(CALLS_UNDER_WAY_MAX));
+    let places = Arc::new(Semaphore::new(CALLS_IN_FLIGHT_MAX));
     let mut responses = LoadResponses::default();
     let mut tasks = JoinSet::new();
     let begun = Instant::now();
@@ -195,23 +195,23 @@ where
     responses
 }
 
-/// Puts into one region, straight to the store of its leader.
+/// Sends puts for one region directly to its leader's store.
 #[derive(Debug, Clone)]
 pub struct DirectPuts {
-    /// Connections to the store, used in turn.
+    /// Connections to the store, used round-robin.
     pub connections: Vec<TikvClient<Channel>>,
     /// The region, its epoch and its leader.
     pub context: Context,
-    /// Put in front of each key.
+    /// The prefix of every key.
     pub prefix: Bytes,
-    /// The value.
+    /// The value of every put.
     pub value: Bytes,
-    /// How long a call may take; the server is told.
+    /// The deadline of a call, which is also sent to the server.
     pub deadline: Duration,
 }
 
 impl DirectPuts {
-    /// Puts the key of this number.
+    /// Puts the key with this number.
     pub fn put(&self, number: u64) -> impl Future<Output = CallResponse> + Send + use<> {
         let place = (number % self.connections.len() as u64) as usize;
         let mut connection = self.connections[place].clone();
@@ -244,8 +244,8 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn an_open_loop_counts_from_when_a_call_was_due() {
-        // A server that answers one call after the other, each in a millisecond or more.
+    async fn open_loop_measures_latency_from_the_scheduled_time() {
+        // A server that handles calls one at a time, taking at least a millisecond for each.
         let server = Arc::new(tokio::sync::Mutex::new(()));
         let responses = open_loop(5000.0, Duration::from_millis(100), move |number| {
             let server = server.clone();
@@ -266,16 +266,16 @@ mod tests {
         );
         assert_eq!(responses.other, BTreeMap::from([("other".into(), 166)]));
         assert_eq!(responses.unsent, 0);
-        // The last of 500 calls was due after 100 ms and had 400 others before it.
+        // The last of 500 calls was due after 100 ms, with 400 calls still queued ahead of it.
         let most = percentile(&responses.acknowledged, 1.0);
         assert!(most >= Duration::from_millis(390), "{most:?}");
         assert!(responses.time >= Duration::from_millis(500));
     }
 
     #[tokio::test]
-    async fn a_closed_loop_has_one_call_of_each_client_under_way() {
-        let (under_way, most) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicU64::new(0)));
-        let (counted, seen) = (under_way.clone(), most.clone());
+    async fn closed_loop_keeps_one_call_per_client_in_flight() {
+        let (in_flight, most) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicU64::new(0)));
+        let (counted, seen) = (in_flight.clone(), most.clone());
         let responses = closed_loop(5, Duration::from_millis(50), move |_| {
             let (counted, seen) = (counted.clone(), seen.clone());
             async move {
@@ -292,7 +292,7 @@ mod tests {
     }
 
     #[test]
-    fn percentiles_are_of_the_sorted_times() {
+    fn percentile_handles_unsorted_and_empty_input() {
         let times: Vec<Duration> = (0..=100).rev().map(Duration::from_millis).collect();
         assert_eq!(percentile(&times, 0.99), Duration::from_millis(99));
         assert_eq!(percentile(&times, 1.0), Duration::from_millis(100));

@@ -1,4 +1,4 @@
-//! Shared by the overload tests and the latency tests. The functions panic if a node does not respond.
+//! Helpers for the overload and latency tests. The functions panic if a node does not respond.
 
 use crate::{Cluster, DirectPuts, eventually, skip};
 use bytes::Bytes;
@@ -11,16 +11,17 @@ use strata_storage::bootstrap::SYSTEM_REGION_ID;
 use tokio::task::JoinSet;
 
 const CLIENTS: usize = 5_000;
-/// Descriptors of this process, and of a node, beside those of the clients.
+/// File descriptors reserved in this process and in each node, in addition to one per client.
 const OTHER_DESCRIPTORS: u64 = 4_096;
-/// Resident memory of a node for each connection.
+/// Maximum resident memory of a node per connection.
 pub const CONNECTION_MEMORY_MAX: u64 = 48 << 10;
-/// Resident memory of a node with small values.
+/// Maximum resident memory of a node that serves small values.
 pub const MEMORY_MAX: u64 = 150 << 20;
-/// Clients that connect at one time.
+/// Maximum number of clients that connect concurrently.
 const CONNECTING_MAX: usize = 64;
 
-/// Puts of small values into the region of `prefix`, over so many connections to its leader.
+/// Prepares puts of small values to the region of `prefix`, over `connections` connections to its
+/// leader.
 pub async fn direct_puts(
     cluster: &Cluster,
     prefix: &'static [u8],
@@ -56,7 +57,7 @@ pub async fn direct_puts(
     }
 }
 
-/// The term of every region on every node.
+/// Returns the term of every region on every node.
 pub async fn terms(cluster: &Cluster) -> BTreeMap<(u64, u64), u64> {
     let client = cluster.client().await;
     let regions = client.scheduler().all_regions().await.unwrap();
@@ -71,7 +72,8 @@ pub async fn terms(cluster: &Cluster) -> BTreeMap<(u64, u64), u64> {
     terms
 }
 
-/// Asserts a limit of the nodes' resident memory, and returns the largest in MiB.
+/// Asserts that no node's peak resident memory exceeds `bytes_max`, and returns the highest peak in
+/// MiB.
 pub fn assert_memory(cluster: &mut Cluster, bytes_max: u64) -> u64 {
     let ids = cluster.ids();
     let peaks: Vec<u64> = ids
@@ -86,8 +88,8 @@ pub fn assert_memory(cluster: &mut Cluster, bytes_max: u64) -> u64 {
     most >> 20
 }
 
-/// Raises the limit of open descriptors, for this process and the nodes that it starts, and
-/// returns how many clients fit.
+/// Raises the open file limit for this process and the nodes that it starts, and returns how many
+/// clients the limit allows.
 pub fn clients_that_fit() -> usize {
     let (soft, hard) = getrlimit(Resource::RLIMIT_NOFILE).unwrap();
     let limit = (CLIENTS as u64 + OTHER_DESCRIPTORS).max(soft).min(hard);

@@ -1,21 +1,21 @@
-//! A power cut, played on the files of a stopped node.
+//! Simulates a power cut on the files of a stopped node.
 
 use crate::SyncRecord;
 use std::collections::BTreeMap;
 use std::fs::OpenOptions;
 use std::path::{Path, PathBuf};
 
-/// Truncates every log below `dir` to its length at its last recorded sync; logs that were never synced
-/// become empty. Logs of the raft engine `log` have their length in advance, so they are truncated behind the
-/// last synced record. Returns the number of lost bytes other than zeros.
+/// Truncates every log under `dir` to its length at its last recorded sync. Logs that were never
+/// synced become empty. Files of the Raft engine `log` are preallocated, so they are truncated
+/// after the last synced record. Returns the number of non-zero bytes that were lost.
 ///
 /// # Errors
-/// When a file cannot be cut.
-pub fn cut_to_synced(dir: &Path, syncs: &[SyncRecord]) -> std::io::Result<u64> {
+/// If a file cannot be truncated.
+pub fn truncate_to_synced(dir: &Path, syncs: &[SyncRecord]) -> std::io::Result<u64> {
     let mut synced: BTreeMap<&Path, u64> = BTreeMap::new();
     for record in syncs {
         let length = synced.entry(&record.path).or_default();
-        // A file of a raft engine is used again, from its beginning.
+        // The Raft engine reuses its files from the start, so only the last sync counts.
         *length = match is_of_raft_engine(&record.path) {
             true => record.length,
             false => record.length.max(*length),
@@ -38,7 +38,7 @@ fn is_of_raft_engine(path: &Path) -> bool {
     path.parent().is_some_and(|dir| dir.ends_with("raft"))
 }
 
-/// All files below `dir` that are named as logs are: `NUMBER.log`.
+/// Returns all files under `dir` that are named `NUMBER.log`.
 fn write_ahead_logs(dir: &Path) -> std::io::Result<Vec<PathBuf>> {
     let mut found = Vec::new();
     for entry in dir.read_dir()? {
@@ -62,7 +62,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn logs_lose_what_was_not_synced_and_nothing_else() {
+    fn power_cut_discards_only_unsynced_log_data() {
         let dir = tempfile::tempdir().unwrap();
         let write = |name: &str, length: usize| {
             let path = dir.path().join(name);
@@ -86,11 +86,11 @@ mod tests {
             record(&again, 800),
             record(&again, 300),
         ];
-        let lost = cut_to_synced(dir.path(), &syncs).unwrap();
+        let lost = truncate_to_synced(dir.path(), &syncs).unwrap();
         let length = |path: &Path| path.metadata().unwrap().len();
         assert_eq!(lost, 310 + 600);
         assert_eq!((length(&synced), length(&never)), (700, 0));
-        assert_eq!(length(&again), 300, "the last sync of it counts");
+        assert_eq!(length(&again), 300, "a reused file is cut at its last sync");
         assert_eq!((length(&table), length(&info)), (50, 50));
     }
 }

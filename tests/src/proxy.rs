@@ -1,8 +1,9 @@
-//! A TCP proxy in front of a node, whose connections a test breaks, delays and holds back.
+//! A TCP proxy in front of a node, with which a test can break, delay and block connections.
 //!
-//! Each direction of a connection is a [`Link`]. Bytes from one side are written to the other in order, when
-//! their delay is over and the link is open. No bytes are lost, as TCP repeats lost packets: a loss is
-//! simulated by TCP's pause before it sends a packet again.
+//! Each direction of a connection uses a [`Link`]. Bytes from one side are written to the other
+//! side in order, once their delay has elapsed and the link is open. No bytes are lost, because TCP
+//! retransmits lost packets. Packet loss is simulated by adding TCP's retransmission timeout to the
+//! delay.
 
 use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
@@ -15,23 +16,24 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
-/// Bytes that are read at once; as much as a packet between two processes of one machine.
+/// Maximum size of one read, which equals the size of a loopback packet.
 const CHUNK_BYTES: usize = 64 << 10;
-/// Chunks under way in one direction of one connection; then the sender waits.
+/// Maximum number of chunks in flight in one direction of a connection. Beyond this, the sender
+/// blocks.
 const CHUNKS_MAX: usize = 64;
-/// TCP's shortest pause before it sends a packet again; it doubles with each loss.
+/// TCP's minimum retransmission timeout, which doubles with each loss.
 const RETRANSMIT: Duration = Duration::from_millis(200);
-/// Losses in a row of one packet.
+/// Maximum number of consecutive losses of one packet.
 const LOSSES_MAX: u32 = 4;
 
-/// How bytes travel in one direction.
+/// The delay and packet loss in one direction.
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
-pub struct Weather {
-    /// Time that everything is under way.
+pub struct Impairment {
+    /// Fixed delay of every packet.
     pub delay: Duration,
-    /// Up to so much more.
+    /// Maximum random delay that is added.
     pub jitter: Duration,
-    /// Part of the packets that are lost, from 0 to 1.
+    /// Fraction of packets that are lost, from 0 to 1.
     pub loss: f64,
 }
 
@@ -39,26 +41,26 @@ pub struct Weather {
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
 struct LinkState {
     closed: bool,
-    weather: Weather,
+    impairment: Impairment,
 }
 
-/// One direction between two places; shared by all connections that use it.
+/// A directed link between two endpoints, shared by all connections between them.
 #[derive(Debug, Clone, Default)]
 pub struct Link(Arc<watch::Sender<LinkState>>);
 
 impl Link {
-    /// Holds everything back, or lets it go on.
+    /// Blocks or unblocks all traffic on the link. Blocked bytes are delivered later.
     pub fn set_closed(&self, closed: bool) {
         self.0.send_modify(|state| state.closed = closed);
     }
 
-    /// Changes how long bytes are under way from now on.
-    pub fn set_weather(&self, weather: Weather) {
-        self.0.send_modify(|state| state.weather = weather);
+    /// Sets the delay and packet loss for subsequent traffic.
+    pub fn set_impairment(&self, impairment: Impairment) {
+        self.0.send_modify(|state| state.impairment = impairment);
     }
 }
 
-/// Changes bytes on their way from the node.
+/// A function that modifies the bytes that the node sends.
 type Alter = Arc<dyn Fn(&mut [u8]) + Send + Sync>;
 
 /// Forwards connections to one address until it is dropped.
@@ -69,9 +71,9 @@ pub struct Proxy {
     task: JoinHandle<()>,
 }
 
-/// How a proxy forwards.
+/// The target of a proxy, and the links that lead to it and back.
 #[derive(Clone)]
-struct Way {
+struct Route {
     to: String,
     forth: Link,
     back: Link,
@@ -79,21 +81,22 @@ struct Way {
 }
 
 impl Proxy {
-    /// Listens on a port of the loopback that the kernel chooses.
+    /// Starts a proxy to `to` on a kernel-assigned loopback port.
     ///
     /// # Panics
-    /// When it has none.
+    /// If no port is free.
     pub async fn start(to: String) -> Self {
         Self::between(to, Link::default(), Link::default()).await
     }
 
-    /// As [`Proxy::start`], over these links to the node and back.
+    /// Like [`Proxy::start`], but uses the link `forth` towards the node and the link `back` from
+    /// it.
     ///
     /// # Panics
-    /// As [`Proxy::start`].
+    /// See [`Proxy::start`].
     pub async fn between(to: String, forth: Link, back: Link) -> Self {
         let alter = None;
-        Self::forwarding(Way {
+        Self::forwarding(Route {
             to,
             forth,
             back,
@@ -102,13 +105,12 @@ impl Proxy {
         .await
     }
 
-    /// As [`Proxy::start`]; everything that comes from the node passes `alter`, piece by
-    /// piece.
+    /// Like [`Proxy::start`], but applies `alter` to every chunk that the node sends.
     ///
     /// # Panics
-    /// As [`Proxy::start`].
+    /// See [`Proxy::start`].
     pub async fn altering(to: String, alter: impl Fn(&mut [u8]) + Send + Sync + 'static) -> Self {
-        Self::forwarding(Way {
+        Self::forwarding(Route {
             to,
             forth: Link::default(),
             back: Link::default(),
@@ -117,7 +119,7 @@ impl Proxy {
         .await
     }
 
-    async fn forwarding(way: Way) -> Self {
+    async fn forwarding(route: Route) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let address = listener.local_addr().expect("a bound port").to_string();
         let cut = Arc::new(watch::Sender::new(0));
@@ -126,11 +128,11 @@ impl Proxy {
             let mut number = 0;
             while let Ok((stream, _)) = listener.accept().await {
                 number += 1;
-                let (way, mut cuts) = (way.clone(), cuts.subscribe());
+                let (route, mut cuts) = (route.clone(), cuts.subscribe());
                 tokio::spawn(async move {
                     tokio::select! {
-                        // How it ended is for both sides to see.
-                        _ = forward(stream, way, number) => {}
+                        // Ignore the result, because both sides see how the connection ended.
+                        _ = forward(stream, route, number) => {}
                         _ = cuts.changed() => {}
                     }
                 });
@@ -139,20 +141,20 @@ impl Proxy {
         Self { address, cut, task }
     }
 
-    /// Where it listens.
+    /// Returns the address on which the proxy listens.
     pub fn address(&self) -> &str {
         &self.address
     }
 
-    /// Breaks all connections that are open. New ones are taken.
+    /// Breaks all open connections. New connections are still accepted.
     pub fn cut(&self) {
         self.cut.send_modify(|count| *count += 1);
     }
 }
 
-/// Forwards one connection until either side ends it.
-async fn forward(near: TcpStream, way: Way, number: u64) -> std::io::Result<()> {
-    let far = TcpStream::connect(&way.to).await?;
+/// Forwards one connection until either side closes it.
+async fn forward(near: TcpStream, route: Route, number: u64) -> std::io::Result<()> {
+    let far = TcpStream::connect(&route.to).await?;
     for stream in [&near, &far] {
         stream.set_nodelay(true)?;
     }
@@ -160,13 +162,13 @@ async fn forward(near: TcpStream, way: Way, number: u64) -> std::io::Result<()> 
     let (far_read, far_write) = far.into_split();
     let random = |side| ChaCha8Rng::seed_from_u64(2 * number + side);
     tokio::try_join!(
-        pump(near_read, far_write, &way.forth, None, random(0)),
-        pump(far_read, near_write, &way.back, way.alter, random(1)),
+        pump(near_read, far_write, &route.forth, None, random(0)),
+        pump(far_read, near_write, &route.back, route.alter, random(1)),
     )?;
     Ok(())
 }
 
-/// Carries one direction.
+/// Copies the bytes of one direction, with the link's delay.
 async fn pump(
     mut from: OwnedReadHalf,
     mut to: OwnedWriteHalf,
@@ -174,7 +176,7 @@ async fn pump(
     alter: Option<Alter>,
     mut random: ChaCha8Rng,
 ) -> std::io::Result<()> {
-    let (send, mut under_way) = mpsc::channel::<(Instant, Vec<u8>)>(CHUNKS_MAX);
+    let (send, mut in_flight) = mpsc::channel::<(Instant, Vec<u8>)>(CHUNKS_MAX);
     let read = async move {
         let mut last = Instant::now();
         loop {
@@ -184,8 +186,8 @@ async fn pump(
                 return Ok::<(), std::io::Error>(());
             }
             chunk.truncate(length);
-            let weather = link.0.borrow().weather;
-            last = last.max(Instant::now() + time_under_way(weather, &mut random));
+            let impairment = link.0.borrow().impairment;
+            last = last.max(Instant::now() + transit_time(impairment, &mut random));
             if send.send((last, chunk)).await.is_err() {
                 return Ok(());
             }
@@ -193,9 +195,9 @@ async fn pump(
     };
     let write = async move {
         let mut state = link.0.subscribe();
-        while let Some((due, mut chunk)) = under_way.recv().await {
+        while let Some((due, mut chunk)) = in_flight.recv().await {
             tokio::time::sleep_until(due).await;
-            // The sender of the state lives as long as this link.
+            // This cannot fail, because the link owns the channel's sender.
             let _ = state.wait_for(|state| !state.closed).await;
             if let Some(alter) = &alter {
                 alter(&mut chunk);
@@ -208,11 +210,11 @@ async fn pump(
     Ok(())
 }
 
-/// How long a piece is under way.
-fn time_under_way(weather: Weather, random: &mut ChaCha8Rng) -> Duration {
-    let mut time = weather.delay + weather.jitter.mul_f64(random.random::<f64>());
+/// Returns a random transit time for one chunk.
+fn transit_time(impairment: Impairment, random: &mut ChaCha8Rng) -> Duration {
+    let mut time = impairment.delay + impairment.jitter.mul_f64(random.random::<f64>());
     for losses in 0..LOSSES_MAX {
-        if random.random::<f64>() >= weather.loss {
+        if random.random::<f64>() >= impairment.loss {
             break;
         }
         time += RETRANSMIT * 2u32.pow(losses);
@@ -231,7 +233,7 @@ impl Drop for Proxy {
 mod tests {
     use super::*;
 
-    /// A server that sends everything back.
+    /// Starts an echo server and returns its address.
     async fn echo() -> String {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
@@ -254,7 +256,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn nemesis_proxy_holds_back_one_direction_and_loses_nothing() {
+    async fn proxy_blocks_one_direction_without_losing_data() {
         let (forth, back) = (Link::default(), Link::default());
         let proxy = Proxy::between(echo().await, forth.clone(), back.clone()).await;
         let mut stream = TcpStream::connect(proxy.address()).await.unwrap();
@@ -275,14 +277,14 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn nemesis_proxy_delays_and_alters() {
+    async fn proxy_delays_and_alters_traffic() {
         let address = echo().await;
         let (forth, back) = (Link::default(), Link::default());
         let proxy = Proxy::between(address.clone(), forth.clone(), back).await;
-        forth.set_weather(Weather {
+        forth.set_impairment(Impairment {
             delay: Duration::from_millis(150),
             loss: 0.5,
-            ..Weather::default()
+            ..Impairment::default()
         });
         let mut stream = TcpStream::connect(proxy.address()).await.unwrap();
         let begun = Instant::now();

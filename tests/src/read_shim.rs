@@ -1,4 +1,4 @@
-//! Stalls a node's reads of large data tables, and tells which threads make them.
+//! Stalls a node's reads of large data tables, and records which threads issue them.
 
 use std::path::PathBuf;
 
@@ -25,7 +25,7 @@ impl ReadShim {
         }
     }
 
-    /// The variables that load it into a node.
+    /// Returns the environment variables that load the library into a node.
     pub fn environment(&self) -> [(String, String); 3] {
         [
             ("LD_PRELOAD", &self.library),
@@ -35,7 +35,7 @@ impl ReadShim {
         .map(|(name, path)| (name.to_owned(), path.display().to_string()))
     }
 
-    /// Blocks reads from now on, and forgets the earlier ones.
+    /// Blocks all further reads, and clears the record of earlier reads.
     pub fn stall(&self) {
         for file in [&self.log, &self.stall] {
             std::fs::write(file, "").expect("the shim's file is written");
@@ -47,7 +47,8 @@ impl ReadShim {
         std::fs::remove_file(&self.stall).expect("reads are stalled");
     }
 
-    /// Waits until threads whose names begin with `prefix` have begun `count` reads since the stall.
+    /// Waits until threads whose names begin with `prefix` have begun `count` reads since the
+    /// stall.
     pub async fn wait_for_reads(&self, prefix: &str, count: usize) {
         crate::eventually_sync(&format!("{count} reads by {prefix}"), || {
             let log = std::fs::read_to_string(&self.log).expect("the shim's log is read");

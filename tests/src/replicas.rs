@@ -1,9 +1,10 @@
 //! Compares the replicas of each region.
 //!
-//! Each replica returns a checksum over its whole region, in both raw key spaces. It is a replica read: the
-//! replica gets the read index from its leader and answers when it has applied up to there, so that all
-//! answers cover the same content once writers have stopped. Values that expire between two answers can still
-//! make them differ for a moment, so the comparison is repeated until all are equal or the time is over.
+//! Each replica returns a checksum of its whole region, in both raw key spaces. This is a replica
+//! read: the replica gets the read index from its leader and responds once it has applied up to
+//! that index. All responses therefore cover the same data once writers have stopped. Values that
+//! expire between two responses can still cause a brief difference, so the comparison is retried
+//! until all replicas are equal or it times out.
 
 use crate::{Cluster, DEADLINE};
 use bytes::Bytes;
@@ -11,27 +12,27 @@ use std::time::{Duration, Instant};
 use strata_client::{Admin, Checksum, Options, RegionInfo, ReplicaRange, Scheduler};
 use strata_proto::kvrpcpb::ApiVersion;
 
-/// Longest wait for one store, so that one that hangs does not use up the whole time.
+/// Timeout for one store, so that a hung store does not use up the whole deadline.
 const CALL_TIME: Duration = Duration::from_secs(5);
 const PAUSE: Duration = Duration::from_millis(50);
 
 impl Cluster {
-    /// Checks that the replicas of every region on all running nodes hold the same, once
-    /// writers have stopped. Returns the number of pairs over all regions.
+    /// Asserts that the replicas of every region on all running nodes hold the same data. Writers
+    /// must have stopped. Returns the total number of pairs in all regions.
     ///
     /// # Panics
-    /// When they do not become equal in time; names regions and stores. When a region has less than two
-    /// running replicas, which cannot be compared.
+    /// If the replicas do not become equal in time; the message names the region and the stores.
+    /// Also if a region has fewer than two running replicas to compare.
     pub async fn assert_replicas_equal(&self) -> u64 {
         let stores = self.running();
         self.assert_replicas_equal_on(&stores).await
     }
 
-    /// As [`Cluster::assert_replicas_equal`], for rows in which other stores run and may
-    /// not answer.
+    /// Like [`Cluster::assert_replicas_equal`], but compares only `stores`, for tests in which
+    /// other running stores may not respond.
     ///
     /// # Panics
-    /// As [`Cluster::assert_replicas_equal`].
+    /// See [`Cluster::assert_replicas_equal`].
     pub async fn assert_replicas_equal_on(&self, stores: &[u64]) -> u64 {
         match self.replicas_equal_within(stores, DEADLINE).await {
             Ok(pairs) => pairs,
@@ -39,10 +40,10 @@ impl Cluster {
         }
     }
 
-    /// Asks until the replicas on `stores` are equal; the number of pairs.
+    /// Polls until the replicas on `stores` are equal, and returns the number of pairs.
     ///
     /// # Errors
-    /// As [`replicas_equal`].
+    /// See [`replicas_equal`].
     pub async fn replicas_equal_within(
         &self,
         stores: &[u64],
@@ -53,14 +54,15 @@ impl Cluster {
     }
 }
 
-/// Asks until the replicas on these nodes (store id, `HOST:PORT`) are equal; the number of
-/// pairs over all regions.
+/// Polls until the replicas on these nodes (store id, `HOST:PORT`) are equal, and returns the total
+/// number of pairs in all regions.
 ///
 /// # Errors
-/// The last difference, or the last store that did not answer, when `time` is over.
+/// If `time` elapses first. The error describes the last difference, or the last store that did not
+/// respond.
 ///
 /// # Panics
-/// When a region has less than two replicas on these nodes.
+/// If a region has fewer than two replicas on these nodes.
 pub async fn replicas_equal(nodes: &[(u64, String)], time: Duration) -> Result<u64, String> {
     let until = Instant::now() + time;
     loop {
@@ -93,7 +95,7 @@ async fn compare(nodes: &[(u64, String)]) -> Result<u64, String> {
     Ok(pairs)
 }
 
-/// Compares one region's replicas; the pairs that each holds.
+/// Compares one region's replicas, and returns the number of pairs that each holds.
 async fn compare_region(
     admin: &Admin,
     nodes: &[(u64, String)],

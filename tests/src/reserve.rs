@@ -1,7 +1,8 @@
-//! Ports from the kernel, reserved for the length of a test.
+//! Kernel-assigned ports that stay reserved for the duration of a test.
 //!
-//! A socket that is bound but does not listen keeps other sockets, also of outgoing connections, from taking
-//! the port while a node is down. The node can still listen on it, as both set SO_REUSEADDR.
+//! A socket that is bound but not listening keeps other sockets, including outgoing connections,
+//! from taking the port while a node is down. The node can still listen on the port, because both
+//! sockets set `SO_REUSEADDR`.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use tokio::net::TcpSocket;
@@ -14,15 +15,15 @@ pub struct ReservedPort {
 }
 
 impl ReservedPort {
-    /// A port that the kernel chooses.
+    /// Reserves a port that the kernel chooses.
     ///
     /// # Errors
-    /// When there is none left.
+    /// If no port is free.
     pub fn any() -> std::io::Result<Self> {
         Self::bind(0)
     }
 
-    /// The given port; 0: the kernel chooses.
+    /// Reserves the given port, or a kernel-assigned port if `port` is 0.
     fn bind(port: u16) -> std::io::Result<Self> {
         let socket = TcpSocket::new_v4()?;
         socket.set_reuseaddr(true)?;
@@ -33,21 +34,21 @@ impl ReservedPort {
         })
     }
 
-    /// The port's number.
+    /// Returns the port number.
     pub fn number(&self) -> u16 {
         self.port
     }
 
-    /// `127.0.0.1:PORT`.
+    /// Returns `127.0.0.1:PORT`.
     pub fn address(&self) -> String {
         format!("127.0.0.1:{}", self.port)
     }
 }
 
-/// Consecutive ports. The kernel chooses the first.
+/// Reserves `count` consecutive ports. The kernel chooses the first.
 ///
 /// # Errors
-/// When the kernel gives none.
+/// If no port is free.
 pub fn reserve_consecutive(count: u16) -> std::io::Result<Vec<ReservedPort>> {
     loop {
         let first = ReservedPort::any()?;
@@ -71,7 +72,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_reserved_port_can_be_listened_on_again_and_again() {
+    fn reserved_port_can_be_listened_on_repeatedly() {
         let port = ReservedPort::any().unwrap();
         for _ in 0..2 {
             let listener = std::net::TcpListener::bind(port.address()).unwrap();
@@ -81,7 +82,7 @@ mod tests {
     }
 
     #[test]
-    fn consecutive_ports_follow_each_other() {
+    fn reserve_consecutive_returns_adjacent_ports() {
         let ports = reserve_consecutive(5).unwrap();
         for pair in ports.windows(2) {
             assert_eq!(pair[0].number() + 1, pair[1].number());

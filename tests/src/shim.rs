@@ -1,21 +1,23 @@
-//! A preloaded library that records every sync that completed, and slows some of them.
+//! A preloaded library that records every completed sync, and can delay syncs.
 //!
-//! It is compiled once with the system's C compiler, kept beside the compiled tests, and loaded into nodes by
-//! `LD_PRELOAD`. For each `fdatasync` and `fsync` it appends a line to the file that `STRATA_SYNC_LOG` names:
-//! the call, the length of the file when the sync began, which is certainly on disk, and its path. The line
-//! is written before the call returns, so that no acknowledged write depends on a sync that is not
-//! recorded.
+//! The library is compiled once with the system's C compiler, kept next to the test binaries, and
+//! loaded into nodes with `LD_PRELOAD`. For each `fdatasync` and `fsync`, it appends a line to the
+//! file that `STRATA_SYNC_LOG` names. The line holds the call, the file's length when the sync
+//! began (which is then durable), and the file's path. The line is written before the call returns,
+//! so no acknowledged write depends on an unrecorded sync.
 //!
-//! Files of the raft engine `log` (`raft/*.log`) have their length in advance and are reused. For these the
-//! line has the end of the records when the sync began: the end of the last write that was not zeros, since
-//! the header was written at offset 0.
+//! Files of the Raft engine `log` (`raft/*.log`) are preallocated and reused. For these files, the
+//! line holds the end of the records when the sync began. That is the end of the last non-zero
+//! write since the header was written at offset 0.
 //!
-//! `STRATA_SYNC_DELAY_MS` delays each sync of a raft engine's log, as on a slower disk. While the file exists
-//! that `STRATA_SYNC_STALL` names, no such sync returns. Both apply after the sync itself.
+//! `STRATA_SYNC_DELAY_MS` delays each sync of a Raft engine's log, to simulate a slow disk. These
+//! syncs block for as long as the file named by `STRATA_SYNC_STALL` exists. The delay and the stall
+//! both come after the real sync.
 //!
-//! `STRATA_SYNC_KILL_AT=N` kills the process before its Nth sync. With `STRATA_SYNC_KILL_THREAD`, only syncs
-//! of the data engine count, starting with the first one by the thread of that name. While the file exists
-//! that `STRATA_SYNC_SNAPSHOT_STALL` names, a snapshot file of 24 MiB or more cannot be synced.
+//! `STRATA_SYNC_KILL_AT=N` kills the process before its Nth sync. With `STRATA_SYNC_KILL_THREAD`,
+//! only syncs of the data engine count, starting with the first sync by the thread of that name.
+//! Syncs of snapshot files of 24 MiB or more block for as long as the file named by
+//! `STRATA_SYNC_SNAPSHOT_STALL` exists.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::path::{Path, PathBuf};
@@ -25,11 +27,12 @@ use std::time::Duration;
 
 const SOURCE: &str = include_str!("sync_shim.c");
 
-/// Compiles a library for `LD_PRELOAD`, unless this or another test process has done so, and
-/// returns where it is: among the compiled tests, under a name that follows from its text.
+/// Compiles a library for `LD_PRELOAD`, unless a test process has already done so, and returns its
+/// path. The library is stored next to the test binaries, under a name that includes a hash of its
+/// source.
 ///
 /// # Panics
-/// When there is no C compiler.
+/// If there is no C compiler.
 pub(crate) fn compile(name: &str, text: &str) -> PathBuf {
     let dir = library_dir();
     let mut hasher = DefaultHasher::new();
@@ -38,8 +41,9 @@ pub(crate) fn compile(name: &str, text: &str) -> PathBuf {
     if library.exists() {
         return library;
     }
-    // Concurrent test processes compile in folders of their own, and their renames give the same result.
-    let aside = tempfile::tempdir_in(&dir).expect("a folder for the shim");
+    // Concurrent test processes compile in separate directories, and then rename identical files to
+    // the same path.
+    let aside = tempfile::tempdir_in(&dir).expect("a directory for the shim");
     let source = aside.path().join("shim.c");
     let compiled = aside.path().join("shim.so");
     std::fs::write(&source, text).expect("the source is written");
@@ -51,15 +55,17 @@ pub(crate) fn compile(name: &str, text: &str) -> PathBuf {
         .output()
         .expect("cc runs");
     assert!(output.status.success(), "{output:?}");
-    std::fs::rename(&compiled, &library).expect("the shim gets its name");
+    std::fs::rename(&compiled, &library).expect("the shim is renamed");
     library
 }
 
-/// The folder of this test program, or the system's for temporary files if the path has a character that
-/// separates paths in `LD_PRELOAD`.
+/// Returns the directory of this test binary, or the system's temporary directory if that path
+/// contains an `LD_PRELOAD` separator.
 fn library_dir() -> PathBuf {
-    let program = std::env::current_exe().expect("the system names this program");
-    let dir = program.parent().expect("a program is in a folder");
+    let binary = std::env::current_exe().expect("the path of the test binary");
+    let dir = binary
+        .parent()
+        .expect("the test binary has a parent directory");
     match dir.to_str() {
         Some(path) if !path.contains([' ', ':']) => dir.to_owned(),
         _ => std::env::temp_dir(),
@@ -69,11 +75,13 @@ fn library_dir() -> PathBuf {
 /// One completed sync.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SyncRecord {
-    /// `fdatasync`, `fsync`, or `rename` for a new file of a raft engine, which is synced before.
+    /// `fdatasync` or `fsync`, or `rename` for a new Raft engine file, which is synced before it is
+    /// renamed.
     pub call: String,
-    /// Length of the file in bytes when the sync began; for the raft engine `log` the end of its records.
+    /// Length of the file in bytes when the sync began. For the Raft engine `log`, this is the end
+    /// of the file's records.
     pub length: u64,
-    /// The file.
+    /// Path of the synced file.
     pub path: PathBuf,
 }
 
@@ -84,10 +92,10 @@ pub struct SyncShim {
 }
 
 impl SyncShim {
-    /// The library, compiled if it is not there yet.
+    /// Compiles the library if necessary.
     ///
     /// # Panics
-    /// When there is no C compiler.
+    /// If there is no C compiler.
     pub fn build() -> Self {
         static BUILT: OnceLock<PathBuf> = OnceLock::new();
         let library = BUILT.get_or_init(|| compile("shim", SOURCE));
@@ -96,7 +104,7 @@ impl SyncShim {
         }
     }
 
-    /// The variables that load it into a process and say where to record.
+    /// Returns the environment variables that load the library and record syncs in `log`.
     pub fn environment(&self, log: &Path) -> Vec<(String, String)> {
         vec![
             ("LD_PRELOAD".into(), self.library.display().to_string()),
@@ -104,10 +112,10 @@ impl SyncShim {
         ]
     }
 
-    /// The variables that load it into a process and slow the syncs of its raft engine.
+    /// Returns the environment variables that load the library and delay the Raft engine's syncs.
     ///
     /// # Panics
-    /// When the delay is no whole number of milliseconds above 0.
+    /// If the delay is not a positive whole number of milliseconds.
     pub fn slow_environment(&self, delay: Duration) -> Vec<(String, String)> {
         let milliseconds = delay.as_millis();
         assert!(
@@ -120,7 +128,7 @@ impl SyncShim {
         ]
     }
 
-    /// Variables of a node whose raft engine's syncs do not return while `file` exists.
+    /// Returns the environment variables that block the Raft engine's syncs while `file` exists.
     pub fn stalling_environment(&self, file: &Path) -> Vec<(String, String)> {
         vec![
             ("LD_PRELOAD".into(), self.library.display().to_string()),
@@ -128,7 +136,8 @@ impl SyncShim {
         ]
     }
 
-    /// The variables that load it into a process, with one of the settings above.
+    /// Returns the environment variables that load the library with one of the settings in the
+    /// module documentation.
     pub fn with(&self, name: &str, value: impl ToString) -> [(String, String); 2] {
         [
             ("LD_PRELOAD".into(), self.library.display().to_string()),
@@ -136,10 +145,10 @@ impl SyncShim {
         ]
     }
 
-    /// The syncs recorded so far, in order, without an incomplete last line.
+    /// Returns the syncs recorded so far, in order. An incomplete last line is ignored.
     ///
     /// # Panics
-    /// When a line is malformed.
+    /// If a line is malformed.
     pub fn read(log: &Path) -> Vec<SyncRecord> {
         let text = match std::fs::read_to_string(log) {
             Ok(text) => text,
@@ -149,8 +158,8 @@ impl SyncShim {
         text.split_inclusive('\n')
             .filter(|line| line.ends_with('\n'))
             .map(|line| {
-                let mut words = line.trim_end().splitn(3, ' ');
-                let (call, length, path) = (words.next(), words.next(), words.next());
+                let mut fields = line.trim_end().splitn(3, ' ');
+                let (call, length, path) = (fields.next(), fields.next(), fields.next());
                 SyncRecord {
                     call: call.expect("a call").into(),
                     length: length.and_then(|word| word.parse().ok()).expect("a length"),
@@ -166,7 +175,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_shim_is_compiled_once_also_by_many_at_a_time() {
+    fn shim_is_cached_and_safe_to_compile_concurrently() {
         let texts = ["one", "other"].map(|name| format!("int {name}_{};", std::process::id()));
         let compile = |text: &str| super::compile("test", text);
         let libraries: Vec<PathBuf> = std::thread::scope(|scope| {
@@ -188,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn the_shim_records_what_was_synced() {
+    fn shim_records_the_synced_file_and_its_length() {
         let dir = tempfile::tempdir().unwrap();
         let log = dir.path().join("syncs");
         let file = dir.path().join("file");
@@ -209,8 +218,8 @@ mod tests {
         );
     }
 
-    /// Writes to files named as a raft engine's are: a header, zeros ahead, records, and all of it
-    /// once more when the file is used again.
+    /// A script that writes like the Raft engine `log`: a header, records, and zeros ahead of them.
+    /// It then reuses the file and writes everything again.
     const WRITER: &str = r#"
 import os, sys
 folder = sys.argv[1]
@@ -230,7 +239,7 @@ os.fdatasync(fd)
 "#;
 
     #[test]
-    fn the_shim_records_where_the_records_of_a_raft_engine_end() {
+    fn shim_tracks_the_end_of_records_in_raft_log_files() {
         let dir = tempfile::tempdir().unwrap();
         let (log, raft) = (dir.path().join("syncs"), dir.path().join("raft"));
         std::fs::create_dir(&raft).unwrap();
@@ -253,13 +262,13 @@ os.fdatasync(fd)
         expected.extend(once);
         expected.push(("fdatasync", 44));
         expected.extend(once);
-        // The header once more, as it was.
+        // Rewriting the header unchanged does not reset the end of the records.
         expected.push(once[1]);
         assert_eq!(lengths, expected);
     }
 
     #[test]
-    fn the_shim_slows_the_syncs_of_a_raft_engine_alone() {
+    fn shim_delays_only_syncs_of_raft_engine_logs() {
         const DELAY: Duration = Duration::from_millis(700);
         let dir = tempfile::tempdir().unwrap();
         let took = |name: &str, delay| {

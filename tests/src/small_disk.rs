@@ -1,15 +1,16 @@
 //! A small disk for one node, which a test can fill and enlarge.
 //!
-//! It is a tmpfs in a mount namespace that a waiting process holds, so that its files survive a restart of
-//! the node. The node enters the namespace with `nsenter`; the test reaches the files through the waiting
-//! process. The rest of the machine does not see it, and it ends with the waiting process.
+//! The disk is a tmpfs in a mount namespace that a sleeping process keeps alive, so its files
+//! survive a restart of the node. The node enters the namespace with `nsenter`, and the test
+//! reaches the files through `/proc/PID/root` of the sleeping process. The disk is invisible to the
+//! rest of the machine, and disappears when that process exits.
 
-use crate::process::end_with_thread;
+use crate::process::kill_with_thread;
 use std::io::{ErrorKind, Read, Write};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
-/// Bytes of one write to the filler: large ones first, small ones for the rest.
+/// Write sizes for the filler file: large writes first, then small writes for the remainder.
 const STEPS: [usize; 2] = [1 << 20, 4096];
 const FILLER: &str = "filler";
 
@@ -21,13 +22,13 @@ pub struct SmallDisk {
 }
 
 impl SmallDisk {
-    /// Mounts an empty disk of `bytes` bytes on a folder, which is created if it is missing.
-    /// Must be called on a thread that outlives the disk.
+    /// Mounts an empty disk of `bytes` bytes on a directory, which is created if it is missing. The
+    /// calling thread must outlive the disk.
     ///
     /// # Panics
-    /// When the system has no mount namespaces for this user.
+    /// If this user cannot create mount namespaces.
     pub fn mount(at: &Path, bytes: u64) -> Self {
-        std::fs::create_dir_all(at).expect("a folder to mount on");
+        std::fs::create_dir_all(at).expect("a directory to mount on");
         let script = format!(
             "mount -t tmpfs -o size={bytes},mode=700 none '{}' && echo mounted && exec sleep infinity",
             at.display()
@@ -40,7 +41,7 @@ impl SmallDisk {
             .args(["--mount", "sh", "-c", &script])
             .stdin(Stdio::null())
             .stdout(Stdio::piped());
-        end_with_thread(&mut command);
+        kill_with_thread(&mut command);
         let mut holder = command.spawn().expect("unshare starts");
         let mut first_line = [0; 8];
         let stdout = holder.stdout.as_mut().expect("stdout is a pipe");
@@ -54,28 +55,28 @@ impl SmallDisk {
         }
     }
 
-    /// Words in front of a command by which it sees this disk.
+    /// Returns the wrapper command that runs a process in this disk's mount namespace.
     pub fn enter(&self) -> Vec<String> {
         let namespace = format!("--mount=/proc/{}/ns/mnt", self.holder.id());
-        let mut words = vec!["nsenter".into(), namespace];
+        let mut args = vec!["nsenter".into(), namespace];
         if !is_root() {
-            words.push(format!("--user=/proc/{}/ns/user", self.holder.id()));
-            words.push("--preserve-credentials".into());
+            args.push(format!("--user=/proc/{}/ns/user", self.holder.id()));
+            args.push("--preserve-credentials".into());
         }
-        words
+        args
     }
 
-    /// Where the test finds the disk's files.
+    /// Returns the path at which the test can access the disk's files.
     pub fn path(&self) -> PathBuf {
         let root = PathBuf::from(format!("/proc/{}/root", self.holder.id()));
         let inside = self.at.strip_prefix("/").expect("an absolute path");
         root.join(inside)
     }
 
-    /// Copies the files of a folder to the disk.
+    /// Copies the files of a directory to the disk.
     ///
     /// # Panics
-    /// When they cannot be copied.
+    /// If the files cannot be copied.
     pub fn copy_from(&self, dir: &Path) {
         let from = dir.join(".");
         let status = Command::new("cp")
@@ -86,14 +87,14 @@ impl SmallDisk {
         assert!(status.expect("cp runs").success(), "the files fit");
     }
 
-    /// Gives the disk another size.
+    /// Resizes the disk.
     ///
     /// # Panics
-    /// When the system refuses.
+    /// If the remount fails.
     pub fn resize(&self, bytes: u64) {
-        let words = self.enter();
-        let status = Command::new(&words[0])
-            .args(&words[1..])
+        let args = self.enter();
+        let status = Command::new(&args[0])
+            .args(&args[1..])
             .args(["mount", "--options-mode=ignore", "-o"])
             .arg(format!("remount,size={bytes}"))
             .arg(&self.at)
@@ -104,10 +105,10 @@ impl SmallDisk {
         );
     }
 
-    /// Frees the space that [`SmallDisk::fill_but`] took.
+    /// Frees the space that [`SmallDisk::fill_leaving`] took.
     ///
     /// # Panics
-    /// When the filler cannot be removed.
+    /// If the filler cannot be removed.
     pub fn empty(&self) {
         match std::fs::remove_file(self.path().join(FILLER)) {
             Err(error) if error.kind() != ErrorKind::NotFound => panic!("{error}"),
@@ -115,17 +116,18 @@ impl SmallDisk {
         }
     }
 
-    /// Fills the disk up to about `bytes` free bytes.
+    /// Fills the disk until about `bytes` bytes are free.
     ///
     /// # Panics
-    /// When the filler cannot be written.
-    pub fn fill_but(&self, bytes: u64) {
+    /// If the filler cannot be written.
+    pub fn fill_leaving(&self, bytes: u64) {
         let path = self.path().join(FILLER);
-        let mut file = std::fs::File::create(&path).expect("the filler is made");
+        let mut file = std::fs::File::create(&path).expect("the filler is created");
         if bytes > 0 {
-            // Never completely, even for a moment: that would end a node that is writing.
+            // Never fill the disk completely, even briefly, because a node that is writing would
+            // exit.
             loop {
-                // In steps, because the node allocates space meanwhile.
+                // Fill in steps, because the node allocates space concurrently.
                 let disk = nix::sys::statvfs::fstatvfs(&file).expect("the free space is known");
                 let excess = (disk.blocks_available() * disk.fragment_size()).saturating_sub(bytes);
                 match file.write(&vec![0; STEPS[0].min(excess as usize)]) {
@@ -158,7 +160,7 @@ fn is_root() -> bool {
 
 impl Drop for SmallDisk {
     fn drop(&mut self) {
-        // A process that ended already is not an error here.
+        // Ignore errors, because the process may already have exited.
         let _ = self.holder.kill();
         let _ = self.holder.wait();
     }
@@ -169,16 +171,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn small_disk_is_full_and_grows() {
+    fn small_disk_can_be_filled_and_enlarged() {
         let dir = tempfile::tempdir().unwrap();
         let disk = SmallDisk::mount(dir.path(), 1 << 20);
-        disk.fill_but(64 << 10);
+        disk.fill_leaving(64 << 10);
         let file = disk.path().join("file");
         let error = std::fs::write(&file, vec![1; 256 << 10]).unwrap_err();
         assert_eq!(error.kind(), ErrorKind::StorageFull);
         disk.resize(2 << 20);
         std::fs::write(&file, vec![1; 256 << 10]).unwrap();
-        disk.fill_but(0);
+        disk.fill_leaving(0);
         disk.empty();
         disk.empty();
         std::fs::write(&file, vec![1; 1 << 20]).unwrap();

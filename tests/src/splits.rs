@@ -1,4 +1,4 @@
-//! Splits regions during a test, as in a cluster that grows.
+//! Splits regions in the background during a test, as happens in a growing cluster.
 
 use crate::{DEADLINE, eventually};
 use bytes::Bytes;
@@ -11,13 +11,13 @@ use std::time::{Duration, Instant};
 use strata_client::{Options, RawClient, RegionInfo, Scan};
 use tokio::task::JoinHandle;
 
-/// Keys among which one is chosen.
+/// Number of a region's keys that are candidates for the split key.
 const KEYS: usize = 256;
 
-/// Until another try, where a region could not be split.
+/// Delay before retrying after a failed split.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
-/// Splits a region again and again, until it is stopped.
+/// A background task that repeatedly splits a random region until it is stopped.
 pub struct Splits {
     stop: Arc<AtomicBool>,
     task: JoinHandle<()>,
@@ -25,10 +25,11 @@ pub struct Splits {
 }
 
 impl Splits {
-    /// Begins, with this pause between two splits. Waits for the first split: a new cluster cannot split
-    /// regions until all nodes have reported that they support it.
+    /// Starts splitting, with `pause` between splits. Waits for the first split, because a new
+    /// cluster cannot split regions until all nodes have reported that they support it.
     pub async fn start(endpoints: Vec<String>, pause: Duration, seed: u64) -> Self {
-        // The timeout spans several attempts: a split that outlasts it is not counted, and no pause follows.
+        // The default timeout allows several attempts. A split that times out is not counted, and
+        // is not followed by the pause.
         let connect = || RawClient::connect(&endpoints, Options::default());
         let client = eventually("a client that splits", connect).await;
         let mut random = ChaCha8Rng::seed_from_u64(seed);
@@ -53,7 +54,7 @@ impl Splits {
         crate::eventually_sync("splits", || (count() >= goal).then_some(()).ok_or(count())).await;
     }
 
-    /// Ends; returns how many splits there were after the first.
+    /// Stops splitting, and returns the number of splits after the first.
     ///
     /// # Panics
     /// If the task panicked.
@@ -64,10 +65,10 @@ impl Splits {
         self.done.load(Ordering::Relaxed)
     }
 
-    /// Ends; there was at least one split after the first.
+    /// Stops splitting, and asserts that there was at least one split after the first.
     ///
     /// # Panics
-    /// If there was none.
+    /// If there was no such split.
     pub async fn happened(self) {
         assert!(self.stop().await > 0, "no region was split");
     }
@@ -88,10 +89,12 @@ async fn run(
 ) {
     tokio::time::sleep(pause).await;
     while !stop.load(Ordering::Relaxed) {
-        // Nodes may be down, and regions may have changed: there will be others.
+        // A split may fail because a node is down or the region has changed. The next attempt picks
+        // a region again.
         match split_one(&client, &mut random).await {
             Ok(()) => {
-                // On a slow machine, ever more regions would slow the test down ever more.
+                // Pause longer as splits accumulate, because each new region slows the test down
+                // further on a slow machine.
                 let earlier = done.fetch_add(1, Ordering::Relaxed) as u32;
                 tokio::time::sleep(pause * (1 + earlier / 10).pow(2)).await;
             }
@@ -110,15 +113,16 @@ async fn split_one(client: &RawClient, random: &mut ChaCha8Rng) -> Result<(), St
     split.map(drop).map_err(|error| error.to_string())
 }
 
-/// A random region and a key at which to split it: an existing one, or one in the range of API v2.
+/// Chooses a random region and a split key: either an existing key, or a key in the API v2 range.
 async fn choose(client: &RawClient, random: &mut ChaCha8Rng) -> Option<(u64, Bytes)> {
     let mut regions = client.scheduler().all_regions().await.ok()?;
     regions.shuffle(random);
     let (one, other) = (random.random(), random.random());
-    // Six bytes as they are encoded: filled up to eight, and how many that were.
+    // A six-byte key in memcomparable encoding: padded to eight bytes, followed by a marker for the
+    // padding length.
     let of_version_2 = Bytes::copy_from_slice(&[b'r', 0, 0, 0, one, other, 0, 0, 0xfd]);
     let wants_version_2: bool = random.random();
-    // Many hold no keys.
+    // Try each region, because many hold no keys.
     for RegionInfo { region, .. } in regions {
         let key = if wants_version_2 {
             of_version_2.clone()
@@ -147,7 +151,7 @@ impl crate::Cluster {
     /// Runs `split` once the cluster can split regions.
     ///
     /// # Panics
-    /// If that does not add exactly `count` regions.
+    /// If `split` does not add exactly `count` regions.
     pub async fn assert_adds_regions(&self, count: usize, split: impl Future) {
         self.wait_bootstrapped().await;
         let client = self.client().await;

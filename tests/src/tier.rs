@@ -1,8 +1,9 @@
-//! What differs between the test tiers.
+//! Behaviour that differs between the test tiers.
 
 use std::io::Write;
 
-/// True under `make soak`, the only tier that may depend on the machine's speed or on fresh seeds.
+/// Returns whether this is `make soak`, the only tier that may depend on the machine's speed or on
+/// fresh seeds.
 pub fn is_soak() -> bool {
     std::env::var_os("STRATA_SOAK").is_some()
 }
@@ -10,7 +11,7 @@ pub fn is_soak() -> bool {
 /// Reports that a check cannot run on this machine.
 ///
 /// # Panics
-/// If `CI` is set: there, every check must run.
+/// If `CI` is set, because every check must run in CI.
 pub fn skip(reason: &str) {
     assert!(
         std::env::var_os("CI").is_none(),

@@ -3,12 +3,12 @@
 use std::future::Future;
 use std::time::{Duration, Instant};
 
-/// Longest time that a test waits for one condition. It only detects a hang.
+/// Maximum time that a test waits for one condition. This only serves to detect a hang.
 pub const DEADLINE: Duration = Duration::from_secs(120);
 
 const PAUSE: Duration = Duration::from_millis(20);
 
-/// Repeats `ask` until it returns `Ok`.
+/// Calls `ask` repeatedly until it returns `Ok`.
 ///
 /// # Panics
 /// After [`DEADLINE`], with `what` and the last `Err`.
@@ -30,10 +30,10 @@ where
     }
 }
 
-/// As [`eventually`], for a function that is not async.
+/// Like [`eventually`], for a function that is not async.
 ///
 /// # Panics
-/// As [`eventually`].
+/// See [`eventually`].
 pub async fn eventually_sync<T, E: std::fmt::Debug>(
     what: &str,
     mut ask: impl FnMut() -> Result<T, E>,

@@ -1,7 +1,8 @@
-//! A transactional load: tellers move money between accounts, in both API versions and in every commit mode.
+//! A transactional load: tellers move money between accounts, in both API versions and in every
+//! commit mode.
 //!
-//! Each snapshot must have a total of zero. A transfer also increments its teller's counter, which reveals a lost
-//! commit.
+//! The balances in every snapshot must sum to zero. A transfer also increments its teller's
+//! counter, which reveals a lost commit.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering::Relaxed};
@@ -15,10 +16,10 @@ use strata_client::{RawClient, TxnClient, TxnError};
 use strata_tests::{eventually, eventually_sync};
 use tokio::task::JoinHandle;
 
-/// Spread over the regions of API v1.
+/// The account keys, which are spread over the API v1 regions.
 const ACCOUNTS: [&[u8]; 6] = [b"\x10a", b"\x10b", b"Aa", b"ka", b"\xa0a", b"\xf0a"];
 const PAUSE: Duration = Duration::from_millis(20);
-/// Commits of each teller that [`Bank::wait_for_commits`] waits for.
+/// Number of commits per teller that [`Bank::wait_for_commits`] waits for.
 const COMMITS: i64 = 3;
 
 pub struct Bank(Vec<(Arc<Teller>, JoinHandle<()>)>);
@@ -50,7 +51,8 @@ impl Bank {
                 tellers.push((teller.clone(), tokio::spawn(teller.run())));
             }
         }
-        // The first commits make API v1 transactional, before raw load can decide otherwise.
+        // The first commits set the API v1 mode to transactional, before a raw load can set it to
+        // raw.
         let bank = Bank(tellers);
         bank.wait_for_commits().await;
         bank
@@ -99,7 +101,7 @@ impl Teller {
                 Err(TxnError::Unknown(_)) => unknown += 1,
                 Err(_) => {}
             }
-            // It may fail while a node restarts.
+            // The audit may fail while a node restarts.
             let _ = self.audit().await;
             tokio::time::sleep(PAUSE).await;
         }
@@ -120,7 +122,7 @@ impl Teller {
         ] {
             let changed = async {
                 let new = amount(txn.get_for_update(&key).await?) + change;
-                // Some values are too long for a lock or a write record.
+                // Make some values too long to inline in a lock or a write record.
                 let width = if new % 2 == 0 { 300 } else { 1 };
                 txn.put(&key, format!("{new:width$}")).await
             };

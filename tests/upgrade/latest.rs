@@ -1,4 +1,5 @@
-//! From the latest release to this version and back, node by node, under raw and transactional load.
+//! Rolling upgrade from the latest release to this version and back, under raw and transactional
+//! load.
 
 use nix::sys::signal::Signal;
 use strata_tests::{Cluster, ClusterOptions, Load, LoadOptions, eventually_sync, strata};
@@ -6,7 +7,7 @@ use strata_tests::{Cluster, ClusterOptions, Load, LoadOptions, eventually_sync, 
 use crate::bank::Bank;
 use crate::{levels, released, wait_for_highest_level, wait_for_lowered_record};
 
-/// The highest cluster level that the release knows.
+/// The highest cluster level that the release supports.
 const LEVEL: u64 = 5;
 
 async fn assert_backup_works(cluster: &Cluster) {
@@ -22,7 +23,7 @@ async fn assert_backup_works(cluster: &Cluster) {
 async fn nodes_of_the_latest_release_are_upgraded_and_rolled_back_under_load() {
     let mut cluster = Cluster::prepare(ClusterOptions::default());
     for id in cluster.ids() {
-        cluster.spec_mut(id).program = Some(released());
+        cluster.spec_mut(id).binary = Some(released());
     }
     cluster.start_all();
     cluster.wait_ready().await;
@@ -30,7 +31,8 @@ async fn nodes_of_the_latest_release_are_upgraded_and_rolled_back_under_load() {
     let client = cluster.client().await;
     let bank = Bank::open(&client).await;
     let load = Load::start(&cluster.endpoints(), LoadOptions::default()).await;
-    // A node of each Raft engine is rolled back: one opens tables of this version, and one replays its logs.
+    // One node with each Raft engine is rolled back. The first opens tables that this version
+    // wrote, and the second replays this version's logs.
     let steps = [
         (1, None, Signal::SIGTERM),
         (2, None, Signal::SIGTERM),
@@ -40,7 +42,7 @@ async fn nodes_of_the_latest_release_are_upgraded_and_rolled_back_under_load() {
         (1, None, Signal::SIGTERM),
         (2, None, Signal::SIGTERM),
     ];
-    for (id, program, signal) in steps {
+    for (id, binary, signal) in steps {
         load.wait_for(200).await;
         bank.wait_for_commits().await;
         assert_backup_works(&cluster).await;
@@ -52,8 +54,8 @@ async fn nodes_of_the_latest_release_are_upgraded_and_rolled_back_under_load() {
             Signal::SIGKILL => cluster.kill(id),
             _ => cluster.stop(id, signal).await,
         }
-        let is_rollback = program.is_some();
-        cluster.spec_mut(id).program = program;
+        let is_rollback = binary.is_some();
+        cluster.spec_mut(id).binary = binary;
         cluster.start_node(id);
         cluster.wait_ready().await;
         if is_rollback {
@@ -61,17 +63,18 @@ async fn nodes_of_the_latest_release_are_upgraded_and_rolled_back_under_load() {
         }
     }
 
-    // With the last node the level rises. The release then refuses the directories, and leaves them usable.
+    // Upgrading the last node raises the cluster level. The release then refuses the directories,
+    // but leaves them usable.
     wait_for_highest_level(&cluster).await;
     for id in [1, 2] {
         bank.wait_for_commits().await;
         cluster.kill(id);
-        cluster.spec_mut(id).program = Some(released());
+        cluster.spec_mut(id).binary = Some(released());
         cluster.start_node(id);
         assert_eq!(cluster.ended(id).await.code(), Some(3));
         let (output, reason) = (cluster.output(id), format!("supports only up to {LEVEL}"));
         assert!(output.contains(&reason), "{output}");
-        cluster.spec_mut(id).program = None;
+        cluster.spec_mut(id).binary = None;
         cluster.start_node(id);
         cluster.wait_ready().await;
     }

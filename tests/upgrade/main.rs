@@ -1,5 +1,5 @@
-//! From a release to this version, node by node, while clients write. Each test needs the binary of its
-//! release in `STRATA_RELEASED`.
+//! Rolling upgrades from a release to this version while clients write. Each test needs the binary
+//! of its release in `STRATA_RELEASED`.
 
 mod bank;
 mod latest;
@@ -15,14 +15,15 @@ use strata_tests::{
     Cluster, ClusterOptions, Load, LoadOptions, RAFT_ENGINE, eventually, eventually_sync,
 };
 
-/// The binary of the release.
+/// Returns the path of the released binary.
 fn released() -> PathBuf {
     let path = std::env::var_os("STRATA_RELEASED");
     path.expect("run by `make test-upgrade` or `make soak`, which build the release")
         .into()
 }
 
-/// Until the scheduler has recorded a rollback to `level`, upgrading the other nodes would raise the cluster's level.
+/// Waits until the scheduler has recorded a store's rollback to `level`. Before that, upgrading the
+/// other nodes would raise the cluster level.
 async fn wait_for_lowered_record(client: &RawClient, id: u64, level: u64) {
     eventually("the rollback to be recorded", || async {
         let store = eventually("a store", || client.scheduler().store(id)).await;
@@ -34,7 +35,7 @@ async fn wait_for_lowered_record(client: &RawClient, id: u64, level: u64) {
     .await;
 }
 
-/// The cluster level that a node uses, and the highest one that it knows.
+/// Returns the cluster level that a node uses, and the highest level that it supports.
 fn levels(cluster: &Cluster, id: u64) -> anyhow::Result<(u64, u64)> {
     let status: serde_json::Value = serde_json::from_str(&cluster.page(id, "/status")?.body)?;
     let levels = status["level"]
@@ -57,19 +58,19 @@ async fn wait_for_highest_level(cluster: &Cluster) {
 #[tokio::test(flavor = "multi_thread")]
 async fn nodes_of_the_first_release_are_replaced_one_by_one_under_load() {
     let mut cluster = Cluster::prepare(ClusterOptions {
-        // Its only kind.
+        // The first release supports only this Raft engine.
         environment: vec![(RAFT_ENGINE.to_owned(), "rocksdb".to_owned())],
         ..ClusterOptions::default()
     });
     for id in cluster.ids() {
-        cluster.spec_mut(id).program = Some(released());
+        cluster.spec_mut(id).binary = Some(released());
     }
     cluster.start_all();
     cluster.wait_ready().await;
     let load = Load::start(&cluster.endpoints(), LoadOptions::default()).await;
     load.wait_for(200).await;
     let client = cluster.client().await;
-    // Large enough for a split long before all nodes support splits.
+    // Write enough data to need a split long before all nodes support splits.
     let mut random = ChaCha8Rng::seed_from_u64(1);
     for n in 0..64 {
         let mut value = vec![0; 32 << 10];
@@ -84,7 +85,8 @@ async fn nodes_of_the_first_release_are_replaced_one_by_one_under_load() {
     let before = regions().await;
     for id in cluster.ids() {
         assert_eq!(regions().await, before);
-        // A store of the first release would refuse it when it applies it, and the others not.
+        // The empty key must be refused: a store of the first release would reject it on apply,
+        // while upgraded stores would not.
         let refusal = eventually("the empty key to be refused", || async {
             match client.put(b"", "early").await.unwrap_err() {
                 error @ (Error::Exhausted { .. } | Error::Unknown { .. }) => Err(error),
@@ -95,7 +97,7 @@ async fn nodes_of_the_first_release_are_replaced_one_by_one_under_load() {
         assert!(refusal.to_string().contains("empty"), "{refusal}");
         cluster.stop(id, Signal::SIGTERM).await;
         let spec = cluster.spec_mut(id);
-        spec.program = None;
+        spec.binary = None;
         let size = "STRATA_STORE_REGION_SPLIT_SIZE".to_owned();
         spec.environment.push((size, "512KiB".to_owned()));
         cluster.start_node(id);
@@ -116,11 +118,12 @@ async fn nodes_of_the_first_release_are_replaced_one_by_one_under_load() {
     })
     .await;
 
-    // A single node cannot be downgraded: it would refuse entries that are replayed after a crash.
+    // A node cannot be downgraded, because the old binary would refuse entries that are replayed
+    // after a crash.
     cluster.kill(3);
-    cluster.spec_mut(3).program = Some(released());
+    cluster.spec_mut(3).binary = Some(released());
     cluster.start_node(3);
-    eventually_sync("the old program to end", || {
+    eventually_sync("the old binary to refuse the data", || {
         let output = cluster.output(3);
         let is_refused = output.contains("data format 8 is newer");
         is_refused.then_some(()).ok_or(output)
@@ -128,7 +131,7 @@ async fn nodes_of_the_first_release_are_replaced_one_by_one_under_load() {
     .await;
     cluster.kill(3);
     load.wait_for(200).await;
-    cluster.spec_mut(3).program = None;
+    cluster.spec_mut(3).binary = None;
     cluster.start_node(3);
     cluster.wait_ready().await;
     // Nothing is lost, and the replicas have equal checksums.

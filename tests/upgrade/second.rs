@@ -1,4 +1,4 @@
-//! From release 0.2.0 to this version and back, node by node, while clients write.
+//! Rolling upgrade from release 0.2.0 to this version and back, while clients write.
 
 use nix::sys::signal::Signal;
 use strata_client::TxnClient;
@@ -11,17 +11,17 @@ use strata_tests::{
 
 use crate::{released, wait_for_lowered_record};
 
-/// The highest cluster level that the release knows.
+/// The highest cluster level that the release supports.
 const LEVEL: u64 = 2;
 
 fn key(job: u64) -> Vec<u8> {
     format!("job/{job:08}").into_bytes()
 }
 
-/// Runs `strata store drain` until it reaches a scheduler that has heard from all stores.
+/// Retries `strata store drain` until the scheduler has received reports from all stores.
 async fn drain(cluster: &Cluster, id: &str) -> Finished {
     let endpoints = cluster.endpoints_flag();
-    let words = [
+    let args = [
         "--endpoints",
         &endpoints,
         "--timeout",
@@ -31,19 +31,20 @@ async fn drain(cluster: &Cluster, id: &str) -> Finished {
         id,
     ];
     eventually_sync("a decision on the drain", || {
-        let done = strata(&words, b"");
+        let done = strata(&args, b"");
         let is_early = done.stderr.contains("which waits for store");
         if is_early { Err(done) } else { Ok(done) }
     })
     .await
 }
 
-/// While a node runs the release, upgraded nodes refuse transactions and name it, backups are refused, and `strata why KEY` works.
+/// While any node runs the release, asserts that upgraded nodes refuse transactions and name that
+/// node, that backups are refused, and that `strata why KEY` works.
 async fn assert_transactions_wait_for_the_upgrade(cluster: &Cluster) {
     let (old, new): (Vec<u64>, Vec<u64>) = cluster
         .running()
         .into_iter()
-        .partition(|id| cluster.spec(*id).program.is_some());
+        .partition(|id| cluster.spec(*id).binary.is_some());
     if old.is_empty() {
         return;
     }
@@ -87,12 +88,12 @@ async fn assert_transactions_wait_for_the_upgrade(cluster: &Cluster) {
     .await;
 }
 
-/// The versions delete ranges and lay out tables differently, and must still hold the same data.
+/// The two versions delete ranges and lay out tables differently, but must hold the same data.
 #[tokio::test(flavor = "multi_thread")]
 async fn nodes_of_the_second_release_are_upgraded_and_rolled_back_under_load() {
     let mut cluster = Cluster::prepare(ClusterOptions::default());
     for id in cluster.ids() {
-        cluster.spec_mut(id).program = Some(released());
+        cluster.spec_mut(id).binary = Some(released());
     }
     cluster.start_all();
     cluster.wait_ready().await;
@@ -109,15 +110,16 @@ async fn nodes_of_the_second_release_are_upgraded_and_rolled_back_under_load() {
         (3, None),
         (1, None),
     ];
-    for (first, (id, program)) in (0..).step_by(3000).zip(steps) {
+    for (first, (id, binary)) in (0..).step_by(3000).zip(steps) {
         let refused = drain(&cluster, "3").await.expect(3);
         assert!(refused.stderr.contains("upgrade"), "{refused:?}");
         let jobs = (first..first + 3000).map(|job| (key(job).into(), "job".into()));
         eventually("a batch", || client.batch_put(jobs.clone().collect(), 0)).await;
-        // A stop flushes, so the other version opens tables of this one.
+        // A graceful stop flushes, so the next version opens tables that the previous version
+        // wrote.
         cluster.stop(id, Signal::SIGTERM).await;
-        let is_rollback = program.is_some();
-        cluster.spec_mut(id).program = program;
+        let is_rollback = binary.is_some();
+        cluster.spec_mut(id).binary = binary;
         cluster.start_node(id);
         cluster.wait_ready().await;
         if is_rollback {
@@ -131,7 +133,8 @@ async fn nodes_of_the_second_release_are_upgraded_and_rolled_back_under_load() {
         assert_eq!(left.pairs, 999);
         load.wait_for(200).await;
     }
-    // With the last node the level rises: transactions work, stores can be replaced, and none can be rolled back.
+    // Upgrading the last node raises the cluster level: transactions work, stores can be replaced,
+    // and no store can be rolled back.
     cluster.wait_caught_up(1).await;
     for api in [ApiVersion::V1, ApiVersion::V2] {
         let transactions = TxnClient::new(client.scheduler().clone()).with_api_version(api);
@@ -148,7 +151,7 @@ async fn nodes_of_the_second_release_are_upgraded_and_rolled_back_under_load() {
     cluster.wait_caught_up(early).await;
     drain(&cluster, "1").await.expect(0);
     cluster.kill(1);
-    cluster.spec_mut(1).program = Some(released());
+    cluster.spec_mut(1).binary = Some(released());
     cluster.start_node(1);
     assert_eq!(cluster.ended(1).await.code(), Some(3));
     let output = cluster.output(1);

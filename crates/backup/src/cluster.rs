@@ -11,9 +11,9 @@ use tokio::time::{Instant, sleep};
 use crate::space::Api;
 use crate::{Error, Result, Space};
 
-/// Longest wait for the level of a cluster that has just been started or upgraded.
+/// Maximum wait for the cluster level to rise after the cluster has been started or upgraded.
 const LEVEL_WAIT: Duration = Duration::from_secs(60);
-/// Pause before a call to the scheduler is repeated.
+/// Delay before a call to the scheduler is retried.
 pub(crate) const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
 /// Clients of one cluster.
@@ -22,10 +22,10 @@ pub(crate) struct Cluster {
     pub(crate) txn: TxnClient,
 }
 
-/// Ascending pairs, of which there may be none.
+/// Pairs in ascending order. A page may be empty.
 pub(crate) struct Page {
     pub(crate) pairs: Vec<StoredPair>,
-    /// Values that have expired by this time are left out.
+    /// Values that have expired by this time are omitted.
     pub(crate) clock_ms: u64,
 }
 
@@ -48,7 +48,7 @@ impl Cluster {
                 .iter()
                 .filter(|store| store.last_report_ago_ms.is_some());
             let is_outdated = reporting.any(|store| (1..RESTORE_LEVEL).contains(&store.level));
-            // Earlier releases do not tell the mode of API v1.
+            // Earlier releases do not report the API v1 mode.
             if is_outdated || status.api_v1.is_none() || Instant::now() >= deadline {
                 return Err(Error::OldCluster(status.level));
             }
@@ -60,7 +60,8 @@ impl Cluster {
         Ok(self.raw.admin().status().await?.api_v1())
     }
 
-    /// Passes the pages of a key space to `visit` while it returns true. Transactional keys are read at `timestamp`.
+    /// Passes the pages of a key space to `visit` while it returns true. Transactional keys are
+    /// read at `timestamp`.
     pub(crate) async fn read(
         &self,
         (space, prefix): (Space, &[u8]),
@@ -115,7 +116,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Whether a key space has a key under a prefix that has not expired by `timestamp`.
+    /// Returns whether a key space has a key with this prefix that has not expired by `timestamp`.
     pub(crate) async fn has_data(
         &self,
         (space, prefix): (Space, &[u8]),
@@ -142,7 +143,7 @@ pub(crate) fn is_expired(pair: &StoredPair, now_ms: u64) -> bool {
     (1..=now_ms).contains(&pair.expires_at_ms)
 }
 
-/// Those of these key spaces that have a key.
+/// Returns the key spaces in `spaces` that contain at least one key.
 ///
 /// # Errors
 /// The cluster does not respond, or some node runs an earlier version.

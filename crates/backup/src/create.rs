@@ -1,5 +1,6 @@
-//! Backs up a live cluster. Pages are read one after the other, while a thread compresses and writes the earlier
-//! ones. A blocked output therefore stops the reading, but not the renewal of the hold.
+//! Backs up a live cluster. Pages are read sequentially, while a thread compresses and writes the
+//! earlier pages. A blocked output therefore stalls the reads, but not the renewal of the service
+//! safe point.
 
 use std::io::{self, Write};
 use std::num::NonZeroU64;
@@ -16,28 +17,28 @@ use crate::hold::Hold;
 use crate::pace::Pace;
 use crate::{Error, Progress, Result, Space, Stage};
 
-/// Pages that wait for the writing thread.
+/// Maximum number of pages queued for the writer thread.
 const QUEUED_PAGES_MAX: usize = 2;
 
 /// What to back up, and how fast.
 pub struct CreateOptions {
     /// A random number that identifies the archive.
     pub archive_id: u64,
-    /// Only user keys that start with it.
+    /// Only user keys with this prefix are backed up.
     pub prefix: Bytes,
-    /// Most bytes of keys and values per second.
+    /// Maximum bytes of keys and values per second.
     pub rate_limit: Option<NonZeroU64>,
     /// Receives the progress.
     pub progress: Arc<dyn Progress>,
 }
 
-/// Pairs for the writing thread. `None`: everything has been read.
+/// Pairs for the writer thread. `None` means that everything has been read.
 type Queued = Option<(Space, Vec<StoredPair>)>;
 
 /// Writes an archive of a cluster.
 ///
 /// # Errors
-/// The archive then has no valid trailer.
+/// Reading or writing failed. The archive then has no valid trailer.
 pub async fn create(
     client: &RawClient,
     options: CreateOptions,
@@ -74,7 +75,7 @@ pub async fn create(
     let writer = snapshot.await?;
     copy.space(Space::RawV1).await?;
     copy.space(Space::RawV2).await?;
-    // If the thread has ended, its result says why.
+    // The send fails if the thread has exited, and then the thread's result gives the reason.
     let _ = copy.queue.send(None).await;
     let written = writer.await;
     Ok(written.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))?)
@@ -86,7 +87,7 @@ async fn header(
     timestamp: Timestamp,
 ) -> Result<ArchiveHeader> {
     let mut api_v1 = cluster.api_v1().await?;
-    // A deposed leader of region 1 may not know of the decision.
+    // A deposed leader of region 1 may not know that the API v1 mode has been decided.
     if api_v1 == Version1Use::Undecided
         && cluster
             .has_data((Space::TxnV1, &options.prefix), timestamp)
@@ -114,7 +115,7 @@ struct Copy<'a> {
 }
 
 impl Copy<'_> {
-    /// Stops early if the writing thread has failed.
+    /// Copies a key space. Stops early if the writer thread has failed.
     async fn space(&mut self, space: Space) -> Result<()> {
         let read = self
             .cluster

@@ -3,10 +3,10 @@
 use crate::Space;
 use crate::archive::ArchiveError;
 
-/// Result of a call of this crate.
+/// The result type of this crate.
 pub type Result<T, E = Error> = std::result::Result<T, E>;
 
-/// Why a call did not succeed.
+/// An error from a backup, restore or salvage.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
@@ -31,7 +31,7 @@ pub enum Error {
          be incomplete: start the backup again"
     )]
     HoldLapsed,
-    /// The cluster holds a part of this archive.
+    /// The cluster holds an incomplete restore of the archive with this id.
     #[error(
         "the restore of archive {0:016x} into this cluster is incomplete: repeat it with that archive, or run `strata backup abandon`"
     )]
@@ -42,12 +42,12 @@ pub enum Error {
     /// Another run has resumed or abandoned the restore.
     #[error("another command has taken over or abandoned this restore: see `strata status`")]
     Superseded,
-    /// The archive is salvaged, and the caller has not accepted that.
+    /// The archive was salvaged, and the caller has not allowed salvaged archives.
     #[error(
         "the archive is salvaged, so it may lack writes or hold partial transactions: accept that with --allow-salvaged"
     )]
     Salvaged,
-    /// API v1 of the target is decided differently.
+    /// The target's API v1 mode differs from the archive's.
     #[error(
         "API v1 is {archive} in the archive but {target} in this cluster, which is permanent: restore into a new cluster"
     )]
@@ -70,9 +70,9 @@ pub enum Error {
     Mismatch {
         /// The first key space that differs.
         space: Space,
-        /// Its keys in the archive.
+        /// Number of its keys in the archive.
         expected: u64,
-        /// Its keys in the cluster.
+        /// Number of its keys in the cluster.
         found: u64,
     },
     /// A data directory cannot be salvaged.

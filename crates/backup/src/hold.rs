@@ -1,7 +1,8 @@
 //! Keeps a snapshot readable with a service safe point.
 //!
-//! Safe points only advance, and none passes a hold that is in force. So a hold that is confirmed after the last
-//! read proves that nothing was collected during any read, whatever happened to the renewals in between.
+//! Safe points only advance, and never pass an active hold. So confirming the hold after the last
+//! read proves that nothing was garbage collected during any read, even if renewals failed in
+//! between.
 
 use std::time::Duration;
 
@@ -11,10 +12,10 @@ use tokio::time::{Instant, sleep};
 use crate::cluster::{Cluster, RETRY_PAUSE};
 use crate::{Error, Result};
 
-/// For how long a killed command holds garbage collection back.
+/// How long a killed command continues to block garbage collection.
 const HOLD_TTL: Duration = Duration::from_secs(300);
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(5);
-/// Longest time for the release, which only saves waiting for the TTL.
+/// Timeout for releasing the hold. Releasing only saves waiting for the TTL.
 const RELEASE_TIME: Duration = Duration::from_secs(3);
 
 pub(crate) struct Hold {
@@ -24,7 +25,7 @@ pub(crate) struct Hold {
 }
 
 impl Hold {
-    /// Holds a new timestamp.
+    /// Takes a new timestamp and protects it from garbage collection.
     pub(crate) async fn acquire(cluster: &Cluster, service: String) -> Result<Self> {
         let scheduler = cluster.raw.scheduler();
         let deadline = Instant::now() + scheduler.options().operation_timeout;
@@ -36,14 +37,15 @@ impl Hold {
                 timestamp,
             };
             match hold.confirm().await {
-                // A safe point was faster. Nothing has been read, so a later timestamp will do.
+                // The safe point has already passed the timestamp. Nothing has been read yet, so
+                // retry with a later timestamp.
                 Err(Error::HoldLapsed) if Instant::now() < deadline => sleep(RETRY_PAUSE).await,
                 confirmed => return confirmed.map(|()| hold),
             }
         }
     }
 
-    /// Runs `read` while the snapshot is protected, and releases it.
+    /// Runs `read` while the snapshot is protected, then releases the hold.
     pub(crate) async fn during<T>(&self, read: impl Future<Output = Result<T>>) -> Result<T> {
         let result = tokio::select! {
             result = read => result,
@@ -51,7 +53,8 @@ impl Hold {
         };
         let result = match result {
             Ok(value) => self.confirm().await.map(|()| value),
-            // A store refuses to read below its safe point, possibly before a renewal has noticed.
+            // A store refuses to read below its safe point, possibly before a renewal has noticed
+            // that the hold lapsed.
             Err(Error::Txn(strata_client::TxnError::Refused(_)))
                 if matches!(self.set(HOLD_TTL).await, Ok(false)) =>
             {
@@ -82,7 +85,7 @@ impl Hold {
         }
     }
 
-    /// Returns only if the hold has lapsed.
+    /// Renews the hold periodically. Returns only if the hold has lapsed.
     async fn renew(&self) -> Error {
         loop {
             sleep(RENEWAL_INTERVAL).await;

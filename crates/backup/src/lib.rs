@@ -10,7 +10,8 @@
 //! | [`salvage`] | writes an archive from the data directories of stopped nodes |
 //!
 //! Invariants
-//! * An archive gets its trailer only if everything was read, and none is accepted without a trailer.
+//! * An archive gets its trailer only if all data was read, and an archive without a trailer is
+//!   rejected.
 //! * A cluster has a restore marker from before the first write of a restore until the comparison has passed.
 //! * Memory does not depend on the size of the data, except for a few bytes per block of a file being restored.
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep_until};
 
-/// How much unused time a limited rate may catch up on, after a stall.
+/// Maximum unused time that the rate limiter makes up for after a stall.
 const BURST: Duration = Duration::from_millis(250);
 
 /// A part of a command that passes over the data once.
@@ -24,11 +24,11 @@ pub enum Stage {
 
 /// Receives the progress of a command, in bytes of keys and values.
 pub trait Progress: Send + Sync {
-    /// A stage begins. Its total is not always known.
+    /// Reports the start of a stage. The total size is not always known.
     fn begin(&self, stage: Stage, total_bytes: Option<u64>);
-    /// So many more bytes are done.
+    /// Reports that `bytes` more bytes have been processed.
     fn advance(&self, bytes: u64);
-    /// Something is wrong, but the command continues.
+    /// Reports a problem that does not stop the command.
     fn warn(&self, line: &str);
 }
 
@@ -42,7 +42,7 @@ impl Progress for () {
 pub(crate) struct Pace {
     pub(crate) progress: Arc<dyn Progress>,
     bytes_per_second: Option<NonZeroU64>,
-    /// When the bytes so far are within the rate.
+    /// The time at which the rate limit allows all bytes counted so far.
     due: Instant,
 }
 
@@ -73,7 +73,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn the_rate_holds_and_a_stall_earns_only_a_short_burst() {
+    async fn rate_limit_allows_only_a_short_burst_after_a_stall() {
         let (mut pace, start) = (
             Pace::new(Arc::new(()), NonZeroU64::new(1000)),
             Instant::now(),

@@ -1,4 +1,4 @@
-//! The four key spaces of a cluster, which do not see each other's keys.
+//! The four key spaces of a cluster, which are isolated from each other.
 
 use std::fmt;
 
@@ -7,8 +7,8 @@ use strata_client::txn::ApiVersion;
 use strata_proto::stratapb::RawSpace;
 use strata_storage::memcomparable;
 
-/// A key space. Transactional data comes first in an archive, so that a backup holds garbage collection back no
-/// longer than necessary.
+/// A key space. Transactional data comes first in an archive, so that a backup blocks garbage
+/// collection no longer than necessary.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Space {
     /// Transactional keys of API v1.
@@ -28,7 +28,8 @@ pub(crate) enum Api {
 }
 
 impl Space {
-    /// In the order of an archive, which is also their number in it.
+    /// All key spaces in archive order. The index in this array is the key space's number in an
+    /// archive.
     pub const ALL: [Space; 4] = [Space::TxnV1, Space::TxnV2, Space::RawV1, Space::RawV2];
 
     pub(crate) fn api(self) -> Api {
@@ -40,8 +41,8 @@ impl Space {
         }
     }
 
-    /// The keys whose user key starts with `prefix`. In API v2 these are in the keyspace `DEFAULT`, unless the prefix
-    /// is empty. An empty end is unbounded.
+    /// Returns the range of keys whose user key starts with `prefix`. In API v2 the range lies in
+    /// the keyspace `DEFAULT`, unless the prefix is empty. An empty end is unbounded.
     pub(crate) fn range(self, prefix: &[u8]) -> (Bytes, Bytes) {
         let start = match (self, prefix) {
             (Space::TxnV1 | Space::RawV1, _) => prefix.to_vec(),
@@ -59,7 +60,7 @@ impl Space {
         (start.into(), end.into())
     }
 
-    /// A key in the form that is compared with region boundaries.
+    /// Converts a key to the form that is compared with region boundaries.
     pub(crate) fn compared(self, key: &Bytes) -> Bytes {
         match self {
             Space::RawV1 => key.clone(),

@@ -1,4 +1,5 @@
-//! Salvages simulated clusters whose stores all lose power in the middle of faults, splits and moves.
+//! Salvages simulated clusters whose stores all lose power in the middle of faults, splits and
+//! moves.
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -107,7 +108,7 @@ fn is_installing(cluster: &Cluster) -> bool {
 }
 
 #[test]
-fn all_stores_together_have_every_acknowledged_write() {
+fn salvage_of_all_stores_keeps_every_acknowledged_write() {
     let (mut installs, mut splits) = (0, 0);
     for seed in 0..60 {
         let mut plan = Plan::draw(seed);
@@ -143,7 +144,7 @@ fn all_stores_together_have_every_acknowledged_write() {
 }
 
 #[test]
-fn all_stores_together_have_only_whole_transactions() {
+fn salvage_of_all_stores_keeps_transactions_atomic() {
     let mut with_locks = 0;
     for seed in 0..60 {
         let mut plan = Plan::draw_txn(seed);
@@ -180,7 +181,7 @@ fn started(options: ClusterOptions) -> Cluster {
 }
 
 #[test]
-fn a_follower_yields_a_write_beyond_its_commit_index() {
+fn salvage_recovers_a_write_beyond_a_followers_commit_index() {
     let mut unapplied = 0;
     for seed in 0..5 {
         let mut cluster = started(ClusterOptions::new(3, seed));

@@ -1,6 +1,6 @@
-//! The official Go client against real nodes: the newest version, the older one that go-ycsb and
-//! many applications use, and go-ycsb itself. The programs beside this file make the calls; here
-//! the cluster goes through what it has to meanwhile.
+//! Runs the official Go client against real nodes: the newest version, the older version that
+//! go-ycsb and many applications use, and go-ycsb itself. The Go programs in this directory make
+//! the calls, while these tests split regions and restart nodes.
 
 mod transactions;
 #[path = "../txn_program.rs"]
@@ -14,7 +14,8 @@ use strata_tests::{
     ClientProgram, Cluster, ClusterOptions, Splits, client_dir, eventually, has_tools, is_soak,
 };
 
-/// The newest client in all ways in which it looks for regions and keys, and the older one as it is.
+/// Client versions and modes: the newest client with each kind of region lookup and key encoding,
+/// and the older client with its defaults.
 const CALLS: [(&str, &str); 4] = [
     ("new", "calls"),
     ("new", "calls-router"),
@@ -22,26 +23,27 @@ const CALLS: [(&str, &str); 4] = [
     ("old", "calls"),
 ];
 const REGIONS: u64 = 50;
-/// Workloads that go-ycsb brings along.
+/// The workloads that ship with go-ycsb.
 const WORKLOADS: [char; 6] = ['a', 'b', 'c', 'd', 'e', 'f'];
 
 fn source(module: &str) -> PathBuf {
-    // Asked for at run time: one target folder may serve several checkouts.
+    // Read at run time, because one target directory may serve several checkouts.
     let package = std::env::var_os("CARGO_MANIFEST_DIR").expect("run by cargo");
     Path::new(&package).join("clients").join(module)
 }
 
-/// `go` in the folder of a module; what it compiles stays below cargo's target folder.
-fn go(module: &str, words: &[&str]) -> Command {
+/// Returns a `go` command that runs in a module's directory, with its build cache in Cargo's target
+/// directory.
+fn go(module: &str, args: &[&str]) -> Command {
     let mut command = Command::new("go");
     command
         .current_dir(source(module))
         .env("GOCACHE", client_dir("go").join("cache"))
-        .args(words);
+        .args(args);
     command
 }
 
-/// Builds a package of a module with these flags and returns the program.
+/// Builds a package of a module with these flags and returns the path of the binary.
 async fn build(module: &str, name: &str, flags: &[&str], package: &str) -> PathBuf {
     let program = client_dir("go").join(name);
     let mut command = go(module, &["build", "-buildvcs=false", "-o"]);
@@ -50,7 +52,7 @@ async fn build(module: &str, name: &str, flags: &[&str], package: &str) -> PathB
     program
 }
 
-/// The calling program with one version of the client.
+/// Builds the test program with the given version of the client.
 async fn caller(version: &str) -> PathBuf {
     let flags: &[&str] = match version {
         "old" => &["-modfile=../ycsb/go.mod", "-tags=old"],
@@ -76,12 +78,12 @@ fn start(program: &Path, name: &str, what: &str, cluster: &Cluster) -> ClientPro
     ClientProgram::start(name, command)
 }
 
-/// A cluster of which a region is split every second.
+/// Starts a cluster in which a region is split every second.
 async fn cluster(options: ClusterOptions) -> (Cluster, Splits) {
     cluster_with(options, Duration::from_secs(1)).await
 }
 
-/// A cluster of which a region is split after each pause.
+/// Starts a cluster in which a region is split after each `pause`.
 async fn cluster_with(options: ClusterOptions, pause: Duration) -> (Cluster, Splits) {
     let options = ClusterOptions {
         regions: Some(REGIONS),
@@ -99,7 +101,7 @@ async fn progress(load: &mut ClientProgram) {
 }
 
 #[tokio::test]
-async fn go_every_raw_call_and_its_limits() {
+async fn go_raw_calls_return_correct_results_and_enforce_limits() {
     if !has_tools("Go", &["go"]) {
         return;
     }
@@ -111,7 +113,7 @@ async fn go_every_raw_call_and_its_limits() {
         let right = calls.wait_for_line("all calls are right");
         match version {
             "new" => cluster.while_restarting(right).await,
-            // It never connects to a restarted node again.
+            // The older client never reconnects to a restarted node.
             _ => right.await,
         };
         calls.succeeded().await;
@@ -123,8 +125,8 @@ async fn go_every_raw_call_and_its_limits() {
     }
 }
 
-/// With the newest client alone: the older one waits for ever for an idle connection of the gRPC
-/// version that go-ycsb has, and never asks it to connect again.
+/// Covers only the newest client. With the gRPC version that go-ycsb uses, the older client waits
+/// forever on an idle connection and never reconnects it.
 #[tokio::test]
 async fn go_sees_no_error_while_all_nodes_restart_and_a_leader_is_killed() {
     if !has_tools("Go", &["go"]) {
@@ -141,7 +143,7 @@ async fn go_sees_no_error_while_all_nodes_restart_and_a_leader_is_killed() {
         cluster.wait_ready().await;
         progress(&mut load).await;
     }
-    // With so many regions each node leads some.
+    // With this many regions, every node is the leader of some.
     cluster.kill(1);
     cluster.start_node(1);
     cluster.wait_ready().await;
@@ -176,7 +178,7 @@ async fn go_sees_no_error_while_every_node_is_replaced() {
     load.succeeded().await;
 }
 
-/// The client asks whether a node lives by a connection of its own, which has to be secured, too.
+/// The client checks a node's liveness over a separate connection, which must use TLS too.
 #[tokio::test]
 async fn go_sees_no_error_under_tls_while_a_node_restarts() {
     if !has_tools("Go", &["go"]) {
@@ -200,7 +202,7 @@ async fn go_sees_no_error_under_tls_while_a_node_restarts() {
     load.succeeded().await;
 }
 
-/// The one of the README, against a cluster on other ports.
+/// Runs the README's example against a cluster on other ports.
 #[tokio::test]
 async fn go_example_runs() {
     if !has_tools("Go", &["go"]) {
@@ -224,14 +226,14 @@ async fn go_example_runs() {
     example.succeeded().await;
 }
 
-/// True for a line with failed operations, such as `READ_ERROR`, or a logged error. On a busy machine the
-/// client may also log the timeout of an attempt that it repeats.
+/// Returns whether a line reports failed operations, such as `READ_ERROR`, or a logged error. On a
+/// busy machine the client may also log the timeout of an attempt that it then retries.
 fn is_ycsb_error(line: &str) -> bool {
     let is_logged_timeout = line.contains("[ERROR]") && line.contains("deadline exceeded");
     line.contains("ERROR") && (is_soak() || !is_logged_timeout)
 }
 
-/// All workloads with the settings that go-ycsb has by itself.
+/// Runs all workloads with go-ycsb's default settings.
 #[tokio::test]
 async fn go_ycsb_runs_every_workload_without_an_error() {
     if !has_tools("Go", &["go"]) {

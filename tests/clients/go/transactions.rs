@@ -1,4 +1,5 @@
-//! Transactions of the newest client and of v2.0.7, which JuiceFS and SeaweedFS use. The program is in `txn/`.
+//! Transactions of the newest client and of v2.0.7, which JuiceFS and SeaweedFS use. The program is
+//! in `txn/`.
 
 use super::build;
 use super::txn_program::{self, txn_cluster};
@@ -34,7 +35,7 @@ fn start(program: &Path, what: &str, api: &str, cluster: &Cluster) -> ClientProg
 }
 
 #[tokio::test]
-async fn go_transactions_in_every_mode() {
+async fn go_transactions_are_correct_in_every_mode() {
     if !has_tools("Go", &["go"]) {
         return;
     }
@@ -65,7 +66,7 @@ async fn go_bank_keeps_its_total_while_regions_split_and_a_node_restarts() {
 }
 
 #[tokio::test]
-async fn go_cannot_tear_block_or_abort_transactions() {
+async fn go_client_misuse_cannot_tear_block_or_abort_transactions() {
     if !has_tools("Go", &["go"]) {
         return;
     }

@@ -1,7 +1,7 @@
-//! The official Java client against a real cluster: every raw call, transactions, and load
-//! while nodes are restarted and killed, of which its user must see no error.
+//! Runs the official Java client against a real cluster: every raw call, transactions, and a load
+//! that must see no errors while nodes are restarted and killed.
 //!
-//! The programs are in `src/`; `Example.java` is the one in the README.
+//! The programs are in `src/`. `Example.java` is the README's example.
 
 #[path = "../txn_program.rs"]
 mod txn_program;
@@ -17,9 +17,10 @@ use strata_tests::{
 
 const REGIONS: u64 = 50;
 
-/// Timeouts that outlast a stalled process. By default the client resends a request after 200 ms, gives up
-/// after 2 s, and considers a store dead if a health check takes 100 ms. The first value cannot be much
-/// larger: the client retries a dead scheduler for twice that time before it tries another node.
+/// Timeouts that outlast a stalled process. By default the client resends a request after 200 ms,
+/// fails it after 2 s, and considers a store dead if a health check takes 100 ms. The first value
+/// cannot be much larger: the client retries a dead scheduler for twice that time before it tries
+/// another node.
 const LONG_TIMEOUTS: [&str; 8] = [
     "-Dtikv.grpc.timeout_in_ms=3000ms",
     "-Dtikv.grpc.forward_timeout_in_ms=3000ms",
@@ -31,13 +32,13 @@ const LONG_TIMEOUTS: [&str; 8] = [
     "-Dtikv.rawkv.write_timeout_in_ms=60000",
 ];
 
-/// The programs, ready to run; `None` where the tools for them are missing.
+/// Builds the programs and returns their directory, or `None` if the Java tools are missing.
 async fn build() -> Option<PathBuf> {
     if !has_tools("Java", &["java", "javac", "mvn"]) {
         return None;
     }
     let dir = client_dir("java");
-    // Asked for at run time: one target folder may serve several checkouts.
+    // Read at run time, because one target directory may serve several checkouts.
     let package = std::env::var_os("CARGO_MANIFEST_DIR").expect("run by cargo");
     let project = PathBuf::from(package).join("clients/java/pom.xml");
     let sources = std::fs::read_dir(project.with_file_name("src")).unwrap();
@@ -59,9 +60,10 @@ async fn build() -> Option<PathBuf> {
 }
 
 /// Starts one of the programs with the addresses of all nodes.
-fn start(name: &str, dir: &std::path::Path, cluster: &Cluster, words: &[&str]) -> ClientProgram {
+fn start(name: &str, dir: &std::path::Path, cluster: &Cluster, args: &[&str]) -> ClientProgram {
     let mut java = Command::new("java");
-    // The programs are too short-lived to repay the optimising compiler and a parallel collector.
+    // The programs are too short-lived to benefit from the optimising compiler or a parallel
+    // collector.
     java.args(["-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC"]);
     if !is_soak() {
         java.args(LONG_TIMEOUTS);
@@ -83,12 +85,12 @@ fn start(name: &str, dir: &std::path::Path, cluster: &Cluster, words: &[&str]) -
         .arg(format!("{0}/classes:{0}/lib/*", dir.display()))
         .arg(name)
         .arg(cluster.endpoints_flag())
-        .args(words);
-    let name = [&["java", name], words].concat().join("-");
+        .args(args);
+    let name = [&["java", name], args].concat().join("-");
     ClientProgram::start(&name.to_lowercase(), java)
 }
 
-/// A cluster of which a region is split every second.
+/// Starts a cluster in which a region is split every second.
 async fn cluster_of_many_regions(options: ClusterOptions) -> (Cluster, Splits) {
     let options = ClusterOptions {
         regions: Some(REGIONS),
@@ -100,7 +102,7 @@ async fn cluster_of_many_regions(options: ClusterOptions) -> (Cluster, Splits) {
 }
 
 #[tokio::test]
-async fn every_raw_call_is_answered_right() {
+async fn java_raw_calls_return_correct_results() {
     let _lock = ClientProgram::lock("java");
     let Some(dir) = build().await else {
         return;
@@ -113,7 +115,7 @@ async fn every_raw_call_is_answered_right() {
     let right = calls.wait_for_line("all calls are right");
     cluster.while_restarting(right).await;
     calls.succeeded().await;
-    // All keys of API v2 begin alike.
+    // All API v2 keys share a prefix, so they start in one region.
     let mut calls = start("Calls", &dir, &cluster, &["1", "v2"]);
     let right = calls.wait_for_line("all calls are right");
     cluster.while_restarting(right).await;
@@ -126,7 +128,7 @@ async fn every_raw_call_is_answered_right() {
 }
 
 #[tokio::test]
-async fn every_raw_call_is_answered_right_under_tls() {
+async fn java_raw_calls_return_correct_results_over_tls() {
     let _lock = ClientProgram::lock("java");
     let Some(dir) = build().await else {
         return;
@@ -176,13 +178,13 @@ async fn user_sees_no_error_when_the_scheduler_or_a_leader_is_killed() {
     };
     let (mut cluster, splits) = cluster_of_many_regions(ClusterOptions::default()).await;
     let client = cluster.client().await;
-    // The client goes to the scheduler's leader as soon as it starts, and stays there.
+    // The client connects to the scheduler's leader at startup, and keeps using it.
     let scheduler = scheduler_leader(&client).await;
     let mut load = start("Load", &dir, &cluster, &[]);
     load.wait_for_line("progress ").await;
     kill_under_load(&mut cluster, &mut load, scheduler).await;
     let scheduler = scheduler_leader(&client).await;
-    // Another node than the scheduler's, and one that leads.
+    // Make a node other than the scheduler's leader a region leader, then kill it.
     let mut others = cluster.ids().into_iter().filter(|id| *id != scheduler);
     let leader = others.next().expect("three nodes");
     let region = cluster.region_of(&client, b"k").await.region.id;
@@ -222,7 +224,7 @@ async fn user_sees_no_error_while_every_node_is_replaced() {
     load.succeeded().await;
 }
 
-/// The store that leads the scheduler.
+/// Returns the store id of the scheduler's leader.
 async fn scheduler_leader(client: &strata_client::RawClient) -> u64 {
     eventually("the scheduler to have a leader", || async {
         let members = client.scheduler().members().await;
@@ -235,7 +237,7 @@ async fn scheduler_leader(client: &strata_client::RawClient) -> u64 {
     .await
 }
 
-/// Kills a node, waits until the load has gone on without it, and starts it again.
+/// Kills a node, waits until the load has made progress without it, and restarts it.
 async fn kill_under_load(cluster: &mut Cluster, load: &mut ClientProgram, id: u64) {
     cluster.kill(id);
     load.write_line("progress");

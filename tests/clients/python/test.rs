@@ -1,5 +1,6 @@
-//! Two published Python clients against real nodes: `tikv-python`, which speaks the protocol itself,
-//! and `tikv-client`, which is the Rust client below. `example.py` is the one in the README.
+//! Runs two published Python clients against real nodes: `tikv-python`, which implements the
+//! protocol itself, and `tikv-client`, which wraps the Rust client. `example.py` is the README's
+//! example.
 
 #[path = "../txn_program.rs"]
 mod txn_program;
@@ -21,12 +22,13 @@ const REGIONS: u64 = 50;
 const MISUSED: [&str; 2] = ["key-0100", "key-1100"];
 
 fn source(name: &str) -> PathBuf {
-    // Asked for at run time: one target folder may serve several checkouts.
+    // Read at run time, because one target directory may serve several checkouts.
     let package = std::env::var_os("CARGO_MANIFEST_DIR").expect("run by cargo");
     PathBuf::from(package).join("clients/python").join(name)
 }
 
-/// A Python that has the clients, in an environment of its own; `None` where Python is missing.
+/// Installs the clients in a virtual environment and returns its interpreter, or `None` if Python
+/// is missing.
 async fn python() -> Option<PathBuf> {
     if !has_tools("Python", &["python3"]) {
         return None;
@@ -47,7 +49,7 @@ async fn python() -> Option<PathBuf> {
 }
 
 #[tokio::test]
-async fn python_every_raw_call_and_the_example() {
+async fn python_raw_calls_and_example_return_correct_results() {
     let _lock = ClientProgram::lock("python");
     let Some(python) = python().await else {
         return;
@@ -60,11 +62,11 @@ async fn python_every_raw_call_and_the_example() {
     let options = options.with("STRATA_SERVER_PARK_TIME", "10s");
     let cluster = Cluster::start_with(options).await;
     let splits = Splits::start(cluster.endpoints(), Duration::from_secs(1), 1).await;
-    let start = |name: &str, program: &str, words: &[&str]| {
+    let start = |name: &str, program: &str, args: &[&str]| {
         let mut command = Command::new(&python);
         command
             .arg(source(program))
-            .args(words)
+            .args(args)
             .args(cluster.endpoints());
         ClientProgram::start(name, command)
     };
@@ -86,7 +88,7 @@ async fn python_every_raw_call_and_the_example() {
     calls.succeeded().await;
 }
 
-/// Only `tikv-client` has transactions.
+/// Starts the transaction program. Of the two clients, only `tikv-client` supports transactions.
 fn start_transactions(python: &Path, what: &str, cluster: &Cluster) -> ClientProgram {
     let mut command = Command::new(python);
     command
@@ -97,7 +99,7 @@ fn start_transactions(python: &Path, what: &str, cluster: &Cluster) -> ClientPro
 }
 
 #[tokio::test]
-async fn python_transactions_and_a_bank_while_regions_split_and_a_node_restarts() {
+async fn python_transactions_stay_correct_during_splits_and_a_restart() {
     let _lock = ClientProgram::lock("python");
     let Some(python) = python().await else {
         return;
@@ -108,7 +110,7 @@ async fn python_transactions_and_a_bank_while_regions_split_and_a_node_restarts(
 }
 
 #[tokio::test]
-async fn python_rollback_after_an_unnoticed_commit_undoes_no_key() {
+async fn python_rollback_after_a_lost_commit_response_undoes_nothing() {
     let _lock = ClientProgram::lock("python");
     let Some(python) = python().await else {
         return;
@@ -116,7 +118,7 @@ async fn python_rollback_after_an_unnoticed_commit_undoes_no_key() {
     let cluster = txn_cluster::for_calls().await;
     let mut program = start_transactions(&python, "rollback", &cluster);
     let start = program.wait_for_line("failed to commit ").await;
-    // What a commit has done if the response from its primary key is lost.
+    // Simulate a commit whose response for the primary key is lost.
     let steps = Steps::resume(&cluster, start.parse().unwrap()).await;
     steps.commit_primary(&MISUSED).await;
     program.write_line("roll back");
@@ -133,7 +135,8 @@ async fn python_resolving_a_leftover_pessimistic_lock_undoes_no_committed_key() 
     let mut program = start_transactions(&python, "leftover", &cluster);
     let steps = Steps::begin(&cluster).await;
     steps.commit_primary(&MISUSED).await;
-    // The client takes the expired lock for a rollback, and asks for one in the secondary key's whole region.
+    // The client interprets the expired lock as a rollback, and requests a rollback in the
+    // secondary key's whole region.
     for number in 0..LEFTOVERS_MAX {
         let leftover = format!("{}-{number}", MISUSED[1]);
         steps.leave_pessimistic_lock(&leftover).await;

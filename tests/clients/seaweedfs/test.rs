@@ -1,7 +1,8 @@
 //! An unmodified SeaweedFS filer keeps its metadata in StrataKV while nodes are killed.
 //!
-//! Only `make soak` runs this test, because the first build of SeaweedFS takes minutes. Small files are stored
-//! in their metadata entries, so a second filer with an empty directory can only find them in StrataKV.
+//! Only `make soak` runs this test, because the first build of SeaweedFS takes minutes. Small files
+//! are stored in their metadata entries, so a second filer with an empty directory can only find
+//! them in StrataKV.
 
 use anyhow::{Context, ensure};
 use std::io::{Read, Write};
@@ -114,7 +115,8 @@ impl Filer {
 
 impl Drop for Filer {
     fn drop(&mut self) {
-        // SeaweedFS puts a socket for most of its ports at a fixed path, and is killed before it removes them.
+        // SeaweedFS puts a socket for most of its ports at a fixed path, and is killed before it
+        // removes them.
         for (flag, port) in PORT_FLAGS.iter().zip(&self.ports) {
             let name = flag.replace(".port", "").replace('.', "-");
             let _ = std::fs::remove_file(format!("/tmp/seaweedfs-{name}-{}.sock", port.number()));
@@ -140,7 +142,8 @@ async fn seaweedfs_keeps_its_metadata_while_each_node_is_killed() {
     for one_pc in [false, true] {
         let mut cluster = Cluster::start().await;
         let filer = Filer::start(&program, &cluster, one_pc).await;
-        // SeaweedFS does not retry the write conflict of two uploads that create the same directory.
+        // SeaweedFS does not retry the write conflict of two uploads that create the same
+        // directory.
         filer.write("/data/incoming", 0..1);
         let mut files = 1;
         for id in cluster.ids() {

@@ -1,4 +1,5 @@
-//! The end of a cluster's bootstrap, which continues in the background after the nodes have begun to serve.
+//! Waits for a cluster's bootstrap, which continues in the background after the nodes have begun to
+//! serve.
 
 use super::Cluster;
 use crate::{eventually, eventually_sync};
@@ -6,11 +7,11 @@ use anyhow::{Context, ensure};
 use serde_json::Value;
 
 impl Cluster {
-    /// Waits until the cluster is at its highest level and every node has persisted the complete store list.
-    /// Each step towards that flushes the data engines. All nodes must be running.
+    /// Waits until the cluster is at its highest level and every node has persisted the complete
+    /// store list. Each bootstrap step flushes the data engines. All nodes must be running.
     ///
     /// # Panics
-    /// When that takes too long.
+    /// If the wait times out.
     pub async fn wait_bootstrapped(&self) {
         let client = self.client().await;
         let version = eventually("the complete store list", || async {

@@ -5,8 +5,8 @@ use crate::{NodeSpec, ReservedPort, eventually_sync, is_soak, strata};
 use std::time::Duration;
 
 impl Cluster {
-    /// Adds a node with the settings of the first one, without starting it. Returns the id that the cluster
-    /// assigns if the nodes join in this order.
+    /// Adds a node with the settings of the first one, without starting it. Returns the id that the
+    /// cluster assigns if the nodes join in this order.
     pub fn prepare_join(&mut self) -> u64 {
         let (id, port) = (
             self.specs.len() as u64 + 1,
@@ -15,11 +15,11 @@ impl Cluster {
         let first = self.spec(1).clone();
         self.specs.push(NodeSpec {
             id,
-            program: None,
+            binary: None,
             address: port.address(),
             dir: first.dir.with_file_name(format!("node-{id}")),
             log: first.log.with_file_name(format!("node-{id}.out")),
-            words: vec!["--join".into(), self.endpoints_flag()],
+            args: vec!["--join".into(), self.endpoints_flag()],
             ..first
         });
         self.nodes.push(None);
@@ -27,7 +27,7 @@ impl Cluster {
         id
     }
 
-    /// Joins a new node, and waits until it is ready.
+    /// Adds a new node to the cluster, and waits until it is ready.
     pub async fn join(&mut self) -> u64 {
         let id = self.prepare_join();
         self.start_node(id);
@@ -37,11 +37,11 @@ impl Cluster {
 
     /// Grows a cluster of one node to three replicas and six nodes, and drains the first three.
     pub async fn grow_and_drain(&mut self) {
-        let run = |cluster: &Cluster, words: &[&str]| {
+        let run = |cluster: &Cluster, args: &[&str]| {
             strata(
                 &[
                     &["--endpoints", &cluster.endpoints_flag(), "--timeout", "60"],
-                    words,
+                    args,
                 ]
                 .concat(),
                 b"",
@@ -59,8 +59,9 @@ impl Cluster {
         }
     }
 
-    /// Under `make soak`, stops those three when the manual allows it, and then makes clients look up new
-    /// leaders. Published clients learn of new nodes by their own timers.
+    /// Under `make soak`, waits as long as the manual requires and stops the three drained nodes.
+    /// Also stops node 4, so that clients must look up new leaders. Published clients discover new
+    /// nodes on their own timers.
     pub async fn retire_drained(&mut self) {
         if is_soak() {
             tokio::time::sleep(Duration::from_secs(120)).await;

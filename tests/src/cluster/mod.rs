@@ -1,4 +1,4 @@
-//! A cluster of node processes in a temporary folder.
+//! A cluster of node processes in a temporary directory.
 
 mod bootstrap;
 mod join;
@@ -15,26 +15,27 @@ use strata_client::{CertificateFiles, Options, RawClient, RegionInfo, Security};
 use strata_socket::authority::Authority;
 use tempfile::TempDir;
 
-/// A cluster. Dropping it kills its processes and removes its folder, which is kept if the test failed. If a
-/// node panicked, the test fails.
+/// A test cluster. Dropping it kills its processes and removes its directory, unless the test has
+/// failed. If a node panicked, the test fails.
 pub struct Cluster {
     specs: Vec<NodeSpec>,
     nodes: Vec<Option<Node>>,
     ports: Vec<ReservedPort>,
     dir: Option<TempDir>,
-    /// How the test connects to the nodes.
+    /// The TLS configuration with which the test connects to the nodes.
     pub security: Option<Arc<Security>>,
 }
 
-/// The node with the raft engine `log`, unless a test chooses. The others use the default, so that tests
-/// cover both engines in one cluster.
+/// The node that uses the Raft engine `log`, unless the test chooses an engine. The other nodes use
+/// the default, so that one cluster covers both engines.
 const LOG_FILES_NODE: u64 = 2;
-/// The setting that chooses it.
+/// The environment variable that selects the Raft engine.
 pub const RAFT_ENGINE: &str = "STRATA_STORAGE_RAFT_ENGINE";
-/// Set for every node, so that its caches and queues do not depend on the machine.
+/// The memory limit is set for every node, so that cache and queue sizes do not depend on the
+/// machine.
 const MEMORY_LIMIT: &str = "STRATA_SERVER_MEMORY_LIMIT";
 
-/// Settings with which no region's log is compacted.
+/// Settings that prevent Raft log compaction in every region.
 pub const WHOLE_LOGS: [(&str, &str); 3] = [
     ("STRATA_RAFT_LOG_GC_COUNT_LIMIT", "1073741824"),
     ("STRATA_RAFT_LOG_GC_SIZE_LIMIT", "1024GiB"),
@@ -49,23 +50,23 @@ fn choose_log_files(environment: &mut Vec<(String, String)>) {
 }
 
 impl Cluster {
-    /// Starts three nodes and waits until they serve.
+    /// Starts three nodes and waits until they serve requests.
     ///
     /// # Panics
-    /// When they do not in time.
+    /// If the nodes are not ready in time.
     pub async fn start() -> Self {
         Self::start_with(ClusterOptions::default()).await
     }
 
-    /// As [`Cluster::start`], with [`ClusterOptions::stable`].
+    /// Like [`Cluster::start`], with [`ClusterOptions::stable`].
     pub async fn start_stable() -> Self {
         Self::start_with(ClusterOptions::default().stable()).await
     }
 
-    /// Starts a cluster and waits until it serves.
+    /// Starts a cluster and waits until it serves requests.
     ///
     /// # Panics
-    /// When it does not in time.
+    /// If the cluster is not ready in time.
     pub async fn start_with(options: ClusterOptions) -> Self {
         let mut cluster = Self::prepare(options);
         cluster.start_all();
@@ -73,15 +74,15 @@ impl Cluster {
         cluster
     }
 
-    /// Takes ports and a folder, and starts nothing yet.
+    /// Reserves ports and creates a directory, without starting any node.
     ///
     /// # Panics
-    /// When the system has no port or folder.
+    /// If no port is free or the directory cannot be created.
     pub fn prepare(options: ClusterOptions) -> Self {
         let dir = tempfile::Builder::new()
             .prefix("strata-test-")
             .tempdir()
-            .expect("a temporary folder");
+            .expect("a temporary directory");
         let mut ports = Vec::new();
         let hosts = options.hosts.unwrap_or_else(|| {
             let on_port = |_| {
@@ -96,13 +97,13 @@ impl Cluster {
             .zip(&hosts)
             .map(|(id, host): (u64, _)| format!("{id}={}", host.address))
             .collect();
-        let mut words = vec!["--initial-cluster".to_string(), members.join(",")];
+        let mut args = vec!["--initial-cluster".to_string(), members.join(",")];
         for (flag, value) in [
             ("--replicas", options.replicas),
             ("--regions", options.regions),
         ] {
             if let Some(value) = value {
-                words.extend([flag.to_string(), value.to_string()]);
+                args.extend([flag.to_string(), value.to_string()]);
             }
         }
         let shim = options.record_syncs.then(SyncShim::build);
@@ -120,12 +121,12 @@ impl Cluster {
                 }
                 NodeSpec {
                     id,
-                    program: None,
+                    binary: None,
                     enter: host.enter,
                     address: host.address,
                     dir: dir.path().join(format!("node-{id}")),
                     log: dir.path().join(format!("node-{id}.out")),
-                    words: words.clone(),
+                    args: args.clone(),
                     environment,
                 }
             })
@@ -139,7 +140,7 @@ impl Cluster {
         };
         if options.tls {
             let files = cluster.certificates();
-            cluster.security = Some(Arc::new(Security::read(files).expect("whole certificates")));
+            cluster.security = Some(Arc::new(Security::read(files).expect("valid certificates")));
             for id in cluster.ids() {
                 cluster.secure_node(id, "off");
             }
@@ -147,12 +148,12 @@ impl Cluster {
         cluster
     }
 
-    /// The certificates of nodes and clients, made when they are first asked for.
+    /// Returns the certificates for nodes and clients, creating them on first use.
     ///
     /// # Panics
-    /// When they cannot be written.
+    /// If the certificates cannot be written.
     pub fn certificates(&self) -> CertificateFiles {
-        let dir = self.dir.as_ref().expect("the folder is there");
+        let dir = self.dir.as_ref().expect("the directory exists");
         let dir = dir.path().join("tls");
         if !dir.exists() {
             let authority = Authority::new("test").expect("an authority");
@@ -163,7 +164,8 @@ impl Cluster {
         CertificateFiles::in_dir(&dir)
     }
 
-    /// Has a node use TLS from its next start on; `transition` is the setting of that name.
+    /// Enables TLS for a node from its next start. `transition` is the value of
+    /// `security.transition`.
     pub fn secure_node(&mut self, id: u64, transition: &str) {
         let files = self.certificates();
         let settings = [
@@ -178,15 +180,15 @@ impl Cluster {
             .extend(settings.map(|(name, value)| (format!("STRATA_SECURITY_{name}"), value)));
     }
 
-    /// A page of a node.
+    /// Fetches an HTTP page from a node.
     ///
     /// # Errors
-    /// As [`crate::http_get()`].
+    /// See [`crate::http_get()`].
     pub fn page(&self, id: u64, path: &str) -> anyhow::Result<HttpResponse> {
         page(&self.spec(id).address, path, self.security.as_deref())
     }
 
-    /// The value of a node's metric.
+    /// Returns the value of a node's metric.
     ///
     /// # Panics
     /// If the node does not report it.
@@ -196,10 +198,10 @@ impl Cluster {
         page.lines().find_map(value).expect(name)
     }
 
-    /// The kinds of a node's findings about the cluster, the worst first.
+    /// Returns the kinds of a node's findings about the cluster, most severe first.
     ///
     /// # Errors
-    /// When the node does not say.
+    /// If the node does not respond or has no findings yet.
     pub fn findings(&self, id: u64) -> anyhow::Result<Vec<String>> {
         let why: serde_json::Value = serde_json::from_str(&self.page(id, "/why")?.body)?;
         anyhow::ensure!(why["known"] == true, "it does not know yet");
@@ -208,18 +210,18 @@ impl Cluster {
         Ok(kinds.map(str::to_owned).collect())
     }
 
-    /// Waits until a node finds something of this kind.
+    /// Waits until a node reports a finding of this kind.
     ///
     /// # Panics
-    /// When that takes too long.
+    /// If the wait times out.
     pub async fn wait_finding(&self, id: u64, kind: &str) {
         self.wait_for_finding(id, kind, true).await;
     }
 
-    /// Waits until a node finds nothing of this kind any more.
+    /// Waits until a node no longer reports a finding of this kind.
     ///
     /// # Panics
-    /// When that takes too long.
+    /// If the wait times out.
     pub async fn wait_no_finding(&self, id: u64, kind: &str) {
         self.wait_for_finding(id, kind, false).await;
     }
@@ -238,47 +240,47 @@ impl Cluster {
         usize::try_from(id - 1).expect("a small id")
     }
 
-    /// Ids of all nodes.
+    /// Returns the ids of all nodes.
     pub fn ids(&self) -> Vec<u64> {
         self.specs.iter().map(|spec| spec.id).collect()
     }
 
-    /// Ids of the nodes that were started and not stopped.
+    /// Returns the ids of the nodes that have been started and not stopped.
     pub fn running(&self) -> Vec<u64> {
         let ids = self.ids().into_iter();
         ids.filter(|id| self.nodes[Self::place(*id)].is_some())
             .collect()
     }
 
-    /// How a node is started; may be changed while it is down.
+    /// Returns a node's launch configuration, which may be changed while the node is down.
     pub fn spec_mut(&mut self, id: u64) -> &mut NodeSpec {
         &mut self.specs[Self::place(id)]
     }
 
-    /// How a node is started.
+    /// Returns a node's launch configuration.
     pub fn spec(&self, id: u64) -> &NodeSpec {
         &self.specs[Self::place(id)]
     }
 
-    /// Where a node listens.
+    /// Returns the address on which a node listens.
     pub fn address(&self, id: u64) -> String {
         self.spec(id).address.clone()
     }
 
-    /// Where all nodes listen.
+    /// Returns the addresses of all nodes.
     pub fn endpoints(&self) -> Vec<String> {
         self.specs.iter().map(|spec| spec.address.clone()).collect()
     }
 
-    /// Endpoints as the command line takes them.
+    /// Returns the addresses of all nodes as a value for `--endpoints`.
     pub fn endpoints_flag(&self) -> String {
         self.endpoints().join(",")
     }
 
-    /// The process of a node.
+    /// Returns a node's process.
     ///
     /// # Panics
-    /// When the node is down.
+    /// If the node is down.
     pub fn node(&mut self, id: u64) -> &mut Node {
         self.nodes[Self::place(id)].as_mut().expect("the node runs")
     }
@@ -286,7 +288,7 @@ impl Cluster {
     /// Starts a node that is down, without waiting.
     ///
     /// # Panics
-    /// When it runs.
+    /// If the node is already running.
     pub fn start_node(&mut self, id: u64) {
         let place = Self::place(id);
         assert!(self.nodes[place].is_none(), "node {id} runs already");
@@ -307,11 +309,11 @@ impl Cluster {
         self.nodes[Self::place(id)] = None;
     }
 
-    /// Waits for `work`. Where the variable `RESTART_EVERY` names a number of seconds, node after node
-    /// is stopped and started meanwhile, one each time.
+    /// Waits for `work`. If the environment variable `RESTART_EVERY` is set to a number of seconds,
+    /// restarts the nodes in turn at that interval while waiting.
     ///
     /// # Panics
-    /// When a node does not stop or serve again.
+    /// If a node does not stop, or does not become ready again.
     pub async fn while_restarting<T>(&mut self, work: impl Future<Output = T>) -> T {
         let every = std::env::var("RESTART_EVERY").ok();
         let every = every.filter(|text| !text.is_empty());
@@ -333,10 +335,10 @@ impl Cluster {
         }
     }
 
-    /// Stops a node as an operator does, with `signal`, and waits for its end.
+    /// Stops a node gracefully with `signal`, and waits for it to exit.
     ///
     /// # Panics
-    /// When it does not end in time, or not with exit code 0.
+    /// If the node does not exit in time, or exits with a non-zero code.
     pub async fn stop(&mut self, id: u64, signal: nix::sys::signal::Signal) {
         let pid = nix::unistd::Pid::from_raw(self.node(id).pid() as i32);
         nix::sys::signal::kill(pid, signal).expect("the node runs");
@@ -344,10 +346,10 @@ impl Cluster {
         assert!(status.success(), "node {id} ended with {status}");
     }
 
-    /// Waits until a node has ended by itself, and counts it as stopped.
+    /// Waits until a node has exited, and marks it as stopped.
     ///
     /// # Panics
-    /// When it does not end in time.
+    /// If the node does not exit in time.
     pub async fn ended(&mut self, id: u64) -> std::process::ExitStatus {
         let place = Self::place(id);
         let node = self.nodes[place].as_mut().expect("the node runs");
@@ -357,11 +359,11 @@ impl Cluster {
         status
     }
 
-    /// Kills all nodes, as close to each other as can be.
+    /// Kills all nodes at nearly the same moment.
     pub fn kill_all(&mut self) {
         for node in self.nodes.iter().flatten() {
             let pid = nix::unistd::Pid::from_raw(node.pid() as i32);
-            // A node that has ended already is reaped below.
+            // A node that has already exited is reaped below.
             let _ = nix::sys::signal::kill(pid, nix::sys::signal::Signal::SIGKILL);
         }
         for node in &mut self.nodes {
@@ -369,10 +371,10 @@ impl Cluster {
         }
     }
 
-    /// Waits until all running nodes answer and every region has a leader that serves.
+    /// Waits until all running nodes respond and every region has a leader that serves reads.
     ///
     /// # Panics
-    /// When that takes too long.
+    /// If the wait times out.
     pub async fn wait_ready(&mut self) {
         for spec in &self.specs {
             let place = Self::place(spec.id);
@@ -381,7 +383,7 @@ impl Cluster {
             }
             let security = self.security.clone();
             let node = &mut self.nodes[place];
-            crate::eventually_sync(&format!("node {} to answer", spec.id), || {
+            crate::eventually_sync(&format!("node {} to respond", spec.id), || {
                 if let Some(status) = node.as_mut().and_then(Node::ended) {
                     panic!("node {} ended with {status}:\n{}", spec.id, tail(spec));
                 }
@@ -396,10 +398,11 @@ impl Cluster {
         eventually("every region to serve", || serve(&client)).await;
     }
 
-    /// A client whose timeout only detects a hang, and leaves time to retry within [`crate::DEADLINE`].
+    /// Returns a client whose timeout only detects a hang, and leaves time to retry within
+    /// [`crate::DEADLINE`].
     ///
     /// # Panics
-    /// When no node answers in time.
+    /// If no node responds in time.
     pub async fn client(&self) -> RawClient {
         let options = Options {
             operation_timeout: crate::DEADLINE / 4,
@@ -408,10 +411,10 @@ impl Cluster {
         self.client_with(options).await
     }
 
-    /// A client with these settings.
+    /// Returns a client with these options.
     ///
     /// # Panics
-    /// When no node answers in time.
+    /// If no node responds in time.
     pub async fn client_with(&self, options: Options) -> RawClient {
         let endpoints = self.endpoints();
         eventually("a client to connect", || {
@@ -420,10 +423,10 @@ impl Cluster {
         .await
     }
 
-    /// The region that holds a key, once it has a leader.
+    /// Waits until the region that holds `key` has a leader, and returns the region.
     ///
     /// # Panics
-    /// When it has none in time.
+    /// If the region has no leader in time.
     pub async fn region_of(&self, client: &RawClient, key: &[u8]) -> RegionInfo {
         eventually("a region with a leader", || async {
             let info = client.scheduler().region(key).await;
@@ -436,27 +439,27 @@ impl Cluster {
         .await
     }
 
-    /// `GET /debug/regions/ID` of a node.
+    /// Returns a node's response to `GET /debug/regions/ID`.
     ///
     /// # Errors
-    /// When the node does not answer with JSON.
+    /// If the node does not respond with JSON.
     pub fn region_state(&self, id: u64, region_id: u64) -> anyhow::Result<serde_json::Value> {
         let response = self.page(id, &format!("/debug/regions/{region_id}"))?;
         anyhow::ensure!(response.status == 200, "{response:?}");
         Ok(serde_json::from_str(&response.body)?)
     }
 
-    /// The output of a node.
+    /// Returns a node's log output.
     pub fn output(&self, id: u64) -> String {
         output(self.spec(id))
     }
 
-    /// The syncs that a node completed so far.
+    /// Returns the syncs that a node has completed so far.
     ///
     /// # Panics
-    /// When they are not recorded.
+    /// If the cluster does not record syncs.
     pub fn syncs(&self, id: u64) -> Vec<SyncRecord> {
-        let dir = self.dir.as_ref().expect("the folder is there");
+        let dir = self.dir.as_ref().expect("the directory exists");
         let path = sync_log(dir, id);
         assert!(path.exists(), "the syncs of node {id} are not recorded");
         SyncShim::read(&path)
@@ -467,7 +470,7 @@ fn sync_log(dir: &TempDir, id: u64) -> PathBuf {
     dir.path().join(format!("node-{id}.syncs"))
 }
 
-/// One get in each region, which needs a leader that serves.
+/// Sends one get to each region, which succeeds only if the region's leader serves reads.
 async fn serve(client: &RawClient) -> Result<(), String> {
     let regions = client.scheduler().all_regions().await;
     let regions = regions.map_err(|error| error.to_string())?;
@@ -512,7 +515,7 @@ impl Drop for Cluster {
                 eprintln!("--- end of the output of node {}\n{}", spec.id, tail(spec));
             }
             if let Some(dir) = self.dir.take() {
-                eprintln!("--- the folder is kept: {}", dir.keep().display());
+                eprintln!("--- the directory is kept: {}", dir.keep().display());
             }
         }
     }

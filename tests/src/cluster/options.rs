@@ -1,35 +1,35 @@
-//! What a test asks of its cluster.
+//! Options for starting a test cluster.
 
-/// An election timeout of five seconds: only a machine that hangs is silent for so long.
+/// Sets a five-second election timeout, which expires only if the machine hangs.
 pub const STABLE_LEADERS: (&str, &str) = ("STRATA_RAFT_ELECTION_TICKS", "100");
 
-/// Which cluster to start.
+/// The configuration of a test cluster.
 #[derive(Debug, Clone)]
 pub struct ClusterOptions {
     /// Number of nodes.
     pub nodes: u64,
-    /// `--replicas`.
+    /// The value of `--replicas`.
     pub replicas: Option<u64>,
-    /// `--regions`.
+    /// The value of `--regions`.
     pub regions: Option<u64>,
     /// Record the syncs of every node.
     pub record_syncs: bool,
-    /// Variables of every node.
+    /// Environment variables for every node.
     pub environment: Vec<(String, String)>,
-    /// Where each node runs; `None`: on ports of the loopback that the kernel gives.
+    /// Where each node runs. With `None`, the nodes use kernel-assigned loopback ports.
     pub hosts: Option<Vec<Host>>,
-    /// All connections are under TLS.
+    /// Use TLS for all connections.
     pub tls: bool,
 }
 
 /// Where one node runs.
 #[derive(Debug, Clone)]
 pub struct Host {
-    /// Where it listens.
+    /// The address on which the node listens.
     pub address: String,
-    /// Words in front of its command.
+    /// A wrapper command that precedes the node's command line.
     pub enter: Vec<String>,
-    /// Variables of its own.
+    /// Environment variables for this node only.
     pub environment: Vec<(String, String)>,
 }
 
@@ -55,8 +55,8 @@ impl ClusterOptions {
         self
     }
 
-    /// For tests that an unplanned change of leader or a split by load would fail. `make soak` keeps the
-    /// default election timeout.
+    /// Prevents unplanned leader changes and load-based splits, for tests that these would break.
+    /// `make soak` keeps the default election timeout.
     #[must_use]
     pub fn stable(self) -> Self {
         let options = self
@@ -70,7 +70,7 @@ impl ClusterOptions {
 }
 
 impl Host {
-    /// A node like the test itself, at this address.
+    /// Returns a host with this address that runs the node without a wrapper command.
     pub fn at(address: String) -> Self {
         Self {
             address,

@@ -1,19 +1,19 @@
-//! The load of a nemesis test: clients of several kinds on keys that they share.
+//! The load of a nemesis test: several kinds of clients that work on shared keys.
 //!
-//! Register clients   put, get, delete and swap; half of them write through a clerk, in
-//!                    sessions. Each write has a value of its own.
-//! Groups             of keys in each region, with scans, batches and removals of ranges
-//!                    beside single reads and writes (`together`).
-//! Appends            by all clerks, to lists that all read.
-//! Own keys           each put once, to be present at the end if it was acknowledged.
-//! Expiring keys      put once. In the history each put is followed by a removal of that value with
-//!                    unknown outcome, which stands for the expiry.
-//! Direct readers     one for each store, which they ask without the scheduler, at random as leader or as
-//!                    follower, with a long timeout. So the history includes the answers of stores
-//!                    that were stopped or cut off, when they go on.
-//! Timestamps         one client; each must be larger than the last.
+//! * Register clients put, get, delete and swap. Half of them write through a clerk, in sessions.
+//!   Each write has a unique value.
+//! * Each region has a group of keys that receives scans, batches and range deletions alongside
+//!   single reads and writes (`multi_key`).
+//! * All clerks append to lists that all clients read.
+//! * Unique keys are put once, and must be present at the end if the put was acknowledged.
+//! * Expiring keys are put once. In the history, each put is followed by a deletion of that value
+//!   with an unknown outcome, which models the expiry.
+//! * Each store has a direct reader, which bypasses the scheduler and randomly sends leader reads
+//!   or follower reads. Its timeout is long, so the history includes the responses that a paused or
+//!   isolated store sends when it recovers.
+//! * One client takes timestamps, and checks that each is larger than the previous one.
 //!
-//! The shared keys change every [`GENERATION`], so that the history of each stays short.
+//! The shared keys change every [`GENERATION`], so that each key's history stays short.
 
 use super::recorder::Recorder;
 use crate::load::{connect, prefix};
@@ -34,36 +34,36 @@ use tonic::transport::{Channel, Endpoint};
 
 /// How long a set of shared keys is in use.
 const GENERATION: Duration = Duration::from_secs(3);
-/// Shared registers of a generation, and lists that are appended to.
+/// Number of shared registers and lists in each generation.
 const REGISTERS: usize = 12;
 const LISTS: usize = 4;
 /// Keys of a group; there is one group in each region and generation.
 const GROUP_KEYS: [&str; 3] = ["a", "b", "c"];
 /// Pause of a client between two operations.
 const PAUSE: Duration = Duration::from_millis(5);
-/// Longest time of one operation. A clerk repeats within it.
+/// Timeout for one operation, including a clerk's retries.
 pub(super) const OPERATION_TIME: Duration = Duration::from_secs(3);
-/// A direct reader waits longer than any store is stopped.
+/// Timeout for a direct read. It is longer than any pause of a store.
 const DIRECT_TIME: Duration = Duration::from_secs(20);
 const DIRECT_PAUSE: Duration = Duration::from_millis(20);
-/// Most concurrent reads of one direct reader: as many as a store receives while it is stopped for five
-/// seconds.
+/// Maximum number of concurrent reads of one direct reader: as many as a store receives during a
+/// five-second pause.
 const DIRECT_MAX: usize = 256;
-/// Seconds until an expiring key expires, at most.
+/// Maximum TTL of an expiring key, in seconds.
 const TTL_MAX: u64 = 4;
-/// Numbers of direct readers in the history begin here.
+/// The first client number that direct readers use in the history.
 const DIRECT_CLIENT: u64 = 100;
 
-/// Number of clients, and optional operations.
+/// The number of clients, and which optional operations they run.
 #[derive(Debug, Clone)]
 pub struct ClientsOptions {
-    /// Register clients, half of them clerks.
+    /// Number of register clients, half of which are clerks.
     pub clients: u64,
-    /// Use keys that expire, too.
+    /// Also write keys that expire.
     pub expiring: bool,
-    /// Take timestamps.
+    /// Also run a client that takes timestamps.
     pub timestamps: bool,
-    /// Bytes that are added to each value.
+    /// Number of padding bytes added to each value.
     pub value_padding: usize,
 }
 
@@ -83,7 +83,7 @@ impl Default for ClientsOptions {
 pub(super) struct Common {
     pub(super) recorder: Arc<Recorder>,
     regions: Arc<[RegionInfo]>,
-    /// Number of this load in its cluster.
+    /// An id that distinguishes this load from other loads on the cluster.
     run: u64,
     stop: Arc<AtomicBool>,
     options: ClientsOptions,
@@ -96,7 +96,7 @@ pub(super) struct Clients {
 }
 
 impl Clients {
-    /// Starts clients that know these endpoints; the stores are those of `stores`.
+    /// Starts clients that connect to `endpoints`, and a direct reader for each of `stores`.
     pub(super) async fn start(
         endpoints: &[String],
         stores: &[(u64, String)],
@@ -139,7 +139,7 @@ impl Clients {
         Self { stop, tasks }
     }
 
-    /// Waits until every client has ended its last operation.
+    /// Stops the clients, and waits until each has finished its last operation.
     pub(super) async fn stop(mut self) {
         self.stop.store(true, Ordering::Relaxed);
         while let Some(task) = self.tasks.join_next().await {
@@ -153,7 +153,7 @@ impl Common {
         self.stop.load(Ordering::Relaxed)
     }
 
-    /// A key in one of the regions, by turns.
+    /// Returns a key and its region. `turn` selects the region round-robin.
     fn key(&self, turn: usize, name: &str) -> (Bytes, &RegionInfo) {
         let info = &self.regions[turn % self.regions.len()];
         let name = format!("nemesis-{}-{name}", self.run);
@@ -169,12 +169,12 @@ impl Common {
         self.key(place, &name)
     }
 
-    /// Number of groups.
+    /// Returns the number of key groups.
     pub(super) fn groups(&self) -> usize {
         self.regions.len()
     }
 
-    /// The keys of a group, in order.
+    /// Returns the keys of a group in ascending order.
     pub(super) fn group(&self, place: usize) -> Vec<Bytes> {
         let generation = self.generation();
         let keys = GROUP_KEYS.iter();
@@ -212,7 +212,7 @@ impl Client {
         }
     }
 
-    /// A value that is unique in the run.
+    /// Returns a value that is unique in the run.
     pub(super) fn value(&self) -> Bytes {
         let padding = ".".repeat(self.common.options.value_padding);
         format!("{}-{}{padding}", self.number, self.written).into()
@@ -243,7 +243,7 @@ impl Client {
         }
     }
 
-    /// Puts a value of its own to a key that others write, too.
+    /// Puts a unique value to a key that other clients also write.
     pub(super) async fn put_one(&mut self, key: &Bytes) {
         let value = self.value();
         let action = Action::Put(value.clone());
@@ -295,7 +295,8 @@ impl Client {
         let value = self.value();
         let recorder = self.common.recorder.clone();
         let put = recorder.invoke(self.number, &key, Action::Put(value.clone()));
-        // Expiry: may remove this value at any time from now on, or never.
+        // Model the expiry as a pending operation that may delete this value at any later time, or
+        // never.
         let expiry = Action::CompareAndSwap {
             expected: Some(value.clone()),
             new: None,
@@ -337,7 +338,7 @@ impl Client {
     }
 }
 
-/// One read through the client.
+/// Reads a key through the client, and records the result.
 async fn read(client: &RawClient, recorder: &Recorder, number: u64, key: &Bytes) {
     let id = recorder.invoke(number, key, Action::Get);
     match client.get(key).await {
@@ -346,17 +347,18 @@ async fn read(client: &RawClient, recorder: &Recorder, number: u64, key: &Bytes)
     }
 }
 
-/// Reads from one store, whichever store leads. Refused reads and lost answers are not recorded.
+/// Reads from one store, regardless of which store is the leader. Refused reads and lost responses
+/// are not recorded.
 async fn read_directly(store: u64, address: String, common: Common, seed: u64) {
     let endpoint = Endpoint::from_shared(format!("http://{address}")).expect("an address");
     let channel = endpoint.connect_timeout(OPERATION_TIME).connect_lazy();
     let mut random = ChaCha8Rng::seed_from_u64(seed.wrapping_add(store));
-    let under_way = Arc::new(Semaphore::new(DIRECT_MAX));
+    let in_flight = Arc::new(Semaphore::new(DIRECT_MAX));
     let mut reads = JoinSet::new();
     while !common.stopped() {
         tokio::time::sleep(DIRECT_PAUSE).await;
         while reads.try_join_next().is_some() {}
-        let Ok(permit) = under_way.clone().try_acquire_owned() else {
+        let Ok(permit) = in_flight.clone().try_acquire_owned() else {
             continue;
         };
         let place = random.random_range(0..REGISTERS + LISTS);
@@ -375,11 +377,11 @@ async fn read_directly(store: u64, address: String, common: Common, seed: u64) {
             drop(permit);
         });
     }
-    // Reads that are still under way are not waited for.
+    // Do not wait for reads that are still in flight.
     reads.detach_all();
 }
 
-/// A get for the region's replica on `store`, if it has one.
+/// Builds a get request for the region's replica on `store`, if there is one.
 pub(super) fn get_request(
     info: &RegionInfo,
     store: u64,
@@ -427,7 +429,7 @@ pub(super) async fn read_replica(
     }
 }
 
-/// Takes timestamps one after the other.
+/// Takes timestamps sequentially, and checks that they increase.
 async fn take_timestamps(client: RawClient, common: Common) {
     let mut timestamps = Timestamps::new(client.scheduler());
     let mut last = None;

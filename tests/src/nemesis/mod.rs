@@ -1,29 +1,29 @@
-//! Faults on real processes, under load, with everything checked at the end.
+//! Injects faults into real processes under load, and checks for violations at the end.
 //!
 //! ```text
 //!   run_nemesis
 //!     network     namespaces or proxies (`network`)
-//!     nodes       `strata node` with clocks of their own (`node_shim`), some on small disks
-//!     load        clients that record their operations (`clients`, `together`, `recorder`)
-//!     faults      the test's body: kill, stop, cut, slow down, move clocks, fill disks
-//!     heal        all faults end
-//!     judge       acknowledged writes present, history linearizable, replicas equal, and
-//!                 their checksums too, on the folders of the stopped nodes
+//!     nodes       `strata node` with separate clocks (`node_shim`), some on small disks
+//!     load        clients that record their operations (`clients`, `multi_key`, `recorder`)
+//!     faults      the test's body: kill, pause, partition, delay, shift clocks, fill disks
+//!     heal        ends all faults
+//!     verify      acknowledged writes are present, the history is linearizable, the replicas are
+//!                 equal, and so are the checksums of the stopped nodes' data directories
 //! ```
 //!
-//! All random choices come from one seed, which is printed. It is fixed, except in the soak tier;
-//! `NEMESIS_SEED` overrides it. The seed repeats the faults, but not the run, as the machine schedules the
-//! processes.
+//! All random choices come from one seed, which is printed. The seed is fixed, except in the soak
+//! tier, and `NEMESIS_SEED` overrides it. A seed reproduces the faults but not the exact run,
+//! because the operating system schedules the processes.
 
 mod clients;
-mod judge;
+mod multi_key;
 mod probe;
 mod recorder;
-mod together;
+mod verify;
 
 use crate::network::{Cuts, Needs, Network, Proxies, choose};
 use crate::node_shim::{self, NodeClocks};
-use crate::proxy::{Proxy, Weather};
+use crate::proxy::{Impairment, Proxy};
 use crate::{Cluster, ClusterOptions, Host, SmallDisk, network};
 use clients::Clients;
 pub use clients::ClientsOptions;
@@ -39,35 +39,35 @@ use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use tempfile::TempDir;
 
-/// Variable that sets the seed.
+/// The environment variable that sets the seed.
 const SEED: &str = "NEMESIS_SEED";
 /// The seed outside the soak tier.
 const FIXED_SEED: u64 = 1;
-/// Threads of the test beside its own; the nodes need the machine.
+/// Number of runtime worker threads. It is small, to leave the CPU to the nodes.
 const THREADS: usize = 2;
 /// Regions of a new cluster that hold user data.
 const USER_REGIONS: std::ops::Range<u64> = 2..8;
-/// Pause between two looks at a node.
+/// Interval at which a node is polled.
 const POLL: Duration = Duration::from_millis(50);
 
-/// Changes the answers of nodes on their way to clients.
+/// A function that modifies the nodes' responses before they reach the clients.
 pub type AlterResponses = Arc<dyn Fn(&mut [u8]) + Send + Sync>;
 
-/// Which cluster, which load.
+/// The cluster and the load of a nemesis test.
 #[derive(Clone)]
 pub struct NemesisOptions {
     /// Number of nodes, each with a replica of every region.
     pub nodes: u64,
     /// Features that the network must have.
     pub needs: Needs,
-    /// The load.
+    /// Options of the load.
     pub clients: ClientsOptions,
-    /// Nodes whose data folder is a small disk, with its size in bytes.
+    /// The nodes whose data directory is on a small disk, and the size of each disk in bytes.
     pub small_disks: BTreeMap<u64, u64>,
-    /// Variables of every node.
+    /// Environment variables for every node.
     pub environment: Vec<(String, String)>,
-    /// A planted fault: clients reach the nodes through proxies that do this. The network
-    /// is the loopback then, and nothing between nodes can be cut.
+    /// A planted fault: clients reach the nodes through proxies that apply this function. The
+    /// cluster then runs on the loopback interface, and links between nodes cannot be cut.
     pub alter_responses: Option<AlterResponses>,
 }
 
@@ -84,9 +84,9 @@ impl Default for NemesisOptions {
     }
 }
 
-/// A cluster under load, and the means to make it suffer.
+/// A cluster under load, with methods to inject faults.
 pub struct Nemesis {
-    /// The nodes.
+    /// The cluster under test.
     pub cluster: Cluster,
     /// The source of random choices.
     pub random: ChaCha8Rng,
@@ -94,7 +94,7 @@ pub struct Nemesis {
     network: Network,
     clocks: Vec<NodeClocks>,
     stopped: BTreeSet<u64>,
-    /// The region whose leader was asked for last.
+    /// The region that the last call of `leader` chose.
     region: u64,
     recorder: Arc<Recorder>,
     clients: Option<Clients>,
@@ -104,10 +104,10 @@ pub struct Nemesis {
     _dir: TempDir,
 }
 
-/// Runs a test on a thread of its own, from which the kernel ends all that is left.
+/// Runs a test on its own thread. When that thread exits, the kernel kills any remaining processes.
 ///
 /// # Panics
-/// When the body does, or something of the network is left behind.
+/// If the body panics, or a network namespace is leaked.
 pub fn run_nemesis<F>(options: NemesisOptions, body: F)
 where
     F: AsyncFnOnce(&mut Nemesis) + Send + 'static,
@@ -160,7 +160,7 @@ impl Nemesis {
     async fn start(options: NemesisOptions, network: Network) -> Self {
         let seed = seed();
         println!("seed {seed}: {SEED}={seed} draws the same faults");
-        let dir = TempDir::with_prefix("strata-nemesis-").expect("a folder");
+        let dir = TempDir::with_prefix("strata-nemesis-").expect("a directory");
         let ids: Vec<u64> = (1..=options.nodes).collect();
         let clocks: Vec<NodeClocks> = ids
             .iter()
@@ -189,7 +189,7 @@ impl Nemesis {
                 let alter = move |bytes: &mut [u8]| alter(bytes);
                 let proxy = Proxy::altering(network.address(*id), alter).await;
                 let flag = ["--advertise-addr".to_owned(), proxy.address().to_owned()];
-                cluster.spec_mut(*id).words.extend(flag);
+                cluster.spec_mut(*id).args.extend(flag);
                 altering.push(proxy);
             }
         }
@@ -230,26 +230,26 @@ impl Nemesis {
         println!("{:6} ms {what}", self.recorder.at());
     }
 
-    /// Ids of all nodes.
+    /// Returns the ids of all nodes.
     pub fn ids(&self) -> Vec<u64> {
         self.cluster.ids()
     }
 
-    /// All nodes but these.
-    pub fn others(&self, than: &[u64]) -> Vec<u64> {
+    /// Returns the ids of all nodes except the given ones.
+    pub fn others(&self, excluded: &[u64]) -> Vec<u64> {
         let ids = self.ids().into_iter();
-        ids.filter(|id| !than.contains(id)).collect()
+        ids.filter(|id| !excluded.contains(id)).collect()
     }
 
-    /// One of these.
+    /// Picks one of `ids` at random.
     ///
     /// # Panics
-    /// When there is none.
+    /// If `ids` is empty.
     pub fn pick(&mut self, ids: &[u64]) -> u64 {
         *ids.choose(&mut self.random).expect("one to choose")
     }
 
-    /// All nodes in random order.
+    /// Returns the ids of all nodes in random order.
     pub fn shuffled(&mut self) -> Vec<u64> {
         let ids = self.ids();
         let mut order: Vec<(u32, u64)> = ids.iter().map(|id| (self.random.random(), *id)).collect();
@@ -257,50 +257,50 @@ impl Nemesis {
         order.into_iter().map(|(_, id)| id).collect()
     }
 
-    /// Lets a fault last, from `min` to twice as long.
+    /// Keeps the current fault active for a random time between `min` and twice `min`.
     pub async fn last(&mut self, min: Duration) {
         let more = min.mul_f64(self.random.random());
         tokio::time::sleep(min + more).await;
     }
 
-    /// Waits until clients had `more` further answers.
+    /// Waits until the clients have received `more` additional responses.
     ///
     /// # Panics
-    /// When that takes too long.
+    /// If the wait times out.
     pub async fn progress(&mut self, more: usize) {
         let goal = self.recorder.responses() + more;
-        crate::eventually_sync("answers", || match self.recorder.responses() {
+        crate::eventually_sync("responses", || match self.recorder.responses() {
             count if count >= goal => Ok(()),
             count => Err(format!("{count} of {goal}")),
         })
         .await;
     }
 
-    /// How many writes were refused because a disk was nearly full.
+    /// Returns how many writes were refused because a disk was nearly full.
     pub fn writes_refused_for_space(&self) -> usize {
         let errors = self.recorder.errors();
         errors.get("disk nearly full").copied().unwrap_or(0)
     }
 
-    /// The store that leads a region that is drawn now.
+    /// Chooses a random region and returns its leader's store id.
     ///
     /// # Panics
-    /// When none leads in time.
+    /// If the region has no leader in time.
     pub async fn leader(&mut self) -> u64 {
         self.region = self.random.random_range(USER_REGIONS);
         self.wait_for_leader(|_| true).await
     }
 
-    /// Waits until another store leads the region that was drawn last.
+    /// Waits until a different store leads the most recently chosen region.
     ///
     /// # Panics
-    /// When none does in time.
-    pub async fn another_leads(&mut self, than: u64) -> u64 {
-        self.wait_for_leader(|id| id != than).await
+    /// If no other store becomes the leader in time.
+    pub async fn wait_for_new_leader(&mut self, excluded: u64) -> u64 {
+        self.wait_for_leader(|id| id != excluded).await
     }
 
-    /// Asks the nodes that run. Of several leaders the one with the newest term counts, as an old leader
-    /// that is cut off does not know of the new one.
+    /// Polls the running nodes for the leader. If several nodes claim leadership, the highest term
+    /// wins, because an isolated old leader does not know about its successor.
     async fn wait_for_leader(&self, is_expected: impl Fn(u64) -> bool) -> u64 {
         let mut running = self.cluster.running();
         running.retain(|id| !self.stopped.contains(id));
@@ -338,14 +338,14 @@ impl Nemesis {
         self.cluster.start_all();
     }
 
-    /// Stops a node with SIGSTOP.
+    /// Pauses a node with SIGSTOP.
     pub fn pause(&mut self, id: u64) {
         self.log(&format!("SIGSTOP {id}"));
         self.signal(id, Signal::SIGSTOP);
         self.stopped.insert(id);
     }
 
-    /// Lets a stopped node go on.
+    /// Resumes a paused node.
     pub fn resume(&mut self, id: u64) {
         if self.stopped.remove(&id) {
             self.log(&format!("SIGCONT {id}"));
@@ -353,7 +353,7 @@ impl Nemesis {
         }
     }
 
-    /// Lets all stopped nodes go on.
+    /// Resumes all paused nodes.
     pub fn resume_all(&mut self) {
         for id in self.stopped.clone() {
             self.resume(id);
@@ -362,14 +362,14 @@ impl Nemesis {
 
     fn signal(&mut self, id: u64, signal: Signal) {
         let pid = self.cluster.node(id).pid();
-        kill(Pid::from_raw(pid as i32), signal).expect("the node is there");
+        kill(Pid::from_raw(pid as i32), signal).expect("the node is running");
     }
 
-    /// True if a node is down, stopped, or has ended because its disk is full. One that ended
-    /// counts as down from then on.
+    /// Returns whether a node is down, is paused, or has exited because its disk is full. A node
+    /// that has exited counts as down from then on.
     ///
     /// # Panics
-    /// When a node has ended for another reason.
+    /// If the node has exited for another reason.
     pub fn is_out(&mut self, id: u64) -> bool {
         if self.stopped.contains(&id) || !self.cluster.running().contains(&id) {
             return true;
@@ -387,30 +387,30 @@ impl Nemesis {
         true
     }
 
-    /// Cuts these directions and mends all others.
+    /// Cuts these directed links and restores all others.
     pub fn cut(&mut self, what: &str, cuts: &Cuts) {
         self.log(&format!("cut {what}: {cuts:?}"));
         self.network.cut(cuts);
     }
 
-    /// Mends all directions.
-    pub fn mend(&mut self) {
+    /// Restores all links.
+    pub fn heal_network(&mut self) {
         self.log("mend the network");
         self.network.cut(&Cuts::new());
     }
 
-    /// True if [`Nemesis::weather`] is possible.
-    pub fn has_weather(&self) -> bool {
-        self.network.has_weather()
+    /// Returns whether the network supports [`Nemesis::degrade_network`].
+    pub fn supports_impairment(&self) -> bool {
+        self.network.supports_impairment()
     }
 
-    /// Delays and drops packets of the nodes.
-    pub fn weather(&mut self, weather: Weather) {
-        self.log(&format!("{weather:?}"));
-        self.network.set_weather(weather);
+    /// Delays and drops the nodes' packets.
+    pub fn degrade_network(&mut self, impairment: Impairment) {
+        self.log(&format!("{impairment:?}"));
+        self.network.set_impairment(impairment);
     }
 
-    /// Breaks the connections between nodes, where there are proxies.
+    /// Breaks the connections between nodes, if the network uses proxies.
     pub fn break_connections(&mut self) {
         self.log("break connections");
         self.network.break_connections();
@@ -422,36 +422,36 @@ impl Nemesis {
         self.clocks[id as usize - 1].set_wall_offset(offset);
     }
 
-    /// Lets a node's `CLOCK_BOOTTIME` run faster or slower, in parts per million.
+    /// Speeds up or slows down a node's `CLOCK_BOOTTIME` by `rate` parts per million.
     pub fn set_rate(&mut self, id: u64, rate: i64) {
         self.log(&format!("boot time of {id}: {rate:+} ppm"));
         self.clocks[id as usize - 1].set_rate(rate);
     }
 
-    /// Fills the small disk of a node up to `bytes` free bytes.
+    /// Fills a node's small disk until only `bytes` are free.
     pub fn fill_disk(&self, id: u64, bytes: u64) {
         self.log(&format!("{bytes} bytes are left on the disk of {id}"));
-        self.disk(id).fill_but(bytes);
+        self.disk(id).fill_leaving(bytes);
     }
 
-    /// The small disk of a node.
+    /// Returns a node's small disk.
     ///
     /// # Panics
-    /// When it has none.
+    /// If the node has no small disk.
     pub fn disk(&self, id: u64) -> &SmallDisk {
         &self.disks[&id]
     }
 
-    /// Ends all faults, but wall clocks stay where they are. Disks must have room.
+    /// Ends all faults, except that wall clocks keep their offsets. The disks must have free space.
     ///
     /// # Panics
-    /// When the cluster does not serve in time.
+    /// If the cluster is not ready in time.
     pub async fn heal(&mut self) {
         self.log("heal");
         self.resume_all();
         self.network.cut(&Cuts::new());
-        if self.network.has_weather() {
-            self.network.set_weather(Weather::default());
+        if self.network.supports_impairment() {
+            self.network.set_impairment(Impairment::default());
         }
         for clocks in &mut self.clocks {
             clocks.set_rate(0);
@@ -459,7 +459,7 @@ impl Nemesis {
         let until = Instant::now() + crate::DEADLINE;
         for id in self.ids() {
             let address = self.cluster.address(id);
-            // A node may still end because of an error from before the disk had room.
+            // A node may still exit because of an error that occurred while its disk was full.
             loop {
                 if self.is_out(id) {
                     self.cluster.start_node(id);
@@ -468,7 +468,7 @@ impl Nemesis {
                 if response.is_ok_and(|response| response.status == 200) {
                     break;
                 }
-                assert!(Instant::now() < until, "node {id} does not answer");
+                assert!(Instant::now() < until, "node {id} does not respond");
                 tokio::time::sleep(POLL).await;
             }
         }

@@ -1,5 +1,5 @@
-//! Single operations for directed scenarios, which cannot rely on the load to hit the right key at the right
-//! moment. They are recorded in the same history as the load.
+//! Single operations for directed scenarios, which cannot rely on the load to hit the right key at
+//! the right moment. They are recorded in the same history as the load.
 
 use super::clients::{OPERATION_TIME, get_request, read_replica};
 use super::{Nemesis, POLL};
@@ -13,7 +13,7 @@ use tonic::transport::Endpoint;
 
 /// Client number of these operations in the history.
 const PROBE_CLIENT: u64 = 998;
-/// The rate of a clock that stands still, in parts per million.
+/// The rate adjustment that stops a clock, in parts per million.
 const FROZEN: i64 = -1_000_000;
 
 /// A key that is initially absent and that the load does not use.
@@ -24,10 +24,10 @@ pub struct Probe {
 }
 
 impl Nemesis {
-    /// A new probe in the region that [`Nemesis::leader`] drew last.
+    /// Creates a probe in the region that [`Nemesis::leader`] chose last.
     ///
     /// # Panics
-    /// When the cluster hangs.
+    /// If the cluster hangs.
     pub async fn probe(&self) -> Probe {
         let client = self.cluster.client().await;
         let info = eventually("a region", || client.scheduler().region_by_id(self.region)).await;
@@ -40,7 +40,7 @@ impl Nemesis {
     /// Writes the probe's key and waits for the acknowledgement.
     ///
     /// # Panics
-    /// When the cluster hangs, or the probe was written before.
+    /// If the cluster hangs, or the probe was written before.
     pub async fn write_probe(&self, probe: &Probe) {
         let mut running = self.cluster.running();
         running.retain(|id| !self.stopped.contains(id));
@@ -62,10 +62,10 @@ impl Nemesis {
     /// Sends one leader read of the probe's key to a store.
     ///
     /// # Errors
-    /// When the store refuses it or does not answer.
+    /// If the store refuses the read or does not respond.
     ///
     /// # Panics
-    /// When the store has no replica of the region.
+    /// If the store has no replica of the region.
     pub async fn read_probe(&self, probe: &Probe, store: u64) -> Result<Option<Bytes>, String> {
         let address = format!("http://{}", self.cluster.address(store));
         let endpoint = Endpoint::from_shared(address).expect("an address");
@@ -81,12 +81,13 @@ impl Nemesis {
         .await
     }
 
-    /// Freezes `CLOCK_BOOTTIME` on all nodes at a moment when a random region has an undisputed leader that
-    /// serves reads. Returns that leader and a probe in the region. This clock drives Raft's ticks, so no
-    /// election starts and no lease expires until [`Nemesis::set_rate`] restarts it.
+    /// Freezes `CLOCK_BOOTTIME` on all nodes at a moment when a random region has an undisputed
+    /// leader that serves reads. Returns that leader and a probe in the region. This clock drives
+    /// Raft's ticks, so no election starts and no lease expires until [`Nemesis::set_rate`]
+    /// restarts it.
     ///
     /// # Panics
-    /// When the cluster hangs.
+    /// If the cluster hangs.
     pub async fn freeze_with_leader(&mut self) -> (u64, Probe) {
         self.leader().await;
         let probe = self.probe().await;
@@ -113,7 +114,7 @@ impl Nemesis {
         }
     }
 
-    /// The leader of the region that was drawn last, if all nodes name the same one.
+    /// Returns the leader of the most recently chosen region, if all nodes agree on it.
     fn undisputed_leader(&self) -> Option<u64> {
         let mut leaders = self.ids().into_iter().map(|id| {
             let state = self.cluster.region_state(id, self.region).ok()?;

@@ -1,4 +1,4 @@
-//! The records of all clients of a nemesis test.
+//! Records the operations of all clients of a nemesis test.
 
 use crate::Acknowledged;
 use bytes::Bytes;
@@ -9,7 +9,7 @@ use std::time::Instant;
 use strata_client::Error;
 use strata_sim::history::{Action, History, OperationId, Outcome};
 
-/// Texts of errors that are kept.
+/// Maximum number of unexpected error messages that are kept.
 const UNEXPECTED_MAX: usize = 16;
 
 /// The history of a run, and the writes that must be present at its end.
@@ -21,11 +21,11 @@ pub(super) struct Recorder {
     unexpected: Mutex<Vec<String>>,
     errors: Mutex<BTreeMap<&'static str, usize>>,
     responses: AtomicUsize,
-    several_keys: AtomicUsize,
+    multi_key_calls: AtomicUsize,
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().expect("nobody panicked with it")
+    mutex.lock().expect("the mutex is not poisoned")
 }
 
 impl Recorder {
@@ -37,11 +37,11 @@ impl Recorder {
             unexpected: Mutex::default(),
             errors: Mutex::default(),
             responses: AtomicUsize::new(0),
-            several_keys: AtomicUsize::new(0),
+            multi_key_calls: AtomicUsize::new(0),
         }
     }
 
-    /// Milliseconds since the beginning, for display.
+    /// Returns the milliseconds since the start of the run, for display.
     pub(super) fn at(&self) -> u64 {
         self.begun.elapsed().as_millis() as u64
     }
@@ -54,15 +54,15 @@ impl Recorder {
         lock(&self.history).invoke(client, key.clone(), action, self.at())
     }
 
-    /// Enters a step on several keys of one region.
+    /// Records the invocation of an atomic step on several keys of one region.
     pub(super) fn invoke_all(&self, client: u64, actions: Vec<(Bytes, Action)>) -> OperationId {
         lock(&self.history).invoke_all(client, actions, self.at())
     }
 
-    /// Records the outcome of a call on several keys: for each step the outcome of each key, `None` where the
-    /// answer does not cover it. A failed read is removed from the history, and so is a failed write with a
-    /// single step if the error guarantees that it had no effect. With several steps some may have been
-    /// executed.
+    /// Records the outcome of a multi-key call. `outcomes` holds each key's outcome for each step,
+    /// or `None` if the response does not cover the key. A failed read is removed from the history,
+    /// and so is a failed single-step write if the error guarantees that it had no effect. A failed
+    /// write with several steps stays, because some steps may have been executed.
     pub(super) fn finish(
         &self,
         ids: &[OperationId],
@@ -75,7 +75,7 @@ impl Recorder {
                     lock(&self.history).complete_all(*id, outcomes, self.at());
                 }
                 self.responses.fetch_add(1, Ordering::Relaxed);
-                self.several_keys.fetch_add(1, Ordering::Relaxed);
+                self.multi_key_calls.fetch_add(1, Ordering::Relaxed);
                 return;
             }
             Err(error) => error,
@@ -87,9 +87,9 @@ impl Recorder {
         }
     }
 
-    /// Calls on several keys that were answered.
-    pub(super) fn several_keys(&self) -> usize {
-        self.several_keys.load(Ordering::Relaxed)
+    /// Returns the number of multi-key calls that succeeded.
+    pub(super) fn multi_key_calls(&self) -> usize {
+        self.multi_key_calls.load(Ordering::Relaxed)
     }
 
     pub(super) fn complete(&self, id: OperationId, outcome: Outcome) {
@@ -97,12 +97,13 @@ impl Recorder {
         self.responses.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Removes an operation without effect or answer.
+    /// Removes an operation that had no effect and returned no result.
     pub(super) fn retract(&self, id: OperationId) {
         lock(&self.history).retract(id);
     }
 
-    /// Records an error. With unknown outcome the operation stays in the history, else it is removed.
+    /// Records an error. The operation stays in the history if its outcome is unknown, and is
+    /// removed otherwise.
     pub(super) fn failed(&self, id: Option<OperationId>, error: &Error) {
         let name = match error {
             Error::Unknown { .. } => "unknown",
@@ -162,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn nemesis_calls_on_several_keys_stay_open_where_a_part_may_have_been_executed() {
+    fn failed_multi_key_call_stays_pending_if_it_may_have_executed() {
         let exhausted = || Error::Exhausted {
             attempts: 1,
             waited: std::time::Duration::ZERO,
@@ -170,7 +171,8 @@ mod tests {
         };
         let unknown = || Error::Unknown { last: "cut".into() };
         let put = Action::Put("1".into());
-        // Steps, whether it writes, how it ended, operations that stay without an answer.
+        // Each case lists the number of steps, whether the call writes, its error, and the number
+        // of operations that stay pending.
         for (steps, writes, error, open) in [
             (1, false, unknown(), 0),
             (2, false, exhausted(), 0),
@@ -188,15 +190,19 @@ mod tests {
                 .collect();
             recorder.finish(&ids, writes, Err(error.clone()));
             assert_eq!(recorder.history().len(), open, "{steps} {writes} {error}");
-            assert_eq!(recorder.several_keys(), 0);
+            assert_eq!(recorder.multi_key_calls(), 0);
         }
         let recorder = Recorder::new();
         let id = begin(&recorder, &["a", "b"], &Action::Get);
         let seen = vec![Some(Outcome::Value(None)), None];
         recorder.finish(&[id], false, Ok(vec![seen]));
-        assert_eq!((recorder.several_keys(), recorder.responses()), (1, 1));
+        assert_eq!((recorder.multi_key_calls(), recorder.responses()), (1, 1));
         let history = recorder.history();
         let read = history.operations().next().expect("one operation");
-        assert_eq!(read.touches.len(), 1, "nothing was said of the other key");
+        assert_eq!(
+            read.touches.len(),
+            1,
+            "the response does not cover the other key"
+        );
     }
 }

@@ -1,48 +1,49 @@
-//! The network between the nodes of a cluster, which a test cuts and slows down.
+//! The network between the nodes of a cluster, which a test can partition and slow down.
 //!
-//! Two kinds, with one set of faults:
+//! There are two implementations, which support the same faults:
 //! * [`Namespaces`]: each node has its own network namespace, connected by a bridge. A cut drops packets.
 //! * [`Proxies`]: for users who may not create namespaces. All nodes are on the loopback, and each connection
 //!   between two of them goes through a proxy for that pair.
 //!
 //! Clients always reach every node.
 //!
-//! Invariant: each call of [`Network::cut`] replaces the cuts of the one before.
+//! Invariant: each call of [`Network::cut`] replaces the cuts of the previous call.
 
 mod namespaces;
 mod proxies;
 
-use crate::proxy::Weather;
+use crate::proxy::Impairment;
 pub use namespaces::Namespaces;
 pub(crate) use namespaces::enter_thread;
 pub use proxies::Proxies;
 use std::collections::BTreeSet;
 
-/// Directions in which nothing arrives: (from, to), both store ids.
+/// The directed links on which nothing is delivered, as (from, to) pairs of store ids.
 pub type Cuts = BTreeSet<(u64, u64)>;
 
-/// Variable that chooses `namespaces` or `proxies`. Without it namespaces are used if possible.
+/// The environment variable that selects `namespaces` or `proxies`. If it is unset, namespaces are
+/// used where possible.
 const CHOICE: &str = "NEMESIS_NETWORK";
 
 /// The network of a cluster.
 #[derive(Debug)]
 pub enum Network {
-    /// Packets between namespaces.
+    /// Each node runs in its own network namespace.
     Namespaces(Namespaces),
-    /// Connections through proxies.
+    /// Nodes connect to each other through proxies.
     Proxies(Proxies),
 }
 
 /// Features of the network that a test needs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Needs {
-    /// Only cuts.
+    /// Only network partitions.
     Cuts,
-    /// Delay and loss too, which not every kernel has for namespaces.
-    Weather,
+    /// Delay and packet loss as well. Not every kernel supports these for namespaces.
+    Impairment,
 }
 
-/// Namespaces, if they were made; else proxies must do.
+/// Creates the network namespaces, or returns `None` if the test must use proxies.
 pub(crate) fn choose(needs: Needs, nodes: u64) -> Option<Namespaces> {
     let choice = std::env::var(CHOICE).unwrap_or_default();
     if choice == "proxies" {
@@ -50,8 +51,9 @@ pub(crate) fn choose(needs: Needs, nodes: u64) -> Option<Namespaces> {
         return None;
     }
     match Namespaces::create(nodes) {
-        Ok(namespaces) if needs == Needs::Weather && !namespaces.has_netem() => {
-            // Not a skip: proxies inject the same faults, and netem is a kernel option, not a tool.
+        Ok(namespaces) if needs == Needs::Impairment && !namespaces.has_netem() => {
+            // This is not reported as a skip: proxies inject the same faults, and netem is a kernel
+            // option that cannot be installed like a tool.
             println!("network: proxies, as this kernel has no netem");
             None
         }
@@ -68,7 +70,7 @@ pub(crate) fn choose(needs: Needs, nodes: u64) -> Option<Namespaces> {
 }
 
 impl Network {
-    /// Where a node listens.
+    /// Returns the address on which a node listens.
     pub fn address(&self, id: u64) -> String {
         match self {
             Self::Namespaces(namespaces) => namespaces.address(id),
@@ -76,7 +78,7 @@ impl Network {
         }
     }
 
-    /// Words in front of a node's command by which it joins its network.
+    /// Returns the wrapper command that runs a node in its network.
     pub fn enter(&self, id: u64) -> Vec<String> {
         match self {
             Self::Namespaces(namespaces) => namespaces.enter(id),
@@ -84,7 +86,7 @@ impl Network {
         }
     }
 
-    /// The ports of proxies that a node uses instead of the ports of other nodes.
+    /// Returns a map from the ports of other nodes to the proxy ports that this node uses instead.
     pub fn redirects(&self, id: u64) -> std::collections::BTreeMap<u16, u16> {
         match self {
             Self::Namespaces(_) => Default::default(),
@@ -92,10 +94,10 @@ impl Network {
         }
     }
 
-    /// Cuts these directions and mends all others.
+    /// Cuts these directed links and restores all others.
     ///
     /// # Panics
-    /// When the system refuses.
+    /// If the network cannot be reconfigured.
     pub fn cut(&mut self, cuts: &Cuts) {
         match self {
             Self::Namespaces(namespaces) => namespaces.cut(cuts),
@@ -103,36 +105,36 @@ impl Network {
         }
     }
 
-    /// True if [`Network::set_weather`] is possible.
-    pub fn has_weather(&self) -> bool {
+    /// Returns whether the network supports [`Network::set_impairment`].
+    pub fn supports_impairment(&self) -> bool {
         match self {
             Self::Namespaces(namespaces) => namespaces.has_netem(),
             Self::Proxies(_) => true,
         }
     }
 
-    /// Delays and drops packets of the nodes.
+    /// Delays and drops the nodes' packets.
     ///
     /// # Panics
-    /// When the kernel cannot.
-    pub fn set_weather(&mut self, weather: Weather) {
+    /// If the kernel does not support this.
+    pub fn set_impairment(&mut self, impairment: Impairment) {
         match self {
-            Self::Namespaces(namespaces) => namespaces.set_weather(weather),
-            Self::Proxies(proxies) => proxies.set_weather(weather),
+            Self::Namespaces(namespaces) => namespaces.set_impairment(impairment),
+            Self::Proxies(proxies) => proxies.set_impairment(impairment),
         }
     }
 
-    /// Breaks the connections between nodes that are open, where that is possible.
+    /// Breaks the open connections between nodes, if the network uses proxies.
     pub fn break_connections(&self) {
         match self {
-            // Packets know no connections.
+            // Namespaces act on packets, not on connections.
             Self::Namespaces(_) => {}
             Self::Proxies(proxies) => proxies.break_connections(),
         }
     }
 }
 
-/// Both directions between each of `left` and each of `right`.
+/// Returns the links in both directions between every node in `left` and every node in `right`.
 pub fn between(left: &[u64], right: &[u64]) -> Cuts {
     let pairs = left
         .iter()
@@ -140,12 +142,12 @@ pub fn between(left: &[u64], right: &[u64]) -> Cuts {
     pairs.flat_map(|(a, b)| [(a, b), (b, a)]).collect()
 }
 
-/// The directions from `from` to each of `to`.
+/// Returns the links from `from` to each node in `to`.
 pub fn one_way(from: u64, to: &[u64]) -> Cuts {
     to.iter().map(|to| (from, *to)).collect()
 }
 
-/// All directions except those between neighbours in a circle.
+/// Returns all links except those between neighbours in a ring.
 pub fn ring(nodes: &[u64]) -> Cuts {
     let count = nodes.len();
     let mut cuts = Cuts::new();
@@ -165,7 +167,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nemesis_ring_leaves_two_neighbours_to_each() {
+    fn ring_partition_leaves_each_node_two_neighbours() {
         let nodes = [1, 2, 3, 4, 5];
         let cuts = ring(&nodes);
         for node in nodes {

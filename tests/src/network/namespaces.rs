@@ -1,4 +1,4 @@
-//! Network namespaces: one for each node, and one in the middle for the test's own threads.
+//! Network namespaces: one for each node, and a hub namespace for the test's own threads.
 //!
 //! ```text
 //!   test's threads      hub: bridge 10.99.0.254
@@ -6,16 +6,16 @@
 //!   nodes             node 1   node 2   node 3      10.99.0.1, .2, .3
 //! ```
 //!
-//! Namespaces have no names: each is held by a waiting process, which the kernel kills with the thread that
-//! started it. A namespace and its links end with its processes, so that nothing is left over, even if the
-//! test is killed. The machine's own network is never changed.
+//! The namespaces are anonymous: each is held by a sleeping process, which the kernel kills when
+//! the thread that started it exits. A namespace and its links disappear with its processes, so
+//! nothing is leaked even if the test is killed. The host's network is never changed.
 //!
-//! Each node has a static neighbour table. To cut a direction, the entry gets a hardware address that does
-//! not exist: packets are lost without an error at the sender.
+//! Each node has a static neighbour table. To cut a link, the entry is pointed at a MAC address
+//! that does not exist, so packets are lost without an error at the sender.
 
 use super::Cuts;
-use crate::process::end_with_thread;
-use crate::proxy::Weather;
+use crate::process::kill_with_thread;
+use crate::proxy::Impairment;
 use std::fs::File;
 use std::io::{Read, Write};
 use std::os::fd::AsRawFd;
@@ -23,11 +23,11 @@ use std::process::{Child, Command, Stdio};
 
 const HUB: u64 = 254;
 const PORT: u16 = 2379;
-/// Beginning of the nodes' hardware addresses, and of addresses that do not exist.
+/// MAC address prefixes: `LIVE` for the nodes, and `DEAD` for addresses that do not exist.
 const LIVE: &str = "02:00:00:00:00";
 const DEAD: &str = "02:00:00:00:dd";
 
-/// A waiting process that holds a namespace.
+/// A sleeping process that keeps a namespace alive.
 #[derive(Debug)]
 struct Holder(Child);
 
@@ -39,7 +39,7 @@ pub struct Namespaces {
     netem: bool,
 }
 
-/// Words by which a command joins the namespace of a process.
+/// Returns the wrapper command that enters the namespace of a process.
 fn enter(process: u32) -> Vec<String> {
     vec!["nsenter".into(), format!("--net=/proc/{process}/ns/net")]
 }
@@ -52,7 +52,7 @@ impl Holder {
             .stdin(Stdio::null())
             .stdout(Stdio::piped())
             .stderr(Stdio::piped());
-        end_with_thread(&mut command);
+        kill_with_thread(&mut command);
         let mut child = command.spawn().map_err(|e| format!("unshare: {e}"))?;
         let mut first_line = [0; 5];
         let held = child
@@ -65,23 +65,23 @@ impl Holder {
             return Ok(holder);
         }
         let _ = holder.0.kill();
-        let mut complaint = String::new();
+        let mut error_output = String::new();
         let stderr = holder.0.stderr.as_mut().expect("a pipe");
-        let _ = stderr.read_to_string(&mut complaint);
-        Err(complaint.trim().to_owned())
+        let _ = stderr.read_to_string(&mut error_output);
+        Err(error_output.trim().to_owned())
     }
 
-    /// Runs `ip` or `tc` in the namespace, one command a line.
+    /// Runs `ip` or `tc` in the namespace in batch mode, with one command per line.
     fn run(&self, program: &str, lines: &[String]) -> Result<(), String> {
-        let words = enter(self.0.id());
-        let mut process = Command::new(&words[0])
-            .args(&words[1..])
+        let args = enter(self.0.id());
+        let mut process = Command::new(&args[0])
+            .args(&args[1..])
             .args([program, "-batch", "-"])
             .stdin(Stdio::piped())
             .stdout(Stdio::null())
             .stderr(Stdio::piped())
             .spawn()
-            .map_err(|e| format!("{}: {e}", words[0]))?;
+            .map_err(|e| format!("{}: {e}", args[0]))?;
         let mut stdin = process.stdin.take().expect("a pipe");
         let written = stdin.write_all(lines.join("\n").as_bytes());
         drop(stdin);
@@ -89,8 +89,8 @@ impl Holder {
         match (written, output.status.success()) {
             (Ok(()), true) => Ok(()),
             _ => {
-                let complaint = String::from_utf8_lossy(&output.stderr);
-                Err(format!("{program}: {}", complaint.trim()))
+                let error_output = String::from_utf8_lossy(&output.stderr);
+                Err(format!("{program}: {}", error_output.trim()))
             }
         }
     }
@@ -98,23 +98,23 @@ impl Holder {
 
 impl Drop for Holder {
     fn drop(&mut self) {
-        // A process that ended already is not an error here.
+        // Ignore errors, because the process may already have exited.
         let _ = self.0.kill();
         let _ = self.0.wait();
     }
 }
 
-/// The `ip` command that sets the hardware address of a node.
-fn neighbour(id: u64, beginning: &str) -> String {
-    format!("neigh replace 10.99.0.{id} lladdr {beginning}:{id:02x} nud permanent dev eth0")
+/// Returns the `ip` command that sets the neighbour table entry for a node.
+fn neighbour(id: u64, prefix: &str) -> String {
+    format!("neigh replace 10.99.0.{id} lladdr {prefix}:{id:02x} nud permanent dev eth0")
 }
 
 impl Namespaces {
-    /// Makes them. Must be called on a thread that outlives them, as the kernel ends them
-    /// with it.
+    /// Creates the namespaces for `count` nodes. The calling thread must outlive them, because they
+    /// are destroyed when it exits.
     ///
     /// # Errors
-    /// Why this machine or this user has none.
+    /// If this machine or this user cannot create namespaces.
     pub fn create(count: u64) -> Result<Self, String> {
         let hub = Holder::start()?;
         let nodes: Result<Vec<Holder>, String> = (0..count).map(|_| Holder::start()).collect();
@@ -154,23 +154,23 @@ impl Namespaces {
         Ok(Self { hub, nodes, netem })
     }
 
-    /// True if the kernel can delay and lose packets.
+    /// Returns whether the kernel can delay and drop packets.
     pub fn has_netem(&self) -> bool {
         self.netem
     }
 
-    /// The namespace in the middle.
+    /// Opens the hub namespace.
     ///
     /// # Panics
-    /// When the namespace is gone.
+    /// If the namespace no longer exists.
     pub fn hub(&self) -> File {
         File::open(format!("/proc/{}/ns/net", self.hub.0.id())).expect("the hub is held")
     }
 
-    /// The namespace of a node.
+    /// Opens a node's namespace.
     ///
     /// # Panics
-    /// When it is gone.
+    /// If the namespace no longer exists.
     pub fn of_node(&self, id: u64) -> File {
         let holder = self.holder(id).0.id();
         File::open(format!("/proc/{holder}/ns/net")).expect("the namespace is held")
@@ -180,7 +180,7 @@ impl Namespaces {
         &self.nodes[usize::try_from(id - 1).expect("a small id")]
     }
 
-    /// Ids of the processes that hold the namespaces.
+    /// Returns the ids of the processes that hold the namespaces.
     pub fn holders(&self) -> Vec<u32> {
         let all = self.nodes.iter().chain([&self.hub]);
         all.map(|holder| holder.0.id()).collect()
@@ -209,15 +209,15 @@ impl Namespaces {
         }
     }
 
-    pub(super) fn set_weather(&mut self, weather: Weather) {
-        let line = if weather == Weather::default() {
+    pub(super) fn set_impairment(&mut self, impairment: Impairment) {
+        let line = if impairment == Impairment::default() {
             "qdisc replace dev eth0 root pfifo".to_owned()
         } else {
             format!(
                 "qdisc replace dev eth0 root netem delay {}us {}us loss {}%",
-                weather.delay.as_micros(),
-                weather.jitter.as_micros(),
-                weather.loss * 100.0
+                impairment.delay.as_micros(),
+                impairment.jitter.as_micros(),
+                impairment.loss * 100.0
             )
         };
         for node in &self.nodes {
@@ -230,9 +230,9 @@ impl Namespaces {
 /// Moves the calling thread, and threads and processes that it starts later, to a namespace.
 ///
 /// # Panics
-/// When the user may not.
+/// If the user lacks permission.
 pub(crate) fn enter_thread(namespace: &File) {
-    // SAFETY: the descriptor is open, and the call changes this thread alone.
+    // SAFETY: the descriptor is open, and the call affects only this thread.
     let result = unsafe { libc::setns(namespace.as_raw_fd(), libc::CLONE_NEWNET) };
     let error = std::io::Error::last_os_error();
     assert_eq!(result, 0, "a namespace is joined: {error}");
@@ -255,7 +255,7 @@ mod tests {
         crate::skip(&format!("no network namespaces: {reason}"));
     }
 
-    /// Runs on a thread in a node's namespace.
+    /// Calls `run` on a thread in a node's namespace.
     fn inside<T: Send>(namespaces: &Namespaces, id: u64, run: impl FnOnce() -> T + Send) -> T {
         std::thread::scope(|scope| {
             let thread = scope.spawn(|| {
@@ -288,7 +288,7 @@ mod tests {
     }
 
     #[test]
-    fn nemesis_namespaces_cut_one_direction_at_a_time() {
+    fn namespace_cut_drops_packets_in_one_direction_only() {
         let mut namespaces = match Namespaces::create(3) {
             Ok(namespaces) => namespaces,
             Err(reason) => return not_tested(&reason),
@@ -303,9 +303,10 @@ mod tests {
         assert!(arrives(&sockets, 1, 2));
     }
 
-    /// A killed test drops nothing; here a thread ends without dropping anything.
+    /// A killed test runs no destructors. This test simulates that with a thread that leaks the
+    /// namespaces.
     #[test]
-    fn nemesis_namespaces_end_with_the_thread_that_made_them() {
+    fn namespaces_are_destroyed_when_their_thread_exits() {
         let made = std::thread::spawn(|| {
             Namespaces::create(3).map(|namespaces| {
                 let holders = namespaces.holders();
@@ -320,7 +321,7 @@ mod tests {
         assert_eq!(holders.len(), 4);
         let until = std::time::Instant::now() + crate::DEADLINE;
         for holder in holders {
-            // The process is not waited for, so it stays as a zombie, but without its namespace.
+            // The process is not reaped, so it remains as a zombie, but without its namespace.
             while std::fs::read_link(format!("/proc/{holder}/ns/net")).is_ok() {
                 assert!(std::time::Instant::now() < until, "{holder} is left");
                 std::thread::sleep(Duration::from_millis(10));

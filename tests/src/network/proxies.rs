@@ -1,12 +1,12 @@
-//! Proxies on the loopback: one for each ordered pair of nodes.
+//! Proxies on the loopback interface, one for each ordered pair of nodes.
 //!
-//! Nodes do not know them: a node connects to another's port, and the preloaded library (`node_shim`)
-//! redirects it to the proxy of the pair. The two [`Link`]s of a pair are shared by connections from both
-//! sides.
+//! The proxies are transparent: a node connects to another node's port, and the preloaded library
+//! (`node_shim`) redirects the connection to that pair's proxy. Connections from both sides share
+//! the pair's two [`Link`]s.
 
 use super::Cuts;
 use crate::ReservedPort;
-use crate::proxy::{Link, Proxy, Weather};
+use crate::proxy::{Impairment, Link, Proxy};
 use std::collections::BTreeMap;
 
 /// Proxies for a cluster.
@@ -18,10 +18,10 @@ pub struct Proxies {
 }
 
 impl Proxies {
-    /// Starts them, in a runtime that outlives them.
+    /// Starts the proxies. The current runtime must outlive them.
     ///
     /// # Panics
-    /// When the system has no ports left.
+    /// If no port is free.
     pub async fn create(nodes: u64) -> Self {
         let ports: Vec<ReservedPort> = (0..nodes)
             .map(|_| ReservedPort::any().expect("a free port"))
@@ -63,9 +63,9 @@ impl Proxies {
         }
     }
 
-    pub(super) fn set_weather(&mut self, weather: Weather) {
+    pub(super) fn set_impairment(&mut self, impairment: Impairment) {
         for link in self.links.values() {
-            link.set_weather(weather);
+            link.set_impairment(impairment);
         }
     }
 

@@ -1,4 +1,4 @@
-//! Clocks that jump and clocks that run at another speed.
+//! Clock jumps and clock drift.
 
 use super::planted::pause_machine_of_leader;
 use rand::Rng;
@@ -6,8 +6,8 @@ use std::time::Duration;
 use strata_tests::nemesis::{ClientsOptions, NemesisOptions, run_nemesis};
 
 const HOUR: i64 = 3600;
-/// `raft.max-clock-drift` allows one clock to run 10 % faster than another: 4.5 % above and
-/// below the true speed keeps within it.
+/// `raft.max-clock-drift` allows one clock to run 10 % faster than another. A drift of 4.5 % in
+/// either direction stays within that limit.
 const DRIFT_PPM: i64 = 45_000;
 
 fn timed() -> NemesisOptions {
@@ -21,10 +21,11 @@ fn timed() -> NemesisOptions {
     }
 }
 
-/// Wall clocks jump by hours, both ways, while values expire, sessions are in use and
-/// timestamps are taken: no value comes back, no write runs twice, no timestamp goes back.
+/// Wall clocks jump by hours in both directions while values expire, sessions are in use and
+/// timestamps are taken. No expired value may reappear, no write may run twice, and no timestamp
+/// may go backwards.
 #[test]
-fn nemesis_clock_jumps_of_the_wall_clock() {
+fn nemesis_wall_clock_jumps_cause_no_violation() {
     run_nemesis(timed(), async |nemesis| {
         for round in 0..8 {
             let id = match round % 2 {
@@ -35,7 +36,7 @@ fn nemesis_clock_jumps_of_the_wall_clock() {
             nemesis.set_wall(id, hours * HOUR);
             nemesis.last(Duration::from_millis(700)).await;
             if round % 3 == 2 {
-                // The next leader has another clock.
+                // Force a failover to a leader with a different clock.
                 let leader = nemesis.leader().await;
                 nemesis.kill(leader);
                 nemesis.progress(100).await;
@@ -47,10 +48,10 @@ fn nemesis_clock_jumps_of_the_wall_clock() {
     });
 }
 
-/// The clock of the leases runs fast on one node and slow on another, within what is
-/// allowed, while leaders are stopped and cut off.
+/// The lease clock runs fast on some nodes and slow on others, within the allowed drift, while
+/// leaders are isolated.
 #[test]
-fn nemesis_clock_runs_fast_and_slow_within_the_drift() {
+fn nemesis_clock_drift_within_the_limit_causes_no_violation() {
     run_nemesis(timed(), async |nemesis| {
         for _ in 0..4 {
             for id in nemesis.ids() {
@@ -58,7 +59,7 @@ fn nemesis_clock_runs_fast_and_slow_within_the_drift() {
                 nemesis.set_rate(id, rate);
             }
             let leader = nemesis.leader().await;
-            // The worst for a lease: its holder is slow and the others are fast.
+            // The worst case for a lease: the leader's clock is slow and the other clocks are fast.
             nemesis.set_rate(leader, -DRIFT_PPM);
             for other in nemesis.others(&[leader]) {
                 nemesis.set_rate(other, DRIFT_PPM);
@@ -67,20 +68,20 @@ fn nemesis_clock_runs_fast_and_slow_within_the_drift() {
             let others = nemesis.others(&[leader]);
             let cuts = strata_tests::network::between(&[leader], &others);
             nemesis.cut("the slow leader off", &cuts);
-            nemesis.another_leads(leader).await;
+            nemesis.wait_for_new_leader(leader).await;
             nemesis.progress(100).await;
             nemesis.last(Duration::from_millis(800)).await;
-            nemesis.mend();
+            nemesis.heal_network();
             nemesis.progress(100).await;
         }
         nemesis.finish().await;
     });
 }
 
-/// Machines of leaders are paused together with their clocks. Without leases this causes neither stale
-/// reads, as it does with leases (`planted`), nor timestamps that go back.
+/// Pauses the leader's machine together with its clock. With leases this causes stale reads (see
+/// `planted`). Without leases, reads must stay fresh and timestamps must not go backwards.
 #[test]
-fn nemesis_clock_that_sleeps_is_harmless_without_leases() {
+fn nemesis_paused_clock_is_harmless_without_leases() {
     let options = NemesisOptions {
         environment: vec![("STRATA_RAFT_READ_MODE".into(), "quorum".into())],
         ..timed()
@@ -88,7 +89,8 @@ fn nemesis_clock_that_sleeps_is_harmless_without_leases() {
     run_nemesis(options, async |nemesis| {
         for _ in 0..3 {
             let (leader, probe) = pause_machine_of_leader(nemesis).await;
-            // The read waits for a quorum that it cannot reach. A slow machine cannot make this fail.
+            // The read waits for a quorum that it cannot reach. A timeout passes, so a slow machine
+            // cannot fail the test.
             let read = nemesis.read_probe(&probe, leader);
             let seen = tokio::time::timeout(Duration::from_secs(1), read).await;
             assert!(!matches!(seen, Ok(Ok(_))), "a stale read: {seen:?}");

@@ -1,4 +1,4 @@
-//! Small disks that run full under load.
+//! Small disks that fill up under load.
 
 use std::collections::BTreeMap;
 use strata_tests::eventually_sync;
@@ -6,17 +6,17 @@ use strata_tests::nemesis::{ClientsOptions, NemesisOptions, run_nemesis};
 
 const MIB: u64 = 1 << 20;
 const DISK: u64 = 512 * MIB;
-/// Space that must stay free. With less, leaders refuse writes. The node's followers still write, and three
-/// quarters of this must last until the test frees the disk, even if the test stalls.
+/// The reserved space, below which leaders refuse writes. The node's follower replicas still write,
+/// so three quarters of this must last until the test frees the disk, even if the test stalls.
 const RESERVE: u64 = 128 * MIB;
-/// Responses after which a node must have used up the space that its files had preallocated.
+/// Number of responses after which a node must have used up its files' preallocated space.
 const RESPONSES_MAX: usize = 100_000;
 
 fn small_disks() -> NemesisOptions {
     let environment = [
         ("STRATA_STORE_RESERVE_SPACE", "128MiB"),
         ("STRATA_STORE_SPACE_CHECK_INTERVAL", "50ms"),
-        // Log files are deleted early.
+        // Use small log files, so that they are deleted early.
         ("STRATA_STORAGE_LOG_FILE_SIZE", "4MiB"),
     ];
     let own = environment.map(|(key, value)| (key.to_string(), value.to_string()));
@@ -31,10 +31,11 @@ fn small_disks() -> NemesisOptions {
     }
 }
 
-/// A full disk ends one node; the others go on, and it starts again when there is space. Then the disks are
-/// nearly full: leaders refuse writes, and accept them again without a restart.
+/// A full disk makes one node exit. The other nodes continue, and the node restarts once there is
+/// space. Then all disks become nearly full: leaders refuse writes, and accept them again without a
+/// restart once space is freed.
 #[test]
-fn nemesis_disk_full_under_load() {
+fn nemesis_cluster_recovers_from_full_disks_under_load() {
     run_nemesis(small_disks(), async |nemesis| {
         for _ in 0..2 {
             let leader = nemesis.leader().await;
@@ -52,7 +53,7 @@ fn nemesis_disk_full_under_load() {
             nemesis.start_all();
             nemesis.cluster.wait_ready().await;
 
-            // On all nodes, because leaders move away from a single full one.
+            // Fill all disks, because leaders would move away from a single full node.
             let refused = nemesis.writes_refused_for_space();
             for id in nemesis.ids() {
                 nemesis.fill_disk(id, RESERVE * 3 / 4);

@@ -1,14 +1,14 @@
-//! kill -9 of random nodes.
+//! Kills random nodes with SIGKILL.
 
 use rand::seq::SliceRandom;
 use std::time::Duration;
 use strata_tests::nemesis::{NemesisOptions, run_nemesis};
 
-/// One, two or all three nodes die at a time, and come back.
+/// One, two or all three nodes are killed at a time, and then restarted.
 #[test]
-fn nemesis_kill_and_restart_of_random_nodes() {
+fn nemesis_cluster_survives_kills_of_random_nodes() {
     run_nemesis(NemesisOptions::default(), async |nemesis| {
-        // Every seed covers every case.
+        // Shuffle a fixed list, so that every seed covers every case.
         let mut victims = [1, 1, 2, 2, 3, 3];
         victims.shuffle(&mut nemesis.random);
         for count in victims {
@@ -29,9 +29,10 @@ fn nemesis_kill_and_restart_of_random_nodes() {
     });
 }
 
-/// Leaders of five nodes die, two at a time: a majority goes on.
+/// In a five-node cluster, two successive leaders are killed, and the remaining majority continues
+/// to serve.
 #[test]
-fn nemesis_kill_two_leaders_of_five() {
+fn nemesis_five_nodes_survive_two_successive_leader_kills() {
     let options = NemesisOptions {
         nodes: 5,
         ..NemesisOptions::default()
@@ -40,8 +41,8 @@ fn nemesis_kill_two_leaders_of_five() {
         for _ in 0..4 {
             let first = nemesis.leader().await;
             nemesis.kill(first);
-            // Its successor dies as soon as there is one.
-            let second = nemesis.another_leads(first).await;
+            // Kill the successor as soon as it is elected.
+            let second = nemesis.wait_for_new_leader(first).await;
             nemesis.kill(second);
             nemesis.progress(300).await;
             nemesis.start_all();

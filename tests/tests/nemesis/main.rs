@@ -4,8 +4,8 @@
 mod clock;
 mod disk;
 mod kill;
+mod packet_loss;
 mod partition;
 mod pause;
 mod planted;
 mod random;
-mod weather;

@@ -1,4 +1,4 @@
-//! Cuts between nodes; clients reach all of them.
+//! Network partitions between nodes. Clients can still reach every node.
 
 use std::time::Duration;
 use strata_tests::nemesis::{NemesisOptions, run_nemesis};
@@ -14,33 +14,33 @@ fn five() -> NemesisOptions {
 }
 
 #[test]
-fn nemesis_partition_into_majority_and_minority() {
+fn nemesis_majority_keeps_serving_during_a_partition() {
     run_nemesis(five(), async |nemesis| {
         for _ in 0..3 {
             let order = nemesis.shuffled();
             nemesis.cut("two from three", &between(&order[..2], &order[2..]));
-            // The majority goes on.
+            // The majority continues to serve.
             nemesis.progress(200).await;
             nemesis.last(CUT).await;
-            nemesis.mend();
+            nemesis.heal_network();
             nemesis.progress(200).await;
         }
         nemesis.finish().await;
     });
 }
 
-/// A leader without connections to other nodes, while clients reach it.
+/// The leader is isolated from the other nodes, but clients can still reach it.
 #[test]
-fn nemesis_partition_cuts_the_leader_off() {
+fn nemesis_isolated_leader_is_replaced_and_reported() {
     run_nemesis(NemesisOptions::default(), async |nemesis| {
         for _ in 0..3 {
             let leader = nemesis.leader().await;
             let others = nemesis.others(&[leader]);
             nemesis.cut("the leader off", &between(&[leader], &others));
-            nemesis.another_leads(leader).await;
+            nemesis.wait_for_new_leader(leader).await;
             nemesis.progress(200).await;
             nemesis.last(CUT).await;
-            nemesis.mend();
+            nemesis.heal_network();
             nemesis.progress(200).await;
         }
         let leader = nemesis.leader().await;
@@ -52,7 +52,7 @@ fn nemesis_partition_cuts_the_leader_off() {
         let cluster = &nemesis.cluster;
         cluster.wait_finding(others[0], "node-silent").await;
         cluster.wait_finding(leader, "no-majority").await;
-        nemesis.mend();
+        nemesis.heal_network();
         let cluster = &nemesis.cluster;
         cluster.wait_no_finding(others[0], "node-silent").await;
         cluster.wait_no_finding(leader, "no-majority").await;
@@ -62,7 +62,7 @@ fn nemesis_partition_cuts_the_leader_off() {
 
 /// All packets from one node are lost, or all packets to it.
 #[test]
-fn nemesis_partition_one_way() {
+fn nemesis_cluster_survives_one_way_partitions() {
     run_nemesis(NemesisOptions::default(), async |nemesis| {
         for round in 0..6 {
             let leader = nemesis.leader().await;
@@ -77,22 +77,22 @@ fn nemesis_partition_one_way() {
             };
             nemesis.cut("one way", &cuts);
             nemesis.last(CUT).await;
-            nemesis.mend();
+            nemesis.heal_network();
             nemesis.progress(200).await;
         }
         nemesis.finish().await;
     });
 }
 
-/// Each of five sees its two neighbours only, in changing order.
+/// Each of five nodes can reach only its two neighbours in a ring, whose order changes every round.
 #[test]
-fn nemesis_partition_ring() {
+fn nemesis_cluster_survives_ring_partitions() {
     run_nemesis(five(), async |nemesis| {
         for _ in 0..4 {
             let order = nemesis.shuffled();
             nemesis.cut("ring", &ring(&order));
             nemesis.last(CUT).await;
-            nemesis.mend();
+            nemesis.heal_network();
             nemesis.progress(200).await;
         }
         nemesis.finish().await;

@@ -1,4 +1,4 @@
-//! Planted faults: the checks at the end of a nemesis run can fail.
+//! Planted faults, which prove that the checks at the end of a nemesis run can fail.
 
 use std::path::Path;
 use std::process::Command;
@@ -8,19 +8,19 @@ use strata_tests::eventually;
 use strata_tests::nemesis::{Nemesis, NemesisOptions, Probe, run_nemesis};
 use strata_tests::network::between;
 
-fn assert_found(findings: &[String], words: &str) {
+fn assert_found(findings: &[String], expected: &str) {
     println!("{findings:#?}");
     assert!(
-        findings.iter().any(|finding| finding.contains(words)),
-        "no finding says {words:?}: {findings:#?}"
+        findings.iter().any(|finding| finding.contains(expected)),
+        "no finding says {expected:?}: {findings:#?}"
     );
 }
 
-/// Text of the linearizability checker for a violation.
-const NO_ORDER: &str = "not linearizable";
+/// The text with which the linearizability checker reports a violation.
+const NOT_LINEARIZABLE: &str = "not linearizable";
 
-/// Increases the digit behind the first `-` of the first value in some bytes; values of the
-/// load are `CLIENT-NUMBER`.
+/// Increments the digit after the `-` of the first value in `bytes`. The load's values have the
+/// form `CLIENT-NUMBER`.
 fn alter_value(bytes: &mut [u8]) -> bool {
     let digit = |byte: &u8| byte.is_ascii_digit();
     for place in 1..bytes.len().saturating_sub(3) {
@@ -33,11 +33,11 @@ fn alter_value(bytes: &mut [u8]) -> bool {
     false
 }
 
-/// Answers that a proxy alters on their way to clients.
+/// A proxy alters responses before they reach the clients.
 #[test]
-fn planted_fault_nemesis_altered_answer_is_found() {
+fn planted_fault_nemesis_detects_altered_responses() {
     const ALTERED: isize = 10;
-    // Signed: two proxies may both take the last turn.
+    // The counter is signed, because two proxies may both decrement it from 1.
     let armed = Arc::new(AtomicIsize::new(0));
     let altered = armed.clone();
     let options = NemesisOptions {
@@ -51,14 +51,14 @@ fn planted_fault_nemesis_altered_answer_is_found() {
     run_nemesis(options, async move |nemesis| {
         nemesis.progress(300).await;
         armed.store(ALTERED, Ordering::Relaxed);
-        strata_tests::eventually_sync("answers to be altered", || {
+        strata_tests::eventually_sync("responses to be altered", || {
             let left = armed.load(Ordering::Relaxed);
             (left <= 0).then_some(()).ok_or(left)
         })
         .await;
         nemesis.progress(100).await;
         nemesis.heal().await;
-        assert_found(&nemesis.judge().await, NO_ORDER);
+        assert_found(&nemesis.verify().await, NOT_LINEARIZABLE);
     });
 }
 
@@ -67,9 +67,9 @@ fn copy(from: &Path, to: &Path) {
     assert!(status.expect("cp runs").success());
 }
 
-/// All nodes lose the acknowledged writes since a copy of their folders was made.
+/// All nodes are rolled back to a copy of their data directories, and so lose acknowledged writes.
 #[test]
-fn planted_fault_nemesis_wiped_writes_are_found() {
+fn planted_fault_nemesis_detects_lost_writes() {
     run_nemesis(NemesisOptions::default(), async |nemesis| {
         let copies = tempfile::tempdir().unwrap();
         let dirs = |nemesis: &Nemesis| -> Vec<_> {
@@ -88,22 +88,24 @@ fn planted_fault_nemesis_wiped_writes_are_found() {
         nemesis.kill_all();
         for dir in dirs(nemesis) {
             std::fs::remove_dir_all(&dir).unwrap();
-            let name = dir.file_name().expect("a folder of the cluster");
+            let name = dir.file_name().expect("a data directory");
             copy(&copies.path().join(name), &dir);
         }
         nemesis.start_all();
         nemesis.progress(100).await;
         nemesis.heal().await;
-        let findings = nemesis.judge().await;
+        let findings = nemesis.verify().await;
         assert_found(&findings, "acknowledged writes are missing");
-        assert_found(&findings, NO_ORDER);
+        assert_found(&findings, NOT_LINEARIZABLE);
     });
 }
 
-/// Stops a leader and its clock, as when its virtual machine is paused. Another node takes over and writes a
-/// probe; then the old leader resumes, cut off from the others. Returns the old leader and the probe.
+/// Pauses a leader and its clock, as when its virtual machine is paused. Another node takes over
+/// and writes a probe. The old leader then resumes, isolated from the other nodes. Returns the old
+/// leader and the probe.
 pub async fn pause_machine_of_leader(nemesis: &mut Nemesis) -> (u64, Probe) {
-    // All clocks stand still until the cut is in place, so the leader cannot learn of a successor.
+    // All clocks stay frozen until the partition is in place, so the leader cannot learn of a
+    // successor.
     let (leader, probe) = nemesis.freeze_with_leader().await;
     nemesis.pause(leader);
     let others = nemesis.others(&[leader]);
@@ -111,19 +113,21 @@ pub async fn pause_machine_of_leader(nemesis: &mut Nemesis) -> (u64, Probe) {
     for other in others {
         nemesis.set_rate(other, 0);
     }
-    nemesis.another_leads(leader).await;
+    nemesis.wait_for_new_leader(leader).await;
     nemesis.write_probe(&probe).await;
     nemesis.progress(300).await;
     nemesis.resume(leader);
     (leader, probe)
 }
 
-/// A paused machine stops the clock of the leader's lease, which is more drift than `raft.max-clock-drift`
-/// allows. When the old leader goes on, cut off, its lease seems valid and its answers are stale.
+/// Pausing a machine stops the leader's lease clock, which is more drift than
+/// `raft.max-clock-drift` allows. When the isolated old leader resumes, its lease appears valid and
+/// it serves stale reads.
 #[test]
-fn planted_fault_nemesis_clock_that_sleeps_is_found() {
+fn planted_fault_nemesis_detects_stale_read_after_a_paused_clock() {
     let options = NemesisOptions {
-        // A leader transfer needs no clock, and would end the lease.
+        // Disable balancing, because a leader transfer works without a clock and would end the
+        // lease.
         environment: vec![("STRATA_SCHEDULER_BALANCE_DELAY".into(), "24h".into())],
         ..NemesisOptions::default()
     };
@@ -132,6 +136,6 @@ fn planted_fault_nemesis_clock_that_sleeps_is_found() {
         let seen = eventually("a stale read", || nemesis.read_probe(&probe, leader)).await;
         assert_eq!(seen, None, "the old leader cannot know of the write");
         nemesis.heal().await;
-        assert_found(&nemesis.judge().await, NO_ORDER);
+        assert_found(&nemesis.verify().await, NOT_LINEARIZABLE);
     });
 }

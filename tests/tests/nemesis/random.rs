@@ -1,4 +1,4 @@
-//! All faults at once, chosen by a seed.
+//! All kinds of faults combined, in an order that a seed determines.
 
 use rand::Rng;
 use rand::seq::SliceRandom;
@@ -6,11 +6,11 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 use strata_tests::nemesis::{ClientsOptions, Nemesis, NemesisOptions, run_nemesis};
 use strata_tests::network::{Needs, between, one_way, ring};
-use strata_tests::{Weather, is_soak};
+use strata_tests::{Impairment, is_soak};
 
-/// Number of cases in [`strike`].
+/// Number of fault kinds in [`inject_fault`].
 const KINDS: u32 = 12;
-/// How many times longer a run is in the soak tier.
+/// The factor by which a run is longer in the soak tier.
 const SOAK_FACTOR: u32 = 4;
 const DISK: u64 = 512 << 20;
 /// The node with the small disk.
@@ -31,7 +31,7 @@ fn everything(needs: Needs) -> NemesisOptions {
     }
 }
 
-/// Nodes that are down or stopped.
+/// Returns the nodes that are down or paused.
 fn out(nemesis: &mut Nemesis) -> Vec<u64> {
     let mut ids = nemesis.ids();
     ids.retain(|id| nemesis.is_out(*id));
@@ -49,8 +49,8 @@ fn random_cut(nemesis: &mut Nemesis) {
     }
 }
 
-/// One step of the run.
-fn strike(nemesis: &mut Nemesis, kind: u32) {
+/// Injects one fault of the given kind.
+fn inject_fault(nemesis: &mut Nemesis, kind: u32) {
     let out = out(nemesis);
     let running = nemesis.others(&out);
     let may_lose = out.len() < 2;
@@ -80,10 +80,10 @@ fn strike(nemesis: &mut Nemesis, kind: u32) {
                 nemesis.set_rate(id, rate);
             }
         }
-        9 if nemesis.has_weather() => {
+        9 if nemesis.supports_impairment() => {
             let delay = Duration::from_millis(nemesis.random.random_range(0..60));
             let loss = nemesis.random.random_range(0.0..0.08);
-            nemesis.weather(Weather {
+            nemesis.degrade_network(Impairment {
                 delay,
                 jitter: delay,
                 loss,
@@ -95,13 +95,13 @@ fn strike(nemesis: &mut Nemesis, kind: u32) {
         }
         _ => nemesis.break_connections(),
     }
-    // Whatever is broken may be mended in between.
+    // Randomly repair some of the active faults.
     match nemesis.random.random_range(0..4) {
-        0 => nemesis.mend(),
+        0 => nemesis.heal_network(),
         1 => nemesis.resume_all(),
         2 => {
             nemesis.disk(SMALL).empty();
-            // One that ended by itself counts as down from here on.
+            // If the node has exited, this marks it as down so that it is restarted.
             nemesis.is_out(SMALL);
             nemesis.start_all();
         }
@@ -109,14 +109,15 @@ fn strike(nemesis: &mut Nemesis, kind: u32) {
     }
 }
 
-/// Draws each kind of fault `repeats` times, in random order, so that a fixed seed omits none.
+/// Injects each kind of fault `repeats` times in random order, so that even a fixed seed covers
+/// every kind.
 fn run(needs: Needs, repeats: u32) {
     let steps = KINDS * repeats * if is_soak() { SOAK_FACTOR } else { 1 };
     run_nemesis(everything(needs), async move |nemesis| {
         let mut kinds: Vec<u32> = (0..steps).map(|step| step % KINDS).collect();
         kinds.shuffle(&mut nemesis.random);
         for kind in kinds {
-            strike(nemesis, kind);
+            inject_fault(nemesis, kind);
             nemesis.last(Duration::from_millis(300)).await;
         }
         nemesis.disk(SMALL).empty();
@@ -125,12 +126,12 @@ fn run(needs: Needs, repeats: u32) {
 }
 
 #[test]
-fn nemesis_all_faults_at_random() {
+fn nemesis_cluster_survives_all_faults_at_random() {
     run(Needs::Cuts, 3);
 }
 
-/// Including packet loss and delay.
+/// Adds packet loss and delay to the faults.
 #[test]
-fn nemesis_all_faults_at_random_in_bad_weather() {
-    run(Needs::Weather, 2);
+fn nemesis_cluster_survives_all_faults_at_random_with_packet_loss() {
+    run(Needs::Impairment, 2);
 }

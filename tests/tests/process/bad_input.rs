@@ -1,5 +1,5 @@
-//! Faults around a cluster: no quorum, garbage on the wire, strangers, settings, a wiped
-//! store.
+//! Faults in a cluster's environment: loss of quorum, malformed messages, foreign clients, wrong
+//! settings, and a wiped store.
 
 use crate::direct::{place, put, store};
 use std::io::{Read, Write};
@@ -24,7 +24,7 @@ async fn assert_serves(cluster: &Cluster) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn bad_input_no_quorum() {
+async fn bad_input_no_quorum_fails_writes_with_retryable_errors() {
     let mut cluster = Cluster::start().await;
     let client = cluster.client().await;
     client.put(b"a-key", "before").await.unwrap();
@@ -42,7 +42,7 @@ async fn bad_input_no_quorum() {
     let follows = state["leader"]["store_id"]
         .as_u64()
         .is_some_and(|id| id != survivor);
-    // The store itself answers within the deadline that it was given.
+    // The store itself responds within the request's deadline.
     let mut direct = store(&cluster, survivor).await;
     let mut request = tonic::Request::new(put(&place.context, b"a-key", b"lost"));
     request.set_timeout(Duration::from_secs(2));
@@ -70,7 +70,7 @@ async fn bad_input_no_quorum() {
             "{status:?}"
         ),
     }
-    // Once the survivor has stepped down it refuses at once, and names no leader.
+    // Once the survivor has stepped down, it refuses requests immediately and names no leader.
     eventually("the survivor to step down", || async {
         let mut direct = store(&cluster, survivor).await;
         let response = direct.raw_put(put(&place.context, b"a-key", b"lost")).await;
@@ -102,13 +102,13 @@ async fn bad_input_no_quorum() {
     assert_serves(&cluster).await;
 }
 
-/// A message whose second field has a type that no request has there.
+/// A message whose second field has the wrong type for every request.
 #[derive(Clone, Copy)]
 struct Malformed;
 
 impl Malformed {
     fn request() -> pdpb::TsoResponse {
-        // Field 2 is a number here and bytes in every raw request.
+        // Field 2 is a number in this message, but a byte string in every raw request.
         pdpb::TsoResponse {
             header: None,
             count: 300,
@@ -118,7 +118,7 @@ impl Malformed {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn bad_input_malformed_protobuf() {
+async fn bad_input_malformed_protobuf_is_rejected() {
     let cluster = Cluster::start().await;
     for id in cluster.ids() {
         let channel =
@@ -153,9 +153,9 @@ async fn bad_input_malformed_protobuf() {
     assert_serves(&cluster).await;
 }
 
-/// Opens a stream of raft messages, sends one frame, and returns the node's answer up to the end of the
-/// connection.
-fn speak(address: &str, frame: &[u8]) -> Vec<u8> {
+/// Opens a Raft message stream, sends one frame, and returns everything that the node sends until
+/// it closes the connection.
+fn send_frame(address: &str, frame: &[u8]) -> Vec<u8> {
     let mut stream = TcpStream::connect(address).unwrap();
     stream
         .set_read_timeout(Some(Duration::from_secs(60)))
@@ -165,18 +165,18 @@ fn speak(address: &str, frame: &[u8]) -> Vec<u8> {
     stream.write_all(&said).unwrap();
     let mut response = Vec::new();
     match stream.read_to_end(&mut response) {
-        // What was not read before the close resets the connection.
+        // Closing a socket with unread data resets the connection.
         Err(error) if error.kind() != std::io::ErrorKind::ConnectionReset => panic!("{error}"),
         _ => response,
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn bad_input_stranger_on_the_port() {
+async fn bad_input_stranger_on_the_port_is_rejected() {
     let mut cluster = Cluster::start().await;
     for id in cluster.ids() {
         let address = cluster.address(id);
-        for words in [
+        for garbage in [
             &b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03 a TLS hello"[..],
             b"SSH-2.0-OpenSSH_9.0\r\n",
             b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\xff\xff\xff\xff\xff\xff\xff\xff\xff",
@@ -189,12 +189,12 @@ async fn bad_input_stranger_on_the_port() {
             stream
                 .set_read_timeout(Some(Duration::from_secs(1)))
                 .unwrap();
-            // The node may close while it is still being written to.
-            let _ = stream.write_all(words);
+            // The node may close the connection during the write.
+            let _ = stream.write_all(garbage);
             let _ = stream.read(&mut [0; 64]);
         }
         assert_eq!(http_get(&address, "/no/such/page").unwrap().status, 404);
-        // A store of another cluster.
+        // A handshake from a store of another cluster is refused.
         let hello = stratapb::StoreHello {
             cluster_id: 4711,
             store_id: 2,
@@ -205,18 +205,18 @@ async fn bad_input_stranger_on_the_port() {
             election_timeout_us: 400_000,
             ..stratapb::StoreHello::default()
         };
-        let response = speak(&address, &hello.encode_to_vec());
+        let response = send_frame(&address, &hello.encode_to_vec());
         let reply = stratapb::StoreReply::decode(&response[4..]).unwrap();
         assert!(reply.refusal.contains("--cluster-token"), "{reply:?}");
-        // A greeting that does not decode.
-        assert_eq!(speak(&address, &[0; 5000]), [0; 0]);
+        // A handshake that cannot be decoded gets no response.
+        assert_eq!(send_frame(&address, &[0; 5000]), [0; 0]);
         assert!(cluster.node(id).ended().is_none(), "node {id} ended");
     }
     assert_serves(&cluster).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn bad_input_unknown_configuration_key() {
+async fn bad_input_unknown_configuration_key_is_reported() {
     let mut cluster = Cluster::prepare(ClusterOptions {
         nodes: 1,
         ..ClusterOptions::default()
@@ -228,10 +228,10 @@ async fn bad_input_unknown_configuration_key() {
         "[raft]\nelection-ticks = 8\ntick-intervall = \"50ms\"\n",
     )
     .unwrap();
-    let words = cluster.spec(1).words.clone();
+    let args = cluster.spec(1).args.clone();
     cluster
         .spec_mut(1)
-        .words
+        .args
         .extend(["--config".into(), path.display().to_string()]);
     cluster.start_node(1);
     let status = eventually_sync("the node to end", || cluster.node(1).ended().ok_or("runs")).await;
@@ -242,10 +242,11 @@ async fn bad_input_unknown_configuration_key() {
     for part in ["line 3", "tick-intervall", "raft.tick-interval"] {
         assert!(line.contains(part), "{part} is missing in: {line}");
     }
-    assert!(!cluster.spec(1).dir.exists(), "the folder was touched");
-    // A variable that is unknown may belong to another program: a warning.
+    assert!(!cluster.spec(1).dir.exists(), "the directory was created");
+    // An unknown environment variable may belong to another application, so it only causes a
+    // warning.
     cluster.kill(1);
-    cluster.spec_mut(1).words = words;
+    cluster.spec_mut(1).args = args;
     cluster.spec_mut(1).environment = vec![("STRATA_RAFT_TICK_INTERVALL".into(), "50ms".into())];
     cluster.start_node(1);
     cluster.wait_ready().await;
@@ -257,7 +258,7 @@ async fn bad_input_unknown_configuration_key() {
     assert_serves(&cluster).await;
 }
 
-/// Puts `count` keys and returns those acknowledged: all of them.
+/// Puts `count` keys, all of which must be acknowledged, and returns them.
 async fn write(client: &RawClient, name: &str, count: usize) -> Acknowledged {
     let mut acknowledged = Acknowledged::default();
     for number in 0..count {
@@ -271,9 +272,10 @@ async fn write(client: &RawClient, name: &str, count: usize) -> Acknowledged {
     acknowledged
 }
 
-/// Its replicas might vote while a leader elsewhere still reads under its lease.
+/// With a shorter election timeout, the node's replicas might vote while another leader still
+/// serves reads under its lease.
 #[tokio::test(flavor = "multi_thread")]
-async fn bad_input_node_with_another_election_timeout() {
+async fn bad_input_node_with_a_different_election_timeout_is_refused() {
     let mut cluster = Cluster::start().await;
     let client = cluster.client().await;
     let mut acknowledged = write(&client, "before", 20).await;
@@ -294,7 +296,7 @@ async fn bad_input_node_with_another_election_timeout() {
     })
     .await;
     acknowledged.extend(write(&client, "beside", 20).await);
-    // It takes part again with the setting of the others.
+    // The node rejoins once it has the same setting as the others.
     cluster.kill(3);
     cluster.spec_mut(3).environment.clear();
     cluster.start_node(3);
@@ -304,16 +306,17 @@ async fn bad_input_node_with_another_election_timeout() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn bad_input_wiped_store_refused() {
+async fn bad_input_wiped_store_is_refused() {
     let mut cluster = Cluster::start().await;
     let client = cluster.client().await;
     let mut acknowledged = write(&client, "before", 50).await;
-    // A majority acknowledges without store 3, which must have taken part before it is wiped.
+    // A majority can acknowledge without store 3, so wait until store 3 has participated before
+    // wiping it.
     cluster.assert_replicas_equal().await;
     cluster.kill(3);
     std::fs::remove_dir_all(&cluster.spec(3).dir).unwrap();
     cluster.start_node(3);
-    // The others name the store and the way out.
+    // The other nodes log the refused store and how to recover.
     eventually_sync("a refusal of store 3", || {
         let said = |id| {
             let output = cluster.output(id);
@@ -332,7 +335,7 @@ async fn bad_input_wiped_store_refused() {
     acknowledged.assert_present(&client).await;
     let health = http_get(&cluster.address(3), "/healthz").map_or(0, |response| response.status);
     assert_ne!(health, 200, "the wiped store says that it serves");
-    // It must not vote or acknowledge: with one of the others down nothing is written.
+    // The wiped store must not vote or acknowledge, so writes fail while another node is down.
     cluster.kill(2);
     let options = Options {
         operation_timeout: Duration::from_secs(4),

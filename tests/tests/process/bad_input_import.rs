@@ -1,11 +1,11 @@
-//! An import file with a bad row: the line is named, what was written before is reported,
-//! and a second run with `--resume` goes on there.
+//! Imports a file with a bad row. The error names the line and reports how many rows were written,
+//! and a second run with `--resume` continues from that line.
 
 use std::fmt::Write as _;
 use strata_tests::{Cluster, strata};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn bad_input_import_bad_row() {
+async fn bad_input_import_stops_at_a_bad_row_and_can_resume() {
     let cluster = Cluster::start_stable().await;
     let endpoints = cluster.endpoints_flag();
     let client = cluster.client().await;
@@ -14,10 +14,10 @@ async fn bad_input_import_bad_row() {
     let file = path.to_str().unwrap();
     let note = dir.path().join("rows.tsv.strata-import");
     let import = |more: &[&str]| {
-        let words = ["--endpoints", &endpoints, "kv", "import", file];
-        strata(&[&words, more].concat(), b"")
+        let args = ["--endpoints", &endpoints, "kv", "import", file];
+        strata(&[&args, more].concat(), b"")
     };
-    // More rows than a batch holds, so that some are written before the bad one is read.
+    // More rows than one batch holds, so that some rows are written before the bad row is read.
     const ROWS: usize = 9000;
     const BAD: usize = 8500;
     let rows = |bad: &str| {
@@ -45,18 +45,18 @@ async fn bad_input_import_bad_row() {
     );
     assert!(note.exists());
 
-    // Again with the same bad row: still there, nothing lost.
+    // Resuming without fixing the row fails at the same line.
     let again = import(&["--resume"]).expect(3);
     assert!(again.stderr.contains("line 8500"), "{again:?}");
 
-    // A row that the store refuses is named as well.
+    // The error also names the line of a row that the store refuses.
     let long_key = format!("import-{}\tv", "x".repeat(9 << 10));
     std::fs::write(&path, rows(&long_key)).unwrap();
     let refused = import(&["--resume"]).expect(3);
     assert!(refused.stderr.contains("line 8500"), "{refused:?}");
     assert!(refused.stderr.contains("8499 rows"), "{refused:?}");
 
-    // The part that was written must be the same.
+    // Resuming fails if the part of the file that was already imported has changed.
     let changed = rows("import-bad\tmended").replacen("value-1\n", "value-x\n", 1);
     std::fs::write(&path, changed).unwrap();
     let changed = import(&["--resume"]).expect(3);
@@ -74,11 +74,11 @@ async fn bad_input_import_bad_row() {
     );
     assert!(!note.exists(), "nothing is left of a complete import");
 
-    // Stdin cannot be resumed, and has no note.
-    let words = ["--endpoints", &endpoints, "kv", "import", "-"];
-    let piped = strata(&words, b"{\"key\": \"import-p\", \"value\": 1}\n").expect(3);
+    // An import from stdin cannot be resumed, and writes no progress file.
+    let args = ["--endpoints", &endpoints, "kv", "import", "-"];
+    let piped = strata(&args, b"{\"key\": \"import-p\", \"value\": 1}\n").expect(3);
     assert!(piped.stderr.contains("line 1"), "{piped:?}");
-    strata(&[&words[..], &["--resume"]].concat(), b"").expect(2);
+    strata(&[&args[..], &["--resume"]].concat(), b"").expect(2);
     strata(
         &["--endpoints", &endpoints, "kv", "import", "/absent/file"],
         b"",

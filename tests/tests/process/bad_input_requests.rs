@@ -1,4 +1,4 @@
-//! Requests that cannot be right: each gets a clear answer and changes nothing.
+//! Invalid requests: each gets a clear response and changes nothing.
 
 mod offload;
 mod protocol;
@@ -13,7 +13,7 @@ use tonic_prost::prost::Message;
 
 const KEY: &[u8] = b"a-key";
 
-/// The cluster still writes and reads, and `KEY` holds what it held.
+/// Asserts that the cluster still serves reads and writes, and that `KEY` still holds `value`.
 async fn assert_untouched(cluster: &Cluster, value: Option<&[u8]>) {
     let client = cluster.client().await;
     let held = client.get(KEY).await.expect("the cluster reads");
@@ -25,7 +25,8 @@ async fn assert_untouched(cluster: &Cluster, value: Option<&[u8]>) {
     cluster.assert_replicas_equal().await;
 }
 
-/// Plays a store 3 that admits the others and never reports, so that the cluster stays at level 0.
+/// Acts as store 3, which accepts the other stores' handshakes but never reports, so that the
+/// cluster stays at level 0.
 async fn hold_level(listener: TcpListener) {
     let reply = stratapb::StoreReply {
         store_id: 3,
@@ -41,7 +42,7 @@ async fn hold_level(listener: TcpListener) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn bad_input_empty_key() {
+async fn bad_input_empty_key_is_refused_until_all_nodes_support_it() {
     let mut cluster = Cluster::prepare(ClusterOptions::default().stable());
     let held = tokio::spawn(hold_level(
         TcpListener::bind(cluster.address(3)).await.unwrap(),
@@ -79,7 +80,7 @@ async fn bad_input_empty_key() {
     };
     let batch = store.raw_batch_put(batch).await.unwrap().into_inner();
     assert!(!batch.error.is_empty(), "{batch:?}");
-    // There is no field for an error: a key that cannot exist is absent.
+    // The response has no error field, so an invalid key is reported as absent.
     let many = kvrpcpb::RawBatchGetRequest {
         context: Some(context.clone()),
         keys: vec![Bytes::new()],
@@ -92,7 +93,7 @@ async fn bad_input_empty_key() {
     );
     let flag = cluster.endpoints_flag();
     // The CLI leaves the decision to the cluster, which accepts the key once all nodes support it.
-    let kv = |words: &[&str]| strata(&[&["--endpoints", &flag, "kv"], words].concat(), b"");
+    let kv = |args: &[&str]| strata(&[&["--endpoints", &flag, "kv"], args].concat(), b"");
     kv(&["get", ""]).expect(1);
     kv(&["put", "", "v"]).expect(3);
     strata_tests::eventually_sync("the empty key to be written", || {
@@ -112,7 +113,7 @@ async fn bad_input_empty_key() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn bad_input_oversized_key() {
+async fn bad_input_oversized_key_is_refused() {
     let cluster = Cluster::start_stable().await;
     let client = cluster.client().await;
     let key = vec![b'a'; (8 << 10) + 1];
@@ -150,7 +151,7 @@ async fn bad_input_oversized_key() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn bad_input_oversized_value() {
+async fn bad_input_oversized_value_is_refused() {
     let cluster = Cluster::start_stable().await;
     let client = cluster.client().await;
     client.put(KEY, "before").await.unwrap();
@@ -188,7 +189,7 @@ async fn bad_input_oversized_value() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn bad_input_oversized_batch() {
+async fn bad_input_oversized_batch_is_refused() {
     let cluster = Cluster::start_stable().await;
     let client = cluster.client().await;
     let place = place(&cluster, &client, KEY).await;
@@ -219,12 +220,12 @@ async fn bad_input_oversized_batch() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn bad_input_wrong_region() {
+async fn bad_input_wrong_region_gets_a_region_error() {
     let cluster = Cluster::start_stable().await;
     let client = cluster.client().await;
     let place = place(&cluster, &client, KEY).await;
     let mut store = store(&cluster, place.store_id).await;
-    // No such region, and the scheduler's own, which no client may write.
+    // An unknown region, and the system region, which clients may not write to.
     for region_id in [987_654, 1] {
         let mut context = place.context.clone();
         context.region_id = region_id;
@@ -233,7 +234,7 @@ async fn bad_input_wrong_region() {
         let missing = error.region_not_found.expect("the region is not found");
         assert_eq!(missing.region_id, region_id);
     }
-    // A region that does not hold the key.
+    // Send a key that lies outside the region.
     let other = place.info.region.end_key.clone();
     let response = store
         .raw_put(put(&place.context, &other, b"v"))
@@ -247,7 +248,7 @@ async fn bad_input_wrong_region() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn bad_input_wrong_epoch() {
+async fn bad_input_wrong_epoch_gets_epoch_not_match() {
     let cluster = Cluster::start_stable().await;
     let client = cluster.client().await;
     let place = place(&cluster, &client, KEY).await;
@@ -266,7 +267,8 @@ async fn bad_input_wrong_epoch() {
         assert_eq!(same.and_then(|region| region.region_epoch), Some(epoch));
     }
     assert_untouched(&cluster, None).await;
-    // Membership is not compared, or every change of it would break clients.
+    // `conf_ver` is not compared, because every membership change would otherwise fail client
+    // requests.
     let mut context = place.context.clone();
     context.region_epoch = Some(metapb::RegionEpoch {
         conf_ver: epoch.conf_ver + 7,
@@ -285,7 +287,7 @@ async fn bad_input_wrong_epoch() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn bad_input_wrong_peer() {
+async fn bad_input_wrong_peer_gets_mismatch_peer_id() {
     let cluster = Cluster::start_stable().await;
     let client = cluster.client().await;
     let place = place(&cluster, &client, KEY).await;
@@ -298,14 +300,14 @@ async fn bad_input_wrong_peer() {
     });
     let response = store.raw_put(put(&context, KEY, b"v")).await.unwrap();
     let error = region_error(response.into_inner().region_error);
-    let mismatch = error.mismatch_peer_id.expect("the peer is another");
+    let mismatch = error.mismatch_peer_id.expect("the peer id differs");
     assert_eq!(mismatch.request_peer_id, right.id + 5000);
     assert_eq!(mismatch.store_peer_id, right.id);
     assert_untouched(&cluster, None).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn bad_input_wrong_store() {
+async fn bad_input_wrong_store_gets_store_not_match() {
     let cluster = Cluster::start_stable().await;
     let client = cluster.client().await;
     let place = place(&cluster, &client, KEY).await;
@@ -318,19 +320,19 @@ async fn bad_input_wrong_store() {
     });
     let response = store.raw_put(put(&context, KEY, b"v")).await.unwrap();
     let error = region_error(response.into_inner().region_error);
-    let mismatch = error.store_not_match.expect("the store is another");
+    let mismatch = error.store_not_match.expect("the store id differs");
     assert_eq!(mismatch.request_store_id, 77);
     assert_eq!(mismatch.actual_store_id, place.store_id);
     assert_untouched(&cluster, None).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn bad_input_put_to_follower() {
+async fn bad_input_put_to_follower_gets_not_leader() {
     let cluster = Cluster::start_stable().await;
     let client = cluster.client().await;
     let place = place(&cluster, &client, KEY).await;
     let leader = place.context.peer.unwrap();
-    // A region serves before its last follower has heard of the leader.
+    // A region can serve before all followers know the leader, so wait for them.
     cluster.assert_replicas_equal().await;
     for follower in place
         .info
@@ -352,14 +354,14 @@ async fn bad_input_put_to_follower() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn bad_input_scan_end_before_start() {
+async fn bad_input_scan_with_end_before_start_returns_nothing() {
     let cluster = Cluster::start_stable().await;
     let client = cluster.client().await;
     client.put(KEY, "v").await.unwrap();
     let place = place(&cluster, &client, KEY).await;
     let mut store = store(&cluster, place.store_id).await;
     let (low, high) = (Bytes::from_static(b"a"), Bytes::from_static(b"b"));
-    // In reverse, the start is the upper bound.
+    // In a reverse scan, the start key is the upper bound.
     for (start_key, end_key, reverse) in [(&high, &low, false), (&low, &high, true)] {
         let scan = kvrpcpb::RawScanRequest {
             context: Some(place.context.clone()),
@@ -395,15 +397,15 @@ async fn bad_input_scan_end_before_start() {
         end_key: low,
         ..Default::default()
     };
-    // Whether it is refused or does nothing: nothing is deleted.
+    // The request may be refused or ignored, but must delete nothing.
     store.raw_delete_range(delete).await.unwrap();
     let flag = cluster.endpoints_flag();
-    for words in [
+    for args in [
         &["kv", "scan", "b", "a"][..],
         &["kv", "scan", "b", "a", "--reverse"],
         &["kv", "delete-range", "b", "a"],
     ] {
-        strata(&[&["--endpoints", flag.as_str()], words].concat(), b"").expect(3);
+        strata(&[&["--endpoints", flag.as_str()], args].concat(), b"").expect(3);
     }
     assert_untouched(&cluster, Some(b"v")).await;
 }

@@ -1,4 +1,4 @@
-//! `strata check`: a live cluster whose leaders are killed, and histories from files.
+//! Runs `strata check` on a live cluster whose leaders are killed, and on history files.
 
 use serde_json::Value;
 use std::path::Path;
@@ -7,12 +7,12 @@ use strata_tests::{Cluster, Finished, Running, eventually, eventually_sync, stra
 
 /// Starts a check that runs until it is interrupted, and writes its history to a file.
 async fn start_check(cluster: &Cluster, file: &str) -> Running {
-    let words = format!(
+    let args = format!(
         "check --clients 6 --seconds 3600 --seed 7 --timeout 60 --format json --history {file} \
          --endpoints {}",
         cluster.endpoints_flag()
     );
-    let check = Running::start(&words.split(' ').collect::<Vec<_>>());
+    let check = Running::start(&args.split(' ').collect::<Vec<_>>());
     wait_for_writes(cluster).await;
     check
 }
@@ -30,7 +30,7 @@ fn json(finished: &Finished) -> Value {
     report.unwrap_or_else(|error| panic!("{error}: {finished:?}"))
 }
 
-/// The store that leads the most regions.
+/// Returns the store that leads the most regions.
 async fn leading_store(cluster: &Cluster) -> u64 {
     let client = cluster.client().await;
     eventually("a region with a leader", || async {
@@ -49,7 +49,7 @@ async fn leading_store(cluster: &Cluster) -> u64 {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn strata_check_finds_a_live_cluster_linearizable_while_leaders_are_killed() {
+async fn strata_check_passes_while_leaders_are_killed() {
     let mut cluster = Cluster::start().await;
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("run.jsonl");
@@ -72,20 +72,20 @@ async fn strata_check_finds_a_live_cluster_linearizable_while_leaders_are_killed
         report["replicas"]["regions_equal_as_a_whole"], 6,
         "{report}"
     );
-    // A leader of each region, and the next one of some.
+    // There is one term for each of the six regions, and more for regions whose leader changed.
     assert!(report["leader_terms"].as_u64() > Some(6), "{report}");
     assert!(report["answered"].as_u64() > Some(200), "{report}");
     assert!(report["keys"].as_u64() >= Some(24), "{report}");
     assert_eq!(report["regions"], 6, "{report}");
 
-    // The same history from the file, with the same verdict.
+    // Verifying the history file gives the same verdict.
     let verified = strata(&["check", "--verify", &file, "--format", "json"], b"").expect(0);
     let again = json(&verified);
     for field in ["operations", "answered", "unknown", "keys", "verdict"] {
         assert_eq!(again[field], report[field], "{field}");
     }
 
-    // Nothing is left behind.
+    // The check has deleted all of its keys.
     let client = cluster.client().await;
     let left = client.scan(strata_client::Scan::default()).await.unwrap();
     let left: Vec<_> = left
@@ -94,7 +94,7 @@ async fn strata_check_finds_a_live_cluster_linearizable_while_leaders_are_killed
         .collect();
     assert_eq!(left, Vec::<&(bytes::Bytes, bytes::Bytes)>::new());
 
-    // A read that saw what was overwritten long before is found in it.
+    // A stale read that is added to the history file is detected.
     let text = std::fs::read_to_string(&file).unwrap();
     let (key, first) = overwritten_value(&text);
     let stale = format!(
@@ -120,9 +120,8 @@ async fn strata_check_finds_a_live_cluster_linearizable_while_leaders_are_killed
     );
 }
 
-/// A key with a value that was put, and that a later put of the same key replaced, both
-/// answered and one after the other; as they stand in the text. The last read of the key saw
-/// another one.
+/// Finds a completed put that a later completed put of the same key overwrote. Returns the key and
+/// the overwritten value as they appear in the history. The key's last read saw a different value.
 fn overwritten_value(text: &str) -> (Value, Value) {
     let operations: Vec<Value> = text
         .lines()
@@ -145,9 +144,9 @@ fn overwritten_value(text: &str) -> (Value, Value) {
     (first["key"].clone(), first["value"].clone())
 }
 
-/// All nodes are down when the load ends, and stay so.
+/// All nodes are down when the load ends, and stay down.
 #[tokio::test(flavor = "multi_thread")]
-async fn strata_check_writes_and_judges_its_history_when_the_cluster_is_gone_at_the_end() {
+async fn strata_check_saves_and_verifies_history_when_all_nodes_are_down() {
     let mut cluster = Cluster::start().await;
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("run.jsonl");
@@ -176,9 +175,10 @@ fn copy(from: &Path, to: &Path) {
     assert!(status.expect("cp runs").success());
 }
 
-/// All nodes lose what they acknowledged, which their clients see, and are gone at the end.
+/// All nodes lose acknowledged writes, the clients observe the loss, and the nodes are down when
+/// the check ends.
 #[tokio::test(flavor = "multi_thread")]
-async fn planted_fault_strata_check_finds_lost_writes_of_a_cluster_that_is_gone_at_the_end() {
+async fn planted_fault_strata_check_detects_lost_writes_with_nodes_down() {
     let mut cluster = Cluster::start().await;
     let copies = tempfile::tempdir().unwrap();
     let ids = cluster.ids().into_iter();
@@ -209,13 +209,13 @@ async fn planted_fault_strata_check_finds_lost_writes_of_a_cluster_that_is_gone_
 
 const HEAD: &str = "{\"format\":\"strata-history\",\"version\":2}\n";
 
-/// The text form of a history with these operations, a line each.
+/// Returns a complete history file with these operations, one per line.
 fn whole(operations: &str) -> String {
     let count = operations.lines().count();
     format!("{HEAD}{operations}{{\"operations\":{count}}}\n")
 }
 
-/// A line on one key.
+/// Returns the history line of an operation on one key.
 fn line(places: &str, key: &str) -> String {
     format!("{{\"client\":1,{places},\"at\":[1],\"keys\":[{{\"key\":\"k\",{key}}}]}}\n")
 }
@@ -228,7 +228,7 @@ fn verify(text: &str) -> strata_tests::Finished {
 }
 
 #[test]
-fn strata_check_offline_history_with_a_planted_violation_exits_with_one() {
+fn strata_check_exits_with_1_for_a_history_with_a_violation() {
     let put = |places: &str, value: &str| {
         let key = format!("\"action\":\"put\",\"value\":\"{value}\",\"outcome\":\"done\"");
         line(places, &key)
@@ -255,7 +255,7 @@ fn strata_check_offline_history_with_a_planted_violation_exits_with_one() {
         assert!(finished.stdout.contains(part), "{part}: {finished:?}");
     }
     assert_eq!(finished.stderr, "");
-    // An unfinished operation may have been done, or not.
+    // An unfinished operation may or may not have taken effect.
     let open = line("\"invoked\":5", "\"action\":\"put\",\"value\":\"c\"");
     for (seen, code) in [("\"b\"", 0), ("\"c\"", 0), ("\"a\"", 1)] {
         let last = get("\"invoked\":6,\"returned\":7", seen);
@@ -266,7 +266,7 @@ fn strata_check_offline_history_with_a_planted_violation_exits_with_one() {
 }
 
 #[test]
-fn bad_input_history_of_another_version_or_with_a_damaged_line() {
+fn bad_input_damaged_or_wrong_version_history_is_rejected() {
     let good = line(
         "\"invoked\":1,\"returned\":2",
         "\"action\":\"get\",\"outcome\":{\"value\":null}",
@@ -284,7 +284,8 @@ fn bad_input_history_of_another_version_or_with_a_damaged_line() {
             whole(&[&good[..], &good].concat()),
             "line 3 is damaged: position 1 is used twice",
         ),
-        // Cut within the closing line, before it, within an operation, before all of them.
+        // Truncated within the closing line, before the closing line, within an operation, and
+        // before all operations.
         (
             text[..text.len() - 5].to_owned(),
             "truncated after 1 operations",
@@ -313,7 +314,7 @@ fn bad_input_history_of_another_version_or_with_a_damaged_line() {
     );
     let both = strata(&["check", "--verify", "f", "--clients", "3"], b"").expect(2);
     assert!(both.stderr.contains("--verify"), "{both:?}");
-    for words in [["check", "--clients", "0"], ["check", "--seconds", "0"]] {
-        strata(&words, b"").expect(2);
+    for args in [["check", "--clients", "0"], ["check", "--seconds", "0"]] {
+        strata(&args, b"").expect(2);
     }
 }

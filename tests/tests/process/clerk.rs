@@ -1,4 +1,5 @@
-//! Clerks against real processes: each write takes effect once, whoever is killed.
+//! Runs clerks against real processes: each write takes effect exactly once, whichever nodes are
+//! killed.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -10,15 +11,15 @@ use strata_tests::{Cluster, eventually, eventually_sync, strata};
 use tokio::sync::watch;
 
 use crate::snapshot::{
-    compacted_past, last_index_of_the_dead, leader_of, patient_client, reached, short_logs,
+    compacted_past, last_index_on_disk, leader_of, patient_client, reached, short_logs,
 };
 
 const CLERKS: u64 = 4;
 const WORDS: u64 = 2_500;
-/// Times that a leader is killed.
+/// Number of times that a leader is killed.
 const ROUNDS: u64 = 6;
-/// Words that each clerk may write before the kill of a round, and again after it: so there
-/// are always some under way at the kill, and enough after it for the log to be compacted,
+/// Number of words that each clerk may write before a round's kill, and again after it. This keeps
+/// some writes in flight at the kill, and leaves enough afterwards to trigger log compaction,
 /// whether the clerks or the kills are slow.
 const PART: u64 = WORDS / (2 * ROUNDS + 2);
 
@@ -31,10 +32,10 @@ fn patient() -> Options {
 }
 
 /// Four clerks append 10,000 numbered words while leaders are killed, all nodes restart, and
-/// replicas come back by snapshots, which carry the sessions: each word is there once, and in
-/// order.
+/// replicas catch up through snapshots, which include the sessions. Each word must appear exactly
+/// once, and in order.
 #[tokio::test(flavor = "multi_thread")]
-async fn clerk_appends_each_word_once_through_leader_kills_restarts_and_snapshots() {
+async fn clerk_appends_exactly_once_across_kills_restarts_and_snapshots() {
     let mut cluster = Cluster::start_with(short_logs(&[])).await;
     let done = Arc::new(AtomicU64::new(0));
     let (allow, allowed) = watch::channel(2 * PART);
@@ -47,7 +48,7 @@ async fn clerk_appends_each_word_once_through_leader_kills_restarts_and_snapshot
             let key = format!("a-clerk-{number}");
             for word in 0..WORDS {
                 let may = allowed.wait_for(|allowed| word < *allowed).await;
-                may.expect("the kills go on");
+                may.expect("the test is still running");
                 clerk.append(key.as_bytes(), format!("{word} ")).await?;
                 done.fetch_add(1, Ordering::Relaxed);
             }
@@ -62,7 +63,11 @@ async fn clerk_appends_each_word_once_through_leader_kills_restarts_and_snapshot
         }
     };
     for round in 1..=ROUNDS {
-        eventually_sync("the clerks to go on", written(round * CLERKS * 2 * PART)).await;
+        eventually_sync(
+            "the clerks to make progress",
+            written(round * CLERKS * 2 * PART),
+        )
+        .await;
         let client = cluster.client().await;
         let (victim, region) = leader_of(&cluster, &client, b"a-clerk-0").await;
         allow.send_replace((2 * round + 1) * PART);
@@ -76,9 +81,9 @@ async fn clerk_appends_each_word_once_through_leader_kills_restarts_and_snapshot
                 cluster.kill_all();
                 cluster.start_all();
             }
-            // Down until the log no longer reaches back to it.
+            // Keep the node down until the log has been compacted past its last index.
             2 | 4 | 5 => {
-                let last = last_index_of_the_dead(&cluster, victim, region);
+                let last = last_index_on_disk(&cluster, victim, region);
                 compacted_past(&cluster, region, last).await;
                 cluster.start_node(victim);
                 reached(&cluster, victim, region, "snapshots_received", 1).await;
@@ -101,9 +106,9 @@ async fn clerk_appends_each_word_once_through_leader_kills_restarts_and_snapshot
     cluster.assert_replicas_equal().await;
 }
 
-/// Every operation of a clerk against a cluster, in several regions.
+/// Runs every clerk operation in every region.
 #[tokio::test(flavor = "multi_thread")]
-async fn clerk_writes_in_every_region() {
+async fn clerk_operations_work_in_every_region() {
     let cluster = Cluster::start().await;
     let client = cluster.client().await;
     let mut clerk = Clerk::new(client.clone());
@@ -132,7 +137,7 @@ async fn clerk_writes_in_every_region() {
         let ttl = client.ttl(&key).await.unwrap();
         assert!(ttl.is_some_and(|ttl| ttl > 0 && ttl <= 600), "{ttl:?}");
     }
-    // The empty key works like others once all nodes support it.
+    // The empty key works like any other key once all nodes support it.
     eventually("the empty key to be written", || client.put(b"", "x")).await;
     clerk.append(b"", "y").await.unwrap();
     assert_eq!(clerk.get(b"").await.unwrap().unwrap(), "xy");
@@ -141,7 +146,7 @@ async fn clerk_writes_in_every_region() {
 
 /// An append that would make the value larger than an entry is refused and changes nothing.
 #[tokio::test(flavor = "multi_thread")]
-async fn bad_input_append_beyond_the_entry_limit() {
+async fn bad_input_append_beyond_the_entry_limit_is_refused() {
     let cluster = Cluster::start_stable().await;
     let client = patient_client(&cluster).await;
     let mut clerk = Clerk::new(client.clone());
@@ -155,10 +160,10 @@ async fn bad_input_append_beyond_the_entry_limit() {
         6 << 20
     );
     let flag = cluster.endpoints_flag();
-    let words = ["--endpoints", &flag, "kv", "append", "a-large", "-"];
-    let ended = strata(&words, &part).expect(3);
+    let args = ["--endpoints", &flag, "kv", "append", "a-large", "-"];
+    let ended = strata(&args, &part).expect(3);
     assert!(ended.stderr.contains("limit"), "{ended:?}");
-    // The clerk goes on with its next operation.
+    // The clerk's next operation succeeds.
     clerk.append(b"a-large", "y").await.unwrap();
     assert_eq!(
         client.get(b"a-large").await.unwrap().unwrap().len(),

@@ -1,4 +1,4 @@
-//! The command line against a cluster: words, exit codes, forms of output.
+//! Runs CLI commands against a cluster, and checks arguments, exit codes and output formats.
 
 use strata_tests::{Cluster, Finished, eventually_sync, strata};
 
@@ -7,20 +7,20 @@ struct Shell {
 }
 
 impl Shell {
-    fn run(&self, words: &[&str], input: &[u8]) -> Finished {
+    fn run(&self, args: &[&str], input: &[u8]) -> Finished {
         strata(
-            &[&["--endpoints", &self.endpoints, "--timeout", "60"], words].concat(),
+            &[&["--endpoints", &self.endpoints, "--timeout", "60"], args].concat(),
             input,
         )
     }
 
-    fn ok(&self, words: &[&str]) -> String {
-        self.run(words, b"").expect(0).stdout
+    fn ok(&self, args: &[&str]) -> String {
+        self.run(args, b"").expect(0).stdout
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn keys_are_read_and_written() {
+async fn kv_commands_read_and_write_keys() {
     let cluster = Cluster::start_stable().await;
     let shell = Shell {
         endpoints: cluster.address(2),
@@ -42,7 +42,8 @@ async fn keys_are_read_and_written() {
         file.path().to_str().unwrap(),
     ]);
     assert_eq!(shell.ok(&["kv", "get", "66696c6564", "--hex"]), "00ff\n");
-    // In a pipe or a file the line end would damage the value.
+    // In a pipe or file, the trailing newline would corrupt a binary value, so the command suggests
+    // `--raw`.
     let shown = shell.run(&["kv", "get", "filed"], b"").expect(0);
     assert!(shown.stderr.contains("--raw"), "{shown:?}");
     let dir = tempfile::tempdir().unwrap();
@@ -96,7 +97,7 @@ async fn scans_cross_regions_in_both_directions() {
     let shell = Shell {
         endpoints: cluster.endpoints_flag(),
     };
-    // Keys on both sides of every boundary of a new cluster.
+    // Write keys on both sides of every initial region boundary.
     let client = cluster.client().await;
     let mut all: Vec<Vec<u8>> = Vec::new();
     for info in client.scheduler().all_regions().await.unwrap() {
@@ -114,9 +115,9 @@ async fn scans_cross_regions_in_both_directions() {
             .map(|byte| format!("{byte:02x}"))
             .collect::<String>()
     };
-    let scan = |words: &[&str]| -> Vec<String> {
-        let words = [&["kv", "--hex", "scan", "--keys-only"], words].concat();
-        shell.ok(&words).lines().map(str::to_string).collect()
+    let scan = |args: &[&str]| -> Vec<String> {
+        let args = [&["kv", "--hex", "scan", "--keys-only"], args].concat();
+        shell.ok(&args).lines().map(str::to_string).collect()
     };
     let forward: Vec<String> = all.iter().map(hex).collect();
     let mut reverse = forward.clone();
@@ -141,20 +142,20 @@ async fn scans_cross_regions_in_both_directions() {
     assert_eq!(cluster.assert_replicas_equal().await, rest.pairs);
 }
 
-/// In an outage the nodes that are left say what is wrong, in a moment.
+/// During an outage, the surviving nodes promptly report what is wrong.
 #[tokio::test(flavor = "multi_thread")]
-async fn status_says_what_is_wrong_in_an_outage() {
+async fn status_reports_the_cause_of_an_outage() {
     let mut cluster = Cluster::start().await;
     let endpoints = cluster.endpoints_flag();
-    let words = ["--endpoints", &endpoints, "status"];
+    let args = ["--endpoints", &endpoints, "status"];
     let json_status = || -> serde_json::Value {
-        let json = strata(&[&words[..], &["--format", "json"]].concat(), b"");
+        let json = strata(&[&args[..], &["--format", "json"]].concat(), b"");
         serde_json::from_str(&json.stdout).unwrap_or_default()
     };
-    // Any single run may report a node that is only slow as silent.
+    // Retry, because a single run may report a slow node as unresponsive.
     let eventually_says = async |parts: &[&str], code: i32| {
         eventually_sync(parts[0], || {
-            let status = strata(&words, b"");
+            let status = strata(&args, b"");
             let is_said = parts.iter().all(|part| status.stdout.contains(part));
             (is_said && status.code == code).then_some(()).ok_or(status)
         })
@@ -184,12 +185,12 @@ async fn status_says_what_is_wrong_in_an_outage() {
             .ok_or(json)
     })
     .await;
-    eventually_sync("the last node to know", || {
+    eventually_sync("the last node to become unready", || {
         let status = cluster.page(1, "/readyz").unwrap().status;
         (status == 503).then_some(()).ok_or(status)
     })
     .await;
-    // The node knows it, too, and says so at once from then on.
+    // The node has the same finding, and from then on reports it immediately.
     eventually_sync("the node's own finding", || {
         let kinds = cluster
             .findings(1)
@@ -229,16 +230,16 @@ async fn status_says_what_is_wrong_in_an_outage() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn regions_and_stores_are_shown_and_operated() {
+async fn region_and_store_commands_show_state_and_transfer_leaders() {
     let cluster = Cluster::start_stable().await;
     let shell = Shell {
         endpoints: cluster.endpoints_flag(),
     };
-    let json = |words: &[&str]| -> serde_json::Value {
-        let words = [words, &["--format", "json"]].concat();
-        serde_json::from_str(&shell.ok(&words)).unwrap()
+    let json = |args: &[&str]| -> serde_json::Value {
+        let args = [args, &["--format", "json"]].concat();
+        serde_json::from_str(&shell.ok(&args)).unwrap()
     };
-    // Regions serve before the last store has reported.
+    // Retry, because regions can serve before the last store has reported.
     let status = eventually_sync("all stores in the status", || {
         let status = json(&["status"]);
         match status["stores"].as_array().map(Vec::len) {
@@ -260,7 +261,7 @@ async fn regions_and_stores_are_shown_and_operated() {
         let shown = json(&["region", "show", "2"]);
         assert_eq!(shown["leader"]["store_id"].to_string(), to, "{shown}");
     }
-    // Each store says of its own replica how far it is.
+    // Each store reports the progress of its own replica.
     let shown = json(&["region", "show", "2"]);
     let replicas = shown["replicas"].as_array().unwrap();
     assert_eq!(replicas.len(), 3, "{shown}");
@@ -281,22 +282,22 @@ async fn regions_and_stores_are_shown_and_operated() {
 }
 
 #[test]
-fn an_engine_alone_is_iterated_over_and_leaves_nothing() {
+fn iterator_benchmark_runs_and_leaves_no_files() {
     let directory = tempfile::tempdir().unwrap();
     let dir = directory.path().to_str().unwrap();
-    let words = ["bench", "iterator", "--keys", "500", "--limit", "100"];
+    let args = ["bench", "iterator", "--keys", "500", "--limit", "100"];
     let more = ["--seconds", "1", "--format", "json", "--dir", dir];
-    let printed = strata(&[&words[..], &more[..]].concat(), b"").expect(0);
+    let printed = strata(&[&args[..], &more[..]].concat(), b"").expect(0);
     let report: serde_json::Value = serde_json::from_str(&printed.stdout).unwrap();
     assert!(report["operations"].as_u64().unwrap() >= 100, "{report}");
     assert_eq!(report["wrong_answers"], 0, "{report}");
     assert_eq!(directory.path().read_dir().unwrap().count(), 0);
-    let words = ["bench", "iterator", "--keys", "99", "--limit", "100"];
-    strata(&words, b"").expect(2);
+    let args = ["bench", "iterator", "--keys", "99", "--limit", "100"];
+    strata(&args, b"").expect(2);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_load_generator_reports_what_it_did() {
+async fn bench_reports_operation_counts_and_resource_use() {
     let mut cluster = Cluster::start_stable().await;
     let pids: Vec<String> = (1..=3)
         .map(|id| cluster.node(id).pid().to_string())
@@ -304,7 +305,7 @@ async fn the_load_generator_reports_what_it_did() {
     let shell = Shell {
         endpoints: cluster.endpoints_flag(),
     };
-    let bench = |words: &[&str]| -> serde_json::Value {
+    let bench = |args: &[&str]| -> serde_json::Value {
         let size = [
             "--clients",
             "16",
@@ -315,8 +316,8 @@ async fn the_load_generator_reports_what_it_did() {
             "--format",
             "json",
         ];
-        let words = [&["bench"], words, &size].concat();
-        serde_json::from_str(&shell.ok(&words)).unwrap()
+        let args = [&["bench"], args, &size].concat();
+        serde_json::from_str(&shell.ok(&args)).unwrap()
     };
     for kind in ["put", "get"] {
         eventually_sync("calls to all regions", || {
@@ -329,7 +330,7 @@ async fn the_load_generator_reports_what_it_did() {
         .await;
     }
     assert_eq!(bench(&["put", "--single-region"])["regions"], 1);
-    // All keys are there, so that only the load itself is measured.
+    // All keys already exist, so only the load itself is measured.
     let report = eventually_sync("measurable CPU time", || {
         let report = bench(&["get", "--loaded", "--server-pids", &pids.join(",")]);
         assert_eq!(report["wrong_answers"], 0, "{report}");
@@ -356,15 +357,16 @@ async fn the_load_generator_reports_what_it_did() {
         assert_eq!(report["failures"], 0, "{report}");
         assert_eq!(report["connections"], 1, "{report}");
     }
-    // Forty calls are due; on a machine however slow none is neither answered nor counted.
+    // Forty calls are due. However slow the machine is, each is counted as completed, failed or
+    // unsent.
     let report = bench(&["put", "--rate", "40"]);
     let count = |name: &str| report[name].as_u64().unwrap();
     let counted = count("calls") + count("errors") + count("unsent");
     assert_eq!(counted, 40, "{report}");
-    // 600 keys over six regions: none has 101.
-    let words = ["bench", "scan", "--keys", "600", "--limit", "101"];
-    shell.run(&words, b"").expect(2);
-    let words = ["bench", "scan", "--target", "etcd"];
-    shell.run(&words, b"").expect(2);
+    // With 600 keys in six regions, no region has 101 keys.
+    let args = ["bench", "scan", "--keys", "600", "--limit", "101"];
+    shell.run(&args, b"").expect(2);
+    let args = ["bench", "scan", "--target", "etcd"];
+    shell.run(&args, b"").expect(2);
     cluster.assert_replicas_equal().await;
 }

@@ -2,15 +2,15 @@
 
 use strata_tests::{Cluster, ClusterOptions, Load, LoadOptions};
 
-/// The store that leads the region of `key`.
+/// Returns the store that leads the region of `key`.
 async fn leader(cluster: &Cluster, key: &[u8]) -> u64 {
     let client = cluster.client().await;
     let info = cluster.region_of(&client, key).await;
-    info.leader.expect("a leader was waited for").store_id
+    info.leader.expect("region_of waits for a leader").store_id
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn leader_killed_under_load_loses_nothing() {
+async fn leader_killed_under_load_loses_no_writes() {
     let mut cluster = Cluster::start().await;
     let load = Load::start(&cluster.endpoints(), LoadOptions::default()).await;
     for key in [&b"a"[..], b"t"] {
@@ -27,12 +27,12 @@ async fn leader_killed_under_load_loses_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn all_nodes_killed_at_once_and_restarted_lose_nothing() {
+async fn killing_all_nodes_at_once_loses_no_writes() {
     kill_all_and_restart(Cluster::start().await).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn all_nodes_killed_at_once_lose_nothing_with_a_data_log() {
+async fn killing_all_nodes_loses_no_writes_with_a_data_log() {
     let data_log = ("STRATA_STORAGE_DATA_LOG".to_owned(), "on".to_owned());
     let cluster = Cluster::start_with(ClusterOptions {
         environment: vec![data_log],
@@ -41,10 +41,10 @@ async fn all_nodes_killed_at_once_lose_nothing_with_a_data_log() {
     kill_all_and_restart(cluster.await).await;
 }
 
-/// All entries since the last flush are replayed. Logs are short, so that entries are deleted meanwhile, each
-/// time after a flush.
+/// A restart replays all entries since the last flush. The log limit is small, so entries are also
+/// compacted during the test, each time after a flush.
 #[tokio::test(flavor = "multi_thread")]
-async fn all_nodes_killed_at_once_lose_nothing_between_flushes() {
+async fn killing_all_nodes_between_flushes_loses_no_writes() {
     let settings = [
         ("STRATA_STORAGE_FLUSH_INTERVAL", "300ms"),
         ("STRATA_RAFT_LOG_GC_TICK_INTERVAL", "100ms"),
@@ -89,9 +89,9 @@ async fn kill_all_and_restart(mut cluster: Cluster) -> Cluster {
     cluster
 }
 
-/// A benchmark: printed, not asserted.
+/// A benchmark: the gaps are printed, not asserted.
 #[tokio::test(flavor = "multi_thread")]
-async fn gap_between_acknowledgements_over_ten_leader_kills() {
+async fn failover_time_is_measured_over_ten_leader_kills() {
     const KILLS: usize = 10;
     let mut cluster = Cluster::start().await;
     let mut gaps = Vec::new();

@@ -1,4 +1,4 @@
-//! `strata debug` on the folders of stopped nodes.
+//! Runs `strata debug` on the data directories of stopped nodes.
 
 use crate::snapshot::number;
 use nix::sys::signal::Signal;
@@ -9,21 +9,21 @@ use std::time::SystemTime;
 use strata_client::RawClient;
 use strata_tests::{Cluster, ClusterOptions, Finished, WHOLE_LOGS, strata};
 
-fn debug(directory: &Path, words: &[&str]) -> Finished {
+fn debug(directory: &Path, args: &[&str]) -> Finished {
     let dir = directory.to_str().unwrap();
-    strata(&[&["debug"], words, &["--data-dir", dir]].concat(), b"")
+    strata(&[&["debug"], args, &["--data-dir", dir]].concat(), b"")
 }
 
-fn json_lines(dir: &Path, words: &[&str]) -> Vec<Value> {
-    let words = [words, &["--format", "json"]].concat();
-    let printed = debug(dir, &words).expect(0).stdout;
+fn json_lines(dir: &Path, args: &[&str]) -> Vec<Value> {
+    let args = [args, &["--format", "json"]].concat();
+    let printed = debug(dir, &args).expect(0).stdout;
     printed
         .lines()
         .map(|line| serde_json::from_str(line).unwrap())
         .collect()
 }
 
-/// Every file with its length and time of change.
+/// Returns every file with its length and modification time.
 fn listing(dir: &Path) -> BTreeMap<PathBuf, (u64, SystemTime)> {
     let mut found = BTreeMap::new();
     for entry in dir.read_dir().unwrap() {
@@ -37,10 +37,11 @@ fn listing(dir: &Path) -> BTreeMap<PathBuf, (u64, SystemTime)> {
     found
 }
 
-/// Keys of [`filled`].
+/// Number of keys that [`filled`] writes.
 const KEYS: u64 = 300;
 
-/// Three nodes with a setting, and some keys. Logs are not compacted, because the tests read their entries.
+/// Starts three nodes with an extra setting, and writes some keys. Logs are not compacted, because
+/// the tests read their entries.
 async fn filled(setting: (&'static str, &'static str)) -> (Cluster, RawClient) {
     let settings = [setting].into_iter().chain(WHOLE_LOGS);
     let cluster = Cluster::start_with(ClusterOptions {
@@ -59,7 +60,7 @@ async fn filled(setting: (&'static str, &'static str)) -> (Cluster, RawClient) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn debug_reads_the_folder_of_a_stopped_node() {
+async fn debug_reads_the_data_dir_of_a_stopped_node() {
     let (mut cluster, client) = filled(("STRATA_STORAGE_DATA_LOG", "on")).await;
     client.put_with_ttl(b"debug-ttl", "v", 3600).await.unwrap();
     let sum = client.checksum(b"", b"").await.unwrap();
@@ -84,38 +85,44 @@ async fn debug_reads_the_folder_of_a_stopped_node() {
                 .expect(0)
                 .stdout,
         );
-        // The whole store holds what the raw read of all regions saw.
+        // The store holds as many keys as the client's checksum of all regions counted.
         let sums = json_lines(dir, &["checksum"]);
         let users = sums.iter().filter(|line| line["region_id"] != 1);
         let keys: u64 = users.map(|line| line["keys"].as_u64().unwrap()).sum();
         assert_eq!(keys, sum.pairs, "node {id}");
         check_records(dir, &region);
-        assert_eq!(listing(dir), before, "the folder of node {id} was written");
+        assert_eq!(
+            listing(dir),
+            before,
+            "the directory of node {id} was modified"
+        );
     }
-    let words: Vec<&str> = lines[0].split_whitespace().collect();
-    assert_eq!(words[..3], ["region", &region, "keys"], "{lines:?}");
-    assert_eq!(words[3], (KEYS + 1).to_string(), "{lines:?}");
-    assert_eq!(words[4], "crc64", "{lines:?}");
+    let fields: Vec<&str> = lines[0].split_whitespace().collect();
+    assert_eq!(fields[..3], ["region", &region, "keys"], "{lines:?}");
+    assert_eq!(fields[3], (KEYS + 1).to_string(), "{lines:?}");
+    assert_eq!(fields[4], "crc64", "{lines:?}");
     assert!(lines.iter().all(|line| *line == lines[0]), "{lines:?}");
 
-    // The folders are as good as before.
+    // The nodes still start on the inspected directories.
     cluster.start_all();
     cluster.wait_ready().await;
     assert_eq!(client.checksum(b"", b"").await.unwrap().pairs, sum.pairs);
 }
 
-/// If the data engine has no log, the folder of a killed node has the state of the last flush, with records
-/// that fit together. The folder of a stopped node is up to date.
+/// If the data engine has no log, a killed node's directory holds a consistent state as of the last
+/// flush. A gracefully stopped node's directory is up to date.
 #[tokio::test(flavor = "multi_thread")]
 async fn debug_reads_a_killed_node_as_of_its_last_flush() {
     // Prevents a periodic flush just before the kill.
     let (mut cluster, client) = filled(("STRATA_STORAGE_FLUSH_INTERVAL", "1h")).await;
-    // The bootstrap flushes too, and may outlast the writes. Nothing flushes a write that follows it.
+    // The bootstrap also flushes, and may outlast the writes above. A write after the bootstrap
+    // stays unflushed.
     cluster.wait_bootstrapped().await;
     client.put(b"debug-late", "v").await.unwrap();
     let sum = client.checksum(b"", b"").await.unwrap();
     let region = cluster.region_of(&client, b"debug-").await.region.id;
-    // Read before the kill: any later change of leader adds an entry that node 3 cannot have.
+    // Read the commit index before the kill, because a later leader change would add an entry that
+    // node 3 cannot have.
     let committed = |id| number(&cluster, id, region, "committed_index");
     let written = cluster.ids().into_iter().map(committed).max().unwrap();
     assert!(written > KEYS, "{written} entries");
@@ -135,7 +142,7 @@ async fn debug_reads_a_killed_node_as_of_its_last_flush() {
         let keys: u64 = users.map(|line| line["keys"].as_u64().unwrap()).sum();
         assert_eq!(keys, sum.pairs, "node {id}");
     }
-    // Of the killed one the log has them all.
+    // The killed node's Raft log has all entries.
     let last = applied(3, "raft-state", "last_index");
     assert!(last >= written, "{last} of {written}");
     let flushed = applied(3, "apply-state", "applied_index");
@@ -161,7 +168,8 @@ async fn debug_reads_a_killed_node_as_of_its_last_flush() {
     cluster.assert_replicas_equal().await;
 }
 
-/// The records of one store agree with each other, and pages join without a gap.
+/// Asserts that one store's records are consistent, and that the pages of its Raft log have no
+/// gaps.
 fn check_records(dir: &Path, region: &str) {
     let one = |kind: &str| {
         let found = json_lines(dir, &[kind, "--region", region]);
@@ -182,10 +190,10 @@ fn check_records(dir: &Path, region: &str) {
     let mut indexes: Vec<u64> = Vec::new();
     loop {
         let from = next.to_string();
-        let words = [
+        let args = [
             "raft-log", "--region", region, "--limit", "100", "--from", &from,
         ];
-        let page = json_lines(dir, &words);
+        let page = json_lines(dir, &args);
         assert!(page.len() <= 100);
         let Some(entry) = page.last() else { break };
         next = entry["index"].as_u64().unwrap() + 1;
@@ -222,11 +230,11 @@ fn check_records(dir: &Path, region: &str) {
 }
 
 #[test]
-fn debug_refuses_what_is_no_stores_folder() {
+fn debug_refuses_a_path_that_is_not_a_data_dir() {
     let dir = tempfile::tempdir().unwrap();
     debug(dir.path(), &["raft-state"]).expect(3);
     debug(&dir.path().join("absent"), &["raft-state"]).expect(3);
-    assert_eq!(listing(dir.path()), BTreeMap::new(), "nothing was made");
+    assert_eq!(listing(dir.path()), BTreeMap::new(), "nothing was created");
     strata(&["debug", "raft-state"], b"").expect(2);
     strata(&["debug", "raft-log", "--data-dir", "x"], b"").expect(2);
 }

@@ -1,4 +1,4 @@
-//! Requests to one store, with a context that a test can falsify.
+//! Sends requests directly to one store, with a context that a test can tamper with.
 
 use bytes::Bytes;
 use strata_client::{RawClient, RegionInfo};
@@ -7,7 +7,7 @@ use strata_proto::{errorpb, kvrpcpb};
 use strata_tests::Cluster;
 use tonic::transport::Channel;
 
-/// The storage service of a node.
+/// Connects to a node's storage service.
 pub async fn store(cluster: &Cluster, id: u64) -> TikvClient<Channel> {
     let address = format!("http://{}", cluster.address(id));
     strata_tests::eventually("a connection", || TikvClient::connect(address.clone()))
@@ -15,17 +15,17 @@ pub async fn store(cluster: &Cluster, id: u64) -> TikvClient<Channel> {
         .max_encoding_message_size(64 << 20)
 }
 
-/// Where a key lives.
+/// The region of a key, its leader's store, and a valid request context.
 pub struct Place {
     pub info: RegionInfo,
     pub store_id: u64,
     pub context: kvrpcpb::Context,
 }
 
-/// The leader of the region that holds `key`, and the right context.
+/// Locates the region that holds `key`, and its leader.
 pub async fn place(cluster: &Cluster, client: &RawClient, key: &[u8]) -> Place {
     let info = cluster.region_of(client, key).await;
-    let leader = info.leader.expect("a leader was waited for");
+    let leader = info.leader.expect("region_of waits for a leader");
     Place {
         store_id: leader.store_id,
         context: kvrpcpb::Context {
@@ -55,7 +55,7 @@ pub fn get(context: &kvrpcpb::Context, key: &[u8]) -> kvrpcpb::RawGetRequest {
     }
 }
 
-/// The region error of an answer that has one.
+/// Returns the region error of a response, and panics if there is none.
 pub fn region_error(error: Option<errorpb::Error>) -> errorpb::Error {
     error.expect("the request is refused with a region error")
 }

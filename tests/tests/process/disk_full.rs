@@ -1,10 +1,11 @@
-//! Full disks, each a small one for one node. If possible the node refuses writes in time. A write to disk
-//! that fails ends it with one line, as the state of the file is unknown then. No acknowledged write is
-//! lost, the other nodes serve, and the node starts again once there is space.
+//! Fills a small disk of one node. Where possible, the node refuses writes before the disk is full.
+//! A failed disk write makes the node exit with a one-line message, because the file's state is
+//! then unknown. No acknowledged write is lost, the other nodes keep serving, and the node restarts
+//! once there is space.
 
 use crate::snapshot::{
-    KEY, MIB, assert_written, compacted_past, last_index_of_the_dead, leader, number,
-    patient_client, random_bytes, reached, short_logs, write_mib,
+    KEY, MIB, assert_written, compacted_past, last_index_on_disk, leader, number, patient_client,
+    random_bytes, reached, short_logs, write_mib,
 };
 use bytes::Bytes;
 use nix::sys::signal::Signal;
@@ -18,12 +19,12 @@ use strata_tests::{
 };
 
 const VICTIM: u64 = 3;
-/// Bytes of one value.
+/// Size of one value in bytes.
 const VALUE: usize = 64 << 10;
-/// Room that every disk gets at last.
-const ROOM: u64 = 512 * MIB;
+/// The size to which every disk is enlarged at the end.
+const ENLARGED_DISK: u64 = 512 * MIB;
 
-/// Without it a node refuses writes before its disk is full.
+/// Disables the reserve, which would make a node refuse writes before its disk is full.
 const NO_RESERVE: (&str, &str) = ("STRATA_STORE_RESERVE_SPACE", "0B");
 
 fn with_environment(pairs: &[(&str, &str)]) -> ClusterOptions {
@@ -34,7 +35,7 @@ fn with_environment(pairs: &[(&str, &str)]) -> ClusterOptions {
     }
 }
 
-/// Engines that write their memtables out after 4 MiB.
+/// Returns options with which the engines flush their memtables at 4 MiB.
 fn small_buffers() -> ClusterOptions {
     with_environment(&[
         NO_RESERVE,
@@ -47,7 +48,7 @@ fn value(number: u64) -> Bytes {
     random_bytes(number, VALUE)
 }
 
-/// Stops the victim and puts a folder of its data on a disk of its own.
+/// Stops the victim and moves one of its subdirectories to a small disk.
 async fn move_to_small_disk(cluster: &mut Cluster, part: &str, bytes: u64) -> SmallDisk {
     cluster.stop(VICTIM, Signal::SIGTERM).await;
     let dir = cluster.spec(VICTIM).dir.join(part);
@@ -57,7 +58,7 @@ async fn move_to_small_disk(cluster: &mut Cluster, part: &str, bytes: u64) -> Sm
     disk
 }
 
-/// Writes until the victim has ended by itself. Returns the acknowledged writes, which are all.
+/// Writes until the victim has exited, and returns the writes. Every write must be acknowledged.
 async fn write_until_end(cluster: &mut Cluster, client: &RawClient) -> Acknowledged {
     let mut acknowledged = Acknowledged::default();
     let until = std::time::Instant::now() + DEADLINE;
@@ -69,7 +70,7 @@ async fn write_until_end(cluster: &mut Cluster, client: &RawClient) -> Acknowled
         assert!(std::time::Instant::now() < until, "the disk is not full");
         let key = Bytes::from(format!("full-{number}"));
         let value = value(number);
-        // Two of three have room.
+        // The put succeeds, because two of the three nodes have space.
         client
             .put(&key, value.clone())
             .await
@@ -77,11 +78,11 @@ async fn write_until_end(cluster: &mut Cluster, client: &RawClient) -> Acknowled
         acknowledged.note(key, value);
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
-    unreachable!("numbers have no end")
+    unreachable!("the range is unbounded")
 }
 
-/// The one line by which a node said why it ended.
-async fn last_words(cluster: &mut Cluster, id: u64) -> String {
+/// Waits for a node to abort, and returns the single log line that gives the reason.
+async fn fatal_log_line(cluster: &mut Cluster, id: u64) -> String {
     let status = cluster.ended(id).await;
     assert_eq!(status.signal(), Some(Signal::SIGABRT as i32), "{status}");
     let output = cluster.output(id);
@@ -94,9 +95,9 @@ async fn last_words(cluster: &mut Cluster, id: u64) -> String {
     lines[0].to_string()
 }
 
-/// Gives the victim space, and checks that it becomes equal to the others.
-async fn assert_comes_back(cluster: &mut Cluster, disk: &SmallDisk, acknowledged: &Acknowledged) {
-    disk.resize(ROOM);
+/// Enlarges the victim's disk, restarts the victim, and checks that it catches up.
+async fn assert_recovers(cluster: &mut Cluster, disk: &SmallDisk, acknowledged: &Acknowledged) {
+    disk.resize(ENLARGED_DISK);
     cluster.start_node(VICTIM);
     cluster.wait_ready().await;
     let client = cluster.client().await;
@@ -105,7 +106,7 @@ async fn assert_comes_back(cluster: &mut Cluster, disk: &SmallDisk, acknowledged
     assert!(pairs >= acknowledged.len() as u64, "{pairs} pairs");
 }
 
-/// With log files that are larger than the disk an append to the log fails.
+/// Returns options with log files larger than the disk, so that an append to the log fails.
 fn large_log_file() -> ClusterOptions {
     with_environment(&[
         NO_RESERVE,
@@ -114,33 +115,37 @@ fn large_log_file() -> ClusterOptions {
     ])
 }
 
-/// The victim's last line names the full disk, what to do, and the file.
+/// Asserts that the victim's last line reports the full disk, the remedy, and the file.
 fn assert_names(line: &str, dir: &Path, ending: &str) {
-    let dir = dir.to_str().expect("a folder in UTF-8");
+    let dir = dir.to_str().expect("a UTF-8 path");
     for part in ["No space left", "free up space", dir, ending] {
         assert!(line.contains(part), "{part} is missing in: {line}");
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn bad_input_disk_full_raft_write() {
+async fn bad_input_disk_full_raft_write_aborts_the_node_without_data_loss() {
     let mut cluster = Cluster::start_with(large_log_file()).await;
     let client = patient_client(&cluster).await;
     let raft = cluster.spec(VICTIM).raft_dir();
-    let name = raft.file_name().expect("a folder").to_str().expect("UTF-8");
+    let name = raft
+        .file_name()
+        .expect("a directory")
+        .to_str()
+        .expect("UTF-8");
     let disk = move_to_small_disk(&mut cluster, name, 8 * MIB).await;
     cluster.start_node(VICTIM);
     cluster.wait_ready().await;
     let acknowledged = write_until_end(&mut cluster, &client).await;
-    let line = last_words(&mut cluster, VICTIM).await;
+    let line = fatal_log_line(&mut cluster, VICTIM).await;
     assert_names(&line, &raft, ".log");
     acknowledged.assert_present(&client).await;
-    assert_comes_back(&mut cluster, &disk, &acknowledged).await;
+    assert_recovers(&mut cluster, &disk, &acknowledged).await;
 }
 
-/// With a single node the acknowledged writes are on this disk only.
+/// With a single node, this disk holds the only copy of the acknowledged writes.
 #[tokio::test(flavor = "multi_thread")]
-async fn bad_input_disk_full_raft_write_of_the_only_node() {
+async fn bad_input_disk_full_on_a_single_node_loses_no_writes() {
     for raft_engine in ["rocksdb", "log"] {
         fill_the_only_node(raft_engine).await;
     }
@@ -174,9 +179,9 @@ async fn fill_the_only_node(raft_engine: &str) {
         }
     }
     assert!(acknowledged.len() > 10, "{} puts", acknowledged.len());
-    let line = last_words(&mut cluster, 1).await;
+    let line = fatal_log_line(&mut cluster, 1).await;
     assert_names(&line, &cluster.spec(1).dir, "");
-    disk.resize(ROOM);
+    disk.resize(ENLARGED_DISK);
     cluster.start_node(1);
     cluster.wait_ready().await;
     let client = cluster.client().await;
@@ -185,30 +190,30 @@ async fn fill_the_only_node(raft_engine: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn bad_input_disk_full_kv_flush() {
+async fn bad_input_disk_full_kv_flush_aborts_the_node_without_data_loss() {
     let mut cluster = Cluster::start_with(small_buffers()).await;
     let client = patient_client(&cluster).await;
     let disk = move_to_small_disk(&mut cluster, "kv", 128 * MIB).await;
     cluster.start_node(VICTIM);
     cluster.wait_ready().await;
-    // The write-ahead log has its room already; a table of 4 MiB has none.
-    disk.fill_but(2 * MIB);
+    // The write-ahead log is already allocated, but a 4 MiB table no longer fits.
+    disk.fill_leaving(2 * MIB);
     let acknowledged = write_until_end(&mut cluster, &client).await;
-    let line = last_words(&mut cluster, VICTIM).await;
+    let line = fatal_log_line(&mut cluster, VICTIM).await;
     assert_names(&line, &cluster.spec(VICTIM).dir.join("kv"), ".sst");
     acknowledged.assert_present(&client).await;
-    assert_comes_back(&mut cluster, &disk, &acknowledged).await;
+    assert_recovers(&mut cluster, &disk, &acknowledged).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn bad_input_disk_full_snapshot_receive() {
+async fn bad_input_disk_full_snapshot_receiver_recovers_without_restart() {
     const WRITTEN_MIB: u64 = 32;
     let mut cluster = Cluster::start_with(short_logs(&[NO_RESERVE]).stable()).await;
     let client = patient_client(&cluster).await;
     client.put(KEY, "0").await.unwrap();
     let (_, region) = leader(&cluster, &client).await;
     let disk = move_to_small_disk(&mut cluster, "snapshots", 16 * MIB).await;
-    let last = last_index_of_the_dead(&cluster, VICTIM, region);
+    let last = last_index_on_disk(&cluster, VICTIM, region);
     write_mib(&client, WRITTEN_MIB).await;
     compacted_past(&cluster, region, last).await;
     cluster.start_node(VICTIM);
@@ -231,40 +236,40 @@ async fn bad_input_disk_full_snapshot_receive() {
         is_logged.then_some(()).ok_or("no line yet")
     })
     .await;
-    // It goes on with its other regions, and the others with this one.
+    // The victim continues with its other regions, and the other nodes keep serving this region.
     client.put(b"meanwhile", "1").await.unwrap();
     assert!(cluster.node(VICTIM).ended().is_none(), "the node ended");
     assert_eq!(number(&cluster, VICTIM, region, "snapshots_received"), 0);
-    // Room heals it without a restart.
-    disk.resize(ROOM);
+    // With more space, the node recovers without a restart.
+    disk.resize(ENLARGED_DISK);
     reached(&cluster, VICTIM, region, "snapshots_received", 1).await;
     cluster.assert_replicas_equal().await;
     assert_written(&client, WRITTEN_MIB).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn bad_input_disk_full_snapshot_install() {
+async fn bad_input_disk_full_snapshot_install_resumes_after_a_restart() {
     const WRITTEN_MIB: u64 = 32;
     let mut cluster = Cluster::start_with(short_logs(&[NO_RESERVE]).stable()).await;
     let client = patient_client(&cluster).await;
     client.put(KEY, "0").await.unwrap();
     let (_, region) = leader(&cluster, &client).await;
     let disk = move_to_small_disk(&mut cluster, "kv", 24 * MIB).await;
-    let last = last_index_of_the_dead(&cluster, VICTIM, region);
+    let last = last_index_on_disk(&cluster, VICTIM, region);
     write_mib(&client, WRITTEN_MIB).await;
     compacted_past(&cluster, region, last).await;
     cluster.start_node(VICTIM);
-    let line = last_words(&mut cluster, VICTIM).await;
+    let line = fatal_log_line(&mut cluster, VICTIM).await;
     assert_names(&line, &cluster.spec(VICTIM).dir.join("kv"), ".sst");
     assert!(line.contains(&format!("region {region}: installing")));
     client.put(b"meanwhile", "1").await.unwrap();
-    // The region is marked, so that the next start takes the same files again.
-    disk.resize(ROOM);
+    // The region is marked as applying a snapshot, so the next start installs the same files again.
+    disk.resize(ENLARGED_DISK);
     cluster.start_node(VICTIM);
     cluster.wait_ready().await;
     cluster.assert_replicas_equal().await;
     assert_written(&client, WRITTEN_MIB).await;
-    // No second transfer was needed.
+    // The snapshot was not transferred a second time.
     assert_eq!(
         number(&cluster, VICTIM, region, "snapshots_received"),
         0,
@@ -273,19 +278,19 @@ async fn bad_input_disk_full_snapshot_install() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn bad_input_disk_full_start() {
+async fn bad_input_disk_full_start_fails_until_space_is_freed() {
     let mut cluster = Cluster::prepare(ClusterOptions {
         nodes: 1,
         ..small_buffers()
     });
-    // Files that the failed first start left behind do not prevent the next one.
+    // Files left by a failed first start do not prevent a later start.
     let disk = SmallDisk::mount(&cluster.spec(1).dir, 4096);
     cluster.spec_mut(1).enter = disk.enter();
     for kib in [4, 16, 64, 200] {
         disk.resize(kib << 10);
         assert_refused(&mut cluster).await;
     }
-    disk.resize(ROOM);
+    disk.resize(ENLARGED_DISK);
     cluster.start_node(1);
     cluster.wait_ready().await;
     let client = cluster.client().await;
@@ -295,17 +300,17 @@ async fn bad_input_disk_full_start() {
         client.put(&key, value.clone()).await.unwrap();
         acknowledged.note(key, value);
     }
-    // The same for a folder that holds data.
+    // Repeat the check with a directory that holds data.
     cluster.kill(1);
-    disk.fill_but(0);
+    disk.fill_leaving(0);
     assert_refused(&mut cluster).await;
-    disk.resize(2 * ROOM);
+    disk.resize(2 * ENLARGED_DISK);
     cluster.start_node(1);
     cluster.wait_ready().await;
     acknowledged.assert_present(&client).await;
 }
 
-/// A start that ends with exit code 3 and one line about the full disk.
+/// Starts the node, and asserts that it exits with code 3 and one line about the full disk.
 async fn assert_refused(cluster: &mut Cluster) {
     let before = cluster.output(1).len();
     cluster.start_node(1);
@@ -321,7 +326,7 @@ async fn assert_refused(cluster: &mut Cluster) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn bad_input_disk_nearly_full_refuses_writes_and_heals() {
+async fn bad_input_nearly_full_disk_refuses_writes_until_space_is_freed() {
     let mut cluster = Cluster::prepare(ClusterOptions {
         nodes: 1,
         ..with_environment(&[
@@ -329,7 +334,7 @@ async fn bad_input_disk_nearly_full_refuses_writes_and_heals() {
             ("STRATA_STORE_SPACE_CHECK_INTERVAL", "50ms"),
         ])
     });
-    let disk = SmallDisk::mount(&cluster.spec(1).dir, ROOM);
+    let disk = SmallDisk::mount(&cluster.spec(1).dir, ENLARGED_DISK);
     cluster.spec_mut(1).enter = disk.enter();
     cluster.start_node(1);
     cluster.wait_ready().await;
@@ -337,12 +342,12 @@ async fn bad_input_disk_nearly_full_refuses_writes_and_heals() {
     client.put(b"kept", "1").await.unwrap();
     client.put(b"gone", "1").await.unwrap();
     let (endpoints, timeout) = (cluster.endpoints_flag(), DEADLINE.as_secs());
-    let txn = |words: &str| {
-        let line = format!("--endpoints {endpoints} --timeout {timeout} txn {words}");
+    let txn = |args: &str| {
+        let line = format!("--endpoints {endpoints} --timeout {timeout} txn {args}");
         strata(&Vec::from_iter(line.split(' ')), b"")
     };
     txn("put gone 1").expect(0);
-    disk.fill_but(8 * MIB);
+    disk.fill_leaving(8 * MIB);
     eventually_sync("the node to see it", || {
         let output = cluster.output(1);
         let is_logged = output.contains("the disk is nearly full");
@@ -360,17 +365,18 @@ async fn bad_input_disk_nearly_full_refuses_writes_and_heals() {
         client.get(b"kept").await.unwrap().as_deref(),
         Some(&b"1"[..])
     );
-    client.delete(b"gone").await.expect("a delete goes on");
+    client.delete(b"gone").await.expect("deletes are accepted");
     assert_eq!(client.get(b"gone").await.unwrap(), None);
-    // A transactional deletion is a new version. Its refusal names the alternative.
+    // A transactional deletion writes a new version, so it is refused. The error names the
+    // alternative.
     let refused = txn("delete gone").expect(3).stderr;
     assert!(refused.contains("`strata txn delete-range`"), "{refused}");
     txn("delete-range g h").expect(0);
     txn("get gone").expect(1);
     cluster.wait_finding(1, "disk-full").await;
-    // Room heals it without a restart.
-    disk.resize(2 * ROOM);
-    eventually("a write is taken again", || async {
+    // With more space, the node recovers without a restart.
+    disk.resize(2 * ENLARGED_DISK);
+    eventually("a write to be accepted again", || async {
         client
             .put(b"late", "2")
             .await

@@ -1,15 +1,15 @@
-//! A store that is lost for good is left out: the others go on, and refuse it if it returns.
+//! Removes a permanently lost store: the other stores continue, and refuse it if it returns.
 
 use serde_json::{Value, json};
 use strata_tests::{Cluster, eventually_sync, strata};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn store_that_is_lost_is_left_out_and_refused_when_it_returns() {
+async fn forgotten_store_is_refused_when_it_returns() {
     let mut cluster = Cluster::start().await;
     let endpoints = cluster.endpoints_flag();
     let store = |word: &str, id: &str| {
-        let words = ["--endpoints", &endpoints, "store", word, id];
-        strata(&words, b"")
+        let args = ["--endpoints", &endpoints, "store", word, id];
+        strata(&args, b"")
     };
     assert!(store("forget", "9").expect(1).stderr.contains("store list"));
     assert!(
@@ -22,7 +22,7 @@ async fn store_that_is_lost_is_left_out_and_refused_when_it_returns() {
     client.put(b"before", "1").await.unwrap();
 
     cluster.kill(3);
-    eventually_sync("store 3 to be left out", || {
+    eventually_sync("store 3 to be removed", || {
         let finished = store("forget", "3");
         (finished.code == 0).then_some(()).ok_or(finished.stderr)
     })
@@ -53,12 +53,13 @@ async fn store_that_is_lost_is_left_out_and_refused_when_it_returns() {
         is_out.then_some(()).ok_or(finished.stderr)
     })
     .await;
-    // Store 3 takes the others for lost. It is asked, too, and does not count.
-    eventually_sync("a status without what store 3 says", || {
+    // Store 3 considers the other stores lost. `strata status` queries it too, but ignores its
+    // findings.
+    eventually_sync("a status that ignores store 3", || {
         let finished = strata(&["--endpoints", &endpoints, "status"], b"");
-        let words = "store 3 was removed, and its regions have one fewer replica";
-        let is_told = finished.code == 0 && finished.stdout.contains(words);
-        is_told.then_some(()).ok_or(finished.stdout)
+        let expected = "store 3 was removed, and its regions have one fewer replica";
+        let is_reported = finished.code == 0 && finished.stdout.contains(expected);
+        is_reported.then_some(()).ok_or(finished.stdout)
     })
     .await;
     let value = client.get(b"before").await.unwrap();

@@ -1,4 +1,4 @@
-//! Export and import: what was written is there again, byte for byte.
+//! Export and import round-trip the data byte for byte.
 
 use bytes::Bytes;
 use strata_client::{RawClient, Scan};
@@ -6,7 +6,7 @@ use strata_tests::{Cluster, strata};
 
 const TTL_SECONDS: u64 = 3600;
 
-/// Keys of every byte value and in every region, more than a page holds.
+/// Writes more than a page of keys, covering every byte value and every region.
 async fn fill(client: &RawClient) -> Vec<(Bytes, Bytes)> {
     let mut pairs: Vec<(Bytes, Bytes)> = (0..=255u8)
         .map(|byte| {
@@ -30,15 +30,15 @@ async fn fill(client: &RawClient) -> Vec<(Bytes, Bytes)> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_is_exported_is_imported_again() {
+async fn export_and_import_round_trip_in_every_format() {
     let cluster = Cluster::start_stable().await;
     let endpoints = cluster.endpoints_flag();
     let client = cluster.client().await;
     let pairs = fill(&client).await;
     let dir = tempfile::tempdir().unwrap();
-    let kv = |words: &[&str], input: &[u8]| {
-        let words = [&["--endpoints", &endpoints, "kv"], words].concat();
-        strata(&words, input).expect(0)
+    let kv = |args: &[&str], input: &[u8]| {
+        let args = [&["--endpoints", &endpoints, "kv"], args].concat();
+        strata(&args, input).expect(0)
     };
     for (name, more) in [
         ("rows.tsv", &[][..]),
@@ -61,13 +61,13 @@ async fn what_is_exported_is_imported_again() {
         assert!((1..=TTL_SECONDS).contains(&ttl), "{name}: {ttl} s are left");
         assert_eq!(client.ttl(b"row-0001").await.unwrap(), Some(0), "{name}");
     }
-    // To stdout, a part of all, and back in by stdin.
+    // Export a range to stdout, and import it again from stdin.
     let part = kv(&["export", "--start", "row-", "--end", "row-0010"], b"").stdout;
     assert_eq!(part.lines().count(), 10, "{part}");
     client.delete_range(b"row-", b"row-0010").await.unwrap();
     kv(&["import", "-"], part.as_bytes());
     assert_eq!(client.scan(Scan::default()).await.unwrap(), pairs);
-    // The later of two rows with one key counts.
+    // If two rows have the same key, the later row wins.
     let twice: String = (0..200)
         .map(|number| format!("twice\t{number}\n"))
         .collect();
@@ -79,32 +79,33 @@ async fn what_is_exported_is_imported_again() {
     cluster.assert_replicas_equal().await;
 }
 
-/// A pipe that has a name, as a shell makes it of `<(zcat rows.gz)`, and a folder that takes no note.
+/// Imports from a named pipe, like the one a shell creates for `<(zcat rows.gz)`, and from a
+/// directory where the progress file cannot be written.
 #[tokio::test(flavor = "multi_thread")]
-async fn rows_are_imported_where_nothing_can_be_noted() {
+async fn import_succeeds_when_progress_cannot_be_saved() {
     let cluster = Cluster::start_stable().await;
     let endpoints = cluster.endpoints_flag();
     let client = cluster.client().await;
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("rows.tsv");
     let file = path.to_str().unwrap();
-    let words = ["--endpoints", &endpoints, "kv", "import", file];
+    let args = ["--endpoints", &endpoints, "kv", "import", file];
 
     nix::unistd::mkfifo(&path, nix::sys::stat::Mode::S_IRWXU).unwrap();
     let writer = {
         let path = path.clone();
         std::thread::spawn(move || std::fs::write(path, "a\t1\n").unwrap())
     };
-    let finished = strata(&words, b"").expect(0);
+    let finished = strata(&args, b"").expect(0);
     assert_eq!(finished.stderr, "");
     writer.join().unwrap();
-    let resumed = strata(&[&words[..], &["--resume"]].concat(), b"").expect(2);
+    let resumed = strata(&[&args[..], &["--resume"]].concat(), b"").expect(2);
     assert!(resumed.stderr.contains("pipe"), "{resumed:?}");
 
     std::fs::remove_file(&path).unwrap();
     std::fs::write(&path, "b\t2\n").unwrap();
     std::fs::create_dir(format!("{file}.strata-import.tmp")).unwrap();
-    let finished = strata(&words, b"").expect(0);
+    let finished = strata(&args, b"").expect(0);
     assert!(
         finished.stderr.contains("cannot save the import progress"),
         "{finished:?}"
@@ -118,12 +119,12 @@ async fn rows_are_imported_where_nothing_can_be_noted() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn bad_input_spreadsheet_formulas_blank_rows_and_gzip() {
+async fn bad_input_import_and_export_handle_formulas_blank_rows_and_gzip() {
     let cluster = Cluster::start_stable().await;
     let endpoints = cluster.endpoints_flag();
-    let kv = |words: &[&str], input: &[u8]| {
+    let kv = |args: &[&str], input: &[u8]| {
         strata(
-            &[&["--endpoints", &endpoints, "--timeout", "60", "kv"], words].concat(),
+            &[&["--endpoints", &endpoints, "--timeout", "60", "kv"], args].concat(),
             input,
         )
     };

@@ -1,4 +1,4 @@
-//! Tests over real processes. Each starts a cluster of its own.
+//! Tests with real processes. Each test starts its own cluster.
 
 mod backup;
 mod bad_input;

@@ -1,9 +1,9 @@
-//! Completions and manual pages, made by the binary from its own definitions.
+//! Shell completions and manual pages, which the binary generates from its CLI definitions.
 
 use strata_tests::strata;
 
 #[test]
-fn completions_know_every_command() {
+fn completions_include_every_command() {
     for shell in ["bash", "zsh", "fish"] {
         let script = strata(&["completions", shell], b"").expect(0).stdout;
         for word in ["transfer-leader", "export", "raft-log", "--single-region"] {
@@ -18,9 +18,9 @@ fn completions_know_every_command() {
 }
 
 #[test]
-fn the_completion_script_is_one_that_bash_reads() {
+fn bash_loads_the_completion_script() {
     let script = strata(&["completions", "bash"], b"").expect(0).stdout;
-    // As a file: it is longer than a word of a command line may be.
+    // Pass the script as a file, because it exceeds the size limit of a command-line argument.
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(&file, format!("{script}\ncomplete -p strata\n")).unwrap();
     let mut bash = std::process::Command::new("bash");

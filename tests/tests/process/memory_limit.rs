@@ -1,10 +1,10 @@
-//! A node sizes itself from `server.memory-limit`.
+//! A node derives its cache and buffer sizes from `server.memory-limit`.
 
 use strata_tests::{Cluster, ClusterOptions, eventually_sync};
 
 use crate::tikv_client_raw::Up;
 
-/// A value of the line that a node logs about its sizes.
+/// Parses one value from the log line in which a node reports its memory sizes.
 fn logged(log: &str, name: &str) -> Result<u64, String> {
     let value = log
         .split_once(&format!(" {name}: "))
@@ -15,7 +15,7 @@ fn logged(log: &str, name: &str) -> Result<u64, String> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_logs_what_it_derives_and_keeps_what_is_set() {
+async fn node_logs_derived_sizes_and_keeps_explicit_settings() {
     let options = ClusterOptions {
         nodes: 1,
         ..ClusterOptions::default()
@@ -35,7 +35,7 @@ async fn a_node_logs_what_it_derives_and_keeps_what_is_set() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn up_divides_the_memory_among_its_nodes() {
+async fn strata_up_divides_the_memory_among_its_nodes() {
     let directory = tempfile::tempdir().unwrap();
     let up = Up::start_in(directory.path(), 6, &[]);
     let log = || std::fs::read_to_string(directory.path().join("node-1.log")).unwrap();

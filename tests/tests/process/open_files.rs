@@ -1,16 +1,16 @@
-//! Logs of more files than a new process may have open at first.
+//! A Raft log with more files than the initial soft limit on open files allows.
 
 use nix::sys::signal::Signal;
 use std::path::Path;
 use std::process::Command;
 use strata_tests::{Cluster, ClusterOptions, RAFT_ENGINE, WHOLE_LOGS, strata_binary};
 
-/// Soft limit of open files that systemd would give, in the measure of this test.
+/// A scaled-down version of the soft limit on open files that systemd sets.
 const SOFT_LIMIT: usize = 128;
-/// Writes, each of which fills a file of the log.
+/// Number of writes, each of which fills one log file.
 const WRITES: u32 = 400;
 
-/// A shell that lowers the soft limit and becomes the program behind it.
+/// Returns a wrapper command that lowers the soft limit and then executes its arguments.
 fn with_few_files() -> Vec<String> {
     let script = format!("ulimit -Sn {SOFT_LIMIT} && exec \"$@\"");
     ["sh", "-c", &script, "sh"].map(str::to_owned).into()
@@ -24,7 +24,7 @@ fn log_files(dir: &Path) -> usize {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn node_and_debug_open_a_log_of_more_files_than_the_soft_limit() {
+async fn node_and_debug_open_more_log_files_than_the_soft_limit() {
     let small_files = [
         (RAFT_ENGINE, "log"),
         ("STRATA_STORAGE_LOG_FILE_SIZE", "64KiB"),
@@ -49,9 +49,9 @@ async fn node_and_debug_open_a_log_of_more_files_than_the_soft_limit() {
     let files = log_files(&dir);
     assert!(files > 2 * SOFT_LIMIT, "the log has {files} files");
 
-    let words = with_few_files();
-    let looked = Command::new(&words[0])
-        .args(&words[1..])
+    let args = with_few_files();
+    let looked = Command::new(&args[0])
+        .args(&args[1..])
         .arg(strata_binary())
         .args(["debug", "raft-state", "--data-dir"])
         .arg(&dir)
@@ -59,7 +59,7 @@ async fn node_and_debug_open_a_log_of_more_files_than_the_soft_limit() {
         .unwrap();
     assert!(looked.status.success(), "{looked:?}");
 
-    cluster.spec_mut(1).enter = words;
+    cluster.spec_mut(1).enter = args;
     cluster.start_all();
     cluster.wait_ready().await;
     let last = format!("file-{}", WRITES - 1);

@@ -1,5 +1,5 @@
-//! Messages for operators: a node that must not start prints the reason in one line and ends with exit code
-//! 3; one that was stopped or killed starts again without a warning.
+//! Messages for operators. A node that must not start prints the reason in one line and exits with
+//! code 3. A node that was stopped or killed restarts without a warning.
 
 use nix::sys::signal::Signal;
 use std::collections::BTreeMap;
@@ -14,17 +14,17 @@ use strata_tests::{
     Acknowledged, Cluster, ClusterOptions, RAFT_ENGINE, ReservedPort, WHOLE_LOGS, strata,
 };
 
-/// Block of a write-ahead log of the kv engine.
+/// Block size of the data engine's write-ahead log.
 const BLOCK_BYTES: u64 = 32 << 10;
-/// Bytes of one value.
+/// Size of one value in bytes.
 const VALUE_BYTES: usize = 20_000;
-/// Values that [`one_node_with`] writes. Each repeats its number.
+/// Number of values that [`one_node_with`] writes. Each value consists of its own number, repeated.
 const VALUES: u8 = 10;
 
-/// The data engine writes a log of its own.
+/// Enables the data engine's own write-ahead log.
 const DATA_LOG: (&str, &str) = ("STRATA_STORAGE_DATA_LOG", "on");
 
-/// One node that holds some data and runs.
+/// Starts one node and writes some data.
 async fn one_node() -> (Cluster, Acknowledged) {
     one_node_with(&[]).await
 }
@@ -43,7 +43,7 @@ async fn one_node_with(settings: &[(&str, &str)]) -> (Cluster, Acknowledged) {
     .await;
     let client = cluster.client().await;
     let mut acknowledged = Acknowledged::default();
-    // More than two blocks.
+    // Write enough to fill more than two log blocks.
     for number in 0..VALUES {
         let key = bytes::Bytes::from(format!("key-{number}"));
         let value = bytes::Bytes::from(vec![number; VALUE_BYTES]);
@@ -53,7 +53,7 @@ async fn one_node_with(settings: &[(&str, &str)]) -> (Cluster, Acknowledged) {
     (cluster, acknowledged)
 }
 
-/// Starts node 1, waits for its end with exit code 3, and returns its one line.
+/// Starts node 1, asserts that it exits with code 3, and returns its single error line.
 async fn refusal(cluster: &mut Cluster) -> String {
     let log = cluster.spec(1).log.with_extension("refused");
     let _ = fs::remove_file(&log);
@@ -72,8 +72,8 @@ async fn refusal(cluster: &mut Cluster) -> String {
     errors[0].to_string()
 }
 
-/// The line holds all of these.
-fn assert_says(line: &str, parts: &[&str]) {
+/// Asserts that `line` contains all of `parts`.
+fn assert_contains(line: &str, parts: &[&str]) {
     for part in parts {
         assert!(line.contains(part), "{part:?} is missing in: {line}");
     }
@@ -83,48 +83,48 @@ fn dir(cluster: &Cluster) -> String {
     cluster.spec(1).dir.display().to_string()
 }
 
-/// The node starts again and holds everything.
-async fn assert_comes_back(cluster: &mut Cluster, acknowledged: &Acknowledged) {
+/// Restarts the node, and asserts that it has all acknowledged writes.
+async fn assert_recovers(cluster: &mut Cluster, acknowledged: &Acknowledged) {
     cluster.start_node(1);
     cluster.wait_ready().await;
     acknowledged.assert_present(&cluster.client().await).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn bad_input_foreign_cluster_folder_of_a_node() {
+async fn bad_input_node_refuses_the_data_dir_of_a_foreign_cluster() {
     let (mut cluster, acknowledged) = one_node().await;
     cluster.kill(1);
     let dir = dir(&cluster);
-    let usual = cluster.spec(1).words.clone();
+    let usual = cluster.spec(1).args.clone();
     let address = cluster.address(1);
 
     let other = ["--cluster-token", "another"].map(String::from);
-    cluster.spec_mut(1).words = [&usual[..], &other].concat();
+    cluster.spec_mut(1).args = [&usual[..], &other].concat();
     let line = refusal(&mut cluster).await;
-    assert_says(&line, &[&dir, "belongs to cluster", "token"]);
+    assert_contains(&line, &[&dir, "belongs to cluster", "token"]);
 
     let two = format!("1={address},2=127.0.0.1:9");
-    cluster.spec_mut(1).words = vec!["--initial-cluster".into(), two];
+    cluster.spec_mut(1).args = vec!["--initial-cluster".into(), two];
     let line = refusal(&mut cluster).await;
-    assert_says(&line, &[&dir, "initial stores [1], not [1, 2]"]);
+    assert_contains(&line, &[&dir, "initial stores [1], not [1, 2]"]);
 
-    // The folder of store 1 under another id.
+    // Start on the directory of store 1 with a different store id.
     cluster.spec_mut(1).id = 2;
-    cluster.spec_mut(1).words = vec!["--initial-cluster".into(), format!("2={address}")];
+    cluster.spec_mut(1).args = vec!["--initial-cluster".into(), format!("2={address}")];
     let line = refusal(&mut cluster).await;
-    assert_says(&line, &[&dir, "belongs to store 1, not to store 2"]);
+    assert_contains(&line, &[&dir, "belongs to store 1, not to store 2"]);
 
     cluster.spec_mut(1).id = 1;
-    cluster.spec_mut(1).words = usual;
-    assert_comes_back(&mut cluster, &acknowledged).await;
+    cluster.spec_mut(1).args = usual;
+    assert_recovers(&mut cluster, &acknowledged).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn bad_input_folder_that_a_node_cannot_use() {
+async fn bad_input_node_refuses_an_unusable_data_dir_or_port() {
     let (mut cluster, acknowledged) = one_node().await;
     let dir = dir(&cluster);
 
-    // In use: the same command once more, on a port of its own.
+    // The directory is in use: start the same node a second time, on another port.
     let pid = cluster.node(1).pid().to_string();
     let port = ReservedPort::any().unwrap().address();
     let members = format!("1={port}");
@@ -143,49 +143,50 @@ async fn bad_input_folder_that_a_node_cannot_use() {
         b"",
     )
     .expect(3);
-    assert_says(&second.stderr, &[&dir, "in use", &pid, "stop"]);
+    assert_contains(&second.stderr, &[&dir, "in use", &pid, "stop"]);
     acknowledged.assert_present(&cluster.client().await).await;
     cluster.kill(1);
 
-    // Of a newer format.
+    // The directory has a newer format.
     let format = cluster.spec(1).dir.join("FORMAT");
     let usual = fs::read(&format).unwrap();
     fs::write(&format, "strata 99\n").unwrap();
     let line = refusal(&mut cluster).await;
-    assert_says(&line, &[&dir, "format 99 is newer", "newer version"]);
+    assert_contains(&line, &[&dir, "format 99 is newer", "newer version"]);
     fs::write(&format, usual).unwrap();
 
-    // Read-only.
+    // The directory is read-only.
     let path = cluster.spec(1).dir.clone();
     fs::set_permissions(&path, Permissions::from_mode(0o555)).unwrap();
     let line = refusal(&mut cluster).await;
     fs::set_permissions(&path, Permissions::from_mode(0o755)).unwrap();
-    assert_says(&line, &[&dir, "read-only"]);
+    assert_contains(&line, &[&dir, "read-only"]);
 
-    // The port is taken, by something that is no node.
+    // The port is taken by a process that is not a node.
     let address = cluster.address(1);
     let taken = TcpListener::bind(&address).unwrap();
     let line = refusal(&mut cluster).await;
-    assert_says(&line, &[&address, "in use by another process"]);
+    assert_contains(&line, &[&address, "in use by another process"]);
     let (_, port) = address.rsplit_once(':').unwrap();
     let data = tempfile::tempdir().unwrap();
     let made = data.path().join("up");
     let data = made.to_str().unwrap();
-    let words = ["up", "--nodes", "1", "--port", port, "--data-dir", data];
-    let up = strata(&words, b"").expect(3);
-    assert_says(&up.stderr, &[&address, "in use by another process"]);
-    assert!(!made.exists(), "a refused `up` left its folder behind");
+    let args = ["up", "--nodes", "1", "--port", port, "--data-dir", data];
+    let up = strata(&args, b"").expect(3);
+    assert_contains(&up.stderr, &[&address, "in use by another process"]);
+    assert!(!made.exists(), "a refused `up` created its directory");
     drop(taken);
 
-    assert_comes_back(&mut cluster, &acknowledged).await;
+    assert_recovers(&mut cluster, &acknowledged).await;
 }
 
-/// The newest log in an engine's folder.
+/// Returns the newest log file in an engine's directory.
 fn wal(dir: &Path) -> PathBuf {
     paths(dir, "log").into_iter().max().expect("a log")
 }
 
-/// The files of a folder whose names end so. A running node may have removed one by now.
+/// Returns the files in a directory that have this extension. A running node may remove a file at
+/// any time.
 fn paths(dir: &Path, extension: &str) -> Vec<PathBuf> {
     let files = fs::read_dir(dir).unwrap().map(|of| of.unwrap().path());
     files
@@ -203,16 +204,16 @@ fn flip(path: &Path, offset: u64) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn bad_input_flipped_bit_raft_wal_of_a_node() {
+async fn bad_input_flipped_bit_in_raft_wal_prevents_node_start() {
     for raft_engine in ["rocksdb", "log"] {
         let (mut cluster, acknowledged) = one_node_with(&[(RAFT_ENGINE, raft_engine)]).await;
         cluster.kill(1);
         let wal = wal(&cluster.spec(1).raft_dir());
-        // At the beginning of the file, and in a record that others follow.
+        // Corrupt the start of the file, and then a record in the middle.
         for offset in [8, 5 * VALUE_BYTES as u64] {
             flip(&wal, offset);
             let line = refusal(&mut cluster).await;
-            assert_says(
+            assert_contains(
                 &line,
                 &["raft engine", &wal.display().to_string(), "at offset "],
             );
@@ -225,52 +226,54 @@ async fn bad_input_flipped_bit_raft_wal_of_a_node() {
             );
             flip(&wal, offset);
         }
-        assert_comes_back(&mut cluster, &acknowledged).await;
+        assert_recovers(&mut cluster, &acknowledged).await;
     }
 }
 
-/// The synced marker shows that records are missing; without a marker the data engine may show it.
+/// The synced marker reveals that records are missing. Without the marker, the data engine's
+/// applied index can reveal the loss.
 #[tokio::test(flavor = "multi_thread")]
-async fn bad_input_cut_raft_wal_of_a_node() {
+async fn bad_input_cut_off_raft_wal_prevents_node_start() {
     for raft_engine in ["rocksdb", "log"] {
         let settings = [DATA_LOG, (RAFT_ENGINE, raft_engine)];
         let (mut cluster, acknowledged) = one_node_with(&settings).await;
         cluster.kill(1);
         let dir = cluster.spec(1).raft_dir();
         let (wal, whole) = (wal(&dir), files_of(&dir));
-        // Later records may be unsynced, and a node may lose those.
+        // Find the last acknowledged value. Later records may be unsynced, and a node is allowed to
+        // lose those.
         let last_value = [VALUES - 1; 64];
         let mut windows = whole[&wal].windows(last_value.len());
         let found = windows.rposition(|bytes| bytes == last_value).unwrap();
-        // The end of the last acknowledged record, and many records.
+        // First cut off the end of the last acknowledged record, and then many records.
         for length in [(found + last_value.len() - 1) as u64, BLOCK_BYTES] {
             let file = OpenOptions::new().write(true).open(&wal).unwrap();
             file.set_len(length).unwrap();
             let line = refusal(&mut cluster).await;
             let name = wal.display().to_string();
-            assert_says(&line, &["raft engine", &name, " at offset "]);
+            assert_contains(&line, &["raft engine", &name, " at offset "]);
         }
         let marker = wal.with_file_name("synced");
         fs::remove_file(&marker).unwrap();
         let line = refusal(&mut cluster).await;
-        assert_says(&line, &["region ", "start check failed", "applied index"]);
+        assert_contains(&line, &["region ", "start check failed", "applied index"]);
 
         fs::remove_dir_all(&dir).unwrap();
         fs::create_dir(&dir).unwrap();
         for (path, bytes) in &whole {
             fs::write(path, bytes).unwrap();
         }
-        let says = &whole[&marker];
-        fs::write(&marker, &says[..says.len() / 2]).unwrap();
+        let marker_bytes = &whole[&marker];
+        fs::write(&marker, &marker_bytes[..marker_bytes.len() / 2]).unwrap();
         let line = refusal(&mut cluster).await;
         let name = marker.display().to_string();
-        assert_says(&line, &[&name, "remove it to start without this check"]);
+        assert_contains(&line, &[&name, "remove it to start without this check"]);
         fs::remove_file(&marker).unwrap();
-        assert_comes_back(&mut cluster, &acknowledged).await;
+        assert_recovers(&mut cluster, &acknowledged).await;
     }
 }
 
-/// Every file of a folder that no node uses, with its bytes.
+/// Returns every file in a directory with its content. No node may be using the directory.
 fn files_of(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     let files = fs::read_dir(dir).unwrap().map(|of| of.unwrap().path());
     files
@@ -279,21 +282,21 @@ fn files_of(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn bad_input_flipped_bit_kv_wal_of_a_node() {
+async fn bad_input_node_recovers_from_a_flipped_bit_in_kv_wal() {
     let (mut cluster, acknowledged) = one_node_with(&[DATA_LOG]).await;
     cluster.kill(1);
     let wal = wal(&cluster.spec(1).dir.join("kv"));
     let length = wal.metadata().unwrap().len();
     assert!(length > BLOCK_BYTES, "{length} bytes are too few");
     flip(&wal, length / 2);
-    // What lies behind the damage is replayed from the raft log.
-    assert_comes_back(&mut cluster, &acknowledged).await;
+    // The writes after the corrupt record are replayed from the Raft log.
+    assert_recovers(&mut cluster, &acknowledged).await;
 }
 
-/// The same where data were flushed before: no column family may have tables that are newer than the
-/// damage, or RocksDB refuses to open.
+/// Corrupts the data log after earlier flushes. No column family may have tables that are newer
+/// than the corrupt record, or RocksDB would refuse to open.
 #[tokio::test(flavor = "multi_thread")]
-async fn bad_input_flipped_bit_kv_wal_of_a_node_that_has_tables() {
+async fn bad_input_node_with_tables_recovers_from_a_flipped_bit_in_kv_wal() {
     let buffer = ("STRATA_STORAGE_WRITE_BUFFER_SIZE", "128KiB");
     let (mut cluster, mut acknowledged) = one_node_with(&[DATA_LOG, buffer]).await;
     let client = cluster.client().await;
@@ -306,7 +309,7 @@ async fn bad_input_flipped_bit_kv_wal_of_a_node_that_has_tables() {
                 break;
             }
             // A flush started a new log just before the kill.
-            assert_comes_back(&mut cluster, &acknowledged).await;
+            assert_recovers(&mut cluster, &acknowledged).await;
         }
         let key = bytes::Bytes::from(format!("more-{number}"));
         let value = bytes::Bytes::from(vec![number as u8; VALUE_BYTES]);
@@ -314,11 +317,11 @@ async fn bad_input_flipped_bit_kv_wal_of_a_node_that_has_tables() {
         acknowledged.note(key, value);
     }
     flip(&wal(&dir), BLOCK_BYTES / 2);
-    assert_comes_back(&mut cluster, &acknowledged).await;
+    assert_recovers(&mut cluster, &acknowledged).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn bad_input_flipped_bit_state_record_of_a_node() {
+async fn bad_input_flipped_bit_in_state_record_prevents_node_start() {
     let (mut cluster, acknowledged) = one_node().await;
     let client = cluster.client().await;
     let region_id = cluster.region_of(&client, b"key-0").await.region.id;
@@ -330,13 +333,13 @@ async fn bad_input_flipped_bit_state_record_of_a_node() {
         flip_record(&cluster.spec(1).dir, &key);
         let line = refusal(&mut cluster).await;
         let digits: String = key.iter().map(|byte| format!("{byte:02x}")).collect();
-        assert_says(&line, &[name, &digits, "is corrupt"]);
+        assert_contains(&line, &[name, &digits, "is corrupt"]);
         flip_record(&cluster.spec(1).dir, &key);
     }
-    assert_comes_back(&mut cluster, &acknowledged).await;
+    assert_recovers(&mut cluster, &acknowledged).await;
 }
 
-/// Flips a bit of a record of the kv engine, of a node that is down.
+/// Flips a bit in a record of a stopped node's data engine.
 fn flip_record(dir: &Path, key: &[u8]) {
     let options = EngineOptions::default();
     let dir = DataDir::open(dir, &options, &ExpectedIdentity::default()).unwrap();
@@ -348,16 +351,17 @@ fn flip_record(dir: &Path, key: &[u8]) {
     kv.write(&batch, Durability::Synced).unwrap();
 }
 
-/// When a cluster is dropped, the harness looks for panics in the output of all nodes.
+/// The harness checks the output of all nodes for panics when the cluster is dropped.
 #[tokio::test(flavor = "multi_thread")]
-async fn nodes_stop_on_signals_and_come_back_without_a_word_of_panic() {
+async fn nodes_stop_on_signals_and_restart_without_errors() {
     let mut cluster = Cluster::start().await;
     let load = strata_tests::Load::start(&cluster.endpoints(), Default::default()).await;
-    // As for a daemon that is to read its settings again.
+    // SIGHUP, which operators often send to make a daemon reload its settings, must not stop the
+    // node.
     let pid = nix::unistd::Pid::from_raw(cluster.node(3).pid() as i32);
     nix::sys::signal::kill(pid, Signal::SIGHUP).unwrap();
     load.wait_for(100).await;
-    assert!(cluster.node(3).ended().is_none(), "a hang-up ended it");
+    assert!(cluster.node(3).ended().is_none(), "SIGHUP stopped the node");
     for (id, signal) in [(1, Signal::SIGTERM), (2, Signal::SIGINT)] {
         load.wait_for(100).await;
         cluster.stop(id, signal).await;
@@ -380,13 +384,13 @@ async fn nodes_stop_on_signals_and_come_back_without_a_word_of_panic() {
     }
 }
 
-/// A wrong command line is exit code 2, also for a node, and touches nothing.
+/// Like other commands, `strata node` exits with code 2 on invalid arguments, and creates no files.
 #[tokio::test(flavor = "multi_thread")]
-async fn nodes_refuse_a_wrong_command_line_with_code_two() {
+async fn node_exits_with_code_2_on_invalid_arguments() {
     let data = tempfile::tempdir().unwrap();
     let dir = data.path().join("node-1");
     let base = ["node", "--addr", "127.0.0.1:9", "--data-dir"];
-    for (words, part) in [
+    for (args, part) in [
         (&["--id", "1"][..], "--initial-cluster"),
         (
             &["--id", "2", "--initial-cluster", "1=a:1"],
@@ -395,9 +399,9 @@ async fn nodes_refuse_a_wrong_command_line_with_code_two() {
         (&["--id", "0", "--initial-cluster", "1=a:1"], "--id"),
         (&["--id", "1", "--initial-cluster", "1=a"], "HOST:PORT"),
     ] {
-        let words = [&base[..], &[dir.to_str().unwrap()], words].concat();
-        let ended = strata(&words, b"").expect(2);
-        assert_says(&ended.stderr, &[part]);
+        let args = [&base[..], &[dir.to_str().unwrap()], args].concat();
+        let ended = strata(&args, b"").expect(2);
+        assert_contains(&ended.stderr, &[part]);
     }
-    assert!(!dir.exists(), "the folder was touched");
+    assert!(!dir.exists(), "the directory was created");
 }

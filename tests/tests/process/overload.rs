@@ -1,4 +1,5 @@
-//! Overload, driven by events: what is refused, and what is not. `tests/latency` has the time limits.
+//! Tests which writes are refused under overload, without depending on timing. `tests/latency`
+//! checks the time limits.
 
 use bytes::Bytes;
 use std::collections::BTreeSet;
@@ -12,9 +13,9 @@ use strata_tests::{
 };
 use tokio::task::JoinSet;
 
-/// Writes that a region accepts however slow it is.
+/// Number of pending writes that a region accepts however slow it is.
 const ALWAYS_ACCEPTED: u64 = 512;
-/// Fewer than that, so none of them may be refused.
+/// Fewer clients than `ALWAYS_ACCEPTED`, so none of their writes may be refused.
 const CLOSED_CLIENTS: usize = 255;
 
 async fn assert_acknowledged(puts: &DirectPuts, numbers: Range<u64>) {
@@ -69,7 +70,7 @@ async fn assert_excess_is_refused(connections: usize) {
         }
     }
     assert!(acknowledged.len() as u64 >= served + ALWAYS_ACCEPTED);
-    // Every acknowledged write is stored, and no refused one.
+    // Every acknowledged write is stored, and no refused write is.
     let stored = cluster.client().await.scan(Scan::default()).await.unwrap();
     let number = |key: &Bytes| u64::from_be_bytes(*key.last_chunk().unwrap());
     assert!(stored.iter().map(|(key, _)| number(key)).eq(acknowledged));
@@ -84,11 +85,11 @@ async fn overload_excess_is_refused_without_waiting_for_the_disk() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn overload_five_thousand_connections_are_served_and_their_excess_is_refused() {
+async fn overload_5000_connections_are_served_and_excess_load_is_refused() {
     assert_excess_is_refused(clients_that_fit()).await;
 }
 
-/// The table of retries in `docs/clients.md` warns of this.
+/// The table of retries in `docs/clients.md` warns about this behaviour.
 #[tokio::test(flavor = "multi_thread")]
 async fn overload_published_rust_client_returns_busy_without_a_retry() {
     let directory = tempfile::tempdir().unwrap();
@@ -109,7 +110,8 @@ async fn overload_published_rust_client_returns_busy_without_a_retry() {
     std::fs::write(&stall, "").unwrap();
     let (mut load, mut deletes) = (JoinSet::new(), JoinSet::new());
     load.extend((8..8 + 2 * ALWAYS_ACCEPTED).map(|number| puts.put(number)));
-    // Deletes, so that the node counts them separately. Those that it accepts wait for the disk.
+    // Use deletes, so that the node's metrics count them separately from the puts. Accepted deletes
+    // wait for the disk.
     let first = eventually_sync("a response while the disk is stalled", || {
         let client = client.clone();
         deletes.spawn(async move { client.delete(b"overload".to_vec()).await });
@@ -128,12 +130,12 @@ async fn overload_published_rust_client_returns_busy_without_a_retry() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn overload_largest_values_fail_no_small_write() {
+async fn overload_largest_values_do_not_make_small_writes_fail() {
     let options = ClusterOptions::default().with("STRATA_STORE_MAX_WRITE_WAIT", "1m");
     let mut cluster = Cluster::start_with(options.stable()).await;
     let small = direct_puts(&cluster, b"large", 8, DEADLINE).await;
     let mut large = direct_puts(&cluster, b"large-one", 1, DEADLINE).await;
-    // Leaves space for the entry around it.
+    // Leave space for the entry's overhead.
     large.value = vec![b'L'; (8 << 20) - 1024].into();
     assert_acknowledged(&small, 0..1000).await;
     // A follower that lags may not know the current term yet.

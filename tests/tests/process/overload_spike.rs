@@ -1,5 +1,6 @@
-//! Disks that stall for a moment, again and again, under many clients. The published client returns an error
-//! for each write that is refused as busy, so none may be refused: writes wait until the disks go on.
+//! Disks stall briefly and repeatedly under many clients. The published client returns an error for
+//! each write that is refused as busy, so no write may be refused: writes must wait until the disks
+//! recover.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -8,14 +9,14 @@ use strata_tests::{Cluster, ClusterOptions, SyncShim, eventually_sync};
 use tikv_client::{Config, RawClient};
 
 const CLIENTS: usize = 1500;
-/// Shortest duration of a stall.
-const STALLS: Duration = Duration::from_millis(800);
-const TURNS: usize = 4;
+/// Minimum duration of a stall.
+const STALL_DURATION: Duration = Duration::from_millis(800);
+const ROUNDS: usize = 4;
 /// Deadline of a write, long enough for a slow machine.
-const PATIENCE: Duration = Duration::from_secs(60);
+const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[tokio::test(flavor = "multi_thread")]
-async fn overload_spike_is_worked_off_without_an_error() {
+async fn overload_from_brief_disk_stalls_causes_no_errors() {
     let dir = tempfile::tempdir().unwrap();
     let stall = dir.path().join("stall");
     let mut environment = SyncShim::build().stalling_environment(&stall);
@@ -28,7 +29,7 @@ async fn overload_spike_is_worked_off_without_an_error() {
         .stable(),
     )
     .await;
-    let config = Config::default().with_timeout(PATIENCE);
+    let config = Config::default().with_timeout(WRITE_TIMEOUT);
     let client = RawClient::new_with_config(cluster.endpoints(), config);
     let client = client.await.unwrap();
     let (stop, done) = (Arc::<AtomicBool>::default(), Arc::<AtomicU64>::default());
@@ -47,10 +48,10 @@ async fn overload_spike_is_worked_off_without_an_error() {
             })
         })
         .collect();
-    for _ in 0..TURNS {
-        // From the beginning, when the region's speed is not known yet.
+    for _ in 0..ROUNDS {
+        // The first stall begins immediately, before the region's throughput is known.
         std::fs::write(&stall, "").unwrap();
-        tokio::time::sleep(STALLS).await;
+        tokio::time::sleep(STALL_DURATION).await;
         std::fs::remove_file(&stall).unwrap();
         let count = || done.load(Ordering::Relaxed);
         let goal = count() + 2 * CLIENTS as u64;
@@ -65,5 +66,5 @@ async fn overload_spike_is_worked_off_without_an_error() {
         slowest = slowest.max(put.await.unwrap());
     }
     println!("{done:?} puts, none refused, the slowest took {slowest:?}");
-    assert!(slowest >= STALLS / 2, "the disks did not stand still");
+    assert!(slowest >= STALL_DURATION / 2, "the disks did not stall");
 }

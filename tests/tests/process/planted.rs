@@ -1,4 +1,4 @@
-//! Planted faults: each of the checkers that process tests end in can fail.
+//! Planted faults, which prove that each final check of the process tests can fail.
 
 use nix::sys::signal::Signal;
 use std::panic::AssertUnwindSafe;
@@ -11,12 +11,13 @@ use strata_storage::{
     Cf, DataDir, Durability, Engine, EngineOptions, ExpectedIdentity, ReadView, WriteBatch, keys,
 };
 use strata_tests::{
-    Cluster, ClusterOptions, Load, LoadOptions, Recorded, SyncRecord, cut_to_synced, eventually,
-    eventually_sync, strata,
+    Cluster, ClusterOptions, Load, LoadOptions, Recorded, SyncRecord, eventually, eventually_sync,
+    strata, truncate_to_synced,
 };
 
-/// The violation in a run, if any. There must be none before a fault is planted, or the test proves nothing.
-fn judge_registers(recorded: &Recorded) -> Result<(), String> {
+/// Returns the linearizability violation in a run, if any. There must be none before a fault is
+/// planted, or the test proves nothing.
+fn check_registers(recorded: &Recorded) -> Result<(), String> {
     std::panic::catch_unwind(AssertUnwindSafe(|| recorded.assert_linearizable())).map_err(|cause| {
         let text = cause.downcast_ref::<String>();
         text.cloned().unwrap_or_default()
@@ -34,20 +35,20 @@ async fn small_run(cluster: &Cluster) -> Recorded {
     let client = cluster.client().await;
     recorded.acknowledged.assert_present(&client).await;
     recorded.read_registers(&client).await;
-    assert_eq!(judge_registers(&recorded), Ok(()));
+    assert_eq!(check_registers(&recorded), Ok(()));
     recorded
 }
 
-/// A history in which one read, long after, saw a value that was overwritten.
+/// Adds a read to the history that returns a value which was overwritten long before.
 #[tokio::test(flavor = "multi_thread")]
-async fn planted_fault_process_harness_stale_read_is_found() {
+async fn planted_fault_process_harness_detects_a_stale_read() {
     let cluster = Cluster::start().await;
     let mut recorded = small_run(&cluster).await;
     let history = &mut recorded.history;
     let registers = history.by_key().into_iter();
     let (key, oldest) = registers
         .filter_map(|(key, operations)| {
-            // Values are written once each, and the last operation is the read at the end.
+            // Each value is written once, and the last operation is the final read.
             let puts: Vec<_> = operations
                 .iter()
                 .filter(|of| of.returned.is_some())
@@ -62,13 +63,13 @@ async fn planted_fault_process_harness_stale_read_is_found() {
         .expect("a register that was written several times");
     let stale = history.invoke(0, key, Action::Get, 0);
     history.complete(stale, Outcome::Value(Some(oldest)), 0);
-    let verdict = judge_registers(&recorded).unwrap_err();
+    let verdict = check_registers(&recorded).unwrap_err();
     assert!(verdict.contains("not linearizable"), "{verdict}");
 }
 
-/// Acknowledged data are removed from every replica without the harness's knowledge.
+/// Acknowledged data is removed from every replica without the harness's knowledge.
 #[tokio::test(flavor = "multi_thread")]
-async fn planted_fault_process_harness_removed_write_is_found() {
+async fn planted_fault_process_harness_detects_a_lost_write() {
     let cluster = Cluster::start().await;
     let recorded = small_run(&cluster).await;
     let client = cluster.client().await;
@@ -85,19 +86,19 @@ async fn planted_fault_process_harness_removed_write_is_found() {
     );
 }
 
-/// One key is dropped from the data of one replica while all nodes are down; clients that
-/// read from leaders may never notice.
+/// One key is deleted from one follower's data while all nodes are down. Clients that read from
+/// leaders may never notice.
 #[tokio::test(flavor = "multi_thread")]
-async fn planted_fault_process_harness_diverged_replica_is_found() {
+async fn planted_fault_process_harness_detects_a_diverged_replica() {
     let mut cluster = Cluster::start().await;
     let recorded = small_run(&cluster).await;
     let victim = recorded.acknowledged.first().expect("a write").clone();
     let client = cluster.client().await;
     let info = cluster.region_of(&client, &victim).await;
-    let leader = info.leader.expect("a leader was waited for").store_id;
+    let leader = info.leader.expect("region_of waits for a leader").store_id;
     let follower = cluster.ids().into_iter().find(|id| *id != leader);
     let follower = follower.expect("there are three nodes");
-    // The run was good, and all is applied everywhere: nothing will be replayed.
+    // Wait until every replica has applied everything, so that no replay restores the key.
     let before = cluster.assert_replicas_equal().await;
     for id in cluster.ids() {
         cluster.stop(id, Signal::SIGTERM).await;
@@ -117,12 +118,12 @@ async fn planted_fault_process_harness_diverged_replica_is_found() {
             .ok_or(difference)
     })
     .await;
-    // `strata check` finds it too, although its own clients saw no fault.
+    // `strata check` also finds the difference, although its own clients see no violation.
     let endpoints = cluster.endpoints().join(",");
-    let words = ["check", "--seconds", "2", "--endpoints", &endpoints];
-    // A run in which a replica responds too late does not compare it.
+    let args = ["check", "--seconds", "2", "--endpoints", &endpoints];
+    // Retry, because a run does not compare a replica that responds too late.
     let checked = eventually_sync("`strata check` to report it", || {
-        let checked = strata(&words, b"");
+        let checked = strata(&args, b"");
         match checked.stdout.contains(&place) {
             true => Ok(checked),
             false => Err(checked),
@@ -136,7 +137,7 @@ async fn planted_fault_process_harness_diverged_replica_is_found() {
     assert_eq!(cluster.assert_replicas_equal().await, before);
 }
 
-/// Takes a raw key out of the data of a node that is down.
+/// Deletes a raw key from the data engine of a stopped node.
 fn drop_key(dir: &Path, key: &[u8]) {
     let options = EngineOptions::default();
     let dir = DataDir::open(dir, &options, &ExpectedIdentity::default()).unwrap();
@@ -148,10 +149,10 @@ fn drop_key(dir: &Path, key: &[u8]) {
     kv.write(&batch, Durability::Synced).unwrap();
 }
 
-/// A disk that loses synced data in a power cut. Either the nodes refuse to start, or acknowledged writes are
-/// missing: the harness must notice.
+/// Simulates a disk that loses synced data in a power cut. Either the nodes refuse to start, or the
+/// harness must notice that acknowledged writes are missing.
 #[tokio::test(flavor = "multi_thread")]
-async fn planted_fault_process_harness_lying_disk_is_found() {
+async fn planted_fault_process_harness_detects_loss_of_synced_data() {
     let mut cluster = Cluster::start_with(ClusterOptions {
         record_syncs: true,
         ..ClusterOptions::default()
@@ -165,8 +166,8 @@ async fn planted_fault_process_harness_lying_disk_is_found() {
     let recorded = small_run(&cluster).await;
     cluster.kill_all();
     for (id, syncs) in cluster.ids().into_iter().zip(early) {
-        // Later syncs are ignored.
-        cut_to_synced(&cluster.spec(id).dir, &syncs).unwrap();
+        // Use only the early sync records, so that data synced later is lost.
+        truncate_to_synced(&cluster.spec(id).dir, &syncs).unwrap();
     }
     cluster.start_all();
     let is_refused = |id| cluster.output(id).contains("\nerror: ");
@@ -185,5 +186,8 @@ async fn planted_fault_process_harness_lying_disk_is_found() {
             .await
             .map(|missing| !missing.is_empty())
     });
-    assert!(is_noticed.await, "the checks missed a disk that lied");
+    assert!(
+        is_noticed.await,
+        "the checks missed the loss of synced data"
+    );
 }

@@ -1,11 +1,12 @@
-//! Five nodes: the cluster serves with two down, stops with three down, and recovers.
+//! A five-node cluster serves with two nodes down, stops serving with three down, and then
+//! recovers.
 
 use std::time::Duration;
 use strata_client::{Error, Options};
 use strata_tests::{Cluster, ClusterOptions, Load, LoadOptions};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn five_nodes_two_down_writes_go_on_three_down_none_is_acknowledged() {
+async fn five_nodes_accept_writes_with_two_down_but_not_with_three() {
     let mut cluster = Cluster::start_with(ClusterOptions {
         nodes: 5,
         replicas: Some(5),
@@ -23,7 +24,7 @@ async fn five_nodes_two_down_writes_go_on_three_down_none_is_acknowledged() {
         ..Options::default()
     };
     let client = cluster.client_with(options).await;
-    // All puts of the load that were under way have ended by the end of this one.
+    // By the time this put fails, all of the load's in-flight puts have finished.
     let error = client.put(b"a-minority", "1").await.unwrap_err();
     assert!(
         error.is_retryable() || matches!(error, Error::Unknown { .. }),
@@ -48,7 +49,8 @@ async fn five_nodes_two_down_writes_go_on_three_down_none_is_acknowledged() {
     recorded.assert_all(&cluster).await;
 }
 
-/// A key in several of the bootstrap regions; the scheduler cannot be asked without a quorum.
+/// Returns keys in several of the bootstrap regions. They are hard-coded, because the scheduler is
+/// unavailable without a quorum.
 fn regions() -> Vec<bytes::Bytes> {
     [
         &b"a"[..],

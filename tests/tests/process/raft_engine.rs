@@ -1,5 +1,5 @@
-//! The two kinds of raft engine: a cluster that changes from one to the other, and a change that is
-//! killed.
+//! Converts between the two Raft engines: node by node in a running cluster, and with the
+//! conversion killed partway.
 
 use nix::sys::signal::Signal;
 use std::ops::ControlFlow;
@@ -12,12 +12,13 @@ use strata_tests::{
     strata_binary,
 };
 
-fn convert_words<'a>(dir: &'a Path, to: &'a str) -> [&'a str; 6] {
-    let dir = dir.to_str().expect("a folder in UTF-8");
+fn convert_args<'a>(dir: &'a Path, to: &'a str) -> [&'a str; 6] {
+    let dir = dir.to_str().expect("a UTF-8 path");
     ["debug", "convert", "--raft-engine", to, "--data-dir", dir]
 }
 
-/// The raft engine of a stopped node, as `strata debug` reads it: its kind and the records of all regions.
+/// Reads a stopped node's Raft engine as `strata debug` does, and returns its kind and the records
+/// of all regions.
 fn seen(dir: &Path) -> (String, Vec<u8>) {
     let reader = DataDirReader::open(dir, &EngineOptions::default()).unwrap();
     let ((start, end), mut held) = (keys::all_region_raft_range(), Vec::new());
@@ -40,7 +41,7 @@ fn seen(dir: &Path) -> (String, Vec<u8>) {
     (reader.raft_engine().to_string(), held)
 }
 
-/// `GET /status` and `strata debug store` name the same engine.
+/// Returns the Raft engine that a node reports in `GET /status`.
 fn engine_of(cluster: &Cluster, id: u64) -> String {
     let page = cluster.page(id, "/status").unwrap();
     let status: serde_json::Value = serde_json::from_str(&page.body).unwrap();
@@ -60,14 +61,14 @@ async fn raft_engine_is_changed_node_by_node_under_load() {
         assert_eq!(engine_of(&cluster, id), before);
         cluster.stop(id, Signal::SIGTERM).await;
         let dir = cluster.spec(id).dir.clone();
-        let output = strata(&convert_words(&dir, after), b"").expect(0).stdout;
+        let output = strata(&convert_args(&dir, after), b"").expect(0).stdout;
         assert_eq!(output, format!("the raft engine is now {after}\n"));
-        let output = strata(&convert_words(&dir, after), b"").expect(0).stdout;
+        let output = strata(&convert_args(&dir, after), b"").expect(0).stdout;
         assert_eq!(output, format!("the raft engine is already {after}\n"));
         cluster.start_node(id);
         cluster.wait_ready().await;
         assert_eq!(engine_of(&cluster, id), after);
-        let refused = strata(&convert_words(&dir, before), b"").expect(3);
+        let refused = strata(&convert_args(&dir, before), b"").expect(3);
         assert!(refused.stderr.contains("in use"), "{}", refused.stderr);
     }
     load.wait_for(200).await;
@@ -76,7 +77,7 @@ async fn raft_engine_is_changed_node_by_node_under_load() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn raft_engine_change_that_is_killed_leaves_one_of_both_whole() {
+async fn killed_raft_engine_conversion_leaves_one_engine_intact() {
     let settings = WHOLE_LOGS.into_iter().chain([(RAFT_ENGINE, "rocksdb")]);
     let mut cluster = Cluster::start_with(ClusterOptions {
         nodes: 1,
@@ -99,11 +100,11 @@ async fn raft_engine_change_that_is_killed_leaves_one_of_both_whole() {
     let (engine, held) = seen(&dir);
     assert!(engine == "rocksdb" && held.len() > 200 * (50 << 10));
     for (from, to) in [("rocksdb", "log"), ("log", "rocksdb")] {
-        // Killed before each of its syncs in turn, until it has none left.
+        // Kill the conversion before each of its syncs in turn, until it completes.
         for sync in 1.. {
             assert!(sync < 200, "the change to {to} does not end");
             let status = Command::new(strata_binary())
-                .args(convert_words(&dir, to))
+                .args(convert_args(&dir, to))
                 .envs(SyncShim::build().with("STRATA_SYNC_KILL_AT", sync))
                 .stdout(Stdio::null())
                 .status()
@@ -115,8 +116,9 @@ async fn raft_engine_change_that_is_killed_leaves_one_of_both_whole() {
                 break;
             }
             assert_eq!(status.signal(), Some(Signal::SIGKILL as i32));
-            // This also finishes the recovery, whose remains would add a sync to each later round.
-            strata(&convert_words(&dir, from), b"").expect(0);
+            // Converting back also finishes the recovery. Otherwise the leftovers would add a sync
+            // to each later round.
+            strata(&convert_args(&dir, from), b"").expect(0);
         }
     }
     cluster.start_node(1);

@@ -78,12 +78,13 @@ async fn stalled_disk_reads_block_neither_writes_nor_other_reads() {
     client.put(&key(30), "new").await.unwrap();
     assert_eq!(client.get(&key(30)).await.unwrap().unwrap(), "new");
 
-    // Compare-and-swaps that gather behind the disk have their keys read in parallel.
+    // Compare-and-swaps that queue up during the stall have their keys read in parallel.
     let swaps = (40..100).map(|n| (n, client.clone()));
     let proposed = || cluster.metric(1, "strata_store_proposed_commands");
     let before = proposed();
     for (n, client) in swaps {
-        // Its outcome may be unknown after the stall; the disk read is what counts.
+        // Ignore the swap's outcome, which may be unknown after the stall. Only its disk read
+        // matters.
         tokio::spawn(async move { client.compare_and_swap(&key(n), None, "new").await });
     }
     eventually_sync("the swaps to be proposed", || {
@@ -128,7 +129,7 @@ pub(super) fn table_bytes(data_directory: &Path) -> u64 {
         .sum()
 }
 
-/// No call follows the writes, so the region's leader must advance its clock by itself.
+/// No request follows the writes, so the region's leader must advance the region clock on its own.
 #[tokio::test(flavor = "multi_thread")]
 async fn expired_values_of_an_idle_region_free_their_space_on_every_replica() {
     let settings = [

@@ -20,7 +20,8 @@ fn shown(pairs: Vec<(Bytes, Bytes)>) -> Vec<String> {
     pairs.into_iter().map(show).collect()
 }
 
-/// Expects the raw keys that `scripts/make-fixture.sh` writes, and then `added`.
+/// Asserts that the cluster has the raw keys that `scripts/make-fixture.sh` writes, followed by
+/// `added`.
 async fn assert_raw_data(client: &RawClient, added: &[String]) {
     let mut expected = vec!["expiring=value".to_owned()];
     for prefix in ["flushed", "logged"] {
@@ -31,7 +32,8 @@ async fn assert_raw_data(client: &RawClient, added: &[String]) {
     assert!(client.ttl(b"expiring").await.unwrap() > Some(0));
 }
 
-/// Expects the transactional keys that the script writes, and overwrites one with the same value.
+/// Asserts that the cluster has the transactional keys that the script writes, and overwrites one
+/// with the same value.
 async fn assert_transactional_data(client: &RawClient) {
     for (api, name) in [(ApiVersion::V1, "v1"), (ApiVersion::V2, "v2")] {
         let client = TxnClient::new(client.scheduler().clone()).with_api_version(api);
@@ -62,7 +64,7 @@ async fn assert_opens(archive: &str, has_transactions: bool) {
         .status();
     assert!(tar.unwrap().success());
     let mut added = Vec::new();
-    // The second start opens what the first one has migrated.
+    // The second start opens the data that the first start migrated.
     for start in 0..2 {
         cluster.start_node(1);
         cluster.wait_ready().await;
@@ -81,25 +83,25 @@ async fn assert_opens(archive: &str, has_transactions: bool) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn data_of_release_0_1_0_opens_whole() {
+async fn data_of_release_0_1_0_opens_intact() {
     assert_opens("fixtures/3ee33d5.tar.gz", false).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn data_of_release_0_2_0_opens_whole() {
+async fn data_of_release_0_2_0_opens_intact() {
     assert_opens("fixtures/a383571.tar.gz", false).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn data_of_release_0_3_0_opens_whole() {
+async fn data_of_release_0_3_0_opens_intact() {
     assert_opens("fixtures/7b38889e.tar.gz", true).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn archive_of_release_0_3_0_is_restored_whole() {
+async fn archive_of_release_0_3_0_is_restored_intact() {
     let cluster = Cluster::start_with(one_node().stable()).await;
     let endpoints = cluster.endpoints_flag();
-    let words = [
+    let args = [
         "--endpoints",
         &endpoints,
         "--timeout",
@@ -108,7 +110,7 @@ async fn archive_of_release_0_3_0_is_restored_whole() {
         "restore",
         "fixtures/7b38889e.strata",
     ];
-    strata(&words, b"").expect(0);
+    strata(&args, b"").expect(0);
     let client = cluster.client().await;
     assert_raw_data(&client, &[]).await;
     assert_transactional_data(&client).await;

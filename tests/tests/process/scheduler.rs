@@ -1,5 +1,5 @@
-//! The cluster as a scheduler-style client sees it: regions and leaders, ids, heartbeats,
-//! moved leaders, timestamps.
+//! The scheduler's API as a client sees it: regions and leaders, ids, heartbeats, leader transfers
+//! and timestamps.
 
 use std::collections::{BTreeMap, BTreeSet};
 use strata_client::{RawClient, Timestamps};
@@ -9,7 +9,7 @@ use strata_proto::stratapb::WatchRegionsResponse;
 use strata_tests::{Cluster, ClusterOptions, DEADLINE, eventually, eventually_sync, http_get};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn regions_cover_the_key_space_and_every_node_says_the_same() {
+async fn every_node_reports_regions_that_cover_the_key_space() {
     let cluster = Cluster::start_with(ClusterOptions {
         regions: Some(8),
         ..ClusterOptions::default()
@@ -56,7 +56,7 @@ async fn regions_cover_the_key_space_and_every_node_says_the_same() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn ids_are_never_given_out_twice_also_after_a_restart() {
+async fn ids_are_never_allocated_twice_even_after_a_restart() {
     let mut cluster = Cluster::start().await;
     let mut given = BTreeSet::new();
     for _ in 0..2 {
@@ -65,7 +65,7 @@ async fn ids_are_never_given_out_twice_also_after_a_restart() {
             let highest = client.scheduler().alloc_ids(count).await.unwrap();
             for id in highest + 1 - u64::from(count)..=highest {
                 assert!(id >= 1_000_000, "{id} may be a bootstrap id");
-                assert!(given.insert(id), "{id} was given out twice");
+                assert!(given.insert(id), "{id} was allocated twice");
             }
         }
         cluster.kill_all();
@@ -76,7 +76,7 @@ async fn ids_are_never_given_out_twice_also_after_a_restart() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn timestamps_grow_over_a_change_of_the_schedulers_leader() {
+async fn timestamps_increase_across_a_scheduler_failover() {
     let mut cluster = Cluster::start().await;
     let client = cluster.client().await;
     let mut timestamps = Timestamps::new(client.scheduler());
@@ -86,7 +86,10 @@ async fn timestamps_grow_over_a_change_of_the_schedulers_leader() {
         .duration_since(std::time::UNIX_EPOCH)
         .unwrap()
         .as_millis() as i64;
-    assert!((last.physical - now).abs() < 60_000, "{last:?} is no time");
+    assert!(
+        (last.physical - now).abs() < 60_000,
+        "{last:?} is not the current time"
+    );
     let mut take = async |timestamps: &mut Timestamps, count: u32| {
         let next = eventually_timestamp(timestamps, count).await;
         let lowest = (next.physical, next.logical - i64::from(count) + 1);
@@ -121,7 +124,7 @@ async fn eventually_timestamp(timestamps: &mut Timestamps, count: u32) -> strata
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn leaders_move_and_heartbeats_and_pages_follow() {
+async fn leader_transfer_shows_in_heartbeats_and_debug_pages() {
     let cluster = Cluster::start_stable().await;
     let client = cluster.client().await;
     let region = cluster.region_of(&client, b"a-key").await.region;
@@ -136,13 +139,13 @@ async fn leaders_move_and_heartbeats_and_pages_follow() {
             .unwrap();
         let place = client.scheduler().region_by_id(region.id).await.unwrap();
         assert_eq!(place.leader.map(|leader| leader.store_id), Some(store_id));
-        // The stream says so too.
+        // The heartbeat stream reports the new leader too.
         let beat = next_heartbeat(&mut heartbeats, region.id, store_id);
         let term = tokio::time::timeout(DEADLINE, beat)
             .await
-            .expect("the heartbeat of the new leader comes");
+            .expect("the new leader sends a heartbeat");
         terms.insert(term, store_id);
-        // So does the page of the store itself.
+        // The store's own debug page also reports the new leader.
         eventually_sync("the page of the new leader", || {
             let state = cluster.region_state(store_id, region.id);
             let state = state.map_err(|error| error.to_string())?;
@@ -163,15 +166,15 @@ async fn leaders_move_and_heartbeats_and_pages_follow() {
     cluster.assert_replicas_equal().await;
 }
 
-/// Waits for the heartbeat of a region that a store leads; its term.
+/// Waits for a heartbeat that names the store as the region's leader, and returns its term.
 async fn next_heartbeat(
     heartbeats: &mut tonic::Streaming<WatchRegionsResponse>,
     region_id: u64,
     store_id: u64,
 ) -> u64 {
     loop {
-        let batch = heartbeats.message().await.expect("the stream goes on");
-        for beat in batch.expect("the stream goes on").regions {
+        let batch = heartbeats.message().await.expect("the stream stays open");
+        for beat in batch.expect("the stream stays open").regions {
             if beat.region.is_some_and(|of| of.id == region_id)
                 && beat.leader.is_some_and(|of| of.store_id == store_id)
             {
@@ -182,7 +185,7 @@ async fn next_heartbeat(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn pages_of_a_node_are_complete() {
+async fn node_serves_all_status_pages_and_region_fields() {
     let cluster = Cluster::start().await;
     let client = cluster.client().await;
     client.put(b"a-key", "v").await.unwrap();
@@ -243,7 +246,7 @@ async fn pages_of_a_node_are_complete() {
     cluster.assert_replicas_equal().await;
 }
 
-/// Idle nodes stay small; printed and bounded, as the bound is a promise.
+/// The memory limit of an idle node is a promise to users, so it is asserted as well as printed.
 #[tokio::test(flavor = "multi_thread")]
 async fn idle_nodes_stay_below_100_mb_resident() {
     let mut cluster = Cluster::start().await;
@@ -261,7 +264,8 @@ async fn idle_nodes_stay_below_100_mb_resident() {
     cluster.assert_replicas_equal().await;
 }
 
-/// The Python client keeps a region without a leader in its cache until it is restarted.
+/// The Python client caches a region without a leader until the client is restarted, so a lookup
+/// must always name a peer.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_lookup_names_a_live_peer_while_a_region_has_no_leader() {
     // No election can start, so the region stays without a leader.

@@ -1,13 +1,13 @@
-//! Disks whose syncs take long, and one whose syncs do not end.
+//! Disks with slow syncs, and a disk whose syncs hang.
 
 use std::time::Duration;
 use strata_tests::{Cluster, ClusterOptions, SyncShim, eventually};
 
-/// A vote takes two syncs, one behind the other: more than an election time-out.
+/// A vote needs two sequential syncs, which together exceed the election timeout.
 const SLOW_SYNC: Duration = Duration::from_millis(300);
 
 #[tokio::test(flavor = "multi_thread")]
-async fn cluster_on_slow_disks_gets_ready_and_names_them() {
+async fn cluster_on_slow_disks_becomes_ready_and_reports_them() {
     let cluster = Cluster::start_with(ClusterOptions {
         environment: SyncShim::build().slow_environment(SLOW_SYNC),
         ..ClusterOptions::default()
@@ -27,16 +27,17 @@ async fn cluster_on_slow_disks_gets_ready_and_names_them() {
         if is_logged && seconds > 0.1 && kinds.iter().any(|kind| kind == "disk-slow") {
             return Ok(());
         }
-        // On such disks a put may time out; it has caused its syncs all the same.
+        // A put may time out on these disks, but it still causes syncs.
         let _ = client.put(b"key", "more").await;
         Err((is_logged, seconds, kinds))
     })
     .await;
 }
 
-/// Heartbeats go on while the disk of a leader hangs, so no other node would campaign by itself.
+/// A leader keeps sending heartbeats while its disk hangs, so no other node would campaign on its
+/// own.
 #[tokio::test(flavor = "multi_thread")]
-async fn regions_leave_a_node_whose_disk_hangs() {
+async fn leaders_move_away_from_a_node_whose_disk_hangs() {
     let dir = tempfile::tempdir().unwrap();
     let mut cluster = Cluster::prepare(ClusterOptions::default().stable());
     for id in cluster.ids() {

@@ -1,4 +1,4 @@
-//! Disks that are smaller than the reserve of large ones, and room that comes back.
+//! Disks that are smaller than the space reserved on large disks, and the reclaiming of space.
 
 use crate::snapshot::{MIB, random_bytes};
 use std::time::Duration;
@@ -29,9 +29,9 @@ async fn put(client: &RawClient, number: u64) -> strata_client::Result<()> {
         .await
 }
 
-/// As large as the shared memory of a container.
+/// 64 MiB is the default size of a container's shared memory.
 #[tokio::test(flavor = "multi_thread")]
-async fn node_takes_writes_on_a_disk_of_64_mib() {
+async fn node_accepts_writes_on_a_64_mib_disk() {
     for raft_engine in ["rocksdb", "log"] {
         let (mut cluster, _disk) = on_small_disk(64 * MIB, &[(RAFT_ENGINE, raft_engine)]).await;
         let client = cluster.client().await;
@@ -43,22 +43,23 @@ async fn node_takes_writes_on_a_disk_of_64_mib() {
     }
 }
 
-/// The disk is filled with values until writes are refused, and these are deleted: room comes back
+/// Fills the disk until writes are refused, and then deletes the values. The space is reclaimed
 /// without a restart.
 #[tokio::test(flavor = "multi_thread")]
-async fn room_of_deleted_values_comes_back() {
+async fn space_of_deleted_values_is_reclaimed() {
     fill_and_delete(&[]).await;
 }
 
-/// Deletes lie in a log, then, and in memory, and not in tables.
+/// With a data log, the deletions are in the log and the memtables, and not yet in tables.
 #[tokio::test(flavor = "multi_thread")]
-async fn room_of_deleted_values_comes_back_with_a_data_log() {
+async fn space_of_deleted_values_is_reclaimed_with_a_data_log() {
     fill_and_delete(&[DATA_LOG]).await;
 }
 
-/// Ascending keys, which RocksDB never compacts by itself. A fast machine may fill the disk for a moment.
+/// Writes ascending keys, which RocksDB never compacts on its own. On a fast machine the disk may
+/// be full briefly.
 #[tokio::test(flavor = "multi_thread")]
-async fn disk_takes_twice_its_size_in_expiring_values() {
+async fn node_accepts_twice_its_disk_size_in_expiring_values() {
     let (mut cluster, _disk) = on_small_disk(128 * MIB, &[]).await;
     let client = cluster.client().await;
     let value = random_bytes(0, VALUE);
@@ -88,14 +89,14 @@ async fn fill_and_delete(settings: &[(&str, &str)]) {
         }
         assert!(count < 4_000, "the disk is not full");
     };
-    for words in ["nearly full", "MiB free", "store.reserve-space"] {
-        assert!(refused.contains(words), "{refused}");
+    for expected in ["nearly full", "MiB free", "store.reserve-space"] {
+        assert!(refused.contains(expected), "{refused}");
     }
     eventually("the deletion", || client.delete_range(b"key-", b"key.")).await;
     eventually("a write after the deletes", || put(&client, 0)).await;
-    // There is room for all of it again.
+    // Much of the data fits on the disk again.
     for number in 0..count / 2 {
-        eventually("a write of many", || put(&client, number)).await;
+        eventually("a write of the refill", || put(&client, number)).await;
     }
     assert!(cluster.node(1).ended().is_none(), "the node ended");
 }

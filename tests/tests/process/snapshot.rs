@@ -1,4 +1,4 @@
-//! Helpers for tests of snapshots: short logs, much data in one region, counters.
+//! Helpers for snapshot tests: short logs, bulk data in one region, and counters.
 
 use bytes::Bytes;
 use rand::{RngCore, SeedableRng};
@@ -9,18 +9,17 @@ use std::sync::LazyLock;
 use strata_client::RawClient;
 use strata_tests::{Cluster, ClusterOptions, SyncShim, eventually, eventually_sync, strata};
 
-/// A key of the region with the data.
+/// A key in the region that holds the bulk data.
 pub(super) const KEY: &[u8] = b"bulk";
-/// Bytes of a MiB.
 pub(super) const MIB: u64 = 1 << 20;
-/// Bytes of one value.
+/// Size of one value in bytes.
 const VALUE: usize = 256 << 10;
-/// Values in one write, 2 MiB together.
+/// Number of values in one write, which add up to 2 MiB.
 const BATCH: u64 = 8;
-/// Writers side by side.
+/// Number of concurrent writers.
 const WRITERS: u64 = 4;
 
-/// Three nodes whose logs are compacted early, with further settings.
+/// Returns options for three nodes whose logs are compacted early, with additional settings.
 pub(super) fn short_logs(settings: &[(&str, &str)]) -> ClusterOptions {
     let early = [
         ("STRATA_RAFT_LOG_GC_TICK_INTERVAL", "200ms"),
@@ -39,18 +38,18 @@ pub(super) fn short_logs(settings: &[(&str, &str)]) -> ClusterOptions {
     }
 }
 
-/// A client whose writes wait out an election on a busy machine.
+/// Returns a client whose writes outlast an election on a busy machine.
 pub(super) async fn patient_client(cluster: &Cluster) -> RawClient {
     let options = strata_client::Options {
         operation_timeout: strata_tests::DEADLINE,
-        // Repeating a request that is only slow adds to the backlog that delays it.
+        // Retrying a request that is merely slow adds to the backlog that delays it.
         attempt_timeout: strata_tests::DEADLINE / 4,
         ..strata_client::Options::default()
     };
     cluster.client_with(options).await
 }
 
-/// Up to 1 MiB that do not compress, another sequence for each number.
+/// Returns up to 1 MiB of incompressible bytes, which differ for each `number`.
 pub(super) fn random_bytes(number: u64, length: usize) -> Bytes {
     // Generating each value would take most of an unoptimized test's time.
     static POOL: LazyLock<Bytes> = LazyLock::new(|| {
@@ -70,7 +69,7 @@ fn key(number: u64) -> Bytes {
     [KEY, format!("-{number:06}").as_bytes()].concat().into()
 }
 
-/// Writes so many MiB into the region of [`KEY`]; all is acknowledged when it returns.
+/// Writes `mib` MiB to the region of [`KEY`], and waits until all writes are acknowledged.
 pub(super) async fn write_mib(client: &RawClient, mib: u64) {
     let batches = mib * MIB / (BATCH * VALUE as u64);
     let writers = (0..WRITERS).map(|writer| {
@@ -89,7 +88,7 @@ pub(super) async fn write_mib(client: &RawClient, mib: u64) {
     }
 }
 
-/// Reads back what [`write_mib`] wrote.
+/// Asserts that the values from [`write_mib`] can be read back.
 pub(super) async fn assert_written(client: &RawClient, mib: u64) {
     for number in 0..mib * MIB / VALUE as u64 {
         let key = key(number);
@@ -101,26 +100,27 @@ pub(super) async fn assert_written(client: &RawClient, mib: u64) {
     }
 }
 
-/// A number of `GET /debug/regions/ID`; 0 while the node or the region is not there.
+/// Returns a numeric field of `GET /debug/regions/ID`, or 0 if the node or the region is
+/// unavailable.
 pub(super) fn number(cluster: &Cluster, id: u64, region: u64, name: &str) -> u64 {
     let state = cluster.region_state(id, region).unwrap_or_default();
     state[name].as_u64().unwrap_or_default()
 }
 
-/// The last log index on the disk of a killed node. An index that was read before the kill may be too low, as
-/// the node may have appended entries until it died.
-pub(super) fn last_index_of_the_dead(cluster: &Cluster, id: u64, region: u64) -> u64 {
+/// Returns the last log index on a killed node's disk. An index read before the kill may be too
+/// low, because the node may have appended more entries before it died.
+pub(super) fn last_index_on_disk(cluster: &Cluster, id: u64, region: u64) -> u64 {
     assert!(!cluster.running().contains(&id), "node {id} runs");
     let dir = cluster.spec(id).dir.display().to_string();
     let region = region.to_string();
-    let words = ["debug", "raft-state", "--region", &region];
+    let args = ["debug", "raft-state", "--region", &region];
     let with = ["--format", "json", "--data-dir", &dir];
-    let printed = strata(&[&words[..], &with].concat(), b"").expect(0).stdout;
+    let printed = strata(&[&args[..], &with].concat(), b"").expect(0).stdout;
     let state: Value = serde_json::from_str(&printed).expect("one region, one line");
-    state["last_index"].as_u64().expect("a log has an end")
+    state["last_index"].as_u64().expect("a last index")
 }
 
-/// Waits until a number of a region on a node has come to at least `goal`.
+/// Waits until a numeric field of a region's state on a node reaches at least `goal`.
 pub(super) async fn reached(cluster: &Cluster, id: u64, region: u64, name: &str, goal: u64) {
     let what = format!("{name} of region {region} on node {id}");
     eventually_sync(&what, || match number(cluster, id, region, name) {
@@ -130,27 +130,27 @@ pub(super) async fn reached(cluster: &Cluster, id: u64, region: u64, name: &str,
     .await;
 }
 
-/// The store that leads the region of [`KEY`], and the region's id.
+/// Returns the store that leads the region of [`KEY`], and the region's id.
 pub(super) async fn leader(cluster: &Cluster, client: &RawClient) -> (u64, u64) {
     leader_of(cluster, client, KEY).await
 }
 
-/// The store that leads the region of a key, and the region's id.
+/// Returns the store that leads the region of `key`, and the region's id.
 pub(super) async fn leader_of(cluster: &Cluster, client: &RawClient, key: &[u8]) -> (u64, u64) {
     let info = cluster.region_of(client, key).await;
-    let leader = info.leader.expect("a leader was waited for");
+    let leader = info.leader.expect("region_of waits for a leader");
     (leader.store_id, info.region.id)
 }
 
-/// Waits until the log of a region no longer holds what follows `last`, on any node that
-/// runs.
+/// Waits until every running node has compacted the region's log past index `last`.
 pub(super) async fn compacted_past(cluster: &Cluster, region: u64, last: u64) {
     for id in cluster.running() {
         reached(cluster, id, region, "truncated_index", last + 1).await;
     }
 }
 
-/// Starts a node that receives no more than 32 MiB of a snapshot until the result is dropped.
+/// Starts a node whose snapshot transfer stalls after at most 32 MiB, until the returned file is
+/// dropped.
 pub(super) fn start_stalled(cluster: &mut Cluster, id: u64) -> tempfile::NamedTempFile {
     let stall = tempfile::NamedTempFile::new().unwrap();
     let shim = SyncShim::build().with("STRATA_SYNC_SNAPSHOT_STALL", stall.path().display());
@@ -159,8 +159,8 @@ pub(super) fn start_stalled(cluster: &mut Cluster, id: u64) -> tempfile::NamedTe
     stall
 }
 
-/// The snapshot that a node is receiving: received bytes, and bytes of all files.
-pub(super) fn under_way(cluster: &Cluster, id: u64, region: u64) -> Option<(u64, u64)> {
+/// Returns the received bytes and the total bytes of the snapshot that a node is receiving.
+pub(super) fn incoming_snapshot(cluster: &Cluster, id: u64, region: u64) -> Option<(u64, u64)> {
     let state = cluster.region_state(id, region).ok()?;
     let all = state["snapshots_under_way"].as_array()?;
     let transfer = all
@@ -170,11 +170,11 @@ pub(super) fn under_way(cluster: &Cluster, id: u64, region: u64) -> Option<(u64,
     Some((bytes("held_bytes")?, bytes("total_bytes")?))
 }
 
-/// Waits until a node holds at least `mib` MiB of a snapshot that is under way; the bytes
-/// held, and those of all files.
+/// Waits until a node has received at least `mib` MiB of an in-flight snapshot. Returns the
+/// received bytes and the total bytes.
 pub(super) async fn held(cluster: &Cluster, id: u64, region: u64, mib: u64) -> (u64, u64) {
-    eventually_sync("a snapshot to be under way", || {
-        match under_way(cluster, id, region) {
+    eventually_sync("a snapshot to be in flight", || {
+        match incoming_snapshot(cluster, id, region) {
             Some((held, total)) if held >= mib * MIB => Ok((held, total)),
             other => Err(other),
         }
@@ -182,7 +182,7 @@ pub(super) async fn held(cluster: &Cluster, id: u64, region: u64, mib: u64) -> (
     .await
 }
 
-/// Beginnings of the names of a region's received snapshots on a node, one a snapshot.
+/// Returns the file name prefix of each snapshot of the region that a node has received.
 pub(super) fn received_names(cluster: &Cluster, id: u64, region: u64) -> BTreeSet<String> {
     let dir = cluster.spec(id).dir.join("snapshots");
     let names = dir.read_dir().into_iter().flatten().flatten();
@@ -192,7 +192,7 @@ pub(super) fn received_names(cluster: &Cluster, id: u64, region: u64) -> BTreeSe
         .filter(|name| name.starts_with(&prefix))
         .map(|name| {
             let stem = name.split('.').next().unwrap_or_default();
-            // Origin, region, term, index and id.
+            // The prefix consists of the origin, region, term, index and id.
             stem.split('_').take(5).collect::<Vec<_>>().join("_")
         })
         .collect()

@@ -1,19 +1,19 @@
 //! A node that loses power while it installs a snapshot.
 
 use crate::snapshot::{
-    KEY, assert_written, compacted_past, last_index_of_the_dead, leader, number, patient_client,
+    KEY, assert_written, compacted_past, last_index_on_disk, leader, number, patient_client,
     short_logs, write_mib,
 };
 use nix::sys::signal::Signal;
 use std::os::unix::process::ExitStatusExt;
-use strata_tests::{Cluster, ClusterOptions, cut_to_synced, eventually_sync};
+use strata_tests::{Cluster, ClusterOptions, eventually_sync, truncate_to_synced};
 
-/// MiB written while the node is down, more than the log may hold.
+/// The MiB written while the node is down, which exceeds the log's size limit.
 const WRITTEN_MIB: u64 = 24;
 const NODE: u64 = 3;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn snapshot_install_goes_on_after_each_power_cut_in_its_middle() {
+async fn snapshot_install_survives_a_power_cut_at_every_sync() {
     let mut cluster = Cluster::start_with(ClusterOptions {
         record_syncs: true,
         ..short_logs(&[("STRATA_SYNC_KILL_THREAD", "region-worker")])
@@ -23,11 +23,11 @@ async fn snapshot_install_goes_on_after_each_power_cut_in_its_middle() {
     client.put(KEY, "0").await.unwrap();
     let (_, region) = leader(&cluster, &client).await;
     cluster.kill(NODE);
-    let last = last_index_of_the_dead(&cluster, NODE, region);
+    let last = last_index_on_disk(&cluster, NODE, region);
     write_mib(&client, WRITTEN_MIB).await;
     compacted_past(&cluster, region, last).await;
 
-    // The power fails before each sync of the installation in turn, until it has none left.
+    // Cut the power before each sync of the installation in turn, until the installation completes.
     let mut after_snapshot = u64::MAX;
     for cuts in 0.. {
         let kill_at = ("STRATA_SYNC_KILL_AT".into(), (cuts + 1).to_string());
@@ -43,13 +43,13 @@ async fn snapshot_install_goes_on_after_each_power_cut_in_its_middle() {
         })
         .await;
         cluster.kill(NODE);
-        cut_to_synced(&cluster.spec(NODE).dir, &cluster.syncs(NODE)).unwrap();
+        truncate_to_synced(&cluster.spec(NODE).dir, &cluster.syncs(NODE)).unwrap();
         let Some(status) = ended else {
             assert!(cuts >= 4, "only {cuts} power cuts");
             break;
         };
         assert_eq!(status.signal(), Some(Signal::SIGKILL as i32));
-        after_snapshot = last_index_of_the_dead(&cluster, NODE, region) + 1;
+        after_snapshot = last_index_on_disk(&cluster, NODE, region) + 1;
         client.put(KEY, "1").await.unwrap();
     }
 

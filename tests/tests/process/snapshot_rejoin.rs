@@ -1,23 +1,24 @@
-//! A node that was down while the log was compacted past it comes back by a snapshot.
+//! A node that was down while the log was compacted past its last index catches up through a
+//! snapshot.
 
 use crate::snapshot::{
-    MIB, assert_written, compacted_past, held, last_index_of_the_dead, leader, number,
-    patient_client, reached, received_names, short_logs, start_stalled, write_mib,
+    MIB, assert_written, compacted_past, held, last_index_on_disk, leader, number, patient_client,
+    reached, received_names, short_logs, start_stalled, write_mib,
 };
 use std::path::Path;
 use strata_tests::{Cluster, Load, LoadOptions, eventually, eventually_sync};
 
 /// MiB written while the node is down, enough for a snapshot of more than 128 MiB.
 const WRITTEN_MIB: u64 = 136;
-/// Most bytes of a raft engine whose logs are short: four files of 8 MiB, twice the live bytes, and eight
-/// files that wait for reuse.
+/// Maximum size of a Raft engine with short logs: four files of 8 MiB, twice the live bytes, and
+/// eight files kept for reuse.
 const LOG_FILES_MAX_MIB: u64 = 128;
-/// Resident memory of a node with default caches and buffers.
+/// Maximum resident memory of a node with default caches and buffers.
 const MEMORY_MAX_MIB: u64 = 640;
 
 fn dir_size(dir: &Path) -> u64 {
     let entries = dir.read_dir().into_iter().flatten().flatten();
-    // A file may be removed meanwhile.
+    // Ignore errors, because a file may be removed concurrently.
     entries
         .filter_map(|entry| entry.metadata().ok())
         .map(|metadata| metadata.len())
@@ -25,7 +26,7 @@ fn dir_size(dir: &Path) -> u64 {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn snapshot_rejoin_of_a_node_past_which_the_log_was_compacted() {
+async fn node_catches_up_by_snapshot_after_log_compaction() {
     let mut cluster = Cluster::start_with(short_logs(&[]).stable()).await;
     let client = patient_client(&cluster).await;
     let load = Load::start(&cluster.endpoints(), LoadOptions::default()).await;
@@ -33,7 +34,7 @@ async fn snapshot_rejoin_of_a_node_past_which_the_log_was_compacted() {
     let (sender, region) = leader(&cluster, &client).await;
     let victim = cluster.ids().into_iter().find(|id| *id != sender).unwrap();
     cluster.kill(victim);
-    let last = last_index_of_the_dead(&cluster, victim, region);
+    let last = last_index_on_disk(&cluster, victim, region);
     write_mib(&client, WRITTEN_MIB).await;
     compacted_past(&cluster, region, last).await;
     let (sender, _) = leader(&cluster, &client).await;
@@ -42,7 +43,7 @@ async fn snapshot_rejoin_of_a_node_past_which_the_log_was_compacted() {
     let stall = start_stalled(&mut cluster, victim);
     let (_, total) = held(&cluster, victim, region, 1).await;
     assert!(total >= 128 * MIB, "the snapshot has {total} bytes");
-    // The others serve while it travels.
+    // The other nodes keep serving during the transfer.
     load.wait_for(20).await;
     assert_eq!(number(&cluster, victim, region, "snapshots_received"), 0);
     drop(stall);
@@ -54,7 +55,7 @@ async fn snapshot_rejoin_of_a_node_past_which_the_log_was_compacted() {
     let chunks = number(&cluster, sender, region, "snapshot_chunks_sent");
     assert!(chunks >= total / MIB, "{chunks} chunks for {total} bytes");
     assert_eq!(number(&cluster, victim, region, "snapshots_received"), 1);
-    // Presence, linearizability, and equal checksums of every region on all nodes.
+    // Check acknowledged writes, linearizability, and the checksums of all replicas.
     recorded.assert_all(&cluster).await;
     assert_written(&client, WRITTEN_MIB).await;
     for id in cluster.ids() {
@@ -82,11 +83,11 @@ async fn snapshot_rejoin_of_a_node_past_which_the_log_was_compacted() {
         );
         assert!(memory <= MEMORY_MAX_MIB, "node {id} took {memory} MiB");
     }
-    eventually_sync("the received files to go", || {
-        match received_names(&cluster, victim, region) {
-            names if names.is_empty() => Ok(()),
-            names => Err(names),
-        }
+    eventually_sync("the received files to be deleted", || match received_names(
+        &cluster, victim, region,
+    ) {
+        names if names.is_empty() => Ok(()),
+        names => Err(names),
     })
     .await;
 }

@@ -1,4 +1,4 @@
-//! Regions that split while clients work and nodes fail.
+//! Regions that split under client load and node failures.
 
 use std::time::Duration;
 use strata_client::{RegionInfo, Scan};
@@ -7,7 +7,8 @@ use strata_tests::{
 };
 use tokio::task::JoinSet;
 
-/// Every region begins where the one before it ends, and is found there.
+/// Asserts that each region starts where the previous one ends, and that a lookup of its start key
+/// finds it. Returns the number of regions.
 async fn assert_no_hole(cluster: &Cluster) -> usize {
     let client = cluster.client().await;
     let regions = eventually("regions", || client.scheduler().all_regions()).await;
@@ -18,7 +19,7 @@ async fn assert_no_hole(cluster: &Cluster) -> usize {
         .map(|info| info.region.start_key.clone());
     assert!(ends.eq(starts.chain([bytes::Bytes::new()])), "{regions:?}");
     for RegionInfo { region, .. } in &regions {
-        // As clients do that go from one region to the next.
+        // Clients look regions up like this when they move from one region to the next.
         let found = client.scheduler().region(&region.start_key).await.unwrap();
         assert_eq!(found.region.start_key, region.start_key);
     }
@@ -26,16 +27,16 @@ async fn assert_no_hole(cluster: &Cluster) -> usize {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn split_region_by_command() {
+async fn split_command_splits_a_region_and_rejects_invalid_keys() {
     let cluster = Cluster::start_stable().await;
     let client = cluster.client().await;
     for key in ["apple", "fig", "pear"] {
         client.put(key.as_bytes(), key).await.unwrap();
     }
     let endpoints = cluster.endpoints_flag();
-    let region = |words: &[&str]| {
-        let words = [&["--endpoints", &endpoints, "region"], words].concat();
-        strata(&words, b"")
+    let region = |args: &[&str]| {
+        let args = [&["--endpoints", &endpoints, "region"], args].concat();
+        strata(&args, b"")
     };
     let id = cluster
         .region_of(&client, b"fig")
@@ -43,7 +44,7 @@ async fn split_region_by_command() {
         .region
         .id
         .to_string();
-    // The cluster says a moment after its start that all nodes know how to split.
+    // Retry, because splits are enabled only once all nodes have reported that they support them.
     let split = eventually("the region to be split", || async {
         let finished = region(&["split", &id, "--key", "fig", "--key", "kiwi"]);
         (finished.code == 0)
@@ -69,11 +70,11 @@ async fn split_region_by_command() {
         (["split", "1", "--key", "kiwi"], "no keys to split"),
         (["split", "999", "--key", "kiwi"], "region list"),
     ];
-    for (words, reason) in refused {
-        let finished = region(&words);
+    for (args, reason) in refused {
+        let finished = region(&args);
         assert!(
             finished.code != 0 && finished.stderr.contains(reason),
-            "{words:?}: {}",
+            "{args:?}: {}",
             finished.stderr
         );
         assert_eq!(finished.stderr.lines().count(), 1, "{}", finished.stderr);
@@ -81,7 +82,7 @@ async fn split_region_by_command() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn regions_split_under_load_and_kills_and_lose_nothing() {
+async fn splits_under_load_and_kills_lose_no_writes() {
     let mut cluster = Cluster::start().await;
     let load = Load::start(&cluster.endpoints(), LoadOptions::default()).await;
     let splits = Splits::start(cluster.endpoints(), Duration::from_millis(100), 7).await;
@@ -105,12 +106,12 @@ async fn regions_split_under_load_and_kills_and_lose_nothing() {
     recorded.assert_all(&cluster).await;
 }
 
-/// Regions split by themselves as they grow, also between keys that have no encoded boundary.
+/// Regions split automatically as they grow, even between keys that have no encoded boundary.
 #[tokio::test(flavor = "multi_thread")]
-async fn regions_split_by_themselves_as_they_grow() {
+async fn regions_split_automatically_as_they_grow() {
     let settings = [
         ("STRATA_STORE_REGION_SPLIT_SIZE", "256KiB"),
-        // Sizes are those of tables.
+        // Region sizes count only tables, so flush early.
         ("STRATA_STORAGE_WRITE_BUFFER_SIZE", "64KiB"),
         ("STRATA_STORAGE_FLUSH_INTERVAL", "100ms"),
     ];
@@ -150,13 +151,14 @@ async fn regions_split_by_themselves_as_they_grow() {
     cluster.assert_replicas_equal().await;
 }
 
-/// Gets these keys repeatedly until the result is dropped. A pause leaves the processors to other tests.
+/// Reads these keys repeatedly until the returned set is dropped. A pause between reads leaves CPU
+/// time for other tests.
 fn keep_getting(client: &strata_client::RawClient, keys: Vec<bytes::Bytes>) -> JoinSet<()> {
     let getter = |key: bytes::Bytes| {
         let client = client.clone();
         async move {
             loop {
-                // An error shows as a lack of load.
+                // Ignore errors. Persistent errors would show up as missing load.
                 let _ = client.get(&key).await;
                 tokio::time::sleep(Duration::from_millis(50)).await;
             }
@@ -165,9 +167,10 @@ fn keep_getting(client: &strata_client::RawClient, keys: Vec<bytes::Bytes>) -> J
     keys.into_iter().map(getter).collect()
 }
 
-/// A region that is busier than all others is split between its busy keys. A single busy key is named.
+/// A region that is busier than all others is split between its hot keys. A single hot key is
+/// reported instead.
 #[tokio::test(flavor = "multi_thread")]
-async fn busy_region_is_split_by_itself_and_a_busy_key_is_named() {
+async fn busy_region_is_split_and_a_hot_key_is_reported() {
     let options = ClusterOptions::default()
         .stable()
         .with("STRATA_STORE_REGION_SPLIT_LOAD", 1);
@@ -189,16 +192,16 @@ async fn busy_region_is_split_by_itself_and_a_busy_key_is_named() {
     let last = client.scheduler().region(&keys[999]).await.unwrap();
     assert_ne!(first.region.id, last.region.id);
 
-    // No cut makes the load of one key smaller.
+    // No split can reduce the load on a single key.
     let _load = keep_getting(&client, vec![keys[500].clone(); 100]);
     let until = std::time::Instant::now() + DEADLINE * 2;
-    let is_told = || {
+    let is_reported = || {
         let page = cluster.page(1, "/").unwrap().body;
         let kinds = cluster.findings(1).unwrap_or_default();
         let is_found = kinds.iter().any(|kind| kind == "hot-range");
         is_found && page.contains("is for the key user500") && page.contains("data:image/png")
     };
-    while !is_told() {
+    while !is_reported() {
         assert!(
             std::time::Instant::now() < until,
             "the busy key is not named"
@@ -207,9 +210,9 @@ async fn busy_region_is_split_by_itself_and_a_busy_key_is_named() {
     }
 }
 
-/// Clients that scan go on where the region ends that they were told of.
+/// A scanning client continues at the end key that the scheduler reported for the region.
 #[tokio::test(flavor = "multi_thread")]
-async fn scans_find_each_key_once_where_boundaries_are_plain_keys() {
+async fn scans_return_each_key_once_across_unencoded_boundaries() {
     let cluster = Cluster::start_stable().await;
     let client = cluster.client().await;
     let keys: Vec<String> = (0..9).map(|n| format!("usertable:user{n}")).collect();
@@ -222,7 +225,7 @@ async fn scans_find_each_key_once_where_boundaries_are_plain_keys() {
         client.admin().split_region(region.id, &cuts).await
     })
     .await;
-    // Each with a cache that knows no region yet.
+    // Each client starts with an empty region cache.
     let all = "a".to_owned().."z".to_owned();
     let config = tikv_client::Config::default().with_timeout(DEADLINE);
     let published = tikv_client::RawClient::new_with_config(cluster.endpoints(), config)

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 use strata_tests::{
-    Cluster, ClusterOptions, Load, LoadOptions, RAFT_ENGINE, cut_to_synced, eventually_sync,
+    Cluster, ClusterOptions, Load, LoadOptions, RAFT_ENGINE, eventually_sync, truncate_to_synced,
 };
 
-/// Logs that are compacted early, in files so small that these are used again soon.
+/// Settings that compact logs early, and make log files so small that they are soon reused.
 const SHORT_LOGS: [(&str, &str); 5] = [
     ("STRATA_RAFT_LOG_GC_TICK_INTERVAL", "200ms"),
     ("STRATA_RAFT_LOG_GC_COUNT_LIMIT", "100"),
@@ -24,7 +24,7 @@ const RECORDED: ClusterOptions = ClusterOptions {
     tls: false,
 };
 
-/// Completed fdatasync calls on write-ahead logs of each node's raft engine.
+/// Returns the number of completed `fdatasync` calls on each node's Raft engine logs.
 fn raft_syncs(cluster: &Cluster) -> BTreeMap<u64, usize> {
     cluster
         .ids()
@@ -47,8 +47,8 @@ fn raft_syncs(cluster: &Cluster) -> BTreeMap<u64, usize> {
         .collect()
 }
 
-/// Whether records of a file of the node's raft engine have begun anew.
-fn is_used_again(cluster: &Cluster, id: u64) -> bool {
+/// Returns whether the node's Raft engine has reused a file.
+fn has_reused_a_file(cluster: &Cluster, id: u64) -> bool {
     let dir = cluster.spec(id).raft_dir();
     let mut ends = BTreeMap::new();
     cluster.syncs(id).iter().any(|record| {
@@ -59,7 +59,7 @@ fn is_used_again(cluster: &Cluster, id: u64) -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn syncs_proven_by_counting_them() {
+async fn every_put_causes_a_sync_on_the_leader_and_a_majority() {
     const PUTS: usize = 200;
     let cluster = Cluster::start_with(RECORDED.stable()).await;
     let client = cluster.client().await;
@@ -70,7 +70,7 @@ async fn syncs_proven_by_counting_them() {
         client.put(b"a-key", number.to_string()).await.unwrap();
     }
     let after = raft_syncs(&cluster);
-    let leader = leader.expect("a leader was waited for").store_id;
+    let leader = leader.expect("region_of waits for a leader").store_id;
     let count = |id: &u64| after[id] - before[id];
     let all: usize = after.keys().map(count).sum();
     println!(
@@ -87,18 +87,18 @@ async fn syncs_proven_by_counting_them() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn power_cut_played_on_real_files_loses_nothing_acknowledged() {
+async fn power_cut_with_rocksdb_engine_loses_no_acknowledged_write() {
     power_cut("rocksdb", "off").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn power_cut_played_on_log_files_loses_nothing_acknowledged() {
+async fn power_cut_with_log_engine_loses_no_acknowledged_write() {
     power_cut("log", "off").await;
 }
 
 /// The power cut also affects the log of the data engine.
 #[tokio::test(flavor = "multi_thread")]
-async fn power_cut_played_with_a_data_log_loses_nothing_acknowledged() {
+async fn power_cut_with_a_data_log_loses_no_acknowledged_write() {
     power_cut("rocksdb", "on").await;
 }
 
@@ -125,8 +125,8 @@ async fn power_cut(raft_engine: &str, data_log: &str) {
         let used = cluster
             .ids()
             .into_iter()
-            .any(|id| is_used_again(&cluster, id));
-        // RocksDB does not do so.
+            .any(|id| has_reused_a_file(&cluster, id));
+        // RocksDB does not reuse its log files.
         (used || raft_engine != "log")
             .then_some(())
             .ok_or("none yet")
@@ -150,10 +150,10 @@ async fn power_cut(raft_engine: &str, data_log: &str) {
     for id in cluster.ids() {
         let syncs = cluster.syncs(id);
         assert!(!syncs.is_empty(), "node {id} never synced");
-        lost += cut_to_synced(&cluster.spec(id).dir, &syncs).unwrap();
+        lost += truncate_to_synced(&cluster.spec(id).dir, &syncs).unwrap();
     }
     println!("the power cut took {lost} bytes");
-    assert!(lost > 0, "nothing was cut, so nothing is shown");
+    assert!(lost > 0, "no data was lost, so the test proves nothing");
     cluster.start_all();
     cluster.wait_ready().await;
     recorded.assert_all(&cluster).await;
@@ -161,7 +161,7 @@ async fn power_cut(raft_engine: &str, data_log: &str) {
 
 /// The shim must be loaded into every node, or the tests above would prove nothing.
 #[tokio::test(flavor = "multi_thread")]
-async fn the_shim_sees_the_files_of_both_engines() {
+async fn shim_records_syncs_of_the_raft_and_data_engines() {
     let cluster = Cluster::start_with(RECORDED).await;
     let client = cluster.client().await;
     client.put(b"a-key", "v").await.unwrap();

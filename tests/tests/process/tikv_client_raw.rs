@@ -1,33 +1,33 @@
-//! The published `tikv-client` crate against `strata up`: unmodified, all raw calls.
+//! Runs all raw calls of the published, unmodified `tikv-client` crate against `strata up`.
 
 use std::io::{BufRead, BufReader};
 use std::process::{Child, Command, Stdio};
 use strata_tests::{DEADLINE, STABLE_LEADERS, reserve_consecutive, strata_binary};
 use tikv_client::{Config, Key, KvPair, RawClient};
 
-/// A cluster by `strata up`, in the foreground of this process.
+/// A cluster that `strata up` runs as a child of this process.
 pub struct Up {
     process: Child,
     pub endpoints: Vec<String>,
-    /// Its output until it was ready.
+    /// The lines that `strata up` printed before the cluster was ready.
     pub lines: Vec<String>,
     _ports: Vec<strata_tests::ReservedPort>,
 }
 
 impl Up {
-    /// Starts a cluster in a folder, with further words, and waits until it is ready.
-    pub fn start_in(dir: &std::path::Path, regions: u64, words: &[&str]) -> Self {
-        Self::start_nodes(3, dir, regions, words)
+    /// Starts a three-node cluster in `dir` with additional arguments, and waits until it is ready.
+    pub fn start_in(dir: &std::path::Path, regions: u64, args: &[&str]) -> Self {
+        Self::start_nodes(3, dir, regions, args)
     }
 
-    /// The same for a cluster that has so many nodes.
-    pub fn start_nodes(count: u16, dir: &std::path::Path, regions: u64, words: &[&str]) -> Self {
+    /// Like `start_in`, for a cluster with `count` nodes.
+    pub fn start_nodes(count: u16, dir: &std::path::Path, regions: u64, args: &[&str]) -> Self {
         let ports = reserve_consecutive(count).expect("free ports in a row");
         let mut process = Command::new(strata_binary())
             .args(["up", "--regions", &regions.to_string()])
             .args(["--port", &ports[0].number().to_string(), "--data-dir"])
             .arg(dir)
-            .args(words)
+            .args(args)
             .envs([STABLE_LEADERS, ("STRATA_SCHEDULER_BALANCE_DELAY", "24h")])
             .stdin(Stdio::null())
             .stdout(Stdio::piped())
@@ -37,7 +37,7 @@ impl Up {
         let (lines, seen) = std::sync::mpsc::channel();
         std::thread::spawn(move || {
             for line in output.lines().map_while(Result::ok) {
-                // The receiver is gone once the cluster is ready.
+                // Ignore errors, because the receiver is dropped once the cluster is ready.
                 let _ = lines.send(line);
             }
         });
@@ -66,7 +66,7 @@ impl Up {
         }
     }
 
-    /// Stops the cluster as an operator does.
+    /// Stops the cluster gracefully with SIGTERM.
     pub fn stop(mut self) {
         let pid = nix::unistd::Pid::from_raw(self.process.id() as i32);
         nix::sys::signal::kill(pid, nix::sys::signal::Signal::SIGTERM).unwrap();
@@ -75,7 +75,7 @@ impl Up {
         for endpoint in &self.endpoints {
             assert!(
                 std::net::TcpStream::connect(endpoint).is_err(),
-                "{endpoint} still answers"
+                "{endpoint} still accepts connections"
             );
         }
     }
@@ -88,8 +88,11 @@ impl Drop for Up {
     }
 }
 
-fn text(words: &[&str]) -> Vec<Vec<u8>> {
-    words.iter().map(|word| word.as_bytes().to_vec()).collect()
+fn text(strings: &[&str]) -> Vec<Vec<u8>> {
+    strings
+        .iter()
+        .map(|word| word.as_bytes().to_vec())
+        .collect()
 }
 
 fn keys(pairs: &[KvPair]) -> Vec<Vec<u8>> {
@@ -100,10 +103,10 @@ fn keys(pairs: &[KvPair]) -> Vec<Vec<u8>> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn tikv_client_raw_calls_against_strata_up() {
+async fn tikv_client_raw_calls_work_against_strata_up() {
     let dir = tempfile::tempdir().unwrap();
     let up = Up::start_in(dir.path(), 8, &[]);
-    // With API v1, and with API v2 in the keyspace DEFAULT: neither sees the other's keys.
+    // Run with API v1, and with API v2 in the keyspace `DEFAULT`. Neither sees the other's keys.
     for config in [Config::default(), Config::default().with_default_keyspace()] {
         let client =
             RawClient::new_with_config(up.endpoints.clone(), config.with_timeout(DEADLINE)).await;
@@ -119,7 +122,7 @@ async fn tikv_client_raw_calls_against_strata_up() {
     up.stop();
 }
 
-/// The example of the README, against a cluster on other ports.
+/// Runs the README's example against a cluster on other ports.
 async fn example(endpoints: Vec<String>) -> tikv_client::Result<Option<Vec<u8>>> {
     let client = RawClient::new(endpoints).await?;
     client.put("greeting".to_owned(), "hello").await?;
@@ -127,9 +130,9 @@ async fn example(endpoints: Vec<String>) -> tikv_client::Result<Option<Vec<u8>>>
     Ok(value)
 }
 
-/// Makes every raw call against a cluster that is empty for this client, and checks the answers.
+/// Makes every raw call and checks the responses. The client's key space must be empty.
 async fn every_call(client: RawClient) {
-    // One key.
+    // Single-key operations.
     assert_eq!(client.get("absent".to_owned()).await.unwrap(), None);
     client.put("one".to_owned(), "1").await.unwrap();
     assert_eq!(
@@ -144,7 +147,7 @@ async fn every_call(client: RawClient) {
     client.delete("empty".to_owned()).await.unwrap();
     assert_eq!(client.get("empty".to_owned()).await.unwrap(), None);
 
-    // Batches over all regions, more than one request each.
+    // Batches that span all regions, so that each needs several requests.
     let pairs: Vec<(Key, Vec<u8>)> = (0..=255u8)
         .flat_map(|first| {
             (0..8u8).map(move |second| (vec![first, second].into(), vec![second; 64]))
@@ -159,7 +162,7 @@ async fn every_call(client: RawClient) {
         assert_eq!(pair.value(), value);
     }
 
-    // Scans: over boundaries, with limits, keys alone, in reverse within one region.
+    // Scans: across region boundaries, with limits, keys only, and in reverse within one region.
     client.batch_delete(all_keys).await.unwrap();
     let names = ["b", "k", "q1", "q2", "t", "w", "z"];
     for name in names {
@@ -193,7 +196,7 @@ async fn every_call(client: RawClient) {
         .unwrap();
     assert!(none.is_empty());
 
-    // Ranges.
+    // Range deletion.
     client
         .delete_range("k".to_owned().."t".to_owned())
         .await

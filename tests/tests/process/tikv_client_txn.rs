@@ -16,7 +16,7 @@ use tikv_client::{
 
 const KEYS_PER_REGION: usize = 1000;
 const REGIONS: usize = 4;
-/// About two minutes, so that exhausting it means a hang. The default is 1.5 s.
+/// A total backoff of about two minutes, so that exhausting it means a hang. The default is 1.5 s.
 const BACKOFF: Backoff = Backoff::no_jitter_backoff(2, 100, 1200);
 
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -79,7 +79,7 @@ impl Mode {
 struct Client(TransactionClient);
 
 impl Client {
-    /// A client of API v1 and one of API v2.
+    /// Connects one API v1 client and one API v2 client.
     async fn both(cluster: &Cluster) -> [Self; 2] {
         let connect = async |config| {
             let client = TransactionClient::new_with_config(cluster.endpoints(), config);
@@ -134,7 +134,7 @@ fn key(number: usize) -> Key {
     format!("key-{number:04}").into()
 }
 
-/// One key in each region.
+/// Returns one key in each region.
 fn spread(offset: usize) -> Vec<Key> {
     (0..REGIONS)
         .map(|region| key(region * KEYS_PER_REGION + offset))
@@ -163,7 +163,7 @@ fn assert_fails<T: std::fmt::Debug>(result: Result<T, Error>, text: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn reads_writes_inserts_and_conflicts_in_every_mode() {
+async fn reads_writes_inserts_and_conflicts_work_in_every_mode() {
     let cluster = txn_cluster::for_calls().await;
     for client in Client::both(&cluster).await {
         for mode in Mode::all() {
@@ -215,7 +215,7 @@ async fn conflicts(client: &Client, mode: Mode) {
     client.assert_now(&keys[1..], Some(b"newer")).await;
     assert_eq!(older.get(keys[1].clone()).await.unwrap(), None);
     if mode.pessimistic {
-        // It reads the latest value with its lock instead of failing.
+        // A pessimistic transaction locks the key and reads the latest value instead of failing.
         let latest = older.get_for_update(keys[2].clone()).await.unwrap();
         assert_eq!(latest.unwrap(), b"newer");
     } else {
@@ -232,7 +232,7 @@ async fn conflicts(client: &Client, mode: Mode) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn large_transactions_scans_and_range_destruction() {
+async fn large_transactions_scans_and_destroy_range_work() {
     let cluster = txn_cluster::for_calls().await;
     let keys: Vec<_> = (0..REGIONS * KEYS_PER_REGION).map(key).collect();
     let clients = Client::both(&cluster).await;
@@ -242,7 +242,7 @@ async fn large_transactions_scans_and_range_destruction() {
             client.assert_now(&keys, Some(value)).await;
         }
     }
-    // What the first client destroys must not affect the second.
+    // A range that the first client destroys must stay intact for the second client.
     for client in &clients {
         let mut snapshot = client.at(&client.now().await);
         let range = || key(500)..key(3500);
@@ -262,7 +262,7 @@ async fn large_transactions_scans_and_range_destruction() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn lock_waits_and_a_deadlock() {
+async fn lock_waiters_proceed_and_a_deadlock_aborts_one_transaction() {
     const WAITERS: usize = 4;
     let cluster = txn_cluster::for_calls().await;
     for client in Client::both(&cluster).await {
@@ -271,7 +271,8 @@ async fn lock_waits_and_a_deadlock() {
             let client = client.clone();
             waiters.spawn(async move {
                 let mut txn = client.begin(PESSIMISTIC).await;
-                // A commit during the wait is a write conflict, and the client leaves the retry to us.
+                // A commit during the wait causes a write conflict, which the client does not retry
+                // on its own.
                 let value = loop {
                     match txn.get_for_update(key(1)).await {
                         Ok(value) => break value.unwrap_or_default(),
@@ -297,7 +298,7 @@ async fn lock_waits_and_a_deadlock() {
             result
         };
         let (first, second) = (hold(&keys[0]).await, hold(&keys[1]).await);
-        // The survivor gets its lock, because a rollback is no conflict.
+        // The surviving transaction gets its lock, because the victim's rollback is not a conflict.
         match tokio::join!(cross(first, &keys[1]), cross(second, &keys[0])) {
             (Ok(()), victim) | (victim, Ok(())) => assert_fails(victim, "deadlock: Some"),
             both => panic!("no survivor: {both:?}"),
@@ -305,7 +306,8 @@ async fn lock_waits_and_a_deadlock() {
     }
 }
 
-/// Leaves locks on all keys but the last: after a conflict, this client does not roll back by itself.
+/// Leaves locks on all keys but the last. This works because the client does not roll back after a
+/// conflict.
 async fn abandon(client: &Client, keys: &[Key]) {
     let mut txn = client.begin(OPTIMISTIC).await;
     client

@@ -1,4 +1,4 @@
-//! Clusters with TLS, and the transition of a cluster to it.
+//! Clusters with TLS, and the migration of a running cluster to TLS.
 
 mod certificates;
 mod recipe;
@@ -16,7 +16,7 @@ use tikv_client::Config;
 
 use crate::tikv_client_raw::Up;
 
-/// Puts and gets one key after the other until it is told to stop, and fails with the first error.
+/// Puts and gets keys sequentially until it is stopped, and fails on the first error.
 struct Load {
     stop: Arc<AtomicBool>,
     done: Arc<AtomicU64>,
@@ -30,7 +30,7 @@ impl Load {
         let task = tokio::spawn(async move {
             while !stopped.load(Ordering::Relaxed) {
                 let number = count.load(Ordering::Relaxed);
-                // Over all regions.
+                // The first character spreads the keys over the regions.
                 let key = format!("{}{prefix}{number}", (number % 256) as u8 as char);
                 client.put(key.as_bytes(), key.clone()).await.unwrap();
                 let read = client.get(key.as_bytes()).await.unwrap();
@@ -41,10 +41,10 @@ impl Load {
         Self { stop, done, task }
     }
 
-    /// Waits until more was done than now.
-    async fn goes_on(&self) {
+    /// Waits until the load has completed more operations.
+    async fn wait_for_progress(&self) {
         let before = self.done.load(Ordering::Relaxed);
-        eventually("the load to go on", || async {
+        eventually("the load to make progress", || async {
             assert!(!self.task.is_finished(), "the load has failed");
             match self.done.load(Ordering::Relaxed) {
                 now if now > before + 10 => Ok(()),
@@ -67,30 +67,30 @@ async fn restart(cluster: &mut Cluster, id: u64) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn tls_a_running_cluster_changes_to_it_node_by_node() {
+async fn running_cluster_migrates_to_tls_node_by_node() {
     let mut cluster = Cluster::start().await;
     let plain = Load::begin(cluster.client().await, "plain");
     for id in cluster.ids() {
         cluster.secure_node(id, "on");
         restart(&mut cluster, id).await;
-        plain.goes_on().await;
+        plain.wait_for_progress().await;
     }
-    // Clients change now, at any time.
+    // During the transition, clients can switch to TLS at any time.
     let security = Arc::new(Security::read(cluster.certificates()).unwrap());
     cluster.security = Some(security);
     let secure = Load::begin(cluster.client().await, "secure");
-    secure.goes_on().await;
-    plain.goes_on().await;
+    secure.wait_for_progress().await;
+    plain.wait_for_progress().await;
     plain.end().await;
     for id in cluster.ids() {
         cluster.secure_node(id, "off");
         restart(&mut cluster, id).await;
-        secure.goes_on().await;
+        secure.wait_for_progress().await;
     }
     secure.end().await;
     let client = cluster.client().await;
     assert_eq!(client.get(b"\0plain0").await.unwrap().unwrap(), "\0plain0");
-    // A connection without TLS gets an answer that names the reason.
+    // A connection without TLS gets a response that gives the reason for the refusal.
     let page = http_get(&cluster.address(1), "/healthz").unwrap();
     assert_eq!(page.status, 403);
     assert!(page.body.contains("only TLS connections"), "{page:?}");
@@ -98,7 +98,7 @@ async fn tls_a_running_cluster_changes_to_it_node_by_node() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn tls_published_rust_client_and_command_line() {
+async fn published_rust_client_and_cli_work_over_tls() {
     let options = ClusterOptions {
         tls: true,
         ..ClusterOptions::default()
@@ -117,9 +117,9 @@ async fn tls_published_rust_client_and_command_line() {
 
     let endpoints = cluster.endpoints_flag();
     let flags = flags(&files);
-    let secured = |words: &[&str]| {
+    let secured = |args: &[&str]| {
         let flags: Vec<&str> = flags.iter().map(String::as_str).collect();
-        let all = [&["--endpoints", &*endpoints], &flags[..], words].concat();
+        let all = [&["--endpoints", &*endpoints], &flags[..], args].concat();
         strata(&all, b"").expect(0).stdout
     };
     assert_eq!(secured(&["kv", "get", "k"]), "v\n");
@@ -134,7 +134,7 @@ async fn tls_published_rust_client_and_command_line() {
         "get",
         "k",
     ];
-    // Every run must fail, but a slow node may not give its reason within the timeout.
+    // Every attempt must fail, but a slow node may not send the reason before the timeout.
     eventually_sync("the reason for the refusal", || {
         let refused = strata(&plain, b"").expect(3).stderr;
         refused
@@ -162,7 +162,7 @@ fn flags(files: &CertificateFiles) -> [String; 6] {
 
 /// `up` prints the flags that clients need, and a second start uses the same certificates.
 #[test]
-fn tls_local_cluster_says_what_clients_need() {
+fn strata_up_with_tls_prints_the_flags_that_clients_need() {
     let dir = tempfile::tempdir().unwrap();
     for (word, value) in [("put", "1"), ("get", "")] {
         let up = Up::start_in(dir.path(), 6, &["--tls"]);
@@ -176,10 +176,10 @@ fn tls_local_cluster_says_what_clients_need() {
             .next()
             .unwrap();
         let endpoints = up.endpoints.join(",");
-        let words = ["--endpoints", &endpoints, "kv", word, "k", value];
-        let words = words.into_iter().filter(|word| !word.is_empty());
-        let words: Vec<&str> = said.split(' ').chain(words).collect();
-        let printed = strata(&words, b"").expect(0).stdout;
+        let args = ["--endpoints", &endpoints, "kv", word, "k", value];
+        let args = args.into_iter().filter(|word| !word.is_empty());
+        let args: Vec<&str> = said.split(' ').chain(args).collect();
+        let printed = strata(&args, b"").expect(0).stdout;
         assert!(word == "put" || printed == "1\n", "{printed:?}");
         up.stop();
     }

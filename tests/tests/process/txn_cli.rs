@@ -13,10 +13,10 @@ use strata_client::{Options, Scan, TxnClient, TxnError, TxnOptions};
 use strata_storage::memcomparable;
 use strata_tests::{Cluster, DEADLINE, Finished, eventually_sync, strata};
 
-/// With API v1, the first regions of a new cluster separate these keys.
+/// With API v1, these keys lie in different initial regions of a new cluster.
 const SPREAD: [&str; 3] = ["a", "s", "y"];
 
-/// Timeouts that only detect a hang.
+/// Returns options with timeouts so long that only a hang exceeds them.
 fn long_timeouts() -> Options {
     Options {
         operation_timeout: DEADLINE,
@@ -30,7 +30,7 @@ async fn client(cluster: &Cluster) -> TxnClient {
     client.unwrap()
 }
 
-/// Locks do not expire, however slow the machine is.
+/// Returns options whose locks do not expire, however slow the machine is.
 fn options(pessimistic: bool, mode: CommitMode) -> TxnOptions {
     let mut options = TxnOptions::default().with_commit_mode(mode);
     options.pessimistic = pessimistic;
@@ -49,9 +49,9 @@ fn every_mode() -> impl Iterator<Item = TxnOptions> {
         .flat_map(|mode| [options(false, mode), options(true, mode)])
 }
 
-fn command(cluster: &Cluster, words: &str, input: &str) -> Finished {
+fn command(cluster: &Cluster, args: &str, input: &str) -> Finished {
     let (endpoints, timeout) = (cluster.endpoints_flag(), DEADLINE.as_secs());
-    let line = format!("--endpoints {endpoints} --timeout {timeout} {words}");
+    let line = format!("--endpoints {endpoints} --timeout {timeout} {args}");
     strata(&Vec::from_iter(line.split(' ')), input.as_bytes())
 }
 
@@ -145,7 +145,7 @@ async fn concurrent_increments_in_mixed_modes_are_all_counted() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_large_transaction_commits_over_regions_that_split_after_it_cached_them() {
+async fn large_transaction_commits_after_its_cached_region_splits() {
     let cluster = Cluster::start_stable().await;
     let client = client(&cluster).await.with_api_version(ApiVersion::V2);
     let keys = Vec::from_iter((0..3000).map(|number| format!("{number:04}")));
@@ -176,7 +176,7 @@ async fn a_large_transaction_commits_over_regions_that_split_after_it_cached_the
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_locks_of_a_client_that_has_vanished_expire() {
+async fn locks_of_a_crashed_client_expire() {
     let cluster = Cluster::start_stable().await;
     let endpoints = cluster.endpoints();
     let vanished = tokio::task::spawn_blocking(move || {
@@ -187,7 +187,7 @@ async fn the_locks_of_a_client_that_has_vanished_expire() {
             options.lock_ttl = Duration::from_millis(500);
             let mut txn = client.unwrap().begin_with(options).await.unwrap();
             txn.lock_keys(&SPREAD).await.unwrap();
-            // Without a rollback; the heartbeats end with the runtime.
+            // Skip the rollback. The heartbeats stop when the runtime is dropped.
             std::mem::forget(txn);
         });
     });
@@ -215,11 +215,10 @@ async fn the_transfer_example_moves_money() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn txn_runs_one_operation_or_a_whole_script() {
+async fn txn_command_runs_one_operation_or_a_whole_script() {
     let cluster = Cluster::start_stable().await;
-    let txn =
-        |words: &str, input: &str| command(&cluster, format!("txn {words}").trim_end(), input);
-    let printed = |words: &str| txn(words, "").expect(0).stdout;
+    let txn = |args: &str, input: &str| command(&cluster, format!("txn {args}").trim_end(), input);
+    let printed = |args: &str| txn(args, "").expect(0).stdout;
     assert_eq!(printed("put a -5"), "ok\n");
     assert_eq!(printed("get a"), "-5\n");
     assert_eq!(printed("get --hex 61"), "2d35\n");
@@ -250,7 +249,7 @@ async fn txn_runs_one_operation_or_a_whole_script() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_timeout_ends_a_wait_for_a_lock_and_the_error_names_the_holder() {
+async fn lock_wait_times_out_with_an_error_that_names_the_holder() {
     let cluster = Cluster::start_stable().await;
     let prewritten = Steps::begin(&cluster).await;
     prewritten.prewrite(&["a", "s"]).await;
@@ -261,13 +260,13 @@ async fn the_timeout_ends_a_wait_for_a_lock_and_the_error_names_the_holder() {
     pessimistic.lock_keys(&["a", "s"]).await.unwrap();
 
     let endpoints = cluster.endpoints_flag();
-    for (words, holder) in [
+    for (args, holder) in [
         ("get s", prewritten.start),
         ("scan s", prewritten.start),
         ("put s 1", prewritten.start),
         ("delete s --api v2", pessimistic.start_timestamp().version()),
     ] {
-        let line = format!("--endpoints {endpoints} --timeout 0.5 txn {words}");
+        let line = format!("--endpoints {endpoints} --timeout 0.5 txn {args}");
         let start = format!(
             "error: key \"s\" is locked by transaction {holder} (primary key \"a\", remaining TTL "
         );
@@ -285,9 +284,9 @@ async fn the_timeout_ends_a_wait_for_a_lock_and_the_error_names_the_holder() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn delete_range_removes_only_its_own_kind_of_keys() {
+async fn raw_and_txn_delete_range_do_not_affect_each_other() {
     let cluster = Cluster::start_stable().await;
-    let run = |words: &str| command(&cluster, words, "").expect(0);
+    let run = |args: &str| command(&cluster, args, "").expect(0);
     assert_eq!(run("kv delete-range a z").stderr, "");
     for api in ["v1", "v2"] {
         let script = "put a 1\nput b 1\nput s 1\nput y 1\n";
@@ -300,7 +299,7 @@ async fn delete_range_removes_only_its_own_kind_of_keys() {
     run("kv put s raw");
     assert_eq!(run("txn delete-range b y").stdout, "ok\n");
     assert_eq!(run("txn scan --keys-only").stdout, "a\ny\n");
-    // The last word is empty: no upper bound.
+    // The trailing space adds an empty argument, which means no upper bound.
     run("txn delete-range --api v2 --hex 73 ");
     assert_eq!(run("txn scan --keys-only --api v2").stdout, "a\nb\n");
     assert_eq!(run("kv get s").stdout, "raw\n");
@@ -312,9 +311,9 @@ async fn delete_range_removes_only_its_own_kind_of_keys() {
 async fn check_txn_passes_and_removes_its_keys() {
     let cluster = Cluster::start_stable().await;
     for (flags, api, regions) in [("", "v2", 1), (" --api v1", "v1", 6)] {
-        let words = format!("check --txn --seconds 2 --seed 7 --format json{flags}");
+        let args = format!("check --txn --seconds 2 --seed 7 --format json{flags}");
         let run = eventually_sync("a committed transfer and an audit", || {
-            let run = command(&cluster, &words, "");
+            let run = command(&cluster, &args, "");
             match run.stderr.contains("too few for a verdict") {
                 true => Err(run),
                 false => Ok(run),
@@ -335,8 +334,8 @@ async fn check_txn_passes_and_removes_its_keys() {
 async fn bench_verifies_transactional_loads() {
     let cluster = Cluster::start_stable().await;
     let bench = |kind: &str| {
-        let words = format!("bench {kind} --seconds 1 --clients 4 --keys 100 --format json");
-        command(&cluster, &words, "")
+        let args = format!("bench {kind} --seconds 1 --clients 4 --keys 100 --format json");
+        command(&cluster, &args, "")
     };
     for kind in ["txn-get", "txn-put", "transfer", "timestamp"] {
         let report: Value = bench(kind).expect(0).stdout.parse().unwrap();

@@ -1,4 +1,4 @@
-//! What an operator sees and does on a cluster with transactions.
+//! Operator commands and diagnostics on a cluster with transactions.
 
 use bytes::Bytes;
 use nix::sys::signal::Signal;
@@ -17,11 +17,11 @@ use strata_tests::{
 };
 
 use crate::snapshot::{
-    compacted_past, last_index_of_the_dead, leader_of, random_bytes, reached, short_logs,
+    compacted_past, last_index_on_disk, leader_of, random_bytes, reached, short_logs,
 };
 use crate::tikv_client_raw::Up;
 
-/// What API v2 clients put in front of a transactional key.
+/// The prefix that API v2 clients add to a transactional key.
 const V2_PREFIX: &[u8] = b"x\0\0\0";
 
 fn one_node() -> ClusterOptions {
@@ -32,25 +32,25 @@ fn one_node() -> ClusterOptions {
     .stable()
 }
 
-/// Restarts the only node. Size estimates count only tables, and a stop writes them.
+/// Restarts the only node, which flushes its data. Size estimates count only flushed tables.
 async fn flush(cluster: &mut Cluster) {
     cluster.stop(1, Signal::SIGTERM).await;
     cluster.start_node(1);
     cluster.wait_ready().await;
 }
 
-fn run(cluster: &Cluster, words: &str) -> Finished {
+fn run(cluster: &Cluster, args: &str) -> Finished {
     let line = format!(
-        "--endpoints {} --timeout 60 {words}",
+        "--endpoints {} --timeout 60 {args}",
         cluster.endpoints_flag()
     );
     strata(&Vec::from_iter(line.split(' ')), b"")
 }
 
-/// Repeats a command until it prints JSON that passes the check.
-async fn json_where(cluster: &Cluster, words: &str, check: impl Fn(&Value) -> bool) -> Value {
-    eventually_sync(words, || {
-        let done = run(cluster, &format!("{words} --format json"));
+/// Retries a command until it prints JSON that passes the check.
+async fn json_where(cluster: &Cluster, args: &str, check: impl Fn(&Value) -> bool) -> Value {
+    eventually_sync(args, || {
+        let done = run(cluster, &format!("{args} --format json"));
         serde_json::from_str(&done.stdout)
             .ok()
             .filter(&check)
@@ -59,10 +59,10 @@ async fn json_where(cluster: &Cluster, words: &str, check: impl Fn(&Value) -> bo
     .await
 }
 
-/// Repeats a command until it prints this text.
-async fn prints(cluster: &Cluster, words: &str, text: &str) {
+/// Retries a command until it prints this text.
+async fn prints(cluster: &Cluster, args: &str, text: &str) {
     eventually_sync(text, || {
-        let done = run(cluster, words);
+        let done = run(cluster, args);
         done.stdout.contains(text).then_some(()).ok_or(done)
     })
     .await;
@@ -72,7 +72,7 @@ fn transactions(client: &RawClient, api: ApiVersion) -> TxnClient {
     TxnClient::new(client.scheduler().clone()).with_api_version(api)
 }
 
-/// Returns the commit timestamp.
+/// Writes one key in a transaction, and returns the commit timestamp.
 async fn commit(client: &TxnClient, key: &[u8], value: impl Into<Bytes>) -> u64 {
     let value = value.into();
     let committed = eventually("a commit", async || {
@@ -83,7 +83,7 @@ async fn commit(client: &TxnClient, key: &[u8], value: impl Into<Bytes>) -> u64 
     committed.await.version()
 }
 
-/// The records of an API v1 key.
+/// Returns the MVCC records of an API v1 key.
 async fn records(client: &RawClient, key: &[u8]) -> Result<MvccInfo, strata_client::Error> {
     let region = client.scheduler().region(&encode(key)).await?;
     let found = client
@@ -94,7 +94,7 @@ async fn records(client: &RawClient, key: &[u8]) -> Result<MvccInfo, strata_clie
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn new_cluster_is_at_the_highest_level_and_undecided_when_it_is_ready() {
+async fn new_cluster_starts_at_the_highest_level_with_api_v1_undecided() {
     let dir = tempfile::tempdir().unwrap();
     let up = Up::start_in(dir.path(), 6, &[]);
     for endpoint in &up.endpoints {
@@ -152,7 +152,7 @@ async fn bad_input_raw_cluster_explains_why_v1_transactions_fail() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn bad_input_much_raw_data_needs_the_operators_decision() {
+async fn bad_input_large_raw_data_set_requires_an_explicit_api_v1_mode() {
     let options = one_node().with("STRATA_STORE_REGION_SPLIT_SIZE", "1GiB");
     let mut cluster = Cluster::start_with(options).await;
     let client = cluster.client().await;
@@ -191,7 +191,7 @@ async fn bad_input_much_raw_data_needs_the_operators_decision() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn why_shows_the_holder_and_the_waiter_of_a_lock() {
+async fn why_command_shows_the_holder_and_the_waiter_of_a_lock() {
     let cluster = Cluster::start_with(one_node()).await;
     let v1 = transactions(&cluster.client().await, ApiVersion::V1);
     commit(&v1, b"account:2", "0").await;
@@ -237,7 +237,7 @@ async fn why_shows_the_holder_and_the_waiter_of_a_lock() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn gc_deletes_versions_and_an_abandoned_lock_once_a_service_lets_it() {
+async fn gc_removes_versions_and_locks_once_a_service_safe_point_is_gone() {
     let cluster = Cluster::start_with(one_node().with("STRATA_GC_LIFE_TIME", "1s")).await;
     let client = cluster.client().await;
     let v1 = transactions(&client, ApiVersion::V1);
@@ -270,7 +270,7 @@ async fn gc_deletes_versions_and_an_abandoned_lock_once_a_service_lets_it() {
     }
     let tikv = TikvClient::connect(url).await.unwrap();
     let start_version = v1.timestamp().await.unwrap().version();
-    eventually("a lock that nobody finishes", async || {
+    eventually("an abandoned lock", async || {
         let info = cluster.region_of(&client, b"abandoned").await;
         let context = kvrpcpb::Context {
             region_id: info.region.id,
@@ -286,7 +286,7 @@ async fn gc_deletes_versions_and_an_abandoned_lock_once_a_service_lets_it() {
             }],
             primary_lock: "abandoned".into(),
             start_version,
-            // It never expires, so only a round of GC removes it.
+            // The lock never expires, so only a GC round removes it.
             lock_ttl: u64::MAX,
             ..Default::default()
         };
@@ -308,7 +308,7 @@ async fn gc_deletes_versions_and_an_abandoned_lock_once_a_service_lets_it() {
     assert!(records(&client, b"key").await.unwrap().writes.len() >= 3);
     assert!(records(&client, b"abandoned").await.unwrap().lock.is_some());
 
-    eventually("the service to let go", || hold(0)).await;
+    eventually("the service safe point to be removed", || hold(0)).await;
     eventually("garbage to be collected", async || {
         let (key, abandoned) = (
             records(&client, b"key").await?,
@@ -328,7 +328,7 @@ async fn gc_deletes_versions_and_an_abandoned_lock_once_a_service_lets_it() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn transactional_cluster_splits_at_encoded_keys_and_reports_the_rest() {
+async fn txn_cluster_splits_at_encoded_keys_and_reports_unsplittable_ranges() {
     let mut cluster =
         Cluster::start_with(one_node().with("STRATA_STORE_REGION_SPLIT_SIZE", "512KiB")).await;
     let client = cluster.client().await;
@@ -340,7 +340,8 @@ async fn transactional_cluster_splits_at_encoded_keys_and_reports_the_rest() {
         .map(|(number, key)| (key.into(), random_bytes(number, 32 << 10)))
         .collect();
     eventually("a batch", || client.batch_put(pairs.clone(), 0)).await;
-    // The region's first proposal then has split keys of both kinds.
+    // After the flush, the region's first split proposal has both encodable and unencodable split
+    // keys.
     flush(&mut cluster).await;
     let region_id = async |key: &[u8]| cluster.region_of(&client, key).await.region.id;
     eventually("a split between short keys", async || {
@@ -364,7 +365,7 @@ async fn transactional_cluster_splits_at_encoded_keys_and_reports_the_rest() {
 async fn v2_transactions_survive_a_kill_and_reach_a_replica_by_snapshot() {
     const KEYS: u64 = 120;
     let key = |number: u64| format!("key/{number:03}").into_bytes();
-    // Too long for a write record, so that both families have data.
+    // The values are too long to inline in a write record, so both column families have data.
     let value = |number| random_bytes(number, 300);
     let mut cluster = Cluster::start_with(short_logs(&[]).stable()).await;
     let client = cluster.client().await;
@@ -374,7 +375,7 @@ async fn v2_transactions_survive_a_kill_and_reach_a_replica_by_snapshot() {
         leader_of(&cluster, &client, &encode(&[V2_PREFIX, &key(0)].concat())).await;
     let victim = cluster.ids().into_iter().find(|id| *id != leader).unwrap();
     cluster.kill(victim);
-    let last = last_index_of_the_dead(&cluster, victim, region);
+    let last = last_index_on_disk(&cluster, victim, region);
     for number in 0..KEYS {
         commit(&v2, &key(number), value(number)).await;
     }
@@ -401,17 +402,17 @@ async fn v2_transactions_survive_a_kill_and_reach_a_replica_by_snapshot() {
 
     cluster.stop(victim, Signal::SIGTERM).await;
     let dir = cluster.spec(victim).dir.display().to_string();
-    let keys = |words: &str| {
-        let words = ["debug", "keys", "--data-dir", &dir, "--hex"]
+    let keys = |args: &str| {
+        let args = ["debug", "keys", "--data-dir", &dir, "--hex"]
             .into_iter()
-            .chain(words.split(' '));
-        strata(&Vec::from_iter(words), b"").expect(0)
+            .chain(args.split(' '));
+        strata(&Vec::from_iter(args), b"").expect(0)
     };
     assert!(keys("--cf default2 --limit 1000").stdout.lines().count() as u64 >= KEYS);
     for empty in ["--cf lock2", "--cf write"] {
         assert_eq!(keys(empty).stdout, "");
     }
-    // The hint continues within the versions of one key.
+    // The printed continuation hint can resume between two versions of one key.
     let first = String::from_iter(
         [V2_PREFIX, &key(0)]
             .concat()

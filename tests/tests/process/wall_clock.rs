@@ -1,4 +1,4 @@
-//! Wall clocks that are or were wrong: values and locks still expire.
+//! Values and locks still expire on time when a wall clock is or was wrong.
 
 use strata_client::TxnClient;
 use strata_proto::kvrpcpb::{Context, Mutation, PrewriteRequest};
@@ -15,7 +15,7 @@ fn ahead_ms(cluster: &Cluster, id: u64) -> anyhow::Result<i64> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn wall_clock_of_a_leader_that_is_an_hour_ahead_lets_nothing_expire() {
+async fn leader_clock_an_hour_ahead_expires_no_value_early() {
     let dir = tempfile::tempdir().unwrap();
     let mut cluster = Cluster::prepare(ClusterOptions::default().stable());
     let mut clocks: Vec<_> = (1..=3)
@@ -31,7 +31,10 @@ async fn wall_clock_of_a_leader_that_is_an_hour_ahead_lets_nothing_expire() {
     let client = cluster.client().await;
     client.put_with_ttl(b"key", "value", 1800).await.unwrap();
     for id in 1..=3 {
-        eventually_sync("both others to be heard", || ahead_ms(&cluster, id)).await;
+        eventually_sync("clock readings from both other nodes", || {
+            ahead_ms(&cluster, id)
+        })
+        .await;
     }
     let region = cluster.region_of(&client, b"key").await;
     let leader = region.leader.unwrap().store_id;
@@ -53,20 +56,20 @@ async fn wall_clock_of_a_leader_that_is_an_hour_ahead_lets_nothing_expire() {
     client.put_with_ttl(b"key-short", "value", 5).await.unwrap();
     eventually("the end of a short time to live", || async {
         let found = client.get(b"key-short").await.unwrap();
-        found.is_none().then_some(()).ok_or("it is there still")
+        found.is_none().then_some(()).ok_or("the key still exists")
     })
     .await;
-    eventually_sync("lines that speak of the clock", || {
+    eventually_sync("log lines about the clock", || {
         let output = cluster.output(leader);
         let all = ["the wall clock jumped", "is ahead of most stores"]
             .iter()
-            .all(|words| output.contains(words));
+            .all(|expected| output.contains(expected));
         all.then_some(()).ok_or(output)
     })
     .await;
 }
 
-/// Locks `key` as a client does that dies after its prewrite.
+/// Locks `key` like a client that dies after its prewrite.
 async fn abandon_lock(cluster: &Cluster, key: &'static [u8]) -> anyhow::Result<()> {
     let client = cluster.client().await;
     let transaction = TxnClient::new(client.scheduler().clone()).begin().await?;
@@ -85,7 +88,7 @@ async fn abandon_lock(cluster: &Cluster, key: &'static [u8]) -> anyhow::Result<(
         }],
         primary_lock: key.into(),
         start_version: transaction.start_timestamp().version(),
-        // Longer than the steps that timestamps take at a restart.
+        // The TTL exceeds the jump that timestamps make at a restart.
         lock_ttl: 3_000,
         ..PrewriteRequest::default()
     };

@@ -1,4 +1,4 @@
-//! The findings of a node about a healthy cluster, by pages and commands.
+//! A node's findings about a healthy cluster, as pages and commands show them.
 
 use std::time::{Duration, Instant};
 
@@ -9,9 +9,11 @@ use strata_tests::{
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 /// Kinds of findings that a slow machine causes.
-const OF_THE_MACHINE: [&str; 4] = ["disk-slow", "disk-hangs", "writes-stall", "memory-short"];
+const SLOW_MACHINE_FINDINGS: [&str; 4] =
+    ["disk-slow", "disk-hangs", "writes-stall", "memory-short"];
 
-/// A page of node 1, which responds with 503 if a lookup at the scheduler is slow.
+/// Fetches a page of node 1. Retries on 503, which the node returns if a lookup at the scheduler is
+/// slow.
 async fn page(cluster: &Cluster, path: &str) -> HttpResponse {
     eventually_sync(path, || {
         let page = cluster.page(1, path).unwrap();
@@ -23,7 +25,7 @@ async fn page(cluster: &Cluster, path: &str) -> HttpResponse {
     .await
 }
 
-/// Under load and during a restart there are no findings but those of a slow machine.
+/// Under load and after a restart, the only findings are those that a slow machine causes.
 #[tokio::test(flavor = "multi_thread")]
 async fn healthy_cluster_has_no_findings_under_load() {
     let mut cluster = Cluster::start_stable().await;
@@ -33,11 +35,11 @@ async fn healthy_cluster_has_no_findings_under_load() {
         let kinds = [1, 3]
             .into_iter()
             .flat_map(|id| cluster.findings(id).unwrap());
-        let own = kinds.filter(|kind| !OF_THE_MACHINE.contains(&kind.as_str()));
+        let own = kinds.filter(|kind| !SLOW_MACHINE_FINDINGS.contains(&kind.as_str()));
         own.collect::<Vec<_>>()
     };
     for id in [1, 3] {
-        eventually_sync("a node to know", || cluster.findings(id)).await;
+        eventually_sync("a node to have findings", || cluster.findings(id)).await;
     }
     let begun = Instant::now();
     while begun.elapsed() < Duration::from_secs(20) {
@@ -55,13 +57,13 @@ async fn healthy_cluster_has_no_findings_under_load() {
     .await;
     load.stop().await.assert_all(&cluster).await;
 
-    // Each node knows the state of all.
-    let told = |node: u64| {
+    // Node 1 shows the state of every node.
+    let is_shown = |node: u64| {
         let page = cluster.page(1, &format!("/nodes/{node}")).unwrap();
         assert_eq!(page.status, 200);
         page.body.contains("Requests/s")
     };
-    assert!((1..=3).all(told));
+    assert!((1..=3).all(is_shown));
     let metrics = cluster.page(1, "/metrics").unwrap().body;
     for name in [
         "strata_request_duration_seconds_bucket{call=",
@@ -74,15 +76,15 @@ async fn healthy_cluster_has_no_findings_under_load() {
         assert!(metrics.contains(name), "{name}: {metrics}");
     }
 
-    // For a key the command shows its region and the times of its writes.
+    // For a key, the command shows the region and the latency of its writes.
     let client = cluster.client().await;
     for number in 0..200 {
         client.put(b"key", number.to_string()).await.unwrap();
     }
-    let words = ["--endpoints", &endpoints, "why", "key", "--format", "json"];
-    // The command gives a node one second, whatever `--timeout` says.
+    let args = ["--endpoints", &endpoints, "why", "key", "--format", "json"];
+    // Retry, because the command waits only one second for a node, regardless of `--timeout`.
     let why = eventually_sync("the leader to respond", || {
-        let why = strata(&words, b"");
+        let why = strata(&args, b"");
         (why.code == 0).then_some(why.stdout).ok_or(why.stderr)
     });
     let why: Value = serde_json::from_str(&why.await).unwrap();
@@ -99,10 +101,10 @@ async fn healthy_cluster_has_no_findings_under_load() {
     assert_eq!(found.status, 303);
 }
 
-/// Missing pages, an oversized request head and a thousand concurrent readers: each gets a response, and
-/// puts continue.
+/// Requests for missing pages, an oversized request and a thousand concurrent readers all get a
+/// response, and puts continue.
 #[tokio::test(flavor = "multi_thread")]
-async fn bad_input_pages() {
+async fn bad_input_invalid_or_excessive_page_requests_do_not_block_writes() {
     let cluster = Cluster::start_stable().await;
     let client = cluster.client().await;
     for (path, status) in [
@@ -118,7 +120,8 @@ async fn bad_input_pages() {
         assert_eq!(reply.status, status, "{path}: {}", reply.body);
     }
     let address = cluster.address(1);
-    // Rejected or closed before it is read completely. An HTTP client would refuse to send it.
+    // The node rejects the request or closes the connection before reading all of it. Use a raw
+    // socket, because an HTTP client would refuse to send this.
     let request = format!("GET /{} HTTP/1.1\r\nHost: a\r\n\r\n", "x".repeat(1 << 20));
     let mut socket = tokio::net::TcpStream::connect(&address).await.unwrap();
     let mut response = Vec::new();

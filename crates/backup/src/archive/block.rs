@@ -9,11 +9,11 @@ use strata_proto::stratapb::StoredPair;
 use super::frame::PAYLOAD_BYTES_MAX;
 use crate::Space;
 
-/// Most bytes of a block before compression, unless it has a single pair.
+/// Maximum size of a block before compression, unless the block has a single pair.
 const BLOCK_BYTES_MAX: usize = 1 << 20;
-/// Most pairs in a block. It bounds the memory for tiny pairs.
+/// Maximum number of pairs in a block. This bounds the memory use for tiny pairs.
 const BLOCK_PAIRS_MAX: usize = 8192;
-/// Most bytes of the three numbers before a pair.
+/// Maximum encoded size of the three varints that precede a pair.
 const NUMBERS_BYTES_MAX: usize = 30;
 /// Zstandard's fastest regular level.
 const COMPRESSION_LEVEL: i32 = 1;
@@ -21,22 +21,22 @@ const COMPRESSION_LEVEL: i32 = 1;
 /// Ascending pairs of one key space.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Block {
-    /// Its place among the archive's blocks, from 0.
+    /// The block's position in the archive, counted from 0.
     pub number: u64,
-    /// The key space.
+    /// The key space of all pairs in the block.
     pub space: Space,
-    /// At least one.
+    /// The pairs. A block is never empty.
     pub pairs: Vec<StoredPair>,
 }
 
 impl Block {
-    /// Bytes of its keys and values.
+    /// Returns the total size of the block's keys and values.
     #[must_use]
     pub fn bytes(&self) -> u64 {
         self.pairs.iter().map(super::bytes_of).sum()
     }
 
-    /// `None`: the payload is malformed.
+    /// Decodes a block. Returns `None` if the payload is malformed.
     pub(super) fn decode(number: u64, mut payload: Bytes) -> Option<Block> {
         let space = *Space::ALL.get(usize::from(payload.try_get_u8().ok()?))?;
         let length = payload.try_get_u32().ok()? as usize;
@@ -65,7 +65,7 @@ impl Block {
     }
 }
 
-/// The pairs of the next block.
+/// Collects the pairs of the next block.
 pub(super) struct BlockBuilder {
     space: Space,
     pairs: usize,
@@ -87,7 +87,7 @@ impl BlockBuilder {
         self.pairs == 0
     }
 
-    pub(super) fn has_room(&self, space: Space, pair: &StoredPair) -> bool {
+    pub(super) fn has_capacity(&self, space: Space, pair: &StoredPair) -> bool {
         let bytes = self.encoded.len() + NUMBERS_BYTES_MAX + pair.key.len() + pair.value.len();
         self.is_empty()
             || (space == self.space && self.pairs < BLOCK_PAIRS_MAX && bytes <= BLOCK_BYTES_MAX)

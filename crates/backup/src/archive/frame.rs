@@ -9,24 +9,25 @@ use super::{ArchiveError, VERSION};
 
 const MAGIC: &[u8; 8] = b"STRATABK";
 pub(super) const PREAMBLE_BYTES: u64 = 16;
-/// A frame's kind, length and the check of both.
+/// Size of a frame's head: the kind, the length, and a checksum of both.
 const HEAD_BYTES: usize = 9;
 const CHECKSUM_BYTES: usize = 8;
-/// Longest payload, and longest block before compression: twice the largest `raft.max-entry-size`.
+/// Maximum size of a payload, and of a block before compression: twice the largest
+/// `raft.max-entry-size`.
 pub(super) const PAYLOAD_BYTES_MAX: usize = 512 << 20;
-/// Most memory that is allocated for a payload before its bytes have arrived.
+/// Maximum memory that is allocated for a payload before its bytes have arrived.
 const ALLOCATED_AHEAD_MAX: usize = 2 << 20;
 
 pub(super) const HEADER: u8 = b'H';
 pub(super) const BLOCK: u8 = b'B';
 pub(super) const TRAILER: u8 = b'T';
 
-/// The seed of a frame's checksums. The header is frame 0, and holds the archive's id.
+/// Returns the seed of a frame's checksums. The header is frame 0, and holds the archive's id.
 pub(super) fn seed(archive_id: u64, frame_number: u64) -> u64 {
     archive_id.wrapping_add(frame_number)
 }
 
-/// Appends the check that tells a corrupt version or length from a real one.
+/// Appends a checksum, so that a corrupt version or length can be distinguished from a real one.
 fn checked(fields: &[u8], seed: u64) -> Vec<u8> {
     let check = xxh3_64_with_seed(fields, seed) as u32;
     [fields, &check.to_be_bytes()].concat()
@@ -56,14 +57,14 @@ pub(super) fn write(
     Ok((HEAD_BYTES + payload.len() + CHECKSUM_BYTES) as u64)
 }
 
-/// An input with its position.
+/// An input stream and the current offset in it.
 pub(super) struct Frames<R> {
     pub(super) input: R,
     pub(super) offset: u64,
 }
 
 impl<R: Read> Frames<R> {
-    /// Fewer bytes only at the end of the input.
+    /// Reads `count` bytes, or fewer if the input ends first.
     pub(super) fn read_up_to(&mut self, count: usize) -> Result<Vec<u8>, ArchiveError> {
         let mut bytes = Vec::with_capacity(count.min(ALLOCATED_AHEAD_MAX));
         let read = self
@@ -105,7 +106,7 @@ impl<R: Read> Frames<R> {
         }
     }
 
-    /// The kind and the payload of the next frame.
+    /// Returns the kind and the payload of the next frame.
     pub(super) fn read(&mut self, seed: u64) -> Result<(u8, Bytes), ArchiveError> {
         let offset = self.offset;
         let corrupt = |reason| Err(ArchiveError::Corrupt { offset, reason });

@@ -1,7 +1,9 @@
-//! The archive: a header, blocks of ascending pairs, and a trailer with totals, each in a checksummed frame.
+//! The archive: a header, blocks of ascending pairs, and a trailer with totals, each in a
+//! checksummed frame.
 //!
-//! It is written and read as a stream, with memory for one block. A frame's checksums depend on the archive and on
-//! the frame's position, so frames that are missing, repeated or from another archive are detected like corrupt ones.
+//! It is written and read as a stream, with memory for one block. A frame's checksums depend on the
+//! archive and on the frame's position, so frames that are missing, repeated or from another
+//! archive are detected like corrupt ones.
 
 mod block;
 mod frame;
@@ -22,7 +24,7 @@ pub(crate) use read::read_block_at;
 pub use read::{Reader, verify};
 pub use write::Writer;
 
-/// The version of the format that is written, and the highest that is read.
+/// The format version that this release writes, and the highest version that it reads.
 pub const VERSION: u32 = 1;
 
 /// Why an archive cannot be read or written.
@@ -32,10 +34,10 @@ pub enum ArchiveError {
     /// The input has no bytes.
     #[error("the archive is empty")]
     Empty,
-    /// The input does not begin like an archive.
+    /// The input does not start with the archive's magic bytes.
     #[error("this is not a StrataKV archive; decompress or decrypt it first, if necessary")]
     NotAnArchive,
-    /// A later release wrote it.
+    /// A later release wrote the archive.
     #[error(
         "the archive has format {0}, but this version reads only format {VERSION}: use a newer version"
     )]
@@ -43,38 +45,38 @@ pub enum ArchiveError {
     /// The input ends before the trailer does.
     #[error("the archive is truncated after byte {0}: use another copy")]
     Truncated(u64),
-    /// A checksum or a rule of the format does not hold.
+    /// A checksum does not match, or the archive violates a rule of the format.
     #[error("the archive is corrupt at or after byte {offset} ({reason}): use another copy")]
     Corrupt {
-        /// Where the frame begins.
+        /// Offset of the start of the frame.
         offset: u64,
-        /// What is wrong with it.
+        /// What is wrong with the frame.
         reason: &'static str,
     },
-    /// The input failed.
+    /// Reading the input failed.
     #[error("cannot read the archive: {0}")]
     Read(io::Error),
-    /// The output failed.
+    /// Writing the output failed.
     #[error("cannot write the archive: {0}")]
     Write(io::Error),
-    /// The source of the pairs returned one out of order.
+    /// The source returned a pair out of order.
     #[error("the {0} keys were not read in ascending order")]
     Unordered(Space),
 }
 
-/// What a complete archive holds.
+/// The header, totals and size of a complete archive.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Summary {
-    /// Its first frame.
+    /// The archive's first frame.
     pub header: ArchiveHeader,
-    /// By [`Space::ALL`].
+    /// Totals for each key space, in the order of [`Space::ALL`].
     pub totals: [ArchiveTotals; 4],
-    /// Its size.
+    /// Size of the archive.
     pub archive_bytes: u64,
 }
 
 impl Summary {
-    /// The totals of all key spaces together.
+    /// Returns the sum of the totals of all key spaces.
     #[must_use]
     pub fn total(&self) -> ArchiveTotals {
         self.totals.iter().fold(ArchiveTotals::default(), sum)
@@ -104,7 +106,7 @@ pub(crate) fn bytes_of(pair: &StoredPair) -> u64 {
     (pair.key.len() + pair.value.len()) as u64
 }
 
-/// Checks that pairs ascend by key space and key, and adds them up.
+/// Checks that pairs are sorted by key space and key, and accumulates their totals.
 #[derive(Default)]
 struct Tally {
     last: Option<(Space, bytes::Bytes)>,
@@ -112,7 +114,7 @@ struct Tally {
 }
 
 impl Tally {
-    /// False if the pair is out of order.
+    /// Adds a pair. Returns false if the pair is out of order.
     fn add(&mut self, space: Space, pair: &StoredPair) -> bool {
         count(&mut self.totals[space as usize], pair);
         let before = self.last.replace((space, pair.key.clone()));

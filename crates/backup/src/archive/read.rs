@@ -11,7 +11,8 @@ use super::{ArchiveError, Block, Summary, Tally};
 use crate::space::Api;
 use crate::{Progress, Space, Stage};
 
-/// An archive being read. Each block is checked before it is returned, but only the end proves that none is missing.
+/// Reads an archive. Each block is verified before it is returned, but only the trailer proves that
+/// no block is missing.
 pub struct Reader<R> {
     frames: Frames<R>,
     header: ArchiveHeader,
@@ -44,20 +45,21 @@ impl<R: Read> Reader<R> {
         })
     }
 
-    /// The archive's header.
+    /// Returns the archive's header.
     pub fn header(&self) -> &ArchiveHeader {
         &self.header
     }
 
-    /// Where the next frame begins.
+    /// Returns the offset of the next frame.
     pub(crate) fn offset(&self) -> u64 {
         self.frames.offset
     }
 
-    /// The next block. `None` once the trailer has matched all blocks, after which only [`Reader::summary`] remains.
+    /// Returns the next block, or `None` once the trailer has been verified against all blocks.
+    /// After that, only [`Reader::summary`] may be called.
     ///
     /// # Errors
-    /// The input failed, or the archive is truncated or corrupt.
+    /// Reading the input failed, or the archive is truncated or corrupt.
     pub fn next_block(&mut self) -> Result<Option<Block>, ArchiveError> {
         let offset = self.offset();
         let corrupt = |reason| ArchiveError::Corrupt { offset, reason };
@@ -83,7 +85,7 @@ impl<R: Read> Reader<R> {
         {
             return Err(corrupt("keys are out of order"));
         }
-        // A restore checks only the header's range of the target.
+        // A restore checks the target only within the header's range, so no key may lie outside it.
         let (start, end) = block.space.range(&self.header.prefix);
         let is_raw = matches!(block.space.api(), Api::Raw(_));
         let belongs = |pair: &StoredPair| {
@@ -100,7 +102,7 @@ impl<R: Read> Reader<R> {
         Ok(Some(block))
     }
 
-    /// What has been read.
+    /// Returns a summary of everything read so far.
     pub fn summary(&self) -> Summary {
         Summary {
             header: self.header.clone(),
@@ -122,7 +124,7 @@ fn decode_block(
     })
 }
 
-/// Reads a block again that a [`Reader`] has found at this offset.
+/// Rereads a block that a [`Reader`] has found at this offset.
 pub(crate) fn read_block_at(
     mut input: impl Read + Seek,
     archive_id: u64,
@@ -138,7 +140,7 @@ pub(crate) fn read_block_at(
 /// Reads a whole archive and checks everything in it.
 ///
 /// # Errors
-/// As [`Reader::new`] and [`Reader::next_block`].
+/// See [`Reader::new`] and [`Reader::next_block`].
 pub fn verify(input: impl Read, progress: &dyn Progress) -> Result<Summary, ArchiveError> {
     let mut reader = Reader::new(input)?;
     progress.begin(Stage::Verifying, None);

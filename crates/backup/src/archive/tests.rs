@@ -65,7 +65,7 @@ fn error(bytes: &[u8]) -> String {
     verify(bytes, &()).unwrap_err().to_string()
 }
 
-/// The kinds and payloads of an intact archive with id 1.
+/// Returns the kinds and payloads of the frames of an intact archive with id 1.
 fn frames(bytes: &[u8]) -> Vec<Frame> {
     let mut frames = Frames {
         input: bytes,
@@ -78,7 +78,7 @@ fn frames(bytes: &[u8]) -> Vec<Frame> {
         .collect()
 }
 
-/// An archive with id 1 of any frames, with the right checksums.
+/// Builds an archive with id 1 from arbitrary frames, with valid checksums.
 fn seal(frames: &[Frame]) -> Vec<u8> {
     let mut bytes = frame::preamble(VERSION);
     for ((kind, payload), seed) in frames.iter().zip([0].into_iter().chain(2..)) {
@@ -88,7 +88,7 @@ fn seal(frames: &[Frame]) -> Vec<u8> {
 }
 
 #[test]
-fn an_archive_of_format_1_stays_readable() {
+fn format_1_archive_stays_readable() {
     assert_eq!(
         pairs(include_bytes!("../../testdata/format-1.strata")),
         sample()
@@ -122,7 +122,7 @@ fn pairs_round_trip_and_a_large_value_has_its_own_block() {
 }
 
 #[test]
-fn bad_input_archive_truncated_anywhere() {
+fn bad_input_archive_truncated_at_any_byte_is_rejected() {
     let bytes = write(header(1), &sample());
     assert_eq!(error(b""), "the archive is empty");
     for length in 1..bytes.len() {
@@ -131,7 +131,7 @@ fn bad_input_archive_truncated_anywhere() {
 }
 
 #[test]
-fn bad_input_archive_with_any_bit_flipped() {
+fn bad_input_archive_with_any_flipped_bit_is_rejected() {
     let bytes = write(header(1), &sample());
     for bit in 0..8 * bytes.len() {
         let mut flipped = bytes.clone();
@@ -150,7 +150,7 @@ fn bad_input_archive_with_any_bit_flipped() {
 }
 
 #[test]
-fn bad_input_archive_that_is_newer_foreign_extended_or_spliced() {
+fn bad_input_newer_foreign_extended_or_spliced_archive_is_rejected() {
     assert!(error(&frame::preamble(VERSION + 1)).contains("use a newer version"));
     assert!(error(b"{\"key\":\"k\",\"value\":\"v\"}\n").contains("not a StrataKV archive"));
     let (one, other) = (write(header(1), &sample()), write(header(99), &sample()));
@@ -160,7 +160,7 @@ fn bad_input_archive_that_is_newer_foreign_extended_or_spliced() {
 }
 
 #[test]
-fn bad_input_archive_whose_frames_are_intact_but_wrong() {
+fn bad_input_inconsistent_archive_with_valid_checksums_is_rejected() {
     let intact = frames(&write(header(1), &sample()));
     let changed = |change: &dyn Fn(&mut Vec<Frame>)| {
         let mut frames = intact.clone();
@@ -189,21 +189,21 @@ fn bad_input_archive_whose_frames_are_intact_but_wrong() {
 }
 
 #[test]
-fn a_writer_refuses_unordered_keys_and_reports_a_failed_output() {
+fn writer_rejects_unordered_keys_and_reports_write_errors() {
     let mut writer = Writer::new(std::io::sink(), header(1)).unwrap();
     writer.push(Space::RawV1, &pair(b"b", b"", 0)).unwrap();
     writer.push(Space::RawV1, &pair(b"b", b"", 0)).unwrap_err();
     writer.push(Space::TxnV1, &pair(b"c", b"", 0)).unwrap_err();
     let finish = |output: &mut dyn Write| Writer::new(output, header(1))?.finish();
-    for room in 0..write(header(1), &[]).len() {
+    for capacity in 0..write(header(1), &[]).len() {
         assert!(matches!(
-            finish(&mut &mut vec![0; room][..]),
+            finish(&mut &mut vec![0; capacity][..]),
             Err(ArchiveError::Write(_))
         ));
     }
 }
 
-/// Checksums would stop every mutation, so they are computed afterwards.
+/// Checksums would catch every mutation, so they are computed after mutating.
 #[test]
 fn fuzz_archive_reader() {
     let intact = frames(&write(header(1), &sample()));

@@ -10,7 +10,7 @@ use super::frame::{self, BLOCK, HEADER, PREAMBLE_BYTES, TRAILER};
 use super::{ArchiveError, Summary, Tally, VERSION};
 use crate::Space;
 
-/// An archive being written. Without [`Writer::finish`] it is truncated.
+/// Writes an archive. The archive is truncated unless [`Writer::finish`] is called.
 pub struct Writer<W> {
     output: W,
     header: ArchiveHeader,
@@ -24,7 +24,7 @@ impl<W: Write> Writer<W> {
     /// Writes the header.
     ///
     /// # Errors
-    /// The output failed.
+    /// Writing the output failed.
     pub fn new(mut output: W, header: ArchiveHeader) -> Result<Self, ArchiveError> {
         output
             .write_all(&frame::preamble(VERSION))
@@ -43,12 +43,13 @@ impl<W: Write> Writer<W> {
     /// Adds a pair.
     ///
     /// # Errors
-    /// The output failed, or the pair does not follow the last one by key space and key.
+    /// Writing the output failed, or the pair does not sort after the previous pair by key space
+    /// and key.
     pub fn push(&mut self, space: Space, pair: &StoredPair) -> Result<(), ArchiveError> {
         if !self.tally.add(space, pair) {
             return Err(ArchiveError::Unordered(space));
         }
-        if !self.block.has_room(space, pair) {
+        if !self.block.has_capacity(space, pair) {
             self.write_block()?;
         }
         self.block.push(space, pair);
@@ -58,7 +59,7 @@ impl<W: Write> Writer<W> {
     /// Writes the last block and the trailer, and flushes the output.
     ///
     /// # Errors
-    /// The output failed.
+    /// Writing the output failed.
     pub fn finish(mut self) -> Result<Summary, ArchiveError> {
         if !self.block.is_empty() {
             self.write_block()?;

@@ -1,7 +1,8 @@
-//! Compares the restored data with the archive, without the keys that expire meanwhile.
+//! Compares the restored data with the archive, ignoring keys that expire during the restore.
 //!
-//! The time by which keys have expired is known only after the cluster has been read, and a pipe cannot be read
-//! again. So both sides add their keys up in buckets of expiry times, and only the buckets after that time count.
+//! The expiry cutoff is known only after the cluster has been read, and a pipe cannot be read
+//! again. So both sides sum their keys in buckets by expiry time, and only the buckets after the
+//! cutoff are compared.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +14,8 @@ use crate::cluster::Cluster;
 use crate::pace::Pace;
 use crate::{Error, Result, Space};
 
-/// A bucket spans at most 1/2^this of its distance from the start. There are fewer than 2,000 per key space.
+/// A bucket spans at most `1 / 2^PRECISION_BITS` of its distance from the start time. This gives
+/// fewer than 2,000 buckets per key space.
 const PRECISION_BITS: u32 = 5;
 
 /// Totals by key space and bucket.
@@ -31,7 +33,8 @@ impl Sums {
         }
     }
 
-    /// The time after the start, rounded down. Bucket 0 has the keys that had expired by then.
+    /// Returns the time since the start, rounded down. Bucket 0 holds the keys that had expired at
+    /// the start.
     fn bucket(&self, time_ms: u64) -> u64 {
         let after = time_ms.saturating_sub(self.start_ms);
         let dropped = after.max(1).ilog2().saturating_sub(PRECISION_BITS);
@@ -55,7 +58,7 @@ impl Sums {
         expired.map(|totals| totals.pairs).sum()
     }
 
-    /// The totals of the buckets in which no key has expired by `now_ms`.
+    /// Returns the totals of the buckets in which no key has expired by `now_ms`.
     fn live(&self, space: Space, now_ms: u64) -> ArchiveTotals {
         let later = self
             .buckets
@@ -117,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_that_expire_during_a_restore_are_left_out_on_both_sides_but_no_others() {
+    fn comparison_ignores_only_keys_that_expire_during_the_restore() {
         let expiries = || (START_MS - 50..START_MS + 5000).chain([0, u64::MAX]);
         let archive = sums(expiries());
         assert_eq!(archive.expired(), 51);

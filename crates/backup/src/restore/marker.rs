@@ -9,7 +9,7 @@ use crate::{Error, Result};
 
 pub(super) struct Marker {
     admin: Admin,
-    /// As this run found or recorded it.
+    /// The marker as this run found or recorded it.
     record: RestoreMarker,
 }
 
@@ -42,7 +42,7 @@ impl Marker {
         }
     }
 
-    /// The leading blocks that earlier runs have written.
+    /// Returns the number of leading blocks that earlier runs have written.
     pub(super) fn blocks_done(&self) -> u64 {
         self.record.blocks_done
     }
@@ -72,8 +72,8 @@ impl Marker {
     }
 }
 
-/// Removes the marker of an incomplete restore, and returns its archive's id. The data stays, and a run that is
-/// still active stops at its next update.
+/// Removes the marker of an incomplete restore, and returns its archive's id. The data stays, and a
+/// run that is still active stops at its next update.
 ///
 /// # Errors
 /// The cluster does not respond, or the restore was resumed meanwhile.

@@ -30,13 +30,13 @@ pub use marker::abandon;
 pub use source::Input;
 use source::{Source, Verified};
 
-/// How to restore.
+/// Options of a restore.
 pub struct RestoreOptions {
     /// A random number that identifies this run.
     pub run_id: u64,
     /// Accept a salvaged archive.
     pub allow_salvaged: bool,
-    /// Most bytes of keys and values per second.
+    /// Maximum bytes of keys and values per second.
     pub rate_limit: Option<NonZeroU64>,
     /// Receives the progress.
     pub progress: Arc<dyn Progress>,
@@ -45,11 +45,11 @@ pub struct RestoreOptions {
 /// The result of a restore whose comparison has passed.
 #[derive(Debug)]
 pub struct Restored {
-    /// What the archive holds.
+    /// Summary of the archive.
     pub summary: Summary,
-    /// Keys of the archive that had expired before this run.
+    /// Number of keys in the archive that had expired before this run.
     pub expired: u64,
-    /// The blocks that an earlier run had written; `None` if there was no such run.
+    /// Number of blocks that an earlier run had written, or `None` if there was no earlier run.
     pub resumed_blocks: Option<u64>,
     /// How long splitting and writing took.
     pub write_time: Duration,
@@ -70,7 +70,7 @@ pub async fn restore(
         return Err(Error::Salvaged);
     }
     let cluster = Cluster::new(client).await?;
-    // Before the verification too, which may take an hour.
+    // Check before the verification as well, because verifying may take an hour.
     check_target(&cluster, &header).await?;
     let start_ms = cluster.txn.timestamp().await?.physical as u64;
     let source = source.verify(start_ms, options.progress.clone()).await?;

@@ -1,7 +1,8 @@
 //! Feeds the blocks of an archive to a restore, from a thread that reads and decompresses them.
 //!
-//! Consecutive blocks belong to one region, whose leader would limit the rate. So the blocks of a file, whose
-//! offsets are known from its verification, are taken from several future regions in turn.
+//! Consecutive blocks belong to one region, whose leader would be the bottleneck. For a file, the
+//! block offsets are known from the verification, so the blocks of several future regions are
+//! interleaved.
 
 use std::fs::File;
 use std::io::Read;
@@ -17,14 +18,14 @@ use super::split::Boundaries;
 use crate::archive::{ArchiveError, Block, Reader, Summary, read_block_at};
 use crate::{Progress, Result, Stage};
 
-/// Regions that are written at the same time.
-const REGIONS_IN_TURN: usize = 4;
+/// Number of regions that are written at the same time.
+const INTERLEAVED_REGIONS: usize = 4;
 
 /// Where an archive comes from.
 pub enum Input {
     /// A file that can be read twice, from its start.
     File(File),
-    /// Anything else.
+    /// An input that can be read only once, such as a pipe.
     Stream(Box<dyn Read + Send>),
 }
 
@@ -34,7 +35,7 @@ pub(super) struct Source {
     file: Option<File>,
 }
 
-/// An archive that is verified as far as that is possible before it is written.
+/// An archive that has been verified as far as possible before it is written to the cluster.
 pub(super) enum Verified {
     File(Box<Index>, File),
     Stream(Box<Reader<Box<dyn Read + Send>>>, Sums),
@@ -50,11 +51,11 @@ pub(super) struct Index {
     bytes: Vec<u64>,
 }
 
-/// The next thing to do.
+/// The next action of a restore.
 pub(super) enum Step {
     Split(Vec<Bytes>),
     Write(Block),
-    /// An earlier run has written so many bytes.
+    /// Skip this many bytes, which an earlier run has written.
     Skip(u64),
 }
 
@@ -81,7 +82,7 @@ impl Source {
         self.reader.header()
     }
 
-    /// `start_ms`: see [`Sums::new`].
+    /// Verifies a file, and passes a stream through. For `start_ms`, see [`Sums::new`].
     pub(super) async fn verify(
         self,
         start_ms: u64,
@@ -136,7 +137,8 @@ impl Verified {
         }
     }
 
-    /// Sends the steps for all blocks from number `first` on, and returns the totals of all blocks. Blocks the thread.
+    /// Sends the steps for all blocks from number `first` on, and returns the totals of all blocks.
+    /// Blocks the thread.
     pub(super) fn feed(
         self,
         first: u64,
@@ -148,7 +150,7 @@ impl Verified {
             Verified::File(index, file) => {
                 send(Step::Split(index.boundaries))?;
                 send(Step::Skip(index.bytes.iter().take(first as usize).sum()))?;
-                for place in in_turn(&index.regions).filter(|(number, _)| *number >= first) {
+                for place in interleave(&index.regions).filter(|(number, _)| *number >= first) {
                     send(Step::Write(read_block_at(
                         &file,
                         index.summary.header.id,
@@ -177,8 +179,8 @@ impl Verified {
     }
 }
 
-fn in_turn<T: Copy>(regions: &[Vec<T>]) -> impl Iterator<Item = T> {
-    regions.chunks(REGIONS_IN_TURN).flat_map(|group| {
+fn interleave<T: Copy>(regions: &[Vec<T>]) -> impl Iterator<Item = T> {
+    regions.chunks(INTERLEAVED_REGIONS).flat_map(|group| {
         let turns = group.iter().map(Vec::len).max().unwrap_or(0);
         (0..turns).flat_map(move |turn| {
             group
@@ -193,8 +195,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_block_has_one_turn() {
+    fn interleaving_yields_every_block_once() {
         let regions = [vec![0, 1, 2], vec![], vec![3], vec![4, 5], vec![6, 7]];
-        assert_eq!(Vec::from_iter(in_turn(&regions)), [0, 3, 4, 1, 5, 2, 6, 7]);
+        assert_eq!(
+            Vec::from_iter(interleave(&regions)),
+            [0, 3, 4, 1, 5, 2, 6, 7]
+        );
     }
 }

@@ -1,4 +1,5 @@
-//! Splits the target before it is written, so that the load spreads and no region grows until it splits itself.
+//! Splits the target before it is written, so that the load is spread and no region grows large
+//! enough to split by size.
 
 use bytes::Bytes;
 use strata_client::RawClient;
@@ -12,15 +13,16 @@ use crate::{Result, Space};
 
 /// Bytes of keys and values for each region: well below the default of `store.region-split-size`.
 const REGION_BYTES: u64 = 48 << 20;
-/// Attempts for one split, which fails if the region has just changed.
+/// Maximum attempts for one split. A split fails if the region has just changed.
 const SPLIT_ATTEMPTS: usize = 3;
 
 /// Chooses region boundaries between the blocks of an archive.
 pub(super) struct Boundaries {
-    /// Boundaries may be raw keys. Otherwise a split at one would decide the mode of API v1, or be refused.
+    /// Whether boundaries may be raw keys. Unless the API v1 mode is raw, a split at a raw key
+    /// would decide the mode or be refused.
     is_raw: bool,
     now_ms: u64,
-    /// The last key so far, as it is compared with boundaries.
+    /// The last key seen, in the form that is compared with boundaries.
     last: Option<(Space, Bytes)>,
     bytes: u64,
 }
@@ -35,7 +37,7 @@ impl Boundaries {
         }
     }
 
-    /// The boundary before the next block, if there is to be one.
+    /// Returns the boundary to put before `block`, if any.
     pub(super) fn before(&mut self, block: &Block) -> Option<Bytes> {
         let first = block.space.compared(&block.pairs.first()?.key);
         let last = block.space.compared(&block.pairs.last()?.key);
@@ -58,8 +60,8 @@ impl Boundaries {
     }
 }
 
-/// Splits at these boundaries and spreads the new regions' leaders. A split that is refused is skipped, because
-/// regions also split by size.
+/// Splits at these boundaries and spreads the new regions' leaders. A split that is refused is
+/// skipped, because regions also split by size.
 pub(super) async fn split(client: &RawClient, mut boundaries: Vec<Bytes>) -> Result<()> {
     boundaries.sort();
     boundaries.dedup();
@@ -91,7 +93,8 @@ pub(super) async fn split(client: &RawClient, mut boundaries: Vec<Bytes>) -> Res
     Ok(())
 }
 
-/// The scheduler ignores regions that have not reported yet. If scattering fails, balancing does the same later.
+/// Waits for the new regions to report, because the scheduler ignores them until then, and scatters
+/// them. If scattering fails, balancing spreads them later.
 async fn scatter(client: &RawClient, region_ids: &[u64]) {
     for _ in 0..SPLIT_ATTEMPTS {
         if client.scheduler().region_by_id(region_ids[0]).await.is_ok() {
@@ -133,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn boundaries_follow_the_live_bytes_and_never_decide_the_mode_of_api_v1() {
+    fn boundaries_count_live_bytes_and_never_decide_the_api_v1_mode() {
         let keys = ["one/prefix/2", "one/prefix/4"];
         assert_eq!(boundaries(Version1Use::Raw, Space::RawV1, 0), keys);
         let encoded = keys.map(|key| memcomparable::encode(key.as_bytes()));

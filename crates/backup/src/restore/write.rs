@@ -18,12 +18,13 @@ use crate::pace::Pace;
 use crate::space::Api;
 use crate::{Error, Result};
 
-/// Most mebibytes of blocks that are being written. Each block counts as at least one, and a larger one goes alone.
+/// Maximum total size of the blocks in flight, in MiB. Each block counts as at least 1 MiB, and a
+/// block above the limit is written alone.
 const IN_FLIGHT_MIB_MAX: u32 = 12;
-/// How often the progress is recorded. A run also notices then that it has lost the marker.
+/// How often the progress is recorded. This is also when a run notices that it has lost the marker.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The blocks that are written: all before `leading`, and those in `later`.
+/// The blocks that have been written: all blocks before `leading`, and those in `later`.
 struct Done {
     leading: u64,
     later: BTreeSet<u64>,
@@ -38,7 +39,7 @@ impl Done {
     }
 }
 
-/// Returns what the archive holds.
+/// Writes the remaining blocks, and returns the archive's summary and sums.
 pub(super) async fn write(
     cluster: &Cluster,
     source: Verified,
@@ -48,12 +49,12 @@ pub(super) async fn write(
     let (first, start_ms) = (marker.blocks_done(), source.start_ms());
     let (sender, mut steps) = mpsc::channel(1);
     let reader = tokio::task::spawn_blocking(move || source.feed(first, &sender));
-    let room = Semaphore::new(IN_FLIGHT_MIB_MAX as usize);
+    let capacity = Semaphore::new(IN_FLIGHT_MIB_MAX as usize);
     let done = RefCell::new(Done {
         leading: first,
         later: BTreeSet::new(),
     });
-    // `room` bounds this queue.
+    // The `capacity` semaphore bounds this queue.
     let (admitted, blocks) = unbounded();
     let admit = async {
         let admitted = admitted;
@@ -64,8 +65,8 @@ pub(super) async fn write(
                 Step::Write(block) => {
                     let bytes = block.bytes();
                     let mib = bytes.div_ceil(1 << 20).clamp(1, IN_FLIGHT_MIB_MAX.into());
-                    let permit = room.acquire_many(mib as u32).await;
-                    // It fails only after a write has failed, which ends this future too.
+                    let permit = capacity.acquire_many(mib as u32).await;
+                    // The send fails only after a write has failed, which cancels this future too.
                     let _ = admitted.unbounded_send((block, permit));
                     pace.pass(bytes).await;
                 }
@@ -123,7 +124,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn progress_never_passes_a_block_that_is_not_written() {
+    fn progress_never_passes_an_unwritten_block() {
         let mut done = Done {
             leading: 2,
             later: BTreeSet::new(),

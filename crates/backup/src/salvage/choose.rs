@@ -10,19 +10,19 @@ use strata_proto::metapb::Region;
 /// A replica whose log has been applied.
 #[derive(Clone)]
 pub(super) struct Replica {
-    /// Its store's place among the survivors.
+    /// Index of the replica's store among the survivors.
     pub(super) store: usize,
     pub(super) region: Region,
-    /// Term and index of its last entry.
+    /// Term and index of the replica's last entry.
     pub(super) last: (u64, u64),
     pub(super) quality: Quality,
 }
 
-/// How far a replica can be trusted, the best first.
+/// How far a replica can be trusted, ordered from best to worst.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Quality {
     Whole,
-    /// It is read as if no key were locked, because its locks are unreadable.
+    /// The replica's locks are unreadable, so it is read as if no key were locked.
     WithoutLocks,
     /// All data of a store whose list of regions is unreadable.
     Unlisted,
@@ -35,7 +35,7 @@ impl Replica {
     }
 }
 
-/// A range, and where it is read.
+/// A range, and the replica from which it is read.
 pub(super) struct Part<'a> {
     pub(super) range: KeyRange,
     pub(super) replica: &'a Replica,
@@ -43,15 +43,17 @@ pub(super) struct Part<'a> {
     pub(super) is_behind: bool,
 }
 
-/// Returns ascending parts, and the ranges that no replica can read. A replica that has missed a split still fills
-/// the gaps between those that have not. `unreadable` returns the disjoint, ascending gaps within a range of a replica.
+/// Returns the parts in ascending order, and the ranges that no replica can read. A replica that
+/// has missed a split can still fill the gaps between newer replicas. `unreadable` returns the
+/// disjoint, ascending gaps within a range of a replica.
 pub(super) fn choose(
     replicas: &[Replica],
     mut unreadable: impl FnMut(&Replica, &KeyRange) -> Vec<KeyRange>,
 ) -> (Vec<Part<'_>>, Vec<KeyRange>) {
     let mut replicas = Vec::from_iter(replicas);
     replicas.sort_by_key(|replica| (Reverse(replica.progress()), replica.quality));
-    // The uncovered ranges by their start: the end, and the progress of the best replica that has failed there.
+    // Maps the start of each uncovered range to its end and to the progress of the best replica
+    // that could not read it.
     let mut gaps = BTreeMap::from([(Bytes::new(), (Bytes::new(), None))]);
     let mut chosen = Vec::new();
     for replica in replicas {
@@ -103,7 +105,7 @@ pub(super) fn choose(
     (chosen, missing.collect())
 }
 
-/// The same keys as disjoint, ascending ranges.
+/// Merges `ranges` into disjoint, ascending ranges.
 pub(super) fn merged(mut ranges: Vec<KeyRange>) -> Vec<KeyRange> {
     ranges.sort_by(|one, other| one.start_key.cmp(&other.start_key));
     ranges.dedup_by(|next, kept| {
@@ -123,7 +125,7 @@ fn range(start: &Bytes, end: &Bytes) -> KeyRange {
     }
 }
 
-/// An empty end is unbounded.
+/// Returns whether `key` is before `end`. An empty `end` is unbounded.
 fn is_before(key: &Bytes, end: &Bytes) -> bool {
     end.is_empty() || key < end
 }
@@ -137,12 +139,13 @@ mod tests {
     /// Range, version, `conf_ver` and last entry.
     type Case = (&'static str, &'static str, u64, u64, (u64, u64));
 
-    /// Each replica is on its own store.
+    /// Formats the chosen parts. Each replica is on its own store.
     fn chosen(replicas: &[Case]) -> String {
         chosen_with(replicas, &[])
     }
 
-    /// With unreadable ranges by store. A `?` marks a part that is behind.
+    /// Like `chosen`, with unreadable ranges for each store. A `?` marks a part that is read from a
+    /// lagging replica.
     fn chosen_with(replicas: &[Case], damage: &[(usize, &'static str, &'static str)]) -> String {
         let replica = |(store, &(start, end, version, conf_ver, last)): (usize, &Case)| {
             let region_epoch = Some(RegionEpoch { version, conf_ver });
@@ -185,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn the_epoch_decides_then_the_term_then_the_index() {
+    fn replicas_are_ranked_by_epoch_then_term_then_index() {
         assert_eq!(
             chosen(&[("", "", 1, 1, (5, 9)), ("", "", 1, 1, (5, 10))]),
             "..@1"
@@ -221,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn an_older_replica_fills_gaps_and_the_rest_is_missing() {
+    fn older_replica_fills_gaps_and_uncovered_ranges_are_missing() {
         let replicas = [
             ("b", "x", 1, 1, (9, 99)),
             ("d", "f", 2, 1, (5, 5)),

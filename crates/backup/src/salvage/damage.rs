@@ -1,8 +1,9 @@
 //! Finds the key ranges of a replica that cannot be read.
 //!
-//! A scan ends at the first damaged block, and no error says which keys that block holds. So the first key at which a
-//! scan can start again is found by search. A damaged block may hold the newest version or the tombstone of any key
-//! in its range, so that range is unreadable even where other tables have values.
+//! A scan ends at the first damaged block, and no error says which keys that block holds. So the
+//! first key at which a scan can start again is found by search. A damaged block may hold the
+//! newest version or the tombstone of any key in its range, so that range is unreadable even where
+//! other tables have values.
 
 use std::ops::ControlFlow::{Break, Continue};
 
@@ -10,11 +11,12 @@ use bytes::Bytes;
 use strata_proto::kvrpcpb::KeyRange;
 use strata_storage::{Cf, Direction, EngineError, ReadView, Visitor, keys, memcomparable};
 
-/// Most bytes that the search adds to the last readable key. With longer keys it skips more than it must.
+/// Maximum number of bytes that the search appends to the last readable key. With longer keys, the
+/// search skips more than necessary.
 const SEARCH_BYTES_MAX: usize = 256;
 
-/// The unreadable parts of a range in one column family, in ascending order, with their causes. Bounds are region
-/// boundaries, and never separate the versions of a key.
+/// Returns the unreadable parts of a range in one column family, in ascending order, with their
+/// causes. The bounds are valid region boundaries, and never separate the versions of a key.
 pub(super) fn unreadable(
     view: &dyn ReadView,
     cf: Cf,
@@ -64,7 +66,7 @@ pub(super) fn unreadable(
     gaps
 }
 
-/// The range of the engine keys that belong to the same user key as `key`.
+/// Returns the range of engine keys that belong to the same user key as `key`.
 fn versions_of(cf: Cf, key: &[u8]) -> (Vec<u8>, Vec<u8>) {
     match memcomparable::decode(&key[1..]) {
         Ok((_, length)) if !matches!(cf, Cf::Raw | Cf::Raw2) => {
@@ -74,7 +76,7 @@ fn versions_of(cf: Cf, key: &[u8]) -> (Vec<u8>, Vec<u8>) {
     }
 }
 
-/// The first key after all that begin with the prefix of a data key.
+/// Returns the first key after all keys that start with `prefix`, which is a prefix of a data key.
 fn after_prefix(prefix: &[u8]) -> Vec<u8> {
     let last = prefix
         .iter()
@@ -83,12 +85,14 @@ fn after_prefix(prefix: &[u8]) -> Vec<u8> {
     [&prefix[..last], &[prefix[last] + 1]].concat()
 }
 
-/// A key at or soon after `from` at which a scan can start. All keys beyond the data keys are readable.
+/// Returns a key at or soon after `from` at which a scan can start. All keys beyond the data keys
+/// are readable.
 fn next_readable(from: &[u8], is_readable: impl Fn(&[u8]) -> bool) -> Vec<u8> {
     if is_readable(from) {
         return from.to_vec();
     }
-    // The damage ends among the keys with this prefix. The longest one skips the fewest readable blocks.
+    // Find a prefix within whose keys the damage ends. The longest such prefix skips the fewest
+    // readable blocks.
     let mut prefix = from.to_vec();
     while prefix.len() > 1 && !is_readable(&after_prefix(&prefix)) {
         prefix.pop();

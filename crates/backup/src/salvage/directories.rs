@@ -13,10 +13,11 @@ use super::{OUTDATED, Survivor, salvage};
 use crate::archive::Summary;
 use crate::{Error, Progress, Result, Stage};
 
-/// The directories of distinct stores of one cluster. No node can start on them while this exists.
+/// The directories of distinct stores of one cluster. They stay locked until this value is dropped,
+/// so no node can start on them.
 pub struct Directories {
     opened: Vec<Directory>,
-    /// Why the others could not be opened.
+    /// A message for each directory that could not be opened.
     skipped: Vec<String>,
 }
 
@@ -27,7 +28,8 @@ struct Directory {
     decisions: ClusterDecisions,
 }
 
-/// Every block is read once, and the engines of all directories are open at the same time.
+/// Returns small memory limits, because every block is read once and the engines of all directories
+/// are open at the same time.
 fn engine_options() -> EngineOptions {
     EngineOptions {
         block_cache_bytes: 4 << 20,
@@ -37,7 +39,7 @@ fn engine_options() -> EngineOptions {
     }
 }
 
-/// Replaces the path of a scratch copy, which RocksDB's messages contain, by that of its original.
+/// Replaces the path of a scratch copy in a RocksDB message with the path of the original.
 fn with_original(message: &str, copy: &Path, path: &Path) -> String {
     let directory = |path: &Path| path.join("").display().to_string();
     message.replace(&directory(copy), &directory(path))
@@ -47,7 +49,7 @@ impl Directory {
     fn new(path: &Path, copy: PathBuf, dir: SalvagedDir) -> Result<Self> {
         let key = keys::cluster_decisions();
         let decisions = record::get(&dir.kv, Cf::Raft, RecordKind::ClusterDecisions, &key);
-        // Without them, the mode of API v1 follows from the data.
+        // If the decisions are unreadable, the API v1 mode is inferred from the data.
         let decisions: ClusterDecisions = decisions.unwrap_or(None).unwrap_or_default();
         if decisions.level > strata_raftstore::KNOWN_LEVEL {
             return Err(Error::Salvage(format!(
@@ -63,8 +65,9 @@ impl Directory {
         })
     }
 
-    /// Clusters that were bootstrapped with the same flags have the same id, but stores also record the random
-    /// incarnations of each other's directories.
+    /// Returns whether `other` belongs to another cluster. Clusters that were bootstrapped with the
+    /// same flags have the same id, so this also compares the random incarnations that stores
+    /// record for each other.
     fn is_foreign(&self, other: &StoreIdent) -> bool {
         let listed = self
             .decisions
@@ -99,12 +102,12 @@ impl Directory {
 }
 
 impl Directories {
-    /// Locks the directories, copies them to `scratch` and checks that they belong together. `scratch` is an empty
-    /// directory, which the caller removes.
+    /// Locks the directories, copies them to `scratch` and checks that they belong together.
+    /// `scratch` is an empty directory, which the caller removes.
     ///
     /// # Errors
-    /// One of them is in use, is no data directory, or belongs to another cluster; all are too damaged to be opened;
-    /// or `scratch` cannot be written.
+    /// A directory is in use, is not a data directory, or belongs to another cluster; all
+    /// directories are too damaged to be opened; or `scratch` cannot be written.
     pub fn open(paths: &[PathBuf], scratch: &Path) -> Result<Self> {
         let (mut opened, mut skipped) = (Vec::<Directory>::new(), Vec::new());
         for (number, path) in paths.iter().enumerate() {
@@ -134,7 +137,7 @@ impl Directories {
     /// Writes an archive with this id and time.
     ///
     /// # Errors
-    /// As [`salvage`].
+    /// See [`salvage`].
     pub fn salvage(
         &self,
         (id, created_ms): (u64, u64),

@@ -6,7 +6,8 @@
 //!          That takes a pass of its own, because the archive begins with the list of missing ranges.
 //! Read     Raw values are copied, and locks are decided as far as the surviving records allow.
 //!
-//! Invariant: a key that damage has cost is in a missing range, or a warning says that values may be outdated.
+//! Invariant: a key that was lost to damage lies in a missing range, or a warning says that values
+//! may be outdated.
 
 mod choose;
 mod damage;
@@ -37,19 +38,20 @@ const OUTDATED: &str = "unless another directory has its latest writes, the arch
 
 /// The state of a stopped store.
 pub struct Survivor<'a, E: SnapshotEngine> {
-    /// Its directory, for messages.
+    /// The store's directory, for use in messages.
     pub name: String,
-    /// Its id.
+    /// The store's id.
     pub store_id: u64,
-    /// A copy of its data engine, which is changed.
+    /// A copy of the store's data engine, which the salvage modifies.
     pub kv: E,
-    /// Its Raft engine.
+    /// The store's Raft engine.
     pub raft: &'a dyn ReadView,
-    /// A copy of the snapshots that it has received.
+    /// A copy of the snapshots that the store has received.
     pub snapshots: SnapshotManager<E::Files>,
 }
 
-/// Writes an archive of what the stores hold. `header` is completed: marked as salvaged, and with the missing ranges.
+/// Writes an archive of the stores' data. Marks `header` as salvaged and adds the missing ranges to
+/// it.
 ///
 /// # Errors
 /// The output or a copy cannot be written, or a record is malformed although its checksum matches.
@@ -79,7 +81,7 @@ pub fn salvage<E: SnapshotEngine>(
     let mut missing = Vec::new();
     let ranges = Space::ALL.map(|space| plan(space, &replicas, &sources, &mut missing, progress));
     (header.salvaged, header.missing) = (true, merged(missing));
-    // A follower may have applied transactions before it heard of the decision.
+    // A follower may have applied transactions before it learned the API v1 mode.
     read_txn(&ranges[Space::TxnV1 as usize], ApiVersion::V1, &mut |_| {
         header.set_api_v1(Version1Use::Transactional);
         ControlFlow::Break(())
@@ -111,7 +113,7 @@ pub fn salvage<E: SnapshotEngine>(
     Ok(writer.finish()?)
 }
 
-/// The data of a store after its replay.
+/// The data of a store after its logs have been replayed.
 struct Source<'a> {
     name: &'a str,
     view: &'a dyn ReadView,
@@ -127,7 +129,8 @@ impl Source<'_> {
     }
 }
 
-/// Decides where a key space is read, adds to `missing` what it may lack, and reports the damage.
+/// Chooses the replicas from which a key space is read, adds possibly incomplete ranges to
+/// `missing`, and reports the damage.
 fn plan<'a>(
     space: Space,
     replicas: &[Replica],
@@ -142,7 +145,8 @@ fn plan<'a>(
     };
     let mut candidates = replicas.to_vec();
     if matches!(space.api(), Api::Txn(_)) {
-        // Few locks hold a committed value, so their loss should not cost the range.
+        // Few locks hold a committed value, so unreadable locks should not make the whole range
+        // missing.
         let whole = replicas
             .iter()
             .filter(|replica| replica.quality == Quality::Whole);
@@ -175,7 +179,7 @@ fn plan<'a>(
                         is_behind,
                     }: Part<'_>| {
         match replica.quality {
-            // Nothing says which ranges the store had.
+            // There is no record of which ranges the store held.
             Quality::Unlisted => missing.push(range.clone()),
             Quality::WithoutLocks => warn(
                 replica,
@@ -220,7 +224,7 @@ fn unreadable(error: impl std::fmt::Display) -> Error {
     ))
 }
 
-/// Returns the number of locks that could not be decided.
+/// Visits the transactional pairs, and returns the number of locks that could not be resolved.
 fn read_txn(ranges: &SalvagedRanges<'_>, api: ApiVersion, visit: Visit<'_>) -> Result<u64> {
     let version = if api == ApiVersion::V1 {
         kvrpcpb::ApiVersion::V1

@@ -1,7 +1,7 @@
-//! Brings the replicas of a store to the ends of their logs, with the code that applies them in a running store.
+//! Replays the logs of a store's replicas to the end, with the same apply code as a running store.
 //!
-//! A follower learns late that an entry is committed, and stores that later still. So entries beyond the stored
-//! commit index may well be acknowledged, and are applied too.
+//! A follower learns late that an entry is committed, and persists the commit index later still. So
+//! entries beyond the stored commit index may have been acknowledged, and are applied too.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,15 +25,15 @@ use super::choose::{Quality, Replica};
 use super::{OUTDATED, Survivor};
 use crate::Progress;
 
-/// Bytes of entries that are read at a time, and of a batch that they write.
+/// Size limit for the entries that are read at a time, and for the write batch that they produce.
 const BATCH_BYTES: usize = 4 << 20;
-/// Most entries that are read at a time.
+/// Maximum number of entries that are read at a time.
 const BATCH_ENTRIES_MAX: usize = 1024;
 
 type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
 
-/// Replays the store at `place`, and returns its replicas of user regions. Damage affects as few of them as possible,
-/// because the store may be the last one.
+/// Replays the store at index `place`, and returns its replicas of user regions. Damage is confined
+/// to as few replicas as possible, because this store may hold the last copy.
 pub(super) fn replay<E: SnapshotEngine>(
     place: usize,
     stores: &[Survivor<'_, E>],
@@ -130,7 +130,7 @@ pub(super) fn replay<E: SnapshotEngine>(
     Ok(replicas)
 }
 
-/// A message without its advice, which is for running nodes.
+/// Returns an error message without its advice, which applies only to running nodes.
 fn cause_of(error: &dyn std::fmt::Display) -> String {
     let message = error.to_string();
     message.split("; ").next().unwrap_or_default().to_owned()
@@ -160,8 +160,8 @@ fn finish_install<E: SnapshotEngine>(
     Ok(())
 }
 
-/// Applies a replica's log. After an error too, `replica` describes its data. The regions that split off are added
-/// to `created`.
+/// Applies a replica's log. `replica` describes the resulting data even after an error. Regions
+/// that split off are added to `created`.
 fn replay_region<E: SnapshotEngine>(
     stores: &[Survivor<'_, E>],
     replica: &mut Replica,
@@ -171,14 +171,15 @@ fn replay_region<E: SnapshotEngine>(
     let (store, region_id) = (&stores[replica.store], replica.region.id);
     let raft = read_raft_state(store.raft, region_id)?.unwrap_or_default();
     let commit = raft.hard_state.unwrap_or_default().commit;
-    // An install that was interrupted between its two batches leaves the log from before the snapshot.
+    // An install that was interrupted between its two batches leaves the log from before the
+    // snapshot.
     let is_obsolete =
         commit < state.truncated_index && state.applied_index == state.truncated_index;
     let last_index = if is_obsolete { 0 } else { raft.last_index };
     let own_term = last_term(store, region_id).unwrap_or(0);
     let mut is_superseded = false;
     for other in stores {
-        // A corrupt log is reported where it is replayed.
+        // Errors are ignored here, because a corrupt log is reported when it is replayed.
         is_superseded |= last_term(other, region_id).is_ok_and(|term| term > own_term);
     }
 
@@ -188,7 +189,8 @@ fn replay_region<E: SnapshotEngine>(
     let (mut next, mut is_removed) = (state.applied_index + 1, false);
     while next <= last_index && !is_removed {
         let mut entries = read_entries(store, region_id, next, last_index)?;
-        // A log that was cut at its damage may end in entries that a later leader has replaced.
+        // A log that was truncated at a corrupt record may end in entries that a later leader has
+        // replaced.
         if entries
             .first()
             .is_some_and(|entry| entry.term < replica.last.0)
@@ -196,7 +198,8 @@ fn replay_region<E: SnapshotEngine>(
             return Err(format!("entry {next} is obsolete").into());
         }
         next += entries.len() as u64;
-        // A later leader may have replaced such an entry, and its epoch would outrank that leader's writes.
+        // A later leader may have replaced an uncommitted entry that changes the epoch. Applying it
+        // would make this replica outrank that leader's writes.
         let is_doubtful =
             |entry: &Entry| is_superseded && entry.index > commit && changes_epoch(entry);
         if let Some(doubtful) = entries.iter().position(is_doubtful) {
@@ -228,7 +231,7 @@ fn replay_region<E: SnapshotEngine>(
                             region: Some(changed),
                             ..
                         } => replica.region = (*changed).clone(),
-                        // Its data has not been cleared, and may be the last copy.
+                        // The replica's data has not been cleared, and may be the last copy.
                         RegionChange::Removed { .. } => is_removed = true,
                         _ => {}
                     }
@@ -254,7 +257,7 @@ fn read_entry<E: SnapshotEngine>(
         .filter(|entry| entry.index == index))
 }
 
-/// The first entries from `first` to `last`, at least one.
+/// Reads a batch of at least one entry, starting at `first` and ending at or before `last`.
 fn read_entries<E: SnapshotEngine>(
     store: &Survivor<'_, E>,
     region_id: u64,
@@ -265,7 +268,7 @@ fn read_entries<E: SnapshotEngine>(
     for index in (first..=last).take(BATCH_ENTRIES_MAX) {
         let entry = match read_entry(store, region_id, index) {
             Ok(Some(entry)) => entry,
-            // The next call reports it, after the entries before it are applied.
+            // The next call reports the error, after the preceding entries have been applied.
             _ if !entries.is_empty() => break,
             Ok(None) => return Err(format!("entry {index} is missing").into()),
             Err(error) => return Err(error),
@@ -279,7 +282,8 @@ fn read_entries<E: SnapshotEngine>(
     Ok(entries)
 }
 
-/// The term of the last entry that a store has of a region, in its log or its data; 0 without one.
+/// Returns the term of a region's last entry on a store, from the log or the apply state, or 0 if
+/// there is no entry.
 fn last_term<E: SnapshotEngine>(store: &Survivor<'_, E>, region_id: u64) -> Result<u64> {
     let last_index = read_raft_state(store.raft, region_id)?
         .unwrap_or_default()

@@ -1,12 +1,12 @@
-//! Outputs that fail, inputs that are no archive, and targets that do not fit. The crate `backup` tests every
-//! truncation and flipped bit.
+//! Failing outputs, inputs that are not archives, and incompatible targets. The `backup` crate
+//! tests every truncation and flipped bit.
 
 use strata_tests::{SmallDisk, strata_binary};
 
 use super::*;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn bad_input_backup_to_a_full_disk_or_a_closed_pipe() {
+async fn bad_input_backup_to_a_full_disk_or_closed_pipe_fails_cleanly() {
     let cluster = one_node().await;
     let client = cluster.client().await;
     let directory = tempfile::tempdir().unwrap();
@@ -58,7 +58,7 @@ async fn bad_input_backup_to_a_full_disk_or_a_closed_pipe() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn bad_input_restore_of_no_archive_or_into_another_mode_changes_nothing() {
+async fn bad_input_restore_rejects_invalid_archives_and_mode_conflicts() {
     let (raw, transactional) = (one_node().await, one_node().await);
     run(&raw, &["cluster", "set", "api-v1", "raw"], b"").expect(0);
     run(

@@ -1,4 +1,4 @@
-//! Data directories that are copied, and started at other addresses.
+//! Starts a cluster from copied data directories, at different addresses.
 
 use std::os::unix::fs::PermissionsExt;
 
@@ -7,10 +7,11 @@ use nix::sys::signal::Signal;
 use super::*;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_copied_cluster_hands_out_only_its_own_addresses() {
+async fn copied_cluster_advertises_only_its_own_addresses() {
     let mut original = Cluster::start().await;
     let client = original.client().await;
-    // It needs the highest cluster level, at which all stores have recorded their addresses.
+    // A load requires the highest cluster level, at which all stores have recorded their
+    // addresses.
     load(&client, RawSpace::RawV1, b"key", "original", 0).await;
     let mut copy = Cluster::prepare(ClusterOptions::default());
     for id in original.ids() {

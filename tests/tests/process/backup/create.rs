@@ -1,4 +1,4 @@
-//! Backups of clusters that change meanwhile.
+//! Backups of clusters that change during the backup.
 
 use std::io::Read;
 use std::os::unix::fs::PermissionsExt;
@@ -27,7 +27,7 @@ fn balance(value: &[u8]) -> i64 {
     std::str::from_utf8(value).unwrap().parse().unwrap()
 }
 
-/// Transfers until `stop`, and counts those that commit.
+/// Runs transfers until `stop` is set, and counts the committed transfers in `done`.
 async fn transfer(client: &TxnClient, first: u64, done: &AtomicU64, stop: &AtomicBool) {
     for turn in (first..).take_while(|_| !stop.load(Ordering::Relaxed)) {
         let result = client.run(async |txn| {
@@ -42,7 +42,7 @@ async fn transfer(client: &TxnClient, first: u64, done: &AtomicU64, stop: &Atomi
     }
 }
 
-/// The name and timestamp of the only service safe point, if any.
+/// Returns the name and timestamp of the only service safe point, if any.
 async fn hold(
     cluster: &Cluster,
     client: &RawClient,
@@ -66,12 +66,12 @@ async fn hold(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn backup_during_transfers_and_a_node_failure_restores_the_total_into_another_size() {
+async fn backup_stays_consistent_during_transfers_and_a_node_failure() {
     let options = ClusterOptions {
         nodes: 4,
         ..ClusterOptions::default()
     };
-    // The test moves a region itself.
+    // Disable balancing, because the test moves a region itself.
     let options = options.with("STRATA_SCHEDULER_BALANCE_DELAY", "24h");
     let mut source = Cluster::start_with(options.with("STRATA_GC_LIFE_TIME", "1s")).await;
     let raw = source.client().await;
@@ -109,7 +109,7 @@ async fn backup_during_transfers_and_a_node_failure_restores_the_total_into_anot
         let (mut archive, mut output) = head.await.unwrap();
         commit(&client, b"after", "the snapshot").await;
 
-        // The backup is blocked within the bulk, before the first account.
+        // The backup is blocked in the bulk data, before the first account.
         let boundary = Bytes::from(encode(b"0bulk/40"));
         split_at(&raw, &boundary).await;
         let region = source.region_of(&raw, &boundary).await;
@@ -191,7 +191,7 @@ async fn backup_during_transfers_and_a_node_failure_restores_the_total_into_anot
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn bad_input_backup_fails_if_its_hold_lapses_and_keeps_the_earlier_file() {
+async fn bad_input_expired_safe_point_fails_backup_and_keeps_the_old_file() {
     let options = ClusterOptions {
         nodes: 1,
         ..ClusterOptions::default()
@@ -209,7 +209,7 @@ async fn bad_input_backup_fails_if_its_hold_lapses_and_keeps_the_earlier_file() 
     );
     let earlier = std::fs::read(&file).unwrap();
 
-    // At this rate it would take a day.
+    // At this rate the backup would take a day.
     let slow = ["backup", "create", text(&file), "--rate-limit", "1B"];
     let backup = start(&cluster, &slow);
     let prefix = format!(
@@ -231,7 +231,8 @@ async fn bad_input_backup_fails_if_its_hold_lapses_and_keeps_the_earlier_file() 
     };
     let (service, held) = new_hold(&prefix).await;
     eventually("GC to pass the snapshot", async || {
-        // The first backup releases its own hold only if that is quick.
+        // Release both holds, because the first backup skips releasing its hold if that takes too
+        // long.
         for service in [&prefix, &service] {
             let release = raw
                 .scheduler()
@@ -253,7 +254,8 @@ async fn bad_input_backup_fails_if_its_hold_lapses_and_keeps_the_earlier_file() 
     assert_eq!(std::fs::read_dir(&directory).unwrap().count(), 1);
 }
 
-/// Locks keys of one region for a transaction whose client dies, after it has committed the first or not.
+/// Leaves locks on keys of one region, as if the transaction's client had died. If `commits` is
+/// true, the primary key is committed first.
 async fn abandon_locks(cluster: &Cluster, raw: &RawClient, keys: &[&'static str], commits: bool) {
     let client = transactions(raw, ApiVersion::V1);
     let info = cluster.region_of(raw, &encode(keys[0].as_bytes())).await;
@@ -302,7 +304,7 @@ async fn abandon_locks(cluster: &Cluster, raw: &RawClient, keys: &[&'static str]
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn locks_are_resolved_even_on_a_large_value_or_the_empty_key() {
+async fn backup_resolves_locks_on_a_large_value_and_the_empty_key() {
     let source = one_node().await;
     let raw = source.client().await;
     let large = Bytes::from(vec![7; 5 * MIB]);

@@ -1,4 +1,4 @@
-//! Salvages a directory with each of its files missing, and with a flipped bit in each.
+//! Salvages a data directory after deleting each file in turn, and after flipping a bit in each.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -15,7 +15,8 @@ use super::*;
 
 const SPACES: [Space; 2] = [Space::RawV1, Space::TxnV1];
 const KEYS: u64 = 600;
-/// Each round overwrites or deletes these keys. All but the last are flushed, to tables of their own.
+/// The keys that each round overwrites or deletes. Every round but the last is flushed to separate
+/// tables.
 const ROUNDS: [Range<u64>; 3] = [0..KEYS, 200..300, 400..500];
 
 type Pairs = BTreeMap<(Space, Bytes), Bytes>;
@@ -50,7 +51,7 @@ fn key(number: u64) -> Bytes {
     format!("key/{number:04}").into()
 }
 
-/// A killed cluster, and its data after each round.
+/// Writes all rounds and kills the cluster. Returns the cluster and its data after each round.
 async fn written() -> (Cluster, Vec<Pairs>) {
     let mut cluster = Cluster::start_stable().await;
     let (mut pairs, mut states) = (Pairs::new(), Vec::new());
@@ -133,7 +134,7 @@ impl Rescued {
         gaps.any(|gap| keys::range_contains(&gap.start_key, &gap.end_key, &compared))
     }
 
-    /// Whether a key space has lost keys, but not those at either end.
+    /// Returns whether a key space has lost some keys, but neither the first nor the last.
     fn has_inner_gap(&self, space: Space, expected: &Pairs) -> bool {
         let has = |number| self.pairs.contains_key(&(space, key(number)));
         let is_lost = |key: &(Space, Bytes)| key.0 == space && !self.pairs.contains_key(key);
@@ -147,7 +148,7 @@ fn holds_data(file: &str) -> bool {
         .any(|part| file.contains(part))
 }
 
-/// The files of a directory, each with the damage to try.
+/// Returns the files of a directory, each paired with every kind of damage to try.
 fn cases(directory: &Path) -> Vec<(PathBuf, Damage)> {
     let mut cases = Vec::new();
     for path in files(directory).into_keys() {
@@ -225,11 +226,11 @@ async fn assert_damage_is_contained(id: u64, raft_directory: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn damage_to_any_file_is_contained_with_the_raft_engine_rocksdb() {
+async fn salvage_limits_loss_from_any_damaged_file_with_rocksdb_engine() {
     assert_damage_is_contained(1, "raftdb").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn damage_to_any_file_is_contained_with_the_raft_engine_log() {
+async fn salvage_limits_loss_from_any_damaged_file_with_log_engine() {
     assert_damage_is_contained(2, "raft").await;
 }

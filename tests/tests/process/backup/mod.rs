@@ -23,7 +23,7 @@ use strata_tests::{Cluster, ClusterOptions, Finished, Running, eventually, strat
 use crate::snapshot::random_bytes;
 
 const MIB: usize = 1 << 20;
-/// More than a pipe and a command's queues hold.
+/// More data than a pipe and a command's queues can buffer.
 const BULK_MIB: u64 = 24;
 
 async fn one_node() -> Cluster {
@@ -41,30 +41,30 @@ fn text(path: &Path) -> &str {
     path.to_str().unwrap()
 }
 
-fn start(cluster: &Cluster, words: &[&str]) -> Running {
+fn start(cluster: &Cluster, args: &[&str]) -> Running {
     Running::start(
         &[
             &["--endpoints", &cluster.endpoints_flag(), "--timeout", "20"],
-            words,
+            args,
         ]
         .concat(),
     )
 }
 
-fn run(cluster: &Cluster, words: &[&str], input: &[u8]) -> Finished {
+fn run(cluster: &Cluster, args: &[&str], input: &[u8]) -> Finished {
     strata(
         &[
             &["--endpoints", &cluster.endpoints_flag(), "--timeout", "20"],
-            words,
+            args,
         ]
         .concat(),
         input,
     )
 }
 
-/// The output of a command that succeeds.
-fn json(cluster: &Cluster, words: &[&str], input: &[u8]) -> Value {
-    let done = run(cluster, &[words, &["--format", "json"]].concat(), input).expect(0);
+/// Runs a command that must succeed, and returns its JSON output.
+fn json(cluster: &Cluster, args: &[&str], input: &[u8]) -> Value {
+    let done = run(cluster, &[args, &["--format", "json"]].concat(), input).expect(0);
     serde_json::from_str(&done.stdout).unwrap()
 }
 
@@ -88,7 +88,7 @@ fn transactions(client: &RawClient, api: ApiVersion) -> TxnClient {
     TxnClient::new(client.scheduler().clone()).with_api_version(api)
 }
 
-/// Commits with an ordinary transaction.
+/// Writes one key in an ordinary transaction.
 async fn commit(client: &TxnClient, key: &[u8], value: impl Into<Bytes>) {
     let value = value.into();
     eventually("a commit", || {
@@ -130,7 +130,7 @@ async fn snapshot(client: &TxnClient) -> Vec<(Bytes, Bytes)> {
     .await
 }
 
-/// All raw pairs of a key space.
+/// Returns all raw pairs of a key space.
 async fn dump(client: &RawClient, space: RawSpace) -> Vec<StoredPair> {
     let (mut pairs, mut start) = (Vec::new(), Bytes::new());
     loop {
@@ -154,7 +154,8 @@ fn copy_directory(from: &Path, to: &Path) {
     );
 }
 
-/// Splits the region that contains `boundary`. A request that failed may have been executed.
+/// Splits the region that contains `boundary`. Checks the region before each attempt, because a
+/// failed request may have been executed.
 async fn split_at(client: &RawClient, boundary: &Bytes) {
     eventually("a split", async || {
         let region = client.scheduler().region(boundary).await?.region;

@@ -1,4 +1,5 @@
-//! Commands that write data to a path: summaries never mix with it, and a directory need not be readable.
+//! Tests commands that write data to a path: the summary never mixes with the data, and the
+//! directory need not be readable.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -8,7 +9,8 @@ use strata_tests::strata_binary;
 
 use super::*;
 
-/// Ways to get a command's data into the file `out`: the path, and what follows it in the shell.
+/// Ways to send a command's data to the file `out`: the path argument, and the shell redirection
+/// after it.
 const REDIRECTIONS: [(&str, &str); 6] = [
     ("/dev/stdout", "| cat > out"),
     ("/dev/stdout", "> out"),
@@ -31,7 +33,7 @@ fn shell(directory: &Path, script: &str) -> (i32, String) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn no_summary_mixes_with_data() {
+async fn summary_never_mixes_with_data_output() {
     let mut cluster = one_node().await;
     run(&cluster, &["kv", "put", "key", "value"], b"").expect(0);
     let rows = run(&cluster, &["kv", "export", "-"], b"").expect(0).stdout;
@@ -71,7 +73,7 @@ async fn no_summary_mixes_with_data() {
         write(&data, *to);
         verify();
     }
-    // Its warnings must not be lost.
+    // A salvage refuses to send data and stderr to one file, because its warnings would be lost.
     assert_eq!(
         shell(directory.path(), &format!("\"$0\" {data} - > out 2>&1")).0,
         2
@@ -79,13 +81,13 @@ async fn no_summary_mixes_with_data() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn backup_to_a_directory_that_cannot_be_listed_only_warns() {
+async fn backup_to_an_unreadable_directory_succeeds_with_a_warning() {
     let cluster = one_node().await;
     let directory = tempfile::tempdir().unwrap();
     let set_mode =
         |mode| fs::set_permissions(&directory, fs::Permissions::from_mode(mode)).unwrap();
     set_mode(0o333);
-    // In a user namespace, the mode also applies to root.
+    // Use a user namespace, so that the permissions also apply to root.
     let script = format!(
         "unshare --user \"$0\" --endpoints {} --timeout 20 backup create out",
         cluster.endpoints_flag()

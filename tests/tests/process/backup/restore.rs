@@ -1,4 +1,4 @@
-//! What a restore brings back, and how it resumes.
+//! Tests which data a restore recovers, and how it resumes.
 
 use std::io::Write;
 
@@ -8,7 +8,7 @@ use strata_tests::eventually_sync;
 use super::*;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn every_key_space_is_restored_with_its_expiry_times_and_a_prefix_selects_keys() {
+async fn restore_keeps_all_key_spaces_and_ttls_and_honours_a_prefix() {
     let source = one_node().await;
     let raw = source.client().await;
     let (v1, v2) = (
@@ -127,7 +127,7 @@ async fn a_key_that_has_expired_since_the_backup_stays_expired() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn values_at_the_size_limit_among_small_ones_are_restored_into_split_regions() {
+async fn restore_handles_maximum_size_values_and_splits_regions() {
     let source = one_node().await;
     run(&source, &["cluster", "set", "api-v1", "raw"], b"").expect(0);
     let raw = source.client().await;
@@ -147,7 +147,7 @@ async fn values_at_the_size_limit_among_small_ones_are_restored_into_split_regio
             commit(&v2, key.as_bytes(), vec![number; 8 * MIB - 400]).await;
         }
     }
-    // Only appends grow a value to the limit itself.
+    // Only an append can grow a value to exactly the limit.
     Clerk::new(raw.clone())
         .append(b"one/prefix/3000", vec![3; 200])
         .await
@@ -177,7 +177,7 @@ async fn values_at_the_size_limit_among_small_ones_are_restored_into_split_regio
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn bad_input_interrupted_restore_is_marked_and_resumed_only_by_its_archive() {
+async fn bad_input_interrupted_restore_resumes_only_with_the_same_archive() {
     let source = one_node().await;
     let original = transactions(&source.client().await, ApiVersion::V1);
     commit_bulk(&original).await;
@@ -219,7 +219,7 @@ async fn bad_input_interrupted_restore_is_marked_and_resumed_only_by_its_archive
         "is incomplete",
     );
 
-    // This run has taken the marker once it has read beyond the header, and then waits for its input.
+    // This run claims the marker once it has read past the header, and then blocks on its input.
     let mut stalled = start(&target, &restore);
     let mut input = stalled.take_stdin();
     input.write_all(half).unwrap();
@@ -242,7 +242,7 @@ async fn bad_input_interrupted_restore_is_marked_and_resumed_only_by_its_archive
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn bad_input_write_during_a_restore_fails_the_comparison_until_it_is_abandoned() {
+async fn bad_input_client_write_during_a_restore_fails_the_comparison() {
     let cluster = one_node().await;
     let client = cluster.client().await;
     eventually("a put", || client.put(b"key", "original")).await;
@@ -251,7 +251,7 @@ async fn bad_input_write_during_a_restore_fails_the_comparison_until_it_is_aband
     let mut restore = start(&cluster, &["backup", "restore", "-"]);
     let mut input = restore.take_stdin();
     input.write_all(&archive).unwrap();
-    // It waits for the end of its input.
+    // The restore writes the key, and then waits for its input to close.
     eventually("the key", async || {
         client.get(b"key").await.ok().flatten().ok_or(())
     })
@@ -270,7 +270,7 @@ async fn bad_input_write_during_a_restore_fails_the_comparison_until_it_is_aband
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_target_with_small_entries_takes_whole_blocks() {
+async fn restore_succeeds_when_blocks_exceed_the_max_entry_size() {
     let source = one_node().await;
     let raw = source.client().await;
     let pairs =

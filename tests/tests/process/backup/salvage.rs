@@ -1,4 +1,5 @@
-//! Salvages from real data directories. The crate `backup` salvages simulated clusters under faults.
+//! Salvages real data directories. The `backup` crate tests salvage on simulated clusters under
+//! faults.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -6,7 +7,7 @@ use std::time::SystemTime;
 
 use super::*;
 
-/// Every file below a directory, with its content and the time of its last change.
+/// Returns every file under a directory, with its content and modification time.
 pub(super) fn files(directory: &Path) -> BTreeMap<PathBuf, (Vec<u8>, SystemTime)> {
     let mut found = BTreeMap::new();
     for entry in std::fs::read_dir(directory).unwrap() {
@@ -22,7 +23,7 @@ pub(super) fn files(directory: &Path) -> BTreeMap<PathBuf, (Vec<u8>, SystemTime)
 }
 
 pub(super) fn salvage(file: &Path, directories: &[&Path]) -> Finished {
-    let words = [
+    let args = [
         "backup",
         "salvage",
         text(file),
@@ -32,8 +33,7 @@ pub(super) fn salvage(file: &Path, directories: &[&Path]) -> Finished {
     ];
     strata(
         &Vec::from_iter(
-            words
-                .into_iter()
+            args.into_iter()
                 .chain(directories.iter().map(|path| text(path))),
         ),
         b"",
@@ -50,7 +50,8 @@ async fn one_surviving_directory_of_three_is_salvaged_and_restored() {
     })
     .await;
     commit(&v1, b"flushed", vec![7; 1000]).await;
-    // A stop writes tables, and a kill leaves the rest in the logs only.
+    // A graceful stop flushes these writes to tables. The kill below leaves the later writes only
+    // in the logs.
     for id in source.ids() {
         source.stop(id, nix::sys::signal::Signal::SIGTERM).await;
     }
@@ -68,7 +69,7 @@ async fn one_surviving_directory_of_three_is_salvaged_and_restored() {
     assert_fails(salvage(&file, &[&source.spec(1).dir]), "in use");
     source.kill_all();
 
-    // One of each Raft engine.
+    // Nodes 1 and 2 use different Raft engines.
     for id in [1, 2] {
         let survivor = &source.spec(id).dir;
         let before = files(survivor);
@@ -101,8 +102,8 @@ async fn one_surviving_directory_of_three_is_salvaged_and_restored() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn bad_input_salvage_of_different_clusters_or_of_too_few_replicas() {
-    // Both are bootstrapped with the same flags, and so have the same cluster id.
+async fn bad_input_salvage_reports_mixed_clusters_and_missing_replicas() {
+    // Both clusters are bootstrapped with the same flags, and so have the same cluster id.
     let options = ClusterOptions {
         replicas: Some(1),
         ..ClusterOptions::default()

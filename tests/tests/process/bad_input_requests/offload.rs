@@ -1,5 +1,5 @@
-//! Expensive requests do not run on the network threads, which run Raft. The kernel's accounting shows which
-//! threads worked, whatever the machine's speed.
+//! Expensive requests must not run on the network threads, which also run Raft. The kernel's
+//! per-thread accounting shows which threads did the work, regardless of the machine's speed.
 
 use std::fs;
 
@@ -26,7 +26,8 @@ const CALLS: &str = "offload-calls";
 struct Threads(u32);
 
 impl Threads {
-    /// The sum of a number in one file of each thread whose name has this prefix.
+    /// Parses `file` in the `/proc` directory of each thread whose name has this prefix, and
+    /// returns the sum.
     fn sum(&self, prefix: &str, file: &str, parse: impl Fn(&str) -> u64) -> u64 {
         let tasks = fs::read_dir(format!("/proc/{}/task", self.0)).unwrap();
         let value = |task: std::io::Result<fs::DirEntry>| {
@@ -38,7 +39,7 @@ impl Threads {
         tasks.filter_map(value).sum()
     }
 
-    /// CPU time, in clock ticks.
+    /// Returns the CPU time of the threads with this name prefix, in clock ticks.
     fn ticks(&self, prefix: &str) -> u64 {
         self.sum(prefix, "stat", |stat| {
             let fields = stat.rsplit_once(") ").unwrap().1.split(' ');
@@ -47,7 +48,8 @@ impl Threads {
         })
     }
 
-    /// Asserts that `work` wakes a thread of a pool. An idle pool has no timers, and sleeps.
+    /// Asserts that `work` wakes a thread of the pool. An idle pool has no timers, so it never
+    /// wakes otherwise.
     async fn assert_used(&self, pool: &str, what: &str, work: impl Future<Output = ()>) {
         let sleeps = || {
             self.sum(pool, "status", |status| {
@@ -89,7 +91,7 @@ async fn write_value(cluster: &Cluster) -> (Context, Bytes) {
     (place(cluster, &client, b"large").await.context, value)
 }
 
-/// Gets a value by a unary call or on a `BatchCommands` stream.
+/// Reads a value with a unary call, or on a `BatchCommands` stream if `batch` is true.
 async fn read(mut client: TikvClient<Channel>, batch: bool, request: RawGetRequest) -> Bytes {
     if !batch {
         return client.raw_get(request).await.unwrap().into_inner().value;
@@ -110,7 +112,7 @@ async fn read(mut client: TikvClient<Channel>, batch: bool, request: RawGetReque
 
 #[tokio::test(flavor = "multi_thread")]
 async fn bad_input_large_gzip_responses_do_not_occupy_the_network_threads() {
-    /// Enough CPU time for the rounding of each thread's ticks not to matter.
+    /// Enough CPU time to make the rounding of each thread's ticks negligible.
     const TICKS: u64 = 60;
     let (cluster, threads) = start(false).await;
     let (context, value) = write_value(&cluster).await;
@@ -123,7 +125,8 @@ async fn bad_input_large_gzip_responses_do_not_occupy_the_network_threads() {
         while network + pool < TICKS {
             assert!(read(client.clone(), batch, get(&context, b"large")).await == value);
             let now = ticks();
-            // An idle thread for blocking work has the network threads' name, and may exit.
+            // Tokio's blocking threads have the same name as the network threads and exit when
+            // idle, so the sum may decrease.
             (network, pool) = (now.0.saturating_sub(before.0), now.1 - before.1);
         }
         assert!(network < pool, "batch {batch}: {network} and {pool} ticks");
@@ -157,7 +160,7 @@ async fn bad_input_other_expensive_calls_are_offloaded() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn bad_input_handshakes_and_pages_are_offloaded() {
+async fn bad_input_tls_handshakes_and_http_pages_are_offloaded() {
     let (cluster, threads) = start(true).await;
     for pool in ["offload-tls", "offload-pages"] {
         let work = async { assert_eq!(cluster.page(1, "/metrics").unwrap().status, 200) };

@@ -15,7 +15,7 @@ use crate::direct::{place, put};
 
 const PUT: &str = "/tikvpb.Tikv/RawPut";
 
-/// The status of an HTTP/1.1 POST of one framed message.
+/// Sends one gRPC-framed message in an HTTP/1.1 POST, and returns the status code.
 async fn post(address: &str, path: &str, headers: &str, message: &[u8]) -> String {
     let head = format!(
         "POST {path} HTTP/1.1\r\nHost: example.com\r\n{headers}\r\nContent-Length: {}\r\n\r\n\0",
@@ -31,7 +31,7 @@ async fn post(address: &str, path: &str, headers: &str, message: &[u8]) -> Strin
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn bad_input_web_page_cannot_make_calls() {
+async fn bad_input_web_page_cannot_make_grpc_calls() {
     let options = ClusterOptions {
         nodes: 1,
         ..ClusterOptions::default()

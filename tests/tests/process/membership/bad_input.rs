@@ -1,4 +1,4 @@
-//! Joins and drains that must be refused, and change nothing.
+//! Joins and drains that must be refused without changing anything.
 
 use strata_tests::{Cluster, ReservedPort};
 
@@ -16,7 +16,7 @@ async fn assert_refused(cluster: &mut Cluster, id: u64, code: i32, reason: &str)
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn bad_input_join_and_drain() {
+async fn bad_input_invalid_joins_and_drains_are_refused() {
     let mut cluster = Cluster::start_with(one_node()).await;
     wait_repaired(&cluster).await;
     let id = cluster.prepare_join();
@@ -36,7 +36,7 @@ async fn bad_input_join_and_drain() {
     ] {
         cluster
             .spec_mut(id)
-            .words
+            .args
             .extend([flag.into(), value.into()]);
         assert_refused(&mut cluster, id, code, reason).await;
         *cluster.spec_mut(id) = usual.clone();
@@ -60,11 +60,11 @@ async fn bad_input_join_and_drain() {
     );
     run(&cluster, "store drain 2").expect(1);
 
-    // The refused attempts have used up neither the directory nor an id.
+    // The refused attempts left the directory usable, and allocated no store id.
     *cluster.spec_mut(id) = usual;
     cluster
         .spec_mut(id)
-        .words
+        .args
         .extend(["--labels".into(), "zone=b".into()]);
     cluster.start_node(id);
     wait_for(&cluster, "store show 2", |store| {
@@ -73,21 +73,22 @@ async fn bad_input_join_and_drain() {
     .await;
     let third = cluster.prepare_join();
     let taken = ["--advertise-addr".into(), cluster.address(2)];
-    cluster.spec_mut(third).words.extend(taken);
+    cluster.spec_mut(third).args.extend(taken);
     assert_refused(&mut cluster, third, 3, "the address of store 2").await;
 }
 
 /// Clusters that were bootstrapped with the same flags have the same id.
 #[tokio::test(flavor = "multi_thread")]
-async fn bad_input_join_with_the_directory_of_another_cluster() {
+async fn bad_input_join_with_another_clusters_directory_is_refused() {
     let (mut cluster, other) = (
         Cluster::start_with(one_node()).await,
         Cluster::start_with(one_node()).await,
     );
-    // A node compares the directory with the store list that it has persisted.
+    // Wait for the store list to be persisted, because the other cluster checks a joining directory
+    // against it.
     other.wait_bootstrapped().await;
     cluster.kill(1);
-    cluster.spec_mut(1).words = vec!["--join".into(), other.address(1)];
+    cluster.spec_mut(1).args = vec!["--join".into(), other.address(1)];
     cluster
         .spec_mut(1)
         .environment
@@ -104,7 +105,8 @@ async fn bad_input_wiped_sole_bootstrap_node_stops_and_stays_down() {
     cluster.kill_all();
     let original = cluster.spec(1).dir.clone();
     cluster.spec_mut(1).dir.set_extension("unmounted");
-    // After a power cut it comes up first, and the other node is told to join it.
+    // After a power cut, the wiped node starts first, and the other node's `--join` flag points to
+    // it.
     cluster.start_node(1);
     wait_repaired(&cluster).await;
     cluster.start_node(2);

@@ -25,7 +25,7 @@ async fn members_id(cluster: &Cluster, id: u64) -> anyhow::Result<u64> {
     Ok(members.into_inner().header.unwrap().cluster_id)
 }
 
-/// The first ID that a node shows.
+/// Returns the first cluster ID that a node reports, and checks that its status page agrees.
 async fn shown(cluster: &Cluster, id: u64) -> u64 {
     let shown = eventually("the members", || members_id(cluster, id)).await;
     assert_eq!(page(cluster, id, "/status").unwrap()["cluster_id"], shown);
@@ -33,7 +33,7 @@ async fn shown(cluster: &Cluster, id: u64) -> u64 {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn every_node_shows_one_id_from_the_bootstrap_on() {
+async fn all_nodes_report_the_same_cluster_id_from_bootstrap() {
     let mut cluster = Cluster::prepare(ClusterOptions::default());
     cluster.start_node(1);
     let status = eventually_sync("the node to start", || page(&cluster, 1, "/status")).await;
@@ -49,7 +49,7 @@ async fn every_node_shows_one_id_from_the_bootstrap_on() {
         assert_eq!(shown(&cluster, id).await, drawn);
     }
     wait_for(&cluster, "status", |status| status["cluster_id"] == drawn).await;
-    // Without a quorum, a node has only what it has persisted.
+    // Without a quorum, a node can only report the ID that it has persisted.
     cluster.kill_all();
     for id in [2, joined] {
         cluster.start_node(id);
@@ -58,7 +58,8 @@ async fn every_node_shows_one_id_from_the_bootstrap_on() {
     }
 }
 
-/// Release 0.2.0 has no store list, so this version writes the first one, as in a new cluster.
+/// Release 0.2.0 has no store list, so this version writes the first one, as it would in a new
+/// cluster.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_cluster_of_an_earlier_release_keeps_the_hashed_id() {
     let mut cluster = Cluster::prepare(one_node());
@@ -80,7 +81,7 @@ async fn a_cluster_of_an_earlier_release_keeps_the_hashed_id() {
     assert_eq!(shown(&cluster, joined).await, hashed);
 }
 
-/// Repeats a call until it fails for the cluster ID. It must never succeed.
+/// Retries a call until it fails with a cluster ID mismatch. The call must never succeed.
 async fn assert_refused<T: Debug, E: Debug>(mut call: impl AsyncFnMut() -> Result<T, E>) {
     let until = std::time::Instant::now() + strata_tests::DEADLINE;
     loop {
@@ -93,9 +94,9 @@ async fn assert_refused<T: Debug, E: Debug>(mut call: impl AsyncFnMut() -> Resul
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn clients_of_a_cluster_that_is_recreated_with_the_same_flags_fail() {
+async fn old_clients_are_refused_by_a_recreated_cluster() {
     let mut cluster = Cluster::start_with(one_node().stable()).await;
-    // Each of these has cached its region, and needs no lookup for its next call.
+    // Each of these clients caches its region, so its next call needs no lookup.
     let raw = cluster.client().await;
     raw.put(b"raw", "old").await.unwrap();
     let mut clerk = Clerk::new(cluster.client().await);
@@ -112,7 +113,8 @@ async fn clients_of_a_cluster_that_is_recreated_with_the_same_flags_fail() {
     let new = cluster.client().await;
     assert_ne!(new.scheduler().cluster_id(), raw.scheduler().cluster_id());
 
-    // After a broken connection a client may look the region up again, so either service may refuse it.
+    // After a broken connection a client may look the region up again, so the refusal may come from
+    // the scheduler or the store.
     assert_refused(async || raw.put(b"raw", "new").await).await;
     assert_refused(async || clerk.put(b"clerk", "new").await).await;
     assert_refused(async || transaction.get(b"second").await).await;

@@ -1,4 +1,5 @@
-//! What a node says and does while it joins, catches up, stops, is drained, and after its removal.
+//! How a node behaves and what it reports while it joins, catches up, stops or is drained, and
+//! after its removal.
 
 use std::os::unix::process::ExitStatusExt;
 
@@ -15,7 +16,7 @@ use tonic::codegen::tokio_stream;
 
 use super::{one_node, run, wait_for, wait_repaired};
 use crate::snapshot::{
-    KEY, MIB, last_index_of_the_dead, patient_client, reached, short_logs, write_mib,
+    KEY, MIB, last_index_on_disk, patient_client, reached, short_logs, write_mib,
 };
 
 async fn wait_unready(cluster: &Cluster, id: u64, reason: &str) {
@@ -42,7 +43,7 @@ async fn transfer_leader(cluster: &Cluster, region_id: u64, to: u64) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_join_that_is_killed_before_any_of_its_syncs_can_be_repeated() {
+async fn join_can_be_retried_after_a_kill_at_any_sync() {
     let mut cluster = Cluster::start_with(one_node().stable()).await;
     wait_repaired(&cluster).await;
     let id = cluster.prepare_join();
@@ -83,7 +84,8 @@ async fn a_drain_waits_for_the_store_that_is_joining() {
     let usual = cluster.spec(id).clone();
     let log = usual.dir.with_extension("syncs");
     (cluster.spec_mut(id).environment).extend(SyncShim::build().environment(&log));
-    // The node dies at its first sync after the join, which holds the store in that state.
+    // The node is killed at its first sync after the join request, so the store stays in the
+    // joining state.
     for sync in 1.. {
         let kill_at = ("STRATA_SYNC_KILL_AT".into(), sync.to_string());
         cluster.spec_mut(id).environment.push(kill_at);
@@ -93,7 +95,7 @@ async fn a_drain_waits_for_the_store_that_is_joining() {
             break;
         }
     }
-    // The nodes that forward the request pass on the reason, too.
+    // Nodes that forward the request also relay the reason.
     for asked in 1..=3 {
         let address = format!("http://{}", cluster.address(asked));
         let client = StrataClient::connect(address).await.unwrap();
@@ -120,7 +122,7 @@ async fn a_drain_waits_for_the_store_that_is_joining() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_restarted_node_is_not_ready_while_it_waits_for_a_snapshot() {
-    // At this rate the snapshot takes longer than any test.
+    // At this rate, the snapshot does not finish during the test.
     let options = short_logs(&[
         ("STRATA_SNAPSHOT_RATE_LIMIT", "8KiB"),
         ("STRATA_SNAPSHOT_CHUNK_SIZE", "4KiB"),
@@ -129,7 +131,7 @@ async fn a_restarted_node_is_not_ready_while_it_waits_for_a_snapshot() {
     let client = patient_client(&cluster).await;
     let region = cluster.region_of(&client, KEY).await.region.id;
     cluster.kill(3);
-    let last_index = last_index_of_the_dead(&cluster, 3, region);
+    let last_index = last_index_on_disk(&cluster, 3, region);
     write_mib(&client, 24).await;
     for id in [1, 2] {
         reached(&cluster, id, region, "truncated_index", last_index + 1).await;
@@ -140,7 +142,7 @@ async fn a_restarted_node_is_not_ready_while_it_waits_for_a_snapshot() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_stopping_node_gives_no_leader_to_a_full_disk() {
+async fn stopping_node_transfers_no_leader_to_a_store_with_a_full_disk() {
     let options = ClusterOptions::default().stable();
     let mut cluster = Cluster::start_with(options.with("STRATA_SERVER_SHUTDOWN_TIME", "1m")).await;
     cluster.stop(2, Signal::SIGTERM).await;
@@ -160,7 +162,7 @@ async fn a_stopping_node_gives_no_leader_to_a_full_disk() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_drain_can_be_left_running_and_cancelled() {
+async fn drain_can_run_in_the_background_and_be_cancelled() {
     let mut cluster = Cluster::start_stable().await;
     cluster.join().await;
     run(&cluster, "operator pause").expect(0);
@@ -186,15 +188,17 @@ async fn a_drain_can_be_left_running_and_cancelled() {
     .await;
 }
 
-/// Nobody connects to it any more, and it does not know the store that runs the scheduler.
+/// No other store connects to the drained store any more, and it does not know the store that leads
+/// the scheduler.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_store_that_was_drained_while_down_learns_of_it_and_redirects_clients() {
+async fn store_drained_while_down_learns_its_removal_and_redirects_clients() {
     let mut cluster = Cluster::start().await;
     wait_repaired(&cluster).await;
     cluster.kill(3);
     let new = cluster.join().await;
     run(&cluster, "store drain 3").expect(0);
-    // No command moves the scheduler. The new node wins about every other election.
+    // No command transfers the scheduler's leadership, so force elections. The new node wins about
+    // half of them.
     for elections in 0.. {
         let client = cluster.client().await;
         let leader = eventually("a scheduler", || async {

@@ -1,4 +1,4 @@
-//! Nodes that join and leave, through the commands that an operator runs.
+//! Adds and removes nodes with the commands that an operator uses.
 
 mod bad_input;
 mod cluster_id;
@@ -51,13 +51,13 @@ async fn one_node_grows_to_six_and_the_first_three_leave_under_load() {
     let load = Load::start(&cluster.endpoints(), LoadOptions::default()).await;
     let idle = cluster.client().await;
     cluster.grow_and_drain().await;
-    // It knows only the first node.
+    // The idle client knows only the first node.
     idle.put(b"idle", "1").await.unwrap();
     for id in 1..=3 {
         cluster.stop(id, Signal::SIGTERM).await;
     }
     load.wait_for(300).await;
-    // Node 4 was told to join nodes that have all left.
+    // Node 4 restarts although all nodes in its `--join` flag have left.
     cluster.kill_all();
     (4..=6).for_each(|id| cluster.start_node(id));
     load.wait_for(300).await;
@@ -71,9 +71,9 @@ async fn one_node_grows_to_six_and_the_first_three_leave_under_load() {
     wait_for(&cluster, "status", |status| status["healthy"] == true).await;
 }
 
-/// "Replace a lost node" of `docs/operating.md`.
+/// Follows "Replace a lost node" in `docs/operating.md`.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_lost_node_is_replaced_at_its_address_by_two_commands() {
+async fn a_lost_node_is_replaced_at_the_same_address() {
     let mut cluster = Cluster::start().await;
     let load = Load::start(&cluster.endpoints(), LoadOptions::default()).await;
     wait_repaired(&cluster).await;
@@ -82,23 +82,23 @@ async fn a_lost_node_is_replaced_at_its_address_by_two_commands() {
     let new = cluster.prepare_join();
     cluster.spec_mut(new).address = cluster.address(3);
     cluster.start_node(new);
-    // Repair does not wait for the drain.
+    // The replicas are repaired even before store 3 is drained.
     wait_for(&cluster, "store show 4", |store| store["regions"] == 6).await;
     run(&cluster, "store drain 3").expect(0);
 
-    // The bootstrap nodes restart with their original flags, and the new one is needed for a majority.
+    // A bootstrap node restarts with its original flags, and needs the new node for a majority.
     cluster.kill_all();
     cluster.start_node(1);
     cluster.start_node(new);
     load.wait_for(200).await;
-    cluster.spec_mut(2).words = vec!["--join".into(), cluster.address(1)];
+    cluster.spec_mut(2).args = vec!["--join".into(), cluster.address(1)];
     cluster.start_node(2);
     load.stop().await.assert_all(&cluster).await;
     wait_for(&cluster, "status", |status| status["healthy"] == true).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_silent_store_is_repaired_and_returns_to_a_cluster_of_strangers() {
+async fn a_silent_store_rejoins_after_all_its_peers_were_replaced() {
     let options = ClusterOptions::default()
         .with("STRATA_SCHEDULER_MAX_STORE_DOWN_TIME", "1s")
         .with("STRATA_SCHEDULER_BALANCE_DELAY", "24h")
@@ -177,11 +177,11 @@ async fn a_node_joins_under_tls_and_gets_replicas() {
 }
 
 #[test]
-fn up_grows_an_existing_cluster() {
+fn strata_up_grows_an_existing_cluster() {
     let directory = tempfile::tempdir().unwrap();
-    for (nodes, words) in [(1, &["--nodes", "1"][..]), (3, &["--nodes", "3"]), (3, &[])] {
-        let up = Up::start_nodes(nodes, directory.path(), 6, words);
-        let kv = |words: &[&str]| {
+    for (nodes, args) in [(1, &["--nodes", "1"][..]), (3, &["--nodes", "3"]), (3, &[])] {
+        let up = Up::start_nodes(nodes, directory.path(), 6, args);
+        let kv = |args: &[&str]| {
             strata(
                 &[
                     &[
@@ -191,7 +191,7 @@ fn up_grows_an_existing_cluster() {
                         "60",
                         "kv",
                     ],
-                    words,
+                    args,
                 ]
                 .concat(),
                 b"",

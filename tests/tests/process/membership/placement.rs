@@ -1,4 +1,4 @@
-//! Regions that an operator or a client places.
+//! Region placement at the request of an operator or a client.
 
 use std::collections::BTreeSet;
 
@@ -54,12 +54,13 @@ async fn replicas_are_moved_added_and_removed_by_command() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_client_splits_at_many_keys_in_one_call_unless_one_is_bad() {
+async fn batch_split_succeeds_only_if_every_key_is_valid() {
     let cluster = Cluster::start_with(one_node().stable()).await;
     wait_repaired(&cluster).await;
     let place = place(&cluster, &cluster.client().await, b"key").await;
     let mut store = store(&cluster, 1).await;
-    // All calls name the first epoch, so the last one proves that the others have changed nothing.
+    // All calls use the initial epoch, so the success of the last call proves that the earlier
+    // calls changed nothing.
     let mut split = async |split_keys| {
         let mut request = tonic::Request::new(SplitRegionRequest {
             context: Some(place.context.clone()),
@@ -88,7 +89,7 @@ async fn a_client_splits_at_many_keys_in_one_call_unless_one_is_bad() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn split_and_scatter_names_every_new_region_and_spreads_the_leaders() {
+async fn split_and_scatter_returns_new_regions_and_spreads_leaders() {
     let mut cluster = Cluster::start_stable().await;
     wait_repaired(&cluster).await;
     for id in cluster.ids() {
@@ -135,7 +136,8 @@ async fn split_and_scatter_names_every_new_region_and_spreads_the_leaders() {
         })
         .await;
     }
-    // A store gets no leaders while its disk is slow. Balancing is off, so only scattering moves any.
+    // Retry, because a store gets no leaders while its disk is slow. Balancing is off, so only
+    // scattering moves leaders.
     eventually("leaders on all stores", async || {
         let regions = client.scheduler().all_regions().await?;
         let new = regions.iter().filter(|info| ids.contains(&info.region.id));

@@ -11,7 +11,7 @@ use tikv_client::{Error, Key};
 
 const ACCOUNTS: usize = 40;
 const OPENING_BALANCE: i64 = 100;
-/// Successes of each worker of the bank that count as progress.
+/// Number of successful operations that each worker needs to count as progress.
 const STEPS_PER_REPORT: usize = 5;
 const PAUSE: Duration = Duration::from_millis(20);
 
@@ -25,7 +25,7 @@ fn balance(value: &[u8]) -> i64 {
 
 async fn transfer(client: &Client, mode: Mode, random: &mut ChaCha8Rng) -> Result<(), Error> {
     let from = random.random_range(0..ACCOUNTS);
-    // Neighbours often share a region, which 1PC needs.
+    // Choose a nearby account, so that both often share a region, which 1PC requires.
     let to = (from + random.random_range(1..5)) % ACCOUNTS;
     let amount = random.random_range(1..OPENING_BALANCE);
     let mut txn = client.0.begin_with_options(mode.options()).await?;
@@ -42,16 +42,17 @@ async fn transfer(client: &Client, mode: Mode, random: &mut ChaCha8Rng) -> Resul
         Ok(()) => match txn.commit().await {
             Ok(_) => return Ok(()),
             Err(error) if mode.pessimistic || proves_failure(&error) => error,
-            // The outcome is unknown. Whoever meets the locks resolves them.
+            // The outcome is unknown. The next transaction that encounters the locks resolves them.
             Err(error) => return Err(error),
         },
     };
-    // This fails if a node is down. The locks then expire.
+    // The rollback fails if a node is down, and the locks then expire.
     let _ = txn.rollback().await;
     Err(error)
 }
 
-/// Whether a commit has met another transaction's write or lock, so that it cannot have taken effect.
+/// Returns whether a commit ran into another transaction's write or lock, and therefore cannot have
+/// taken effect.
 fn proves_failure(error: &Error) -> bool {
     let text = format!("{error:?}");
     let causes = ["conflict: Some", "ResolveLockError", "TxnNotFound"];
@@ -73,11 +74,11 @@ async fn audit(client: &Client) -> Result<(), Error> {
     Ok(())
 }
 
-/// What a worker shares with the test.
+/// State that a worker shares with the test.
 #[derive(Default)]
 struct Worker {
     successes: AtomicUsize,
-    /// It pauses at this number of successes.
+    /// The worker pauses at this number of successes.
     goal: AtomicUsize,
     stop: AtomicBool,
 }
@@ -102,7 +103,7 @@ impl Worker {
     }
 }
 
-/// For each API version, an auditor and a teller in each mode.
+/// For each API version, one auditor and one teller per mode.
 struct Bank {
     clients: [Client; 2],
     workers: Vec<(tokio::task::JoinHandle<()>, Arc<Worker>)>,
@@ -129,7 +130,8 @@ impl Bank {
         bank
     }
 
-    /// Workers that have made their progress wait for the others, which could starve on a slow machine.
+    /// Waits until every worker has made progress. Workers that are done pause, so that the others
+    /// do not starve on a slow machine.
     async fn progress(&self) {
         for (_, worker) in &self.workers {
             let goal = worker.successes.load(Relaxed) + STEPS_PER_REPORT;
@@ -174,7 +176,8 @@ async fn bank_keeps_its_total_in_every_mode_while_regions_split() {
     bank.close().await;
 }
 
-/// Without async commit: this client's reads and writes never resolve an interrupted one.
+/// Excludes async commit, because this client's reads and writes never resolve an interrupted async
+/// commit.
 #[tokio::test(flavor = "multi_thread")]
 async fn bank_keeps_its_total_while_regions_split_and_a_node_restarts() {
     let mut cluster = txn_cluster::for_bank().await;

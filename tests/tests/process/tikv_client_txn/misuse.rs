@@ -1,4 +1,5 @@
-//! Calls with which this client would tear or abort a transaction if the store trusted it.
+//! Client calls that would partially commit or wrongly abort a transaction if the store trusted
+//! them.
 
 use super::txn_steps::{LEFTOVERS_MAX, Steps};
 use super::{Client, Mode, OPTIMISTIC, assert_fails, key, mutations, spread, txn_cluster};
@@ -12,7 +13,7 @@ fn keys() -> [Key; 2] {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_rollback_after_an_unnoticed_commit_undoes_no_key() {
+async fn rollback_after_a_lost_commit_response_undoes_nothing() {
     let cluster = txn_cluster::for_calls().await;
     let [client, _] = Client::both(&cluster).await;
     client.write(OPTIMISTIC, &keys(), Some(b"old")).await;
@@ -21,7 +22,7 @@ async fn a_rollback_after_an_unnoticed_commit_undoes_no_key() {
     txn.batch_mutate(mutations(&keys(), Some(b"new")))
         .await
         .unwrap();
-    // What a commit has done if the response from its primary key is lost.
+    // Simulate a commit whose response for the primary key is lost.
     let steps = Steps::resume(&cluster, txn.start_timestamp().version()).await;
     steps.commit_primary(&KEYS).await;
 
@@ -37,7 +38,8 @@ async fn resolving_a_leftover_pessimistic_lock_undoes_no_committed_key() {
     let [client, _] = Client::both(&cluster).await;
     let steps = Steps::begin(&cluster).await;
     steps.commit_primary(&KEYS).await;
-    // The client takes the expired lock for a rollback, and asks for one in the secondary key's whole region.
+    // The client interprets the expired lock as a rollback, and requests a rollback in the
+    // secondary key's whole region.
     for number in 0..LEFTOVERS_MAX {
         let leftover = format!("{}-{number}", KEYS[1]);
         steps.leave_pessimistic_lock(&leftover).await;

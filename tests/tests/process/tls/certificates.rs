@@ -1,4 +1,4 @@
-//! What operators see with good, unusable and expiring certificates made by OpenSSL.
+//! The messages that operators see with valid, unusable and expiring OpenSSL certificates.
 
 use std::time::UNIX_EPOCH;
 
@@ -21,17 +21,17 @@ async fn wait_for_text(parts: &[&str], read: impl Fn() -> String) {
     .await;
 }
 
-/// The output of `strata why` for node 1.
+/// Returns the output of `strata why` for node 1.
 fn why(recipe: &Recipe, cluster: &Cluster) -> String {
     let (flags, address) = (super::flags(&recipe.files("client")), cluster.address(1));
-    let mut words = vec!["why", "--endpoints", &address];
-    words.extend(flags.iter().map(String::as_str));
-    let finished = strata(&words, b"");
+    let mut args = vec!["why", "--endpoints", &address];
+    args.extend(flags.iter().map(String::as_str));
+    let finished = strata(&args, b"");
     finished.stdout + &finished.stderr
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn cluster_forms_once_a_missing_usage_is_fixed() {
+async fn cluster_forms_once_a_missing_key_usage_is_added() {
     let recipe = Recipe::new(&[]);
     recipe.issue(&[("serverAuth,clientAuth", "serverAuth")]);
     let mut cluster = recipe.start(3);
@@ -53,7 +53,7 @@ async fn cluster_forms_once_a_missing_usage_is_fixed() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn joining_node_names_the_defect_of_its_certificate_and_joins_once_it_is_fixed() {
+async fn joining_node_reports_a_bad_certificate_and_joins_once_it_is_fixed() {
     let recipe = Recipe::new(&[]);
     recipe.issue(&[]);
     let mut cluster = recipe.start(1);
@@ -64,7 +64,7 @@ async fn joining_node_names_the_defect_of_its_certificate_and_joins_once_it_is_f
     ]);
     let id = cluster.prepare_join();
     let flags = super::flags(&recipe.files("node2"));
-    cluster.spec_mut(id).words.extend(flags);
+    cluster.spec_mut(id).args.extend(flags);
     cluster.start_node(id);
     wait_for_text(&["node2.pem", "add clientAuth"], || cluster.output(id)).await;
     recipe.issue(&[("node1 node2 node3", "node2")]);
@@ -72,7 +72,7 @@ async fn joining_node_names_the_defect_of_its_certificate_and_joins_once_it_is_f
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn wrong_host_is_explained_at_startup_and_rejected_in_a_renewal() {
+async fn wrong_host_name_is_reported_at_startup_and_rejected_on_renewal() {
     const CAUSE: &str = "not valid for name 127.0.0.1";
     let recipe = Recipe::new(&[]);
     recipe.issue(WRONG_HOST);
@@ -96,7 +96,7 @@ async fn wrong_host_is_explained_at_startup_and_rejected_in_a_renewal() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn monitoring_needs_only_the_ca_and_shows_expiry() {
+async fn metrics_need_no_client_certificate_and_show_certificate_expiry() {
     let recipe = Recipe::new(&[]);
     recipe.issue(&[]);
     let mut cluster = recipe.start(1);
@@ -117,7 +117,8 @@ async fn monitoring_needs_only_the_ca_and_shows_expiry() {
     let finding = |value: u8| format!("strata_finding{{kind=\"certificate-expiring\"}} {value}");
     wait_for_text(&[&gauge, &finding(0)], || get("/metrics")).await;
 
-    // A CA without a lifetime is due immediately. Unlike curl, the harness ignores a CA's dates.
+    // A CA with a zero lifetime is due for renewal immediately. Unlike curl, the harness ignores a
+    // CA's dates.
     recipe.shell("openssl x509 -in ca.pem -signkey ca.key -days 0 -out new.pem; mv new.pem ca.pem");
     let metrics = || {
         cluster
@@ -131,7 +132,7 @@ async fn monitoring_needs_only_the_ca_and_shows_expiry() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn every_command_names_the_hash_of_its_own_certificate() {
+async fn every_command_reports_an_unsupported_certificate_hash() {
     let recipe = Recipe::new(&[]);
     recipe.issue(&[]);
     let mut cluster = recipe.start(1);
@@ -156,10 +157,10 @@ async fn every_command_names_the_hash_of_its_own_certificate() {
         &["check"],
     ];
     let running = commands.map(|command| {
-        let mut words = vec!["--endpoints", &address, "--timeout", "1"];
-        words.extend(flags.iter().map(String::as_str));
-        words.extend(command);
-        (command, Running::start(&words))
+        let mut args = vec!["--endpoints", &address, "--timeout", "1"];
+        args.extend(flags.iter().map(String::as_str));
+        args.extend(command);
+        (command, Running::start(&args))
     });
     for (command, process) in running {
         let error = process.wait().expect(3).stderr;
@@ -168,7 +169,7 @@ async fn every_command_names_the_hash_of_its_own_certificate() {
     }
 }
 
-/// The error or defect that a node reports for these files.
+/// Returns the error or defect that a node reports for these files.
 fn problem(recipe: &Recipe, name: &str) -> String {
     match Security::read(recipe.files(name)) {
         Ok(security) => {
@@ -204,10 +205,11 @@ fn common_openssl_mistakes_are_explained() {
 }
 
 #[test]
-fn version_1_is_explained() {
+fn x509_version_1_certificate_gets_a_clear_error() {
     let recipe = Recipe::new(&[]);
     recipe.issue(&[]);
-    // A stored certificate, because the version that OpenSSL creates depends on its release.
+    // Use a checked-in certificate, because the X.509 version that OpenSSL creates depends on its
+    // release.
     std::fs::write(
         recipe.files("node1").certificate,
         include_str!("version_1.pem"),

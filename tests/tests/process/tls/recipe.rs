@@ -9,7 +9,7 @@ use tempfile::TempDir;
 
 const MANUAL: &str = include_str!("../../../../docs/operating.md");
 
-/// Pairs of a text in the commands and its replacement.
+/// Text replacements to apply to the commands, as (old, new) pairs.
 pub type Edits<'a> = &'a [(&'a str, &'a str)];
 
 /// A directory with a CA and the certificates that it signed.
@@ -57,7 +57,7 @@ impl Recipe {
         });
         for id in cluster.ids() {
             let flags = super::flags(&self.files(&format!("node{id}")));
-            cluster.spec_mut(id).words.extend(flags);
+            cluster.spec_mut(id).args.extend(flags);
         }
         cluster.security = Some(Arc::new(Security::read(self.files("client")).unwrap()));
         cluster.start_all();

@@ -28,7 +28,7 @@ fn slow_resolver(dir: &Path, seconds: u32) -> Vec<(String, String)> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn cluster_forms_and_serves_the_command_line() {
+async fn cluster_and_cli_work_with_a_slow_resolver() {
     let dir = tempfile::tempdir().unwrap();
     let environment = slow_resolver(dir.path(), 5);
     let mut cluster = Cluster::prepare(ClusterOptions {
@@ -39,13 +39,13 @@ async fn cluster_forms_and_serves_the_command_line() {
     let by_name = |text: &String| text.replace("127.0.0.1", "localhost");
     for id in cluster.ids() {
         let spec = cluster.spec_mut(id);
-        spec.words
+        spec.args
             .extend(["--advertise-addr".into(), spec.address.clone()]);
-        spec.words = spec.words.iter().map(by_name).collect();
+        spec.args = spec.args.iter().map(by_name).collect();
     }
     cluster.start_all();
     cluster.wait_ready().await;
-    for words in [&["kv", "put", "k", "v"][..], &["status"], &["why"]] {
+    for args in [&["kv", "put", "k", "v"][..], &["status"], &["why"]] {
         let mut command = Command::new(strata_binary());
         command
             .envs(environment.clone())
@@ -56,7 +56,7 @@ async fn cluster_forms_and_serves_the_command_line() {
                 "--endpoints",
                 &by_name(&cluster.address(1)),
             ])
-            .args(words);
+            .args(args);
         // A busy machine can miss the CLI's own deadlines. Each run has to resolve the names again.
         eventually_sync("the command to succeed", || {
             let output = command.output().unwrap();
@@ -67,7 +67,7 @@ async fn cluster_forms_and_serves_the_command_line() {
 }
 
 #[test]
-fn command_line_names_a_resolver_that_exceeds_the_timeout() {
+fn cli_reports_a_resolver_that_exceeds_the_timeout() {
     let dir = tempfile::tempdir().unwrap();
     let port = strata_tests::ReservedPort::any().unwrap();
     let endpoint = port.address().replace("127.0.0.1", "localhost");

@@ -1,4 +1,4 @@
-//! Connections without a certificate do not keep peers, probes or clients out.
+//! Connections without a certificate cannot lock out peers, probes or clients.
 
 use std::io::{Read, Write};
 use std::process::{Child, Command, Stdio};
@@ -14,7 +14,7 @@ const WARNING: &str = "closing the oldest without a client certificate";
 /// The preface of HTTP/2 and an empty SETTINGS frame.
 const HTTP2: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
 
-/// No timeout frees a slot during the test.
+/// Starts a cluster with timeouts so long that none frees a connection slot during the test.
 async fn start(nodes: u64) -> Cluster {
     let options = ClusterOptions {
         nodes,
@@ -28,7 +28,8 @@ async fn start(nodes: u64) -> Cluster {
     Cluster::start_with(options).await
 }
 
-/// Waits until node 1 has more connections than slots, and checks that it serves a probe without a certificate.
+/// Waits until node 1 has more connections than slots, and checks that it serves a probe without a
+/// certificate.
 async fn assert_full_but_live(cluster: &Cluster) {
     eventually_sync("the warning", || {
         let output = cluster.output(1);

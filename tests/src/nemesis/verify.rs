@@ -9,12 +9,12 @@ use strata_client::RawClient;
 use strata_sim::history::{Action, Outcome};
 use strata_sim::linearizability;
 
-/// Client of the reads at the end.
+/// The client number of the final reads in the history.
 const LAST_READS: u64 = 999;
-/// Not compared, as the system writes to it all the time.
+/// The system region is not compared, because the cluster writes to it constantly.
 const SYSTEM_REGION: u64 = 1;
 
-/// True if all nodes have the same value.
+/// Returns whether all nodes have the same non-null value.
 fn same(of_nodes: &BTreeMap<u64, Value>) -> bool {
     let mut values = of_nodes.values();
     let first = values.next();
@@ -25,11 +25,11 @@ impl Nemesis {
     /// Ends all faults and the load, and checks everything.
     ///
     /// # Panics
-    /// When something is found.
+    /// If a check finds a violation.
     pub async fn finish(&mut self) {
         self.heal().await;
         self.progress(100).await;
-        let findings = self.judge().await;
+        let findings = self.verify().await;
         assert!(
             findings.is_empty(),
             "seed {}: {}",
@@ -42,13 +42,13 @@ impl Nemesis {
     /// Ends the load and returns all violations. All nodes must run and reach each other.
     ///
     /// # Panics
-    /// When the cluster does not answer in time.
-    pub async fn judge(&mut self) -> Vec<String> {
-        // Without these the checks below would pass vacuously.
+    /// If the cluster does not respond in time.
+    pub async fn verify(&mut self) -> Vec<String> {
+        // Without such operations, the checks below would pass vacuously.
         eventually_sync("acknowledged writes and calls on several keys", || {
             let counts = [
                 self.recorder.acknowledged().len(),
-                self.recorder.several_keys(),
+                self.recorder.multi_key_calls(),
             ];
             (!counts.contains(&0)).then_some(()).ok_or(counts)
         })
@@ -81,7 +81,7 @@ impl Nemesis {
              keys; errors: {:?}",
             history.len(),
             unknown.count(),
-            self.recorder.several_keys(),
+            self.recorder.multi_key_calls(),
             acknowledged.len(),
             self.recorder.errors()
         );
@@ -99,7 +99,7 @@ impl Nemesis {
         findings
     }
 
-    /// Reads every key of the history once more, so that it includes the final values.
+    /// Reads every key once more, so that the history includes the final values.
     async fn read_all(&self, client: &RawClient) {
         let history = self.recorder.history();
         let keys: BTreeSet<_> = history
@@ -113,9 +113,9 @@ impl Nemesis {
         }
     }
 
-    /// Stops all nodes and compares their folders by `strata debug checksum`. A leader that compacts its log
-    /// meanwhile applies a further entry, so the nodes are restarted and stopped until all have the same
-    /// applied index.
+    /// Stops all nodes and compares their data directories with `strata debug checksum`. A leader
+    /// that compacts its log in the meantime applies one more entry, so the nodes are restarted and
+    /// stopped until all have the same applied index.
     async fn compare_dirs(&mut self) {
         let until = Instant::now() + DEADLINE;
         loop {
@@ -147,18 +147,18 @@ impl Nemesis {
         }
     }
 
-    /// A column of the output of `strata debug COMMAND`, by user region and node.
+    /// Returns a column of the output of `strata debug COMMAND`, by user region and node.
     fn by_region(&self, command: &str, column: &str) -> BTreeMap<u64, BTreeMap<u64, Value>> {
         let mut all: BTreeMap<u64, BTreeMap<u64, Value>> = BTreeMap::new();
         for id in self.cluster.ids() {
-            // A small disk is seen from outside through its holder.
+            // A small disk is accessible only through the process that holds its mount namespace.
             let dir = match self.disks.get(&id) {
                 Some(disk) => disk.path(),
                 None => self.cluster.spec(id).dir.clone(),
             };
-            let dir = dir.to_str().expect("a folder in UTF-8");
-            let words = ["debug", command, "--format", "json", "--data-dir", dir];
-            for line in strata(&words, b"").expect(0).stdout.lines() {
+            let dir = dir.to_str().expect("a UTF-8 path");
+            let args = ["debug", command, "--format", "json", "--data-dir", dir];
+            for line in strata(&args, b"").expect(0).stdout.lines() {
                 let row: Value = serde_json::from_str(line).expect("a row");
                 let region = row["region_id"].as_u64().expect("a region");
                 let of_region = all.entry(region).or_default();
@@ -169,7 +169,7 @@ impl Nemesis {
         all
     }
 
-    /// Waits until every replica of every region has applied the same.
+    /// Waits until all replicas of each region have the same applied index.
     async fn same_applied_indices(&self) {
         let client = self.cluster.client().await;
         let regions = crate::eventually("regions", || client.scheduler().all_regions()).await;

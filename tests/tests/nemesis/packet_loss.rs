@@ -2,22 +2,22 @@
 
 use rand::Rng;
 use std::time::Duration;
-use strata_tests::Weather;
+use strata_tests::Impairment;
 use strata_tests::nemesis::{NemesisOptions, run_nemesis};
 use strata_tests::network::{Needs, between};
 
-fn with_weather() -> NemesisOptions {
+fn with_impairment() -> NemesisOptions {
     NemesisOptions {
-        needs: Needs::Weather,
+        needs: Needs::Impairment,
         ..NemesisOptions::default()
     }
 }
 
 #[test]
-fn nemesis_loss_and_delay() {
-    run_nemesis(with_weather(), async |nemesis| {
+fn nemesis_cluster_survives_packet_loss_and_delay() {
+    run_nemesis(with_impairment(), async |nemesis| {
         for (delay, loss) in [(5, 0.0), (30, 0.02), (2, 0.10), (60, 0.05), (120, 0.0)] {
-            nemesis.weather(Weather {
+            nemesis.degrade_network(Impairment {
                 delay: Duration::from_millis(delay),
                 jitter: Duration::from_millis(delay),
                 loss,
@@ -30,17 +30,17 @@ fn nemesis_loss_and_delay() {
     });
 }
 
-/// Short cuts of changing pairs: bursts of lost packets, where the kernel knows no other
-/// loss.
+/// Briefly cuts random pairs of nodes. The resulting bursts of packet loss work even on kernels
+/// without netem.
 #[test]
-fn nemesis_loss_in_bursts() {
+fn nemesis_cluster_survives_bursts_of_packet_loss() {
     run_nemesis(NemesisOptions::default(), async |nemesis| {
         for _ in 0..25 {
             let order = nemesis.shuffled();
             nemesis.cut("a pair", &between(&order[..1], &order[1..2]));
             let burst = nemesis.random.random_range(30..400);
             nemesis.last(Duration::from_millis(burst)).await;
-            nemesis.mend();
+            nemesis.heal_network();
             nemesis.last(Duration::from_millis(50)).await;
         }
         nemesis.finish().await;

@@ -1,8 +1,8 @@
-//! Operations of a client on several keys at once.
+//! Client operations on several keys at once.
 //!
-//! Each region has a group of adjacent keys. A scan, a batch or a removal of a range is one atomic step in
-//! each region that it touches, and is recorded as such, including keys that it found absent. Other clients
-//! read and write single keys of the same groups at the same time.
+//! Each region has a group of adjacent keys. A scan, batch or range deletion is one atomic step in
+//! each region that it touches, and is recorded as such, including the keys that it found absent.
+//! Other clients concurrently read and write single keys of the same groups.
 
 use super::clients::Client;
 use bytes::Bytes;
@@ -12,7 +12,7 @@ use strata_client::Scan;
 use strata_sim::history::{Action, OperationId, Outcome};
 
 impl Client {
-    /// One operation on a group, or on two.
+    /// Runs one random operation on one or two groups.
     pub(super) async fn use_group(&mut self) {
         let groups = self.common.groups();
         let place = self.random.random_range(0..groups);
@@ -39,7 +39,7 @@ impl Client {
         }
     }
 
-    /// The group, in one case of three with that of another region.
+    /// Returns the group and, one time in three, also the group of another region.
     fn parts(&mut self, group: Vec<Bytes>, place: usize, groups: usize) -> Vec<Vec<Bytes>> {
         let mut parts = vec![group];
         if groups > 1 && self.random.random_range(0..3) == 0 {
@@ -74,7 +74,7 @@ impl Client {
             ..Scan::default()
         };
         let outcomes = self.client.scan(scan).await.map(|pairs| {
-            // A scan that reached its limit does not cover the keys behind it.
+            // A scan that reached its limit does not cover the keys after the last one returned.
             let last = pairs.last().filter(|_| Some(pairs.len()) == limit);
             let last = last.map(|(key, _)| key.clone());
             let covers = |key: &Bytes| match &last {
@@ -98,7 +98,7 @@ impl Client {
     }
 
     async fn batch_put(&mut self, parts: Vec<Vec<Bytes>>) {
-        // One value for all: it is unlike any other of the run.
+        // All keys get the same value, which is unique in the run.
         let value = self.value();
         let ids = self.begin(&parts, |_| Action::Put(value.clone()));
         let keys = parts.iter().flatten();
@@ -120,7 +120,7 @@ impl Client {
     }
 }
 
-/// The smallest range with all keys of a group, which has no others.
+/// Returns the smallest range that contains all keys of a group. It contains no other keys.
 fn range(group: &[Bytes]) -> (Bytes, Bytes) {
     let last = &group[group.len() - 1];
     (group[0].clone(), [last, &b"\0"[..]].concat().into())
@@ -131,7 +131,7 @@ fn all_done(parts: &[Vec<Bytes>]) -> Vec<Vec<Option<Outcome>>> {
     parts.iter().map(done).collect()
 }
 
-/// The outcome of each key: a value or absent, `None` for keys that the answer does not cover.
+/// Returns the value or absence of each key, or `None` for keys that the response does not cover.
 fn values(
     keys: &[Bytes],
     pairs: Vec<(Bytes, Bytes)>,
