@@ -9,7 +9,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures::stream::{self, StreamExt};
 use parking_lot::Mutex;
+use strata_proto::kvrpcpb::LockInfo;
 use strata_raftstore::{ReadClass, TRANSACTION_LEVEL};
 
 use super::STEP_TIME;
@@ -21,6 +23,10 @@ use crate::timestamp::Timestamp;
 
 /// Maximum number of transactions remembered per region. Any others are settled when first seen.
 const TRANSACTIONS_MAX: usize = 4096;
+/// Maximum number of regions searched at once, and of transactions settled at once in each. A
+/// transaction whose records are unreachable takes seconds to fail, and must not delay the others.
+const CONCURRENT_REGIONS: usize = 8;
+const CONCURRENT_TRANSACTIONS: usize = 64;
 
 /// The regions in which this store has written a lock since the last search.
 #[derive(Clone, Default)]
@@ -43,6 +49,9 @@ struct Searched {
     left: BTreeSet<u64>,
 }
 
+/// The transactions that could not be settled in this sweep. Other regions do not retry them.
+type Failed = Mutex<BTreeSet<u64>>;
+
 impl TxnService {
     pub(super) async fn sweep_locks(&self) {
         let mut regions: BTreeMap<u64, Searched> = BTreeMap::new();
@@ -53,31 +62,35 @@ impl TxnService {
                 continue;
             }
             let locked = std::mem::take(&mut *self.locked_regions.0.lock());
-            let (mut earlier, mut failed) = (std::mem::take(&mut regions), BTreeSet::new());
+            let (mut earlier, mut due) = (std::mem::take(&mut regions), Vec::new());
             for (region, term) in self.host.led_regions() {
-                let mut searched = earlier.remove(&region.id).unwrap_or_default();
+                let searched = earlier.remove(&region.id).unwrap_or_default();
                 if searched.clean_in != Some(term) || locked.contains(&region.id) {
-                    let seen = std::mem::take(&mut searched.left);
-                    let result = self
-                        .sweep_region(region.id, &seen, &mut searched.left, &mut failed)
-                        .await;
-                    // After a failure, the next search starts again.
-                    searched.clean_in =
-                        (result.is_ok() && searched.left.is_empty()).then_some(term);
+                    due.push((region.id, term, searched.left));
+                } else {
+                    regions.insert(region.id, searched);
                 }
-                regions.insert(region.id, searched);
             }
+            let failed = &Failed::default();
+            let searches = stream::iter(due).map(|(region_id, term, seen)| async move {
+                let mut left = BTreeSet::new();
+                let result = self.sweep_region(region_id, &seen, &mut left, failed).await;
+                // After a failure, the next search starts again.
+                let clean_in = (result.is_ok() && left.is_empty()).then_some(term);
+                (region_id, Searched { clean_in, left })
+            });
+            let searches = searches.buffer_unordered(CONCURRENT_REGIONS);
+            regions.extend(searches.collect::<Vec<_>>().await);
         }
     }
 
-    /// Settles the transactions in `seen`, and adds those that keep locks to `left`. A failure takes seconds, so
-    /// the transactions in `failed` are not tried again for other regions.
+    /// Settles the transactions in `seen`, and adds those that keep locks to `left`.
     async fn sweep_region(
         &self,
         region_id: u64,
         seen: &BTreeSet<u64>,
         left: &mut BTreeSet<u64>,
-        failed: &mut BTreeSet<u64>,
+        failed: &Failed,
     ) -> Result<()> {
         let mut current_ts = Timestamp::ZERO;
         for api in Api::ALL {
@@ -85,6 +98,7 @@ impl TxnService {
             let mut next = Some(Bytes::new());
             while let Some(start) = next {
                 let mut found = self.find_locks(&target(), start).await?;
+                let mut attempts = Vec::new();
                 for group in groups(&mut found.locks) {
                     let (start_ts, has_space) =
                         (group[0].lock_version, left.len() < TRANSACTIONS_MAX);
@@ -96,27 +110,43 @@ impl TxnService {
                     if current_ts == Timestamp::ZERO {
                         current_ts = self.current_ts(target().deadline()).await?;
                     }
-                    let is_tried = failed.len() < TRANSACTIONS_MAX && !failed.contains(&start_ts);
-                    if is_tried {
-                        match self.settle(group, current_ts, &target).await {
-                            Ok(Some(_)) => {
-                                self.metrics.gc_resolved_locks.add(group.len() as u64);
-                                continue;
-                            }
-                            Ok(None) => {}
-                            Err(_) => {
-                                failed.insert(start_ts);
-                            }
-                        }
-                    }
-                    if has_space {
-                        left.insert(start_ts);
-                    }
+                    attempts.push(self.sweep_group(group, current_ts, &target, failed));
                 }
+                let attempts = stream::iter(attempts).buffer_unordered(CONCURRENT_TRANSACTIONS);
+                let remaining: Vec<_> = attempts.collect().await;
+                let space = TRANSACTIONS_MAX - left.len();
+                left.extend(remaining.into_iter().flatten().take(space));
                 next = found.next;
             }
         }
         Ok(())
+    }
+
+    /// Tries to settle the transaction of these locks. Returns its start timestamp if they remain.
+    async fn sweep_group(
+        &self,
+        group: &[LockInfo],
+        current_ts: Timestamp,
+        target: &(dyn Fn() -> Target + Sync),
+        failed: &Failed,
+    ) -> Option<u64> {
+        let start_ts = group[0].lock_version;
+        let is_skipped =
+            |failed: &BTreeSet<u64>| failed.len() >= TRANSACTIONS_MAX || failed.contains(&start_ts);
+        if is_skipped(&failed.lock()) {
+            return Some(start_ts);
+        }
+        match self.settle(group, current_ts, target).await {
+            Ok(Some(_)) => {
+                self.metrics.gc_resolved_locks.add(group.len() as u64);
+                return None;
+            }
+            Ok(None) => {}
+            Err(_) => {
+                failed.lock().insert(start_ts);
+            }
+        }
+        Some(start_ts)
     }
 
     /// Finds the next locks without calling region 1, so a region without locks causes no load

@@ -131,12 +131,12 @@ fn sweep_checks_a_large_transaction_once_per_region() {
 fn unresolvable_or_corrupt_lock_does_not_block_the_sweep() {
     let cluster = start();
     cluster.plant(Cf::Lock, [("a".to_owned(), None, b"\xff".to_vec())]);
-    for start_ts in 5..10 {
+    for start_ts in 20..120 {
         cluster.script(&format!("prewrite {start_ts} b{start_ts}=1 --primary=n"));
     }
-    cluster.script("prewrite 10 n=1\nprewrite 10 b=1 --primary=n\nprewrite 11 c=1\nelect m 0");
+    cluster.script("prewrite 10 n=1\nprewrite 10 b=1 --primary=n\nprewrite 120 c=1\nelect m 0");
     cluster.advance(MINUTE);
-    cluster.script("get 20 b => locked: b ...\nget 20 c => none\nelect m 2");
+    cluster.script("get 200 b => locked: b ...\nget 200 c => none\nelect m 2");
     cluster.advance(MINUTE / 2);
-    cluster.script("get 20 b => none");
+    cluster.script("get 200 b => none\nget 200 b119 => none");
 }
