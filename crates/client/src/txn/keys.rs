@@ -20,6 +20,8 @@ const GROUP_BYTES: usize = 8;
 /// Prefix of a store's `abort` message if a prewrite finds that its pessimistic lock is gone. The
 /// protocol has no field for this error.
 const LOST_PESSIMISTIC_LOCK: &str = "PessimisticLockNotFound";
+/// How it ends if a lock request finds the transaction's rollback record.
+const ROLLED_BACK: &str = "it is already rolled back";
 
 /// The keys from `start` (inclusive) to `end` (exclusive). An `end` of `None` means no upper bound.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -114,7 +116,9 @@ impl ApiVersion {
         } else if let Some(deadlock) = &error.deadlock {
             let key = self.user_key(&deadlock.lock_key);
             TxnError::Deadlock { key }
-        } else if error.abort.starts_with(LOST_PESSIMISTIC_LOCK) {
+        } else if error.abort.starts_with(LOST_PESSIMISTIC_LOCK)
+            || error.abort.ends_with(ROLLED_BACK)
+        {
             TxnError::RolledBack
         } else if !error.abort.is_empty() {
             TxnError::Refused(first_line(&error.abort))

@@ -277,6 +277,17 @@ async fn read_only_transaction_commits_without_a_request() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn lock_request_of_a_rolled_back_transaction_fails_with_a_conflict() {
+    let abort = r#"transaction 1 cannot lock key "a": it is already rolled back"#;
+    let errors = vec![key_error!(abort: abort.into())];
+    let (client, _script) = scripted(vec![
+        reply!(PessimisticLock PessimisticLockResponse, errors: errors),
+    ]);
+    let mut txn = client.begin_with(TxnOptions::pessimistic()).await.unwrap();
+    assert_eq!(txn.put(b"a", "1").await, Err(TxnError::RolledBack));
+}
+
+#[tokio::test(start_paused = true)]
 async fn transaction_is_retried_after_losing_a_pessimistic_lock() {
     let lost_lock = key_error!(abort: "PessimisticLockNotFound: transaction 1 has lost".into());
     let (client, script) = scripted(vec![

@@ -134,14 +134,7 @@ impl Client {
                 journal.counters.too_old += 1;
                 start_ts <= journal.txn_safe_point
             }
-            // Rolling back a whole region leaves a rollback record for each pessimistic lock that
-            // it removes.
-            TxnError::Refused(text) if text.contains("it is already rolled back") => {
-                self.settings.tikv.resolves_regions
-            }
-            TxnError::Refused(text) => {
-                text.contains(INJECTED) || text.contains("PessimisticLockNotFound")
-            }
+            TxnError::Refused(text) => text.contains(INJECTED),
             TxnError::AlreadyExists { .. } | TxnError::Unavailable(_) | TxnError::Unknown(_) => {
                 true
             }
