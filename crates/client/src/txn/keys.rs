@@ -20,7 +20,7 @@ const GROUP_BYTES: usize = 8;
 /// Prefix of a store's `abort` message if a prewrite finds that its pessimistic lock is gone. The
 /// protocol has no field for this error.
 const LOST_PESSIMISTIC_LOCK: &str = "PessimisticLockNotFound";
-/// How it ends if a lock request finds the transaction's rollback record.
+/// The suffix of `abort` if a lock request finds the transaction's rollback record.
 const ROLLED_BACK: &str = "it is already rolled back";
 
 /// The keys from `start` (inclusive) to `end` (exclusive). An `end` of `None` means no upper bound.

@@ -24,7 +24,7 @@ use crate::pd::{EtcdService, KeyspaceService, PdService};
 use crate::rpc::forwarded_host::ForwardedHosts;
 use crate::rpc::request_memory::RequestMemory;
 use crate::rpc::response_memory::ResponseMemory;
-use crate::rpc::routing::{Pools, PortServices};
+use crate::rpc::routing::{Pools, PortServices, TSO_MESSAGE_BYTES_MAX, TSO_PATH};
 use crate::security::Access;
 use crate::services::clerk::ClerkService;
 use crate::services::strata::{ToolService, TransportService};
@@ -140,6 +140,8 @@ impl Node {
                     .send_compressed(Gzip)
             };
         }
+        let tso =
+            service!(PdServer::new(pd.clone())).max_decoding_message_size(TSO_MESSAGE_BYTES_MAX);
         let router = Routes::new(service!(PdServer::new(pd)))
             .add_service(service!(KeyspaceServer::new(keyspaces)))
             .add_service(service!(KvServer::new(etcd.clone())))
@@ -150,6 +152,7 @@ impl Node {
             .add_service(service!(ClerkServer::new(clerk)))
             .add_service(service!(BulkServer::new(tikv.clone())))
             .into_axum_router()
+            .route_service(TSO_PATH, tso)
             .fallback(http::unknown)
             .merge(http::routes(plain));
         let batch = Arc::new(tikv.clone());

@@ -43,10 +43,21 @@ const VALUE_PATHS: [&str; 3] = [
     "/stratapb.Bulk/Load",
 ];
 /// Calls whose work grows with the number of regions, however small their request is.
-const LIST_PATHS: [&str; 3] = [
+const LIST_PATHS: [&str; 4] = [
+    "/pdpb.PD/QueryRegion",
     "/pdpb.PD/ScanRegions",
     "/pdpb.PD/BatchScanRegions",
     "/stratapb.Strata/Status",
+];
+/// The path of the timestamp stream. The network threads decode its messages, so they have a small
+/// size limit.
+pub(crate) const TSO_PATH: &str = "/pdpb.PD/Tso";
+pub(crate) const TSO_MESSAGE_BYTES_MAX: usize = 4 << 10;
+/// The router's calls whose request is a stream.
+const STREAM_PATHS: [&str; 3] = [
+    TSO_PATH,
+    "/pdpb.PD/QueryRegion",
+    "/stratapb.StoreTransport/SendSnapshot",
 ];
 /// The headers that say how a request is compressed, and how its response may be compressed.
 static ENCODING: http::HeaderName = http::HeaderName::from_static("grpc-encoding");
@@ -151,14 +162,8 @@ where
                     response.map(CallBody::new)
                 });
             }
-            if is_compressed || LIST_PATHS.contains(&path) {
-                let offload = self.pools.calls.offload().clone();
-                let response = offload.run(self.router.call(request));
-                let offloaded = move |body| EitherBody::Left(offload.body(CallBody::new(body)));
-                return async move { Ok(response.await?.map(offloaded)) }.boxed();
-            }
-            let response = self.router.call(request);
-            return async move { response.await.map(of_router) }.boxed();
+            let is_expensive = is_compressed || LIST_PATHS.contains(&path);
+            return self.control_call(request, is_expensive);
         }
         let destination = match &self.forwarded_hosts {
             Some(hosts) => hosts.destination(request.headers_mut()),
@@ -180,6 +185,28 @@ where
 }
 
 impl<T> PortServices<T> {
+    /// Passes a call that carries no values to the router. It never waits for memory.
+    fn control_call<B>(&self, request: http::Request<B>, is_expensive: bool) -> Responding
+    where
+        B: Body<Data = Bytes> + Unpin + Send + 'static,
+        B::Error: Into<StdError>,
+    {
+        let (mut router, mut request) = (self.router.clone(), request.map(RequestBody::new));
+        let offload = self.pools.calls.offload().clone();
+        // The client of a stream may wait for the response headers before it sends a message.
+        let is_stream = STREAM_PATHS.contains(&request.uri().path());
+        Box::pin(async move {
+            if !is_stream && let Err(status) = request.body_mut().peek().await {
+                return Ok(status.into_http().map(EitherBody::Left));
+            }
+            if is_expensive || request.body().prefix().is_some_and(Prefix::is_expensive) {
+                let response = offload.run(router.call(request)).await?;
+                return Ok(response.map(|body| EitherBody::Left(offload.body(CallBody::new(body)))));
+            }
+            Ok(router.call(request).await?.map(EitherBody::Right))
+        })
+    }
+
     /// Passes a unary call to its service once there is memory for its message.
     fn unary<S, B>(
         &self,

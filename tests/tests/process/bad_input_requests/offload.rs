@@ -7,8 +7,8 @@ use bytes::Bytes;
 use rand::{RngCore, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use strata_proto::kvrpcpb::{Context, RawGetRequest};
-use strata_proto::pdpb::ScanRegionsRequest;
 use strata_proto::pdpb::pd_client::PdClient;
+use strata_proto::pdpb::{GetRegionRequest, ScanRegionsRequest, TsoRequest};
 use strata_proto::tikvpb::batch_commands_request::{Request, request::Cmd};
 use strata_proto::tikvpb::tikv_client::TikvClient;
 use strata_proto::tikvpb::{BatchCommandsRequest, batch_commands_response::response};
@@ -157,6 +157,42 @@ async fn bad_input_other_expensive_calls_are_offloaded() {
         assert!(!found.unwrap().into_inner().regions.is_empty());
     };
     threads.assert_used(CALLS, "all regions", scan).await;
+    let request = GetRegionRequest {
+        region_key: value.clone(),
+        ..GetRegionRequest::default()
+    };
+    let lookup = async {
+        assert!(
+            pd.get_region(request)
+                .await
+                .unwrap()
+                .into_inner()
+                .region
+                .is_some()
+        )
+    };
+    threads.assert_used(CALLS, "a large lookup", lookup).await;
+    // The message is too small to be decoded in the pool.
+    let call = read(plain, true, get(&context, &value[..100_000]));
+    let work = async { assert!(call.await.is_empty()) };
+    threads.assert_used(CALLS, "a large command", work).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn bad_input_large_timestamp_request_is_refused_before_it_is_decoded() {
+    let (cluster, _) = start(false).await;
+    let address = format!("http://{}", cluster.address(1));
+    let plain = PdClient::connect(address).await.unwrap();
+    let request = TsoRequest {
+        count: 1,
+        dc_location: "x".repeat(1 << 20),
+        ..TsoRequest::default()
+    };
+    for mut pd in [plain.clone().send_compressed(Gzip), plain] {
+        let stream = pd.tso(tokio_stream::iter([request.clone()])).await;
+        let status = stream.unwrap().into_inner().message().await.unwrap_err();
+        assert!(status.message().contains("4096 bytes"), "{status:?}");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

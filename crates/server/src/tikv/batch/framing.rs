@@ -3,8 +3,7 @@
 //! tonic would read a message before its memory is reserved, hold it twice while decoding it, and
 //! keep buffers of the size of the largest request and response for as long as the stream lasts.
 //!
-//! Compressed and large messages are decoded and encoded off the network threads. The commands
-//! themselves run on the network threads.
+//! Compressed and large messages are decoded and encoded off the network threads.
 
 use std::io::{self, Write};
 use std::sync::Arc;
@@ -71,15 +70,16 @@ pub(crate) fn serve(
         is_gzip,
     };
     let messages = stream::try_unfold(reader, Reader::next);
-    let responses =
-        CommandStream::new(service, messages.boxed()).and_then(move |(message, held)| {
+    let responses = CommandStream::new(service, offload.clone(), messages.boxed()).and_then(
+        move |(message, held)| {
             let is_large = held.iter().map(Held::bytes).sum::<usize>() >= LARGE_MESSAGE_BYTES;
             let encode = move || Ok(holding(encode(&message, compresses), held));
             match compresses || is_large {
                 true => Either::Left(offload.run(async move { encode() }).boxed()),
                 false => Either::Right(ready(encode())),
             }
-        });
+        },
+    );
     let mut response = wire::response(responses);
     if compresses {
         response

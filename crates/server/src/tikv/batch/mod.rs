@@ -51,6 +51,7 @@ use super::raw_calls::RawCall;
 use super::refusal::{deadline_as_busy, outcome_of};
 use super::{TikvService, to_response, unserved};
 use crate::metrics::Outcome;
+use crate::rpc::offload::Offload;
 use crate::rpc::request_memory::Reservation;
 use crate::rpc::response_memory::Held;
 
@@ -71,6 +72,8 @@ const RESPONSE_BYTES: usize = 1 << 20;
 /// Maximum number of commands started before yielding, because Raft's tasks queue after theirs.
 /// This is the Go client's default batch size.
 const SLICE_COMMANDS: usize = 128;
+/// A command of at least this size can have thousands of keys, so it runs off the network threads.
+const LARGE_COMMAND_BYTES: usize = 64 << 10;
 
 /// How long a write without a timeout may wait to be proposed. If a connection breaks unnoticed, a
 /// put and its retry may both be pending for this long.
@@ -93,6 +96,7 @@ type Outgoing = (BatchCommandsResponse, Vec<Held>);
 /// One stream. Polling it reads commands and yields response messages.
 struct CommandStream<M> {
     service: Arc<TikvService>,
+    offload: Offload,
     messages: M,
     /// Set once the stream stops accepting messages.
     closing: Option<Closing>,
@@ -187,10 +191,11 @@ impl<M> CommandStream<M> {
         }
     }
 
-    fn new(service: Arc<TikvService>, messages: M) -> Self {
+    fn new(service: Arc<TikvService>, offload: Offload, messages: M) -> Self {
         CommandStream {
             stopping: WatchStream::new(service.stopping.clone()),
             service,
+            offload,
             messages,
             closing: None,
             commands: HashMap::new(),
@@ -333,6 +338,16 @@ impl<M> CommandStream<M> {
         }
     }
 
+    fn spawn(&self, id: u64, work: impl Future<Output = ()> + Send + 'static) -> Work {
+        let task = match self.commands[&id].bytes >= LARGE_COMMAND_BYTES {
+            true => tokio::spawn(self.offload.run(work)),
+            false => tokio::spawn(work),
+        };
+        Work::Task {
+            _task: Task(task.abort_handle()),
+        }
+    }
+
     /// Starts a read in its own task, because it may wait for the disk.
     fn read<C: RawCall>(
         &mut self,
@@ -343,7 +358,7 @@ impl<M> CommandStream<M> {
     ) -> Work {
         let (service, responses) = (self.service.clone(), self.responses.clone());
         let region_id = region_of(message.context());
-        let task = tokio::spawn(async move {
+        self.spawn(id, async move {
             let time = start.time_left(message.context());
             let mut held = None;
             let result = match service.request(message, time) {
@@ -365,10 +380,7 @@ impl<M> CommandStream<M> {
                 begun: start.begun,
                 held,
             });
-        });
-        Work::Task {
-            _task: Task(task.abort_handle()),
-        }
+        })
     }
 
     fn transactional(&mut self, id: u64, command: Request, start: Start) -> Work {
@@ -378,7 +390,7 @@ impl<M> CommandStream<M> {
             context_of(&command),
         );
         let (region_id, time) = (region_of(context), start.time_left(context));
-        let task = tokio::spawn(async move {
+        self.spawn(id, async move {
             let (response, outcome, held) = service.execute_command(command, time, true).await;
             responses.add(CommandResponse {
                 id,
@@ -389,10 +401,7 @@ impl<M> CommandStream<M> {
                 begun: start.begun,
                 held,
             });
-        });
-        Work::Task {
-            _task: Task(task.abort_handle()),
-        }
+        })
     }
 
     /// Submits a write to the gate. The thread that applies it queues the response.
