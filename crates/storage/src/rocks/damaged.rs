@@ -36,15 +36,18 @@ impl RocksEngine {
         let mut replaced = Vec::new();
         loop {
             let engine = Self::open_copy(kind, dir, options, Purpose::DamagedCopy)?;
-            let mut tables = engine.inner.db.live_files().unwrap_or_default();
-            tables.retain(|table| !replaced.contains(&name_of(table)) && engine.is_lost(table));
+            let live = engine.inner.db.live_files().unwrap_or_default();
+            let mut tables = Vec::from_iter(&live);
+            tables.retain(|table| {
+                !replaced.contains(&name_of(table)) && engine.is_lost(table, &live)
+            });
             // If no stand-in can be written, keep the table, although more reads will fail.
             tables.retain(|table| write_stand_in(dir, table).is_ok());
             if tables.is_empty() {
                 return Ok((engine, replaced));
             }
             // One lost table can mask another.
-            replaced.extend(tables.iter().map(name_of));
+            replaced.extend(tables.into_iter().map(name_of));
         }
     }
 
@@ -63,8 +66,9 @@ impl RocksEngine {
     }
 
     /// Returns whether a table is unreadable, or blocks access to more data than it holds. If its
-    /// first block is corrupt, every seek to an earlier key fails.
-    fn is_lost(&self, table: &LiveFile) -> bool {
+    /// first block is corrupt, every seek to an earlier key fails, back to the previous table on
+    /// its level.
+    fn is_lost(&self, table: &LiveFile, live: &[LiveFile]) -> bool {
         let mut families = self.kind().column_families().iter();
         let cf = families.find(|cf| cf.name() == table.column_family_name);
         let (Some(&cf), Some(first), Some(last)) = (cf, &table.start_key, &table.end_key) else {
@@ -78,9 +82,19 @@ impl RocksEngine {
             })
             .is_err_and(|error| error.to_string().contains(&table.name))
         };
-        let bytes_before = || self.approximate_bytes(cf, b"", first).unwrap_or(0);
-        fails_at(first)
-            && (fails_at(last) || (table.level == 0 && bytes_before() > table.size as u64))
+        let bytes_before = || {
+            // The tables of level 0 are searched independently.
+            let level = live.iter().filter(|other| {
+                table.level > 0
+                    && other.level == table.level
+                    && other.column_family_name == table.column_family_name
+            });
+            let ends = level.filter_map(|other| other.end_key.as_deref());
+            let previous = ends.filter(|end| *end < &first[..]).max();
+            self.approximate_bytes(cf, previous.unwrap_or_default(), first)
+                .unwrap_or(0)
+        };
+        fails_at(first) && (fails_at(last) || bytes_before() > table.size as u64)
     }
 }
 
@@ -126,4 +140,53 @@ fn just_before(mut key: Vec<u8>) -> Vec<u8> {
         key.extend([u8::MAX; 16]);
     }
     key
+}
+
+#[cfg(test)]
+mod tests {
+    use rand::{Rng, SeedableRng};
+
+    use super::*;
+    use crate::engine::{Cf, Durability, ReadView};
+    use crate::rocks::tests::{open, options, put};
+
+    #[test]
+    fn damaged_first_block_below_level_0_hides_no_earlier_keys() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("kv");
+        let engine = open(&path).unwrap();
+        let mut random = rand_chacha::ChaCha8Rng::seed_from_u64(1);
+        let mut value = || String::from_iter((0..1000).map(|_| random.random_range('!'..='~')));
+        for key in (0..2000).map(|n| format!("a{n:04}")).chain(["z".into()]) {
+            put(&engine, Cf::Default, &key, &value(), Durability::Unsynced);
+        }
+        engine.compact(Cf::Default).unwrap();
+        // With a small base level, a table that overlaps the last level is ingested into the one above it.
+        let base = [("max_bytes_for_level_base", "500000")];
+        engine.inner.db.set_options(&base).unwrap();
+        let (newer, format) = (dir.path().join("newer"), Options::default());
+        let mut writer = SstFileWriter::create(&format);
+        writer.open(&newer).unwrap();
+        for n in 0..100 {
+            writer.put(format!("m{n:02}"), value()).unwrap();
+        }
+        writer.finish().unwrap();
+        assert!(engine.ingest(Cf::Default, &newer, true).is_ok());
+        let tables = engine.inner.db.live_files().unwrap();
+        let table = tables.iter().find(|table| table.level == 5);
+        let name = name_of(table.expect("a table on level 5"));
+        drop(engine);
+
+        let mut bytes = fs::read(path.join(&name)).unwrap();
+        bytes[10] ^= 1;
+        fs::write(path.join(&name), bytes).unwrap();
+        let (engine, replaced) =
+            RocksEngine::open_damaged(EngineKind::Kv, &path, &options()).unwrap();
+        assert_eq!(replaced, [name]);
+        let first_from = |key: &[u8]| {
+            first_of(|visit| engine.scan(Cf::Default, key, None, Direction::Forward, visit))
+        };
+        assert_eq!(first_from(b"a1000").unwrap().unwrap(), &b"a1000"[..]);
+        assert!(first_from(b"m50").is_err());
+    }
 }
