@@ -19,7 +19,7 @@ use strata_sim::txn_history::{OPENING_BALANCE, balance_of};
 use strata_sim::{
     ClientOperation, Cluster, ClusterOptions, Crash, Mix, TxnWorkload, check_acknowledged,
 };
-use strata_storage::snapshot::SnapshotManager;
+use strata_storage::snapshot::{MemFiles, SnapshotManager};
 use strata_storage::{
     Cf, Direction, Durability, Engine, MemEngine, ReadView, WriteBatch, keys,
     read_all_region_states,
@@ -58,6 +58,15 @@ fn copy(kv: &MemEngine) -> MemEngine {
 
 /// Cuts the power of these stores and salvages them.
 fn salvage_stores(cluster: &mut Cluster, ids: &[u64]) -> Salvaged {
+    salvage_with_snapshots(cluster, ids, MemFiles::kill)
+}
+
+/// As [`salvage_stores`], with what `surviving` leaves of each store's snapshot files.
+fn salvage_with_snapshots(
+    cluster: &mut Cluster,
+    ids: &[u64],
+    surviving: fn(&MemFiles) -> MemFiles,
+) -> Salvaged {
     for id in ids {
         if cluster.store(*id).is_up() {
             cluster.crash_store(*id, Crash::Power);
@@ -70,7 +79,7 @@ fn salvage_stores(cluster: &mut Cluster, ids: &[u64]) -> Salvaged {
             store_id: *id,
             kv: copy(&store.engines.kv),
             raft: &store.engines.raft,
-            snapshots: SnapshotManager::open(store.files.kill(), u64::MAX).unwrap(),
+            snapshots: SnapshotManager::open(surviving(&store.files), u64::MAX).unwrap(),
         }
     };
     let (mut archive, warnings) = (Vec::new(), Warnings::default());
@@ -141,6 +150,23 @@ fn salvage_of_all_stores_keeps_every_acknowledged_write() {
         installs >= 3 && splits >= 10,
         "{installs} installs, {splits} splits"
     );
+}
+
+#[test]
+fn bad_input_lost_files_of_a_snapshot_install_skip_only_that_replica() {
+    let mut installs = 0;
+    for seed in 0..60 {
+        let mut plan = Plan::draw(seed);
+        plan.length_ms = plan.length_ms.min(6000);
+        let mut cluster = plan.run_unchecked();
+        cluster.run_until(Duration::from_secs(1), is_installing);
+        let ids = cluster.store_ids();
+        let salvaged = salvage_with_snapshots(&mut cluster, &ids, |_| MemFiles::new());
+        assert_eq!(salvaged.header.missing, [], "seed {seed}");
+        let mut warnings = salvaged.warnings.iter();
+        installs += u32::from(warnings.any(|line| line.contains("is skipped")));
+    }
+    assert!(installs > 0, "no replica was skipped");
 }
 
 #[test]
