@@ -365,7 +365,7 @@ settings! {
     /// The data engine and the Raft engine.
     storage StorageConfig {
         /// Raft log engine for a new data directory: `rocksdb`, or `log`, which uses dedicated
-        /// files and has higher write throughput. Use `strata debug convert` to change it later.
+        /// files and is faster with few clients. Use `strata debug convert` to change it later.
         raft_engine: RaftEngine = "storage.raft-engine", "rocksdb", "log" ..= "rocksdb";
         /// Write-ahead log of the data engine. `off`: data lost in a crash is replayed from the
         /// Raft logs, which retain it until it is flushed. `on`: the data engine also writes its
