@@ -19,6 +19,7 @@ pub mod bench;
 mod compiled;
 mod component;
 mod future;
+mod list;
 mod report;
 mod search;
 #[cfg(test)]

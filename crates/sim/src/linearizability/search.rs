@@ -30,6 +30,7 @@ use super::Verdict;
 use super::compiled::{ABSENT, Effect, Item, Need, StateId, States, Step, ValueId, Values};
 use super::component::Component;
 use super::future::Future;
+use super::list::{HEAD, List};
 
 pub(super) struct Search {
     items: Vec<Item>,
@@ -490,98 +491,6 @@ fn longest_reads(
 
 fn is_subset(some: &[usize], all: &[usize]) -> bool {
     some.len() <= all.len() && some.iter().all(|one| all.binary_search(one).is_ok())
-}
-
-const HEAD: usize = 0;
-const END: usize = 1;
-
-/// A doubly linked list of the invocations and returns of the unplaced known items.
-struct List {
-    next: Vec<usize>,
-    previous: Vec<usize>,
-    /// The nodes of each item's invocation and return.
-    invocation: Vec<usize>,
-    response: Vec<usize>,
-    nodes: Vec<Node>,
-}
-
-#[derive(Clone, Copy)]
-enum Node {
-    Bound,
-    Invoked { place: usize },
-    Returned { at: u64 },
-}
-
-impl List {
-    fn new(items: &[Item], known: &[usize]) -> Self {
-        let mut events: Vec<(u64, usize, bool)> = Vec::with_capacity(known.len() * 2);
-        for (place, item) in known.iter().enumerate() {
-            let item = &items[*item];
-            events.push((item.invoked, place, true));
-            events.extend(item.returned.map(|at| (at, place, false)));
-        }
-        events.sort_unstable();
-        let mut list = List {
-            next: vec![END, END],
-            previous: vec![HEAD, HEAD],
-            invocation: vec![HEAD; known.len()],
-            response: vec![HEAD; known.len()],
-            nodes: vec![Node::Bound, Node::Bound],
-        };
-        for (at, place, invoked) in events {
-            let node = list.nodes.len();
-            if invoked {
-                list.nodes.push(Node::Invoked { place });
-                list.invocation[place] = node;
-            } else {
-                list.nodes.push(Node::Returned { at });
-                list.response[place] = node;
-            }
-            let last = list.previous[END];
-            list.next.push(END);
-            list.previous.push(last);
-            list.next[last] = node;
-            list.previous[END] = node;
-        }
-        list
-    }
-
-    fn invoked_at(&self, node: usize) -> Option<usize> {
-        match self.nodes[node] {
-            Node::Invoked { place } => Some(place),
-            Node::Returned { .. } | Node::Bound => None,
-        }
-    }
-
-    /// Returns the position of the first return in the list.
-    fn first_return(&self) -> u64 {
-        let mut node = self.next[HEAD];
-        while node != END {
-            if let Node::Returned { at } = self.nodes[node] {
-                return at;
-            }
-            node = self.next[node];
-        }
-        u64::MAX
-    }
-
-    fn unlink(&mut self, place: usize) {
-        for node in [self.invocation[place], self.response[place]] {
-            let (before, after) = (self.previous[node], self.next[node]);
-            self.next[before] = after;
-            self.previous[after] = before;
-        }
-    }
-
-    /// Undoes the latest `unlink`.
-    fn relink(&mut self, place: usize) {
-        for node in [self.response[place], self.invocation[place]] {
-            let (before, after) = (self.previous[node], self.next[node]);
-            assert_eq!(self.next[before], after, "nodes are linked out of order");
-            self.next[before] = node;
-            self.previous[after] = node;
-        }
-    }
 }
 
 /// A set of small numbers.
