@@ -1,4 +1,4 @@
-//! A StrataKV node: the services, transport and background tasks around the stepped core.
+//! A StrataKV node: the services, transport and background tasks around the Raft store.
 //!
 //! One port serves gRPC (TiKV's storage service, PD's service and StrataKV's own) and plain HTTP.
 //! Most data handlers convert a message into a request to the store or the transaction layer, wait

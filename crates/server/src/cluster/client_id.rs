@@ -17,8 +17,8 @@ impl Cluster {
         self.client_id.get().copied().unwrap_or(0)
     }
 
-    /// Waits for the ID, which a client may have learned from another node just before this node
-    /// does.
+    /// Waits until this node knows the client-facing cluster ID. A client may learn the ID from
+    /// another node, and use it here, slightly earlier.
     ///
     /// # Errors
     /// `Unavailable` at the deadline.
@@ -91,7 +91,7 @@ mod tests {
     }
 
     #[test]
-    fn hashed_id_is_kept_after_contact_with_an_older_version() {
+    fn legacy_cluster_id_is_used_after_contact_with_an_older_version() {
         let node = new_node(Ok(()));
         for remote in [ClusterDecisions::default(), new_cluster(None)] {
             node.merge(&remote).unwrap();

@@ -2,8 +2,8 @@
 //! the client-facing cluster ID, the removed stores, and whether API v1 keys are raw or
 //! transactional.
 //!
-//! Decisions arrive in handshakes and in responses to reports. The level only increases, and a
-//! removed store stays removed.
+//! Decisions arrive in handshakes with other stores, and in the scheduler's responses to this
+//! store's reports. The level only increases, and a removed store stays removed.
 //!
 //! Decisions are synced to the data engine before they take effect, so that after a restart this
 //! store does not accept a store that the others refuse.
@@ -22,14 +22,15 @@ use strata_scheduler::REMOVED_STORES_MAX;
 /// Writes the decisions durably, so that they survive a power failure.
 pub(crate) type Persist = Box<dyn Fn(&ClusterDecisions) -> Result<(), String> + Send + Sync>;
 
-/// The persisted decisions, and the means to update them.
+/// This store's persisted copy of the cluster-wide decisions.
 pub(crate) struct Decisions {
-    /// Locked only briefly to read or replace the value, because every handshake and ping reads it.
+    /// The current decisions. Every handshake and ping reads them, so the lock is held only
+    /// briefly.
     known: Mutex<Arc<ClusterDecisions>>,
     /// Held while a change is persisted, to serialize updates.
     writing: Mutex<()>,
     in_use: ClusterLevel,
-    /// The API v1 mode that this store requests.
+    /// The API v1 mode (raw or transactional) that this store asks region 1 to adopt.
     requested_v1: AtomicI32,
     persist: Persist,
 }

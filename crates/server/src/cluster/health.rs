@@ -73,7 +73,7 @@ impl Health {
         if self.is_leaving() {
             return Some("this node is stopping".to_owned());
         }
-        // Read this before checking admission: once the store is admitted, the list is empty.
+        // Read the missing stores before checking admission, because admission empties the list.
         let missing = self.admission.missing();
         if !self.admission.is_admitted() {
             return Some(format!(
@@ -113,7 +113,8 @@ impl HealthService {
                     if last_sent != Some(status) {
                         return Some((Ok(response(status)), (this, Some(status))));
                     }
-                    // Checked after the status, so that a watcher still learns that the node stops.
+                    // Check for shutdown only after sending the status, so that a watcher still
+                    // receives NOT_SERVING.
                     if *this.stopping.borrow() {
                         return None;
                     }
@@ -154,7 +155,8 @@ impl HealthCalls for HealthService {
 
     type WatchStream = Pin<Box<dyn Stream<Item = Result<HealthCheckResponse, Status>> + Send>>;
 
-    /// As the protocol specifies, an unknown service is reported as a status rather than an error.
+    /// Streams the status of a service. As the protocol specifies, an unknown service is reported
+    /// as a status rather than an error.
     async fn watch(
         &self,
         request: Request<HealthCheckRequest>,

@@ -28,7 +28,8 @@ use crate::cluster::decisions::Decisions;
 use crate::config::{Config, TransportConfig};
 use crate::membership::{Standing, contradict, standing};
 
-/// Identifies the message that refuses a removed store. The refused node matches on this text.
+/// Part of the error message with which a removed store is refused. The refused node looks for this
+/// text to recognize that error.
 const REMOVED_MARKER: &str = "was left out of this cluster";
 
 /// This node's identity and its address book.
@@ -109,7 +110,7 @@ impl Cluster {
         Cluster { security, ..self }
     }
 
-    /// Sets the decisions of region 1 that this store has persisted.
+    /// Sets the cluster-wide decisions (made by region 1) that this store had persisted.
     pub(crate) fn with_decisions(self, decisions: Decisions) -> Self {
         let cluster = Cluster {
             decisions,
@@ -120,12 +121,13 @@ impl Cluster {
         cluster
     }
 
-    /// Returns the decisions of region 1 that this store knows of.
+    /// Returns this store's copy of the cluster-wide decisions, which region 1 makes.
     pub(crate) fn decisions(&self) -> &Decisions {
         &self.decisions
     }
 
-    /// Merges the decisions that another store knows. Blocks while a change is synced.
+    /// Merges the cluster-wide decisions received from another store into the local ones. Blocks
+    /// while a change is synced to disk.
     ///
     /// # Errors
     /// The decisions belong to another cluster or could not be persisted. They then have no effect.
@@ -157,9 +159,9 @@ impl Cluster {
         Ok(())
     }
 
-    /// Updates the client-facing cluster ID and the address book. An address from the command line
-    /// or a handshake is replaced only when the listed address changes, because the store list
-    /// learns of a node's new address with a delay.
+    /// Updates the client-facing cluster ID and the address book from the decisions. The store list
+    /// learns of a node's new address with a delay, so it overrides an address from the command
+    /// line or a handshake only when the listed address changes.
     fn follow_decisions(&self) {
         let mut nodes = self.nodes.lock();
         let known = self.decisions.known();
@@ -355,8 +357,8 @@ impl Cluster {
     }
 
     /// Returns the channel for forwarded client calls. It is separate from the channel for the
-    /// node's own calls, because a client that does not read its response fills the connection
-    /// window.
+    /// node's own calls, because a client that does not read its response would fill the HTTP/2
+    /// connection window and block them.
     pub(crate) fn channel_for_clients(&self, store_id: u64) -> Option<Channel> {
         const WINDOW_BYTES: u32 = 256 << 20;
         let mut nodes = self.nodes.lock();
@@ -476,7 +478,7 @@ mod tests {
         assert_eq!(cluster.refusal(2, 0), None);
         let remote = ClusterDecisions {
             level: 1,
-            // A store that learns of its own removal keeps its address; the others refuse it.
+            // Store 1 is this store, so it stays in its own address book although it was removed.
             left_out: vec![1, 3],
             in_use: 0,
             ..ClusterDecisions::default()

@@ -26,10 +26,10 @@ use tonic_health::pb::health_client::HealthClient;
 use crate::cluster::Cluster;
 use crate::rpc::store_call::call;
 
-/// Delay before the health checks. If the whole cluster is being stopped, the other stores report
-/// that by then.
+/// Delay before checking the health of the other stores. If the whole cluster is being stopped,
+/// they have begun to shut down by then, and so receive no leaders.
 const HEALTH_CHECK_DELAY: Duration = Duration::from_millis(50);
-/// Timeout of a health check. It is extended if the shutdown time is long.
+/// Minimum timeout of a health check. A long `server.shutdown-time` extends it.
 const HEALTH_CHECK_TIMEOUT: Duration = Duration::from_millis(500);
 /// Maximum number of concurrent leader transfers.
 const CONCURRENT_TRANSFERS: usize = 64;
@@ -119,7 +119,8 @@ async fn serves(cluster: &Cluster, store_id: u64, time: Duration) -> bool {
     let mut client = HealthClient::new(channel);
     match timeout(time, client.check(HealthCheckRequest::default())).await {
         Ok(Ok(response)) => response.into_inner().status() == ServingStatus::Serving,
-        // An earlier version without the health service. The store is at least alive.
+        // The store runs an earlier version without the health service. It responded, so count it
+        // as serving.
         Ok(Err(status)) => status.code() == Code::Unimplemented,
         Err(_) => false,
     }

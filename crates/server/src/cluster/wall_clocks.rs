@@ -1,8 +1,8 @@
 //! Compares the wall clocks of the stores.
 //!
 //! Handshakes and pings carry the sender's wall clock. If this machine's clock is a minute ahead of
-//! most stores, the store uses their time, because expiring values or sessions early and issuing
-//! timestamps that are too high are irreversible.
+//! most stores, this store uses their time instead. A fast clock would expire values and sessions
+//! early and issue timestamps that are too high, which cannot be undone.
 //!
 //! Jumps of the local clock and its offset from the other stores are logged and exported as
 //! metrics.
@@ -116,7 +116,7 @@ impl WallClocks {
     }
 }
 
-/// Wall clocks as offsets to this store's monotonic clock.
+/// The wall clocks of all stores, each kept as an offset from this store's monotonic clock.
 #[derive(Debug, Default)]
 struct Comparison {
     /// How many stores the cluster has.
@@ -144,10 +144,10 @@ impl Comparison {
     /// this machine was paused, the other stores' offsets are stale.
     const SKEWED_CHECKS: u32 = 2;
 
-    /// Returns an offset such that any later clock is ahead of a majority of the stores. If too few
-    /// clocks are known for that, but they form a majority together with this store, returns the
-    /// latest known clock. A value that lives too long can still be deleted, but an expired value
-    /// is lost.
+    /// Returns the offset of the reference clock: any clock later than it is ahead of a majority of
+    /// the stores. If too few clocks are known for that, falls back to the latest known clock,
+    /// provided that the known stores and this store form a majority. When in doubt an earlier time
+    /// is safer, because a value that expires too early is lost.
     fn majority_offset(&self) -> Option<WallOffset> {
         let mut offsets: Vec<_> = self.others.values().copied().collect();
         offsets.sort_unstable();
@@ -214,7 +214,7 @@ mod tests {
         assert_eq!(majority_offset(3, &[0]), Some(0));
         assert_eq!(majority_offset(5, &[0]), None);
         assert_eq!(majority_offset(5, &[0, 5]), Some(5));
-        // With three stores, the local clock must be ahead of both others.
+        // With three stores, the later of the other two clocks is the reference.
         assert_eq!(majority_offset(3, &[0, 5]), Some(5));
         assert_eq!(majority_offset(3, &[HOUR, 0]), Some(HOUR));
         assert_eq!(majority_offset(4, &[0, 5, 7]), Some(7));
@@ -234,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn jumps_are_reported_at_once_and_skew_on_the_second_check() {
+    fn clock_jumps_are_reported_one_check_earlier_than_skew() {
         let mut comparison = comparison(3, &[0, 10]);
         let mut check_at = |own| {
             let seen = comparison.check(own);

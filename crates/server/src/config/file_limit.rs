@@ -18,7 +18,8 @@ use crate::config::Config;
 const LOG_PARTS: u64 = 4;
 /// Maximum ratio of the size of the log files to their live data.
 const LOG_SPACE_AMPLIFICATION: u64 = 2;
-/// Number of files in a typical log, excluding the log retained for snapshots.
+/// Number of files in a typical Raft log, excluding the log retained for followers that recover
+/// from a snapshot.
 const ORDINARY_LOG_FILES: u64 = 256;
 /// Descriptors needed besides those of engines and connections: open logs, snapshots, streams to
 /// other stores, and the async runtime.
@@ -43,7 +44,8 @@ fn log_files(limit: u64, file_bytes: u64) -> u64 {
     (limit / LOG_PARTS).min(held + ORDINARY_LOG_FILES)
 }
 
-/// Returns how many bytes of log may be retained for snapshots, given an open file `limit`.
+/// Returns how many bytes of Raft log may be retained for followers that recover from a snapshot,
+/// given an open file `limit`.
 fn held_log_bytes_of(limit: u64, file_bytes: u64) -> u64 {
     let files = log_files(limit, file_bytes);
     (files / LOG_SPACE_AMPLIFICATION)
@@ -51,16 +53,16 @@ fn held_log_bytes_of(limit: u64, file_bytes: u64) -> u64 {
         .min(HELD_LOG_BYTES_MAX)
 }
 
-/// Returns how many bytes of log may be retained for snapshots under this process's open file
-/// limit.
+/// Returns how many bytes of Raft log may be retained for followers that recover from a snapshot,
+/// given this process's open file limit.
 pub(crate) fn held_log_bytes(config: &Config) -> u64 {
     // A system that does not report a limit enforces none.
     let limit = getrlimit(Resource::RLIMIT_NOFILE).map_or(u64::MAX, |(soft, _)| soft);
     held_log_bytes_of(limit, config.storage.log_file_size.0)
 }
 
-/// Returns how many connections fit within `limit`. They may always use half of it, because engines
-/// rarely use all their descriptors.
+/// Returns how many connections fit within the open file `limit`. Connections may always use half
+/// of the limit, because the engines rarely use all their descriptors.
 fn fitted(limit: u64, connections: u64, kv_files: u64, log_files: u64) -> u64 {
     let others = kv_files.saturating_add(log_files + OTHER_FILES);
     connections.min(limit.saturating_sub(others).max(limit / 2))

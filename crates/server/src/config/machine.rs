@@ -31,15 +31,16 @@ fn memory_limit_in(read: impl Fn(&Path) -> Option<String>) -> Option<u64> {
             continue;
         };
         let (root, files): (_, &[_]) = match controllers {
-            // The kernel throttles a group above `memory.high`, which stalls Raft.
+            // In cgroup v2, `memory.high` also counts as a limit: above it the kernel throttles the
+            // group, which stalls Raft.
             "" => ("/sys/fs/cgroup", &["memory.max", "memory.high"]),
             v1 if v1.split(',').any(|name| name == "memory") => {
                 ("/sys/fs/cgroup/memory", &["memory.limit_in_bytes"])
             }
             _ => continue,
         };
-        // In a container, the root may be the process's own group, whatever its name is on the
-        // host.
+        // Check every ancestor, including the root: in a container, the process's own cgroup may be
+        // mounted as the root.
         for group in Path::new(group.trim_start_matches('/')).ancestors() {
             for file in files {
                 let limit = read(&Path::new(root).join(group).join(file));

@@ -34,7 +34,7 @@ pub const ENVIRONMENT_PREFIX: &str = "STRATA_";
 /// Variables of the CLI and the build scripts, which have the same prefix as settings.
 const OTHER_VARIABLES: &[&str] = &["STRATA_ENDPOINTS", "STRATA_BIN", "STRATA_CACHE"];
 
-/// Maximum number of bytes that the commands of one shared entry may write or return.
+/// Maximum number of bytes that the commands batched into one Raft entry may write or return.
 const REWRITES_MAX_BYTES: u64 = 1 << 30;
 
 /// Why the settings were rejected. Each message is one line that says what to do.
@@ -241,7 +241,8 @@ impl Config {
                 self.raft.max_entry_size.render()
             ));
         }
-        // A store closes the stream on an oversized frame, which would then be sent again.
+        // Messages between stores must fit the receiver's limit. The receiver closes the stream on
+        // an oversized frame, and the sender would retry it forever.
         for (name, size) in [
             ("raft.max-message-size", self.raft.max_message_size),
             ("raft.shared-entry-size", self.raft.shared_entry_size),
@@ -255,8 +256,8 @@ impl Config {
                 ));
             }
         }
-        // Each such command may write and return an entire value, and an entry is applied
-        // atomically.
+        // Bound the memory needed to apply one entry. Each append or compare-and-swap in it may
+        // write and return an entire value, and the entry is applied in a single batch.
         let rewrites = self.raft.shared_entry_rewrites;
         if self.raft.max_entry_size.0.saturating_mul(rewrites) > REWRITES_MAX_BYTES {
             return refuse(format!(
@@ -321,8 +322,9 @@ impl Config {
                 snapshot.give_up_time.render()
             ));
         }
-        // A chunk may wait for one chunk of every other snapshot. If that takes longer than
-        // stall-time, the receiver closes the stream, and no transfer ever makes progress.
+        // The rate limit is shared, so a chunk may wait for one chunk of every other snapshot. If
+        // that takes longer than stall-time, the receiver closes the stream, and no transfer ever
+        // makes progress.
         let round_bytes = u128::from(snapshot.chunk_size.0) * u128::from(snapshot.max_concurrent);
         let bytes_per_stall_time =
             u128::from(snapshot.rate_limit.0) * snapshot.stall_time.as_millis() / 1000;

@@ -10,7 +10,8 @@ use strata_proto::metapb::StoreLabel;
 
 use crate::config::Config;
 
-/// Minimum number of user regions, which results from the fixed split keys.
+/// Minimum number of user regions. Bootstrap always splits at a few fixed keys, which yields this
+/// many.
 pub const REGIONS_MIN: u32 = 6;
 /// Maximum number of user regions created at bootstrap.
 pub const REGIONS_MAX: u32 = 10_000;

@@ -33,9 +33,9 @@ fn threads(configured: u64, processors_each: usize, processors: usize) -> usize 
     }
 }
 
-/// How much faster snapshots are generated than sent. At the same rate a follower would wait twice
-/// as long, while the region's log is held for it. Without a limit, generating takes a processor
-/// from concurrent writes.
+/// Ratio of the rate limit for generating snapshots to the limit for sending them. With equal
+/// rates, a follower would wait twice as long for its snapshot, while the leader retains the log
+/// for it. Without any limit, generation would take a CPU away from writes.
 const GENERATION_RATE_FACTOR: u64 = 4;
 
 /// Returns the rate limit for generating snapshots, in bytes per second. 0 means no limit.
@@ -123,9 +123,9 @@ pub(crate) fn engine_options(config: &Config) -> EngineOptions {
     let storage = &config.storage;
     EngineOptions {
         kv_wal: storage.data_log == Switch::On,
-        // Without a WAL, a crash must leave all column families at the same point in time (rule
-        // `atomic-flush`). With a WAL, RocksDB recovers from a damaged log only if no column family
-        // has SST files newer than the damage.
+        // Flush atomically in both modes. Without a WAL, a crash must leave all column families at
+        // the same point in time (rule `atomic-flush`). With a WAL, RocksDB recovers from a damaged
+        // log only if no column family has SST files newer than the damage.
         kv_atomic_flush: true,
         block_cache_bytes: storage.block_cache_size.bytes(),
         kv_memtable_bytes: storage.write_buffer_size.bytes(),

@@ -51,18 +51,19 @@ impl Machine {
     }
 }
 
-/// The shares of the memory limit that have no setting, in bytes.
+/// Memory budgets, in bytes. They are derived from the memory limit and have no settings of their
+/// own.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Budgets {
-    /// Large client requests that are being read or executed.
+    /// Budget for large client requests that are being read or executed.
     pub(crate) requests: u64,
-    /// Data buffered for unary requests that are waiting for the `requests` budget.
+    /// Budget for data buffered by unary requests that are waiting for the `requests` budget.
     pub(crate) waiting_requests: u64,
     /// How much a client may send on one HTTP/2 stream before the node reads it.
     pub(crate) stream_window: u64,
-    /// Large responses that their clients have not read yet.
+    /// Budget for large responses that their clients have not read yet.
     pub(crate) responses: u64,
-    /// Applied Raft entries of all regions.
+    /// Budget for the cache of applied Raft entries, across all regions.
     pub(crate) entry_cache: u64,
 }
 
@@ -74,8 +75,8 @@ impl Budgets {
         };
         Budgets {
             requests: (limit / 16).min(4 * GIB),
-            // The connection window is larger than this budget, and HTTP/2 limits windows to under
-            // 2 GiB.
+            // Capped at 1 GiB, because the HTTP/2 connection window must exceed this budget and
+            // stay below 2 GiB.
             waiting_requests: (limit / 8).min(GIB),
             stream_window: (limit / 2048).clamp(256 * KIB, 4 * MIB),
             responses: (limit / 8).min(2 * config.store.max_answer_size.0),
@@ -130,7 +131,8 @@ fn derive(config: &mut Config, processors: u64, is_disk_small: bool) {
     } = config;
     let limit = server.memory_limit.0;
     let share = |parts: u64, most: u64| (limit / parts).min(most) / MIB * MIB;
-    // Each thread may hold a large response, batch or compaction buffer.
+    // Limit threads to one per 128 MiB, because each may hold a large response, batch or compaction
+    // buffer.
     let threads = |wanted: u64| wanted.min(limit / (128 * MIB));
     let set = |key: &str, setting: &mut u64, value: u64| {
         assert!(DERIVED_KEYS.contains(&key), "{key} is not listed");
@@ -138,7 +140,7 @@ fn derive(config: &mut Config, processors: u64, is_disk_small: bool) {
             *setting = value;
         }
     };
-    // If only one of the two sizes is set, the other is derived from it.
+    // If only one of the two memtable settings is explicit, derive the other from it.
     let memtables = if explicit.contains("storage.write-buffers-size-max") {
         storage.write_buffers_size_max.0
     } else if explicit.contains("storage.write-buffer-size") {

@@ -4,10 +4,10 @@
 //!
 //! A slow disk is logged once, and again when it recovers.
 //!
-//! If the disk hangs, leaders are transferred away in two steps. The first moves regions with
-//! writes that a majority has committed without this disk; their new leaders show which stores are
-//! healthy. The second moves regions with a majority on those stores, because their next write
-//! would hang. Leaders stay if other disks hang too, or too few stores are up.
+//! If the disk hangs, this store transfers its leaders away in two steps. First it moves the
+//! regions whose writes a majority has committed without this disk; the stores that take over are
+//! evidently healthy. Then it moves the regions that have a majority on those stores, because their
+//! next write would hang here. Leaders stay if other disks hang too, or if too few stores are up.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -80,7 +80,8 @@ pub(crate) async fn watch_log_disk(
 async fn transfer_stuck_leaders(cluster: &Cluster, store: &StoreHandle, logger: &Logger) {
     let others: BTreeSet<u64> = cluster.others().into_iter().collect();
     let end = Instant::now() + TRANSFER_TIME;
-    // An entry that is committed but not synced locally is on a majority of working disks.
+    // Select regions with committed but unapplied entries. Such an entry waits for this disk, so a
+    // majority must have synced it on working disks.
     let waits = |region: &RegionSummary| {
         let state = store.region_state(region.region.id);
         state.is_some_and(|state| state.applied_index < state.committed_index)
@@ -101,7 +102,7 @@ async fn transfer_stuck_leaders(cluster: &Cluster, store: &StoreHandle, logger: 
     transfer_leaders_to(cluster, store, &healthy, has_majority, end, logger).await;
 }
 
-/// A change that is logged.
+/// A change in the log disk's condition that should be logged.
 #[derive(Debug, PartialEq, Eq)]
 enum SyncEvent {
     /// Syncs take this long on average.
@@ -118,7 +119,8 @@ struct SyncTimes {
     /// Cumulative number and duration of syncs at each sample, oldest first.
     samples: Vec<(u64, Duration)>,
     is_slow: bool,
-    /// Number of samples until a hang is reported again. Other stores may have recovered by then.
+    /// Number of samples to wait before reporting a hang again. Each report retries the leader
+    /// transfers, in case other stores have recovered.
     quiet_samples: usize,
 }
 
@@ -208,7 +210,7 @@ mod tests {
                 assert_eq!(sample(HANGING_SYNC), None);
             }
         }
-        // The pause also applies if one sync completes and another one hangs.
+        // Reports stay rate-limited even if one sync completes and another one hangs.
         assert_eq!(sample(HANGING_SYNC), Some(SyncEvent::Hangs));
         assert_eq!(sample(Duration::ZERO), None);
         assert_eq!(sample(HANGING_SYNC), None);

@@ -33,8 +33,8 @@ const PARTS: [&str; 4] = [
     strata_storage::snapshot::SNAPSHOT_DIR,
 ];
 
-/// Minimum interval between compactions of deleted values, because each also reads the live values
-/// in the same files.
+/// Minimum interval between compactions that reclaim deleted values. They are costly, because they
+/// also read the live values in the same files.
 const COMPACTION_PAUSE: Duration = Duration::from_secs(5);
 
 /// Decides when to reject writes because space is low, and when to accept them again.
@@ -125,8 +125,9 @@ pub(crate) async fn watch_space(
     }
 }
 
-/// Compacts SST files with deleted values, using at most `available` bytes. A stopping node does
-/// not wait for the compaction thread, because RocksDB tolerates being interrupted like in a crash.
+/// Starts a thread that compacts SST files with deleted values, using at most `available` bytes of
+/// disk. A stopping node does not wait for the thread, because RocksDB recovers from an interrupted
+/// compaction as it does from a crash.
 fn compact(available: u64, store: &StoreHandle, logger: &Logger, compacting: Arc<AtomicBool>) {
     let failed = (logger.clone(), compacting.clone());
     let (store, logger) = (store.clone(), logger.clone());
@@ -134,7 +135,8 @@ fn compact(available: u64, store: &StoreHandle, logger: &Logger, compacting: Arc
         match store.compact_deleted(available) {
             Ok(true) => info!(logger, "compacted SST files with deleted values"),
             Ok(false) => {}
-            // If the cause was a failed write, the next write terminates the process.
+            // Only warn: if the cause was a failed disk write, the next write terminates the
+            // process.
             Err(error) => warn!(logger, "failed to compact deleted values"; "reason" => %error),
         }
         compacting.store(false, Ordering::SeqCst);
@@ -235,7 +237,7 @@ impl DiskSpace {
     fn available(&self) -> Option<u64> {
         let free = |dir: PathBuf| {
             let stat = nix::sys::statvfs::statvfs(&dir).ok()?;
-            // Some file systems report no block counts.
+            // Some file systems report no block counts; their free space is unknown.
             let bytes = stat.blocks_available().saturating_mul(stat.fragment_size());
             (stat.blocks() > 0).then_some(bytes)
         };
@@ -266,7 +268,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn space_is_low_below_the_reserve_and_recovers_a_quarter_above_it() {
+    fn low_space_state_ends_only_a_quarter_above_the_reserve() {
         let mut reserve = Reserve::new(1000);
         let measured = [1000, 999, 1000, 1249, 1250, 1249, 1000, 999];
         let changes = measured.map(|available| reserve.measured(available));

@@ -1,4 +1,4 @@
-//! Measures the engines' pressure, and passes the resulting write rate to the store.
+//! Throttles writes when the engines' flushes and compactions fall behind.
 
 use std::sync::Arc;
 
@@ -8,7 +8,8 @@ use tokio::task::spawn_blocking;
 
 use crate::metrics::ServerMetrics;
 
-/// Runs until the node stops.
+/// Periodically measures the engines' write pressure and sets the store's write rate limit, until
+/// the node stops.
 pub(crate) async fn throttle_writes(
     store: StoreHandle,
     metrics: Arc<ServerMetrics>,

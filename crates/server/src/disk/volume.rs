@@ -58,7 +58,8 @@ pub(crate) fn fit(config: &mut Config, disk_bytes: u64) -> bool {
         usual.log_gc_size_limit,
         1 << 20,
     );
-    // Fast writers could fill a small disk between two measurements, or two rounds of reclaiming.
+    // Shorten the intervals too, because fast writers could fill a small disk before the next space
+    // check or expiry round.
     let shorten = |value: &mut Duration, default: Duration, least: Duration| {
         if *value == default {
             *value = default

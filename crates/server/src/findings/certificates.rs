@@ -2,7 +2,8 @@
 
 use super::{Finding, Kind, NodeView, finding};
 
-/// Adds the problems that nodes report. Runs last, because it amends the advice of other findings.
+/// Adds the certificate problems that nodes report. Must run last, because it amends the advice of
+/// other findings.
 pub(super) fn add(nodes: &[NodeView], found: &mut Vec<Finding>) {
     let mut first_defective = None;
     for node in nodes {
@@ -34,7 +35,7 @@ pub(super) fn add(nodes: &[NodeView], found: &mut Vec<Finding>) {
             found.push(finding(Kind::CertificateExpiring, Some(id), cause));
         }
     }
-    // Running nodes appear to be down when a bad certificate prevents them from connecting.
+    // A bad certificate makes running nodes appear to be down, so advise fixing it first.
     if let Some(id) = first_defective {
         for finding in found {
             if matches!(finding.kind, Kind::NoMajority | Kind::NodeSilent) {

@@ -31,7 +31,7 @@ const REGIONS_NAMED: usize = 8;
 /// Number of missing entries at which a replica counts as lagging: a few seconds' worth under full
 /// load.
 const LAG_ENTRIES: u64 = 100_000;
-/// Number of snapshots after which a finding mentions that they have not helped.
+/// Number of snapshots sent to a lagging replica from which the finding mentions their count.
 const REPEATED_SNAPSHOTS: u64 = 3;
 /// Raft log sync latency at which the disk counts as slow.
 const SLOW_SYNC_SECONDS: f64 = 0.1;
@@ -108,7 +108,7 @@ impl fmt::Display for Finding {
 #[must_use]
 pub fn groups(replicas: impl IntoIterator<Item = ReplicaReport>) -> Vec<ReplicaGroup> {
     let mut found: BTreeMap<(Vec<u64>, u64), ReplicaGroup> = BTreeMap::new();
-    // A peer that was created by a message has no voters before its snapshot.
+    // Skip uninitialized peers, which know no voters until their snapshot arrives.
     for mut replica in replicas
         .into_iter()
         .filter(|replica| !replica.voters.is_empty())
@@ -138,9 +138,9 @@ pub fn groups(replicas: impl IntoIterator<Item = ReplicaReport>) -> Vec<ReplicaG
 pub enum Freshness {
     /// All nodes were just queried, so a leader that did not respond is down.
     Now,
-    /// Each node sent its summary a few seconds ago. A leader that other nodes know counts as alive
-    /// even if this node cannot reach it, because they forget a dead leader within an election
-    /// timeout.
+    /// The summaries are a few seconds old. A leader that other nodes report counts as alive even
+    /// if this node cannot reach it, because those nodes would forget a dead leader within an
+    /// election timeout.
     Lately,
 }
 
@@ -160,7 +160,7 @@ pub fn findings(nodes: &[NodeView], freshness: Freshness) -> Vec<Finding> {
     }
     check_cluster(nodes, &mut found);
     certificates::add(nodes, &mut found);
-    // The replicas of a silent node lag, too; its own finding is enough.
+    // Omit lag findings for unresponsive nodes, which already have a finding of their own.
     let silent = nodes.iter().filter(|node| node.summary.is_err());
     let silent: BTreeSet<_> = silent.map(|node| Some(node.store_id)).collect();
     found
@@ -222,8 +222,8 @@ struct VoterGroup {
     named: Vec<u64>,
 }
 
-/// Finds regions without a majority or without a leader. Returns, for each silent store, the number
-/// of its regions that would lose their majority if one more store failed.
+/// Finds regions without a majority or without a leader. Returns, for each unresponsive store, the
+/// number of its regions that would lose their majority if one more store failed.
 fn check_regions(
     nodes: &[NodeView],
     freshness: Freshness,
@@ -234,7 +234,8 @@ fn check_regions(
         .filter(|node| node.summary.is_ok())
         .map(|node| node.store_id)
         .collect();
-    // Among several stores, the one that knows the most leaders is the most up to date.
+    // If several stores report the same set of voters, trust the report with the most regions, and
+    // then the most leaders, as the most up to date.
     let mut by_voters: BTreeMap<Vec<u64>, VoterGroup> = BTreeMap::new();
     for summary in nodes.iter().filter_map(|node| node.summary.as_ref().ok()) {
         let mut own: BTreeMap<Vec<u64>, VoterGroup> = BTreeMap::new();
@@ -258,7 +259,8 @@ fn check_regions(
             }
         }
     }
-    // Regions whose voters are all silent are known only from earlier summaries.
+    // Add the regions whose voters are all unresponsive. They are known only from earlier
+    // summaries.
     for node in nodes.iter().filter(|node| node.summary.is_err()) {
         let mut own: BTreeMap<&[u64], VoterGroup> = BTreeMap::new();
         for group in &node.groups {
@@ -478,7 +480,7 @@ fn check_cluster(nodes: &[NodeView], found: &mut Vec<Finding>) {
         leaders = leaders.saturating_add(figures.leaders);
         most = figures.regions.max(most);
     }
-    // Counting leaders alone would underestimate the regions during an outage.
+    // Estimate the number of regions. The leader count alone would be too low during an outage.
     let regions = leaders.max(most);
     if elections > regions.saturating_mul(ELECTIONS_PER_REGION) {
         let cause = format!("{elections} elections in five minutes for {regions} regions");

@@ -74,7 +74,7 @@ fn timestamp_offset_is_reported_unless_a_failover_explains_it() {
 }
 
 #[test]
-fn one_silent_node_reduces_fault_tolerance() {
+fn one_unresponsive_node_reduces_fault_tolerance() {
     assert_eq!(
         messages(&[node(1, Some(1)), node(2, Some(1)), silent(3)]),
         [
@@ -86,7 +86,7 @@ fn one_silent_node_reduces_fault_tolerance() {
 }
 
 #[test]
-fn two_silent_nodes_leave_no_majority() {
+fn two_unresponsive_nodes_leave_no_majority() {
     let nodes = [node(1, Some(2)), silent(2), silent(3)];
     assert_eq!(
         messages(&nodes)[0],
@@ -111,7 +111,7 @@ fn uninitialized_replica_is_not_counted() {
 
 /// Each region of this cluster has a single replica.
 #[test]
-fn regions_with_only_silent_voters_are_reported() {
+fn regions_with_only_unresponsive_voters_are_reported() {
     let replica = |store_id: u64| ReplicaReport {
         region_id: store_id * 10,
         voters: vec![store_id],
@@ -234,7 +234,7 @@ fn lagging_replica_mixed_builds_and_unready_node_are_reported() {
     let first = nodes[0].summary.as_mut().unwrap();
     first.lagging.push(lag(40, true));
     first.build = String::new();
-    // The other leader reports the same lag.
+    // Node 2 also reports that this replica lags, which must not produce a second finding.
     let second = nodes[1].summary.as_mut().unwrap();
     second.lagging = vec![lag(30, true)];
     let first = nodes[0].summary.as_mut().unwrap();
@@ -259,7 +259,7 @@ fn lagging_replica_mixed_builds_and_unready_node_are_reported() {
 }
 
 #[test]
-fn summary_is_bounded_and_keeps_leaderless_regions() {
+fn truncated_summary_keeps_leaderless_regions() {
     let replica = |region_id: u64| ReplicaReport {
         region_id,
         voters: vec![1, region_id % 1000 + 2, region_id % 999 + 2000],
@@ -366,7 +366,7 @@ fn advice_accounts_for_transactional_api_v1() {
 }
 
 #[test]
-fn advice_for_silent_nodes_mentions_a_defective_certificate() {
+fn advice_for_unresponsive_nodes_mentions_a_defective_certificate() {
     for (defect, advice) in [
         ("", "start the node"),
         ("wrong host", "fix the certificate of node 1"),

@@ -6,16 +6,18 @@ use strata_proto::stratapb::{GcSummary, NodeSummary, Version1Use};
 use super::{Finding, Kind, finding, lasting, named, size};
 use crate::overview::key_text::{boundary_shown, shown};
 
-/// Number of round intervals by which garbage collection may be late.
+/// Garbage collection is reported when it is late by more than this many intervals between GC
+/// rounds.
 const LATE_ROUNDS: u64 = 3;
-/// Minimum tolerated delay. With a short GC life time, an election takes several round intervals.
+/// Garbage collection may always be this late. With a short GC life time, GC rounds are so frequent
+/// that a single election delays several of them.
 const LATE_MS_MIN: u64 = 10_000;
 /// Largest timestamp offset that a normal failover can cause: the maximum
 /// `scheduler.timestamp-window` plus the tolerated clock skew.
 const FAILOVER_AHEAD_MS_MAX: u64 = 120_000;
 
-/// Returns the GC summary of region 1's latest leader. A former leader's summary may still be
-/// present.
+/// Returns the GC summary with the highest term, which is from region 1's latest leader. A former
+/// leader's summary may still be present.
 pub(crate) fn newest_gc<'a>(
     summaries: impl Iterator<Item = &'a NodeSummary>,
 ) -> Option<&'a GcSummary> {
@@ -178,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn findings_use_the_latest_leader_and_the_largest_region() {
+    fn newest_gc_summary_and_largest_oversized_region_are_selected() {
         let summaries =
             [(9, 5, 300), (8, 6, 700)].map(|(term, region_id, mib): (u64, u64, u64)| NodeSummary {
                 gc: Some(GcSummary {

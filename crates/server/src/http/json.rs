@@ -187,7 +187,7 @@ mod tests {
     use strata_raftstore::LogHold;
 
     #[test]
-    fn region_state_has_every_field_that_checks_read() {
+    fn region_state_json_has_the_expected_fields() {
         let leader = Peer {
             id: 7,
             store_id: 2,

@@ -53,7 +53,7 @@ fn lines(points: &[f32], top: f32) -> Vec<String> {
             let points = stretch.iter().map(|(place, value)| at(*place, *value));
             let mut points: Vec<String> = points.collect();
             if let [(place, value)] = stretch {
-                // A line with a single point would be invisible.
+                // Add a second point, because a line with a single point would be invisible.
                 points.push(at(*place + 1, *value));
             }
             points.join(" ")
@@ -76,7 +76,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn gaps_split_the_line_and_the_caption_shows_the_maximum() {
+    fn plot_handles_gaps_missing_data_and_long_series() {
         let rendered = plot("calls", "ms", "last hour", &[1.0, 2.0, f32::NAN, 4.0]).into_string();
         assert_eq!(rendered.matches("<polyline").count(), 2, "{rendered}");
         assert!(

@@ -124,7 +124,7 @@ mod tests {
     use strata_proto::stratapb::StoreStatus;
 
     #[test]
-    fn a_member_is_healthy_while_it_reports() {
+    fn member_is_healthy_only_if_it_reported_recently() {
         let member = |member_id| Member {
             member_id,
             ..Default::default()

@@ -7,11 +7,12 @@ use bytes::Bytes;
 /// Keys in a summary are truncated to this length, which is enough to recognise them.
 pub(crate) const KEY_BYTES_MAX: usize = 64;
 
-/// Maximum read or write count of a range. Other nodes may send any value, and sums must not
-/// overflow.
+/// Cap on a range's read or write count, so that sums cannot overflow even if another node sends
+/// huge values.
 pub(crate) const COUNT_MAX: u64 = 1 << 40;
 
-/// Returns a truncated copy of `key`. A slice could keep the whole message in memory.
+/// Returns a truncated copy of `key`. It copies rather than slices, because a slice would keep the
+/// whole message in memory.
 pub(crate) fn truncate_key(key: &[u8]) -> Bytes {
     Bytes::copy_from_slice(&key[..key.len().min(KEY_BYTES_MAX)])
 }
@@ -78,7 +79,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn merging_keeps_busy_keys_separate_and_preserves_totals() {
+    fn merging_ranges_keeps_busy_keys_separate() {
         let range = |number: u64| {
             let key = Bytes::from(format!("{number:03}"));
             let counts = [if number == 333 { 5000 } else { 1 }, 1];

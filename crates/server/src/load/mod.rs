@@ -1,4 +1,5 @@
-//! Passes the store's key samples to the control plane once a second, and aggregates them.
+//! Collects the store's samples of accessed keys once a second, for load-based splits and balancing
+//! and for the key heat map.
 //!
 //! The node's summary contains the reads and writes of the last complete period by key range, and
 //! names any busy region that is not being split.
@@ -58,7 +59,8 @@ impl Load {
         }
     }
 
-    /// Returns the busy region that is not being split, and the load of the last complete period.
+    /// Returns the busy region that is not being split, if there is one, and the load by key range
+    /// in the last complete period.
     pub(crate) fn summary(&self) -> (Option<stratapb::BusyRegion>, KeyLoad) {
         let hot_range = self.reports.splits.lock().hot_range().map(summarise);
         (hot_range, self.known.lock().last_period.clone())
@@ -112,7 +114,8 @@ impl Period {
     fn add(&mut self, samples: &[KeySample]) -> Option<KeyLoad> {
         for sample in samples {
             let key = truncate_key(&sample.key);
-            // Ranges may have been merged already, and the key may lie in one of them.
+            // Count the key in an existing range if one contains it. Earlier merges may have
+            // created ranges of many keys.
             let before = self.counts.range_mut(..=key.clone()).next_back();
             let range = match before {
                 Some((_, range)) if key <= range.last => range,

@@ -28,8 +28,8 @@ pub(crate) async fn admit(
 ) -> Result<JoinResponse, Status> {
     let (cluster, message) = (&locator.cluster, request.get_ref());
     if message.is_restart {
-        // Connecting to the caller's new address also gives it this node's address, in case both
-        // have moved.
+        // Record the caller's address. Both nodes may have moved; the caller then learns this
+        // node's address when this node connects to it.
         if let Some(store) = message
             .store
             .as_ref()

@@ -28,7 +28,8 @@ use crate::pd::ReportQueue;
 
 /// How long a new node tries to reach the cluster.
 const JOIN_TIME: Duration = Duration::from_secs(60);
-/// Timeout of one request, which covers the probe, an election and the write.
+/// Timeout of one `Join` call. It allows for the member's probe of this node, an election in region
+/// 1, and the write to the store list.
 const ATTEMPT_TIME: Duration = Duration::from_secs(15);
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
@@ -47,9 +48,9 @@ pub(crate) struct Joiner {
 }
 
 impl Joiner {
-    /// Calls `Join` on the nodes listed in `--join`. `own` and `known` come from the data
-    /// directory. If `known` has a store list, the node can start without a response, and `None` is
-    /// returned.
+    /// Calls `Join` on the nodes listed in `--join`. `own` and `known` are the identity and the
+    /// decisions found in the data directory. Returns `None` if no node responds but `known` has a
+    /// store list, which is enough to start.
     pub(crate) async fn join(
         &self,
         own: Option<&StoreIdent>,
@@ -249,8 +250,9 @@ fn accept(
     );
     let ident = own.unwrap_or(&remote_ident).clone();
     let standing = standing(&decisions, ident.store_id, incarnation);
-    // The only bootstrap node may have lost its data. This node must still start, because its
-    // handshake is what makes the wiped node stop.
+    // A contradiction from the cluster's only bootstrap node may mean that it has lost its data. Do
+    // not treat that as fatal: this node must start, because its handshake is what makes the wiped
+    // node stop.
     if let [first] = ident.initial_stores[..]
         && first != ident.store_id
         && contradict(known, &decisions)
@@ -264,7 +266,8 @@ fn accept(
             )));
         }
     }
-    // Clusters bootstrapped with the same flags have the same ID but different incarnations.
+    // Check the incarnations as well as the cluster ID, because clusters that were bootstrapped
+    // with the same flags have the same ID.
     if remote_ident.cluster_id != ident.cluster_id
         || standing == Standing::Superseded
         || contradict(known, &decisions)

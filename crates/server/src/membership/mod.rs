@@ -1,14 +1,15 @@
 //! How a node joins a running cluster as a store, and how it detects that it is not a member.
 //!
-//! 1. The new node generates an incarnation and calls `Join` on a member (`join`).
+//! 1. The new node generates an incarnation, a random ID for its data directory, and calls `Join`
+//!    on a member (`join`).
 //! 2. The member connects to the advertised address, and must read the same incarnation from it
 //!    (`admit`).
 //! 3. The leader of region 1 adds the store to the list, in the joining state.
 //! 4. The node syncs its identity and the list, and starts without replicas. Its first report marks
 //!    it as up.
 //!
-//! A node that is interrupted before it has an identity calls `Join` again, and takes over the
-//! joining record.
+//! A node that is interrupted before step 4 calls `Join` again, and takes over its earlier record
+//! in the store list.
 
 mod admit;
 mod join;

@@ -10,7 +10,7 @@ use crate::config::options::NodeError;
 
 const MARKER: &str = "SUPERSEDED";
 
-/// Marks the data directory, and returns the error with which the node exits.
+/// Writes the marker file into the data directory, and returns the error with which the node exits.
 pub(crate) fn mark(data_dir: &Path) -> NodeError {
     // If this fails, the next start detects the problem again from a handshake.
     let _ = std::fs::write(data_dir.join(MARKER), "");

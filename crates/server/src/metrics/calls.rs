@@ -1,7 +1,8 @@
 //! Records the outcomes and durations of client calls.
 //!
-//! One histogram is labelled by call and outcome. The histogram of earlier releases, which has two
-//! outcomes and no bucket above 2.5 seconds, is derived from it.
+//! Calls are recorded in one histogram, labelled by call and outcome. For compatibility with
+//! earlier versions, a legacy histogram is derived from it, which has only two outcomes and no
+//! bucket above 2.5 seconds.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -17,7 +18,7 @@ const SECONDS: &[f64] = &[
     0.0001, 0.00025, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5,
     5.0, 10.0, 30.0, 60.0,
 ];
-/// Number of buckets in the histogram of earlier releases.
+/// Number of buckets in the legacy histogram.
 const RELEASED_BOUNDS: usize = 14;
 const _: () = assert!(RELEASED_BOUNDS <= SECONDS.len());
 const RELEASED_NAME: &str = "strata_call_duration_seconds";
@@ -79,7 +80,7 @@ impl CallTotals {
     }
 }
 
-/// A collector for the call histogram and its released equivalent.
+/// Exports the call histogram and the legacy histogram that is derived from it.
 #[derive(Clone)]
 pub(super) struct CallMetrics {
     calls: HistogramVec,
@@ -163,7 +164,7 @@ fn value_of<'a>(metric: &'a Metric, name: &str) -> &'a str {
         .map_or("", |label| label.value())
 }
 
-/// Derives the histogram of earlier releases from `calls`.
+/// Derives the legacy histogram from `calls`.
 fn released(calls: &MetricFamily) -> MetricFamily {
     let mut merged: BTreeMap<(String, &str), Histogram> = BTreeMap::new();
     for metric in calls.get_metric() {
@@ -235,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn released_histogram_keeps_its_labels_and_buckets() {
+    fn legacy_histogram_keeps_its_labels_and_buckets() {
         let metrics = CallMetrics::new();
         metrics.record("a", Outcome::Served, millis(4));
         metrics.record("a", Outcome::Busy, millis(4));

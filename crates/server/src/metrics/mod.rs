@@ -2,7 +2,7 @@
 //!
 //! [`calls`] measures client calls, [`store`] converts the store's counters to Prometheus format,
 //! and [`txn`] does the same for transactions. Node-wide gauges are set by the
-//! [`overview`](crate::overview). Released metric names must not change.
+//! [`overview`](crate::overview). Metric names must stay compatible with earlier versions.
 
 mod calls;
 mod store;
@@ -149,7 +149,8 @@ pub(crate) struct ServerMetrics {
     pub(crate) wall_clock_ahead: Gauge,
     /// Latency of Raft log syncs, in seconds.
     pub(crate) log_sync_seconds: Gauge,
-    /// A vector without labels, so that the series is absent, not 0, on a node without TLS.
+    /// When the TLS certificate expires. It is a vector without labels, so that the series is
+    /// absent, rather than 0, on a node without TLS.
     pub(crate) certificate_expiry: GaugeVec,
     /// Log lines dropped because their reader was slow.
     pub(crate) log_lines_dropped: Arc<Counter>,
@@ -385,13 +386,13 @@ impl ServerMetrics {
 
 fn encode(families: &[MetricFamily]) -> String {
     let mut bytes = Vec::new();
-    // Writing to memory fails only if a family has no name or no metric.
+    // Ignore the result: encoding into memory fails only if a family has no name or no metric.
     let _ = TextEncoder::new().encode(families, &mut bytes);
     String::from_utf8(bytes).unwrap_or_default()
 }
 
-/// If a counter was released without the conventional `_total` suffix, returns a copy with that
-/// suffix.
+/// Returns a copy of a legacy counter, renamed with the conventional `_total` suffix that its name
+/// lacks. Returns `None` for all other metrics.
 fn total_alias(family: &MetricFamily) -> Option<MetricFamily> {
     if family.get_field_type() != MetricType::COUNTER || family.name().ends_with("_total") {
         return None;
@@ -434,7 +435,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_counter_has_exactly_one_conventional_name() {
+    fn every_counter_is_exported_once_with_a_total_suffix() {
         let text = ServerMetrics::new().render(&StoreMetrics::default());
         let types = text.lines().filter_map(|line| line.strip_prefix("# TYPE "));
         let counters: Vec<_> = types

@@ -79,7 +79,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn write_stages_are_histograms_of_one_family() {
+    fn write_stage_histograms_form_one_metric_family() {
         let store = StoreMetrics::default();
         for (stage, histogram) in store.write_stages.each() {
             if stage == "commit" {

@@ -131,7 +131,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn durations_are_in_seconds_and_counter_names_end_in_total() {
+    fn txn_metrics_follow_prometheus_naming_conventions() {
         let metrics = TxnMetrics::default();
         metrics.async_prewrites.add(2);
         metrics.lock_wait_micros.add(1_500_000);

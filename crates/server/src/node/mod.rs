@@ -115,8 +115,8 @@ async fn open_and_serve(
         let expiry = metrics.certificate_expiry.clone();
         Arc::new(CertificateMonitor::new(security, expiry, logger.clone()))
     });
-    // A defective certificate blocks joining, so keep checking for a fixed one. After startup, the
-    // overview takes over these checks.
+    // Keep checking the certificate files during startup, because a defective certificate blocks
+    // joining until it is replaced. After startup, the overview takes over these checks.
     let mut early_checks = JoinSet::new();
     if let Some(monitor) = certificates.clone() {
         monitor.check(Duration::from_millis(wall_clock_ms()));
@@ -463,8 +463,9 @@ impl Node {
         info!(self.logger, "serving";
             "address" => self.cluster.address(self.cluster.store_id).unwrap_or_default());
         let serving = tokio::spawn(server.run(listener));
-        // Only a sole bootstrap node can be superseded. Any other store was admitted by its cluster
-        // before it served, so the connecting store must be the foreign one.
+        // Another store may report that this store's ID belongs to a different data directory. Stop
+        // only if this node bootstrapped the cluster alone. Any other store was admitted by its
+        // cluster before it served, so the report must come from a store of another cluster.
         let is_superseded = async {
             self.cluster.superseded().await;
             self.ident.initial_stores == [self.ident.store_id]
@@ -536,7 +537,7 @@ async fn start_store<E: SnapshotEngine>(
         .map_err(|error| NodeError::Refused(error.to_string()))
 }
 
-/// Reports which stores are reachable to the scheduler's leader, if it runs on this node.
+/// Tells the scheduler which stores are reachable, if the scheduler's leader runs on this node.
 struct LeaderLiveness(Arc<Locator>);
 
 impl Liveness for LeaderLiveness {

@@ -1,7 +1,7 @@
 //! Opens the data directory. A new directory is bootstrapped or joins a cluster.
 //!
 //! An initialised directory holds the store's identity and layout. The command line must name the
-//! same store and the same initial store IDs, and contributes only the addresses.
+//! same store and the same initial store IDs; only the addresses are taken from it.
 
 use std::fs::File;
 use std::io::Read;
@@ -64,7 +64,7 @@ pub(crate) fn open(
     join: impl FnOnce(Option<&StoreIdent>, &ClusterDecisions) -> Result<Option<Joined>, NodeError>,
 ) -> Result<Opened<DiskEngine>, NodeError> {
     let refuse = |error: &dyn std::fmt::Display| NodeError::Refused(error.to_string());
-    // `file_limit::fit` logs any failure later. The engines may still open.
+    // Ignore a failure here: the engines may still open, and `file_limit::fit` logs it later.
     let _ = file_limit::raise();
     let initial: Vec<u64> = options.initial_cluster.keys().copied().collect();
     let expected = ExpectedIdentity {
@@ -81,7 +81,8 @@ pub(crate) fn open(
         let known = read_decisions(&dir.engines().kv)?;
         if let Some(Joined { ident, decisions }) = join(dir.ident(), &known)? {
             let decisions = ClusterDecisions {
-                // Merging with a joining store's empty decisions would wrongly clear this flag.
+                // Take this flag from the cluster. The merge would clear it, because a joining
+                // store's own decisions are still empty.
                 is_new_cluster: decisions.is_new_cluster,
                 ..merge_decisions(&known, &decisions).map_err(NodeError::Refused)?
             };
@@ -96,8 +97,9 @@ pub(crate) fn open(
         let (ident, layout) = new_ident(options, &initial)?;
         dir.bootstrap(&ident, &layout)
             .map_err(|error| refuse(&error))?;
-        // If the node crashes before this write, the cluster keeps the hashed ID, which is also
-        // consistent.
+        // Mark the cluster as new, so that it chooses a random client-facing ID. If the node
+        // crashes before this write, the whole cluster uses the legacy ID, a hash of the bootstrap
+        // options, which is also consistent.
         let decisions = ClusterDecisions {
             is_new_cluster: true,
             ..ClusterDecisions::default()
@@ -113,8 +115,8 @@ pub(crate) fn open(
     if !ident.admitted
         && (ident.initial_stores.len() == 1 || !ident.initial_stores.contains(&ident.store_id))
     {
-        // Either there is no other store to admit this one, or region 1 has already recorded its
-        // incarnation.
+        // This store needs no admission: either it bootstrapped the cluster alone, or it joined,
+        // and region 1 has already recorded its incarnation.
         dir.mark_admitted().map_err(|error| refuse(&error))?;
         ident.admitted = true;
     }
@@ -230,7 +232,7 @@ fn write_incarnation<E: Engine>(kv: &E, found: &StoreIncarnation) -> Result<(), 
         .map_err(|error| error.to_string())
 }
 
-/// Reads the persisted decisions of region 1.
+/// Reads the cluster-wide decisions that this store has persisted.
 ///
 /// # Errors
 /// The engine failed, the record is corrupt, or the cluster needs a newer binary.
@@ -258,7 +260,7 @@ fn write_decisions<E: Engine>(kv: &E, known: &ClusterDecisions) -> Result<(), St
         .map_err(|error| error.to_string())
 }
 
-/// Loads the decisions of region 1 from the data engine. Later changes are persisted there too.
+/// Loads the cluster-wide decisions from the data engine. Later changes are persisted there too.
 pub(crate) fn load_decisions<E: Engine>(
     kv: &E,
     ident: &StoreIdent,

@@ -258,7 +258,7 @@ async fn context(pd: &mut PdClient<Channel>, key: &'static [u8]) -> Context {
     }
 }
 
-/// Repeats an attempt until it succeeds. The limit only detects a hang.
+/// Retries `attempt` until it succeeds. Panics after a minute, which indicates a hang.
 async fn until<T, E: std::fmt::Debug>(mut attempt: impl AsyncFnMut() -> Result<T, E>) -> T {
     let deadline = Instant::now() + Duration::from_secs(60);
     loop {

@@ -25,7 +25,8 @@ pub(crate) struct BusyKeys {
     last: u64,
     /// The counts of each period, oldest first.
     periods: VecDeque<KeyCounts>,
-    /// For each node, its latest period in its own numbering and in this node's numbering.
+    /// For each node, the number of the last period that it sent, and the local period that it was
+    /// added to.
     nodes: BTreeMap<u64, (u64, u64)>,
     /// Whether `map` needs to be rebuilt.
     is_stale: bool,
@@ -56,7 +57,8 @@ impl BusyKeys {
         while self.periods.len() > PERIODS_MAX {
             self.periods.pop_front();
         }
-        // Successive periods of a node stay separate here, even if both arrive within one period.
+        // Map a node's consecutive periods to consecutive local periods, even if two of them arrive
+        // within one local period.
         let known = self.nodes.get(&store_id);
         let next = known
             .and_then(|(period, at)| Some(at.saturating_add(load.period.checked_sub(*period)?)));
@@ -145,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn counts_are_summed_across_nodes_and_old_periods_expire() {
+    fn heat_map_sums_recent_counts_across_nodes() {
         let mut keys = BusyKeys::default();
         let mut add = |at, store_id, load: KeyLoad| {
             keys.add(PERIOD * at, store_id, &load);
@@ -168,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn late_periods_are_not_merged() {
+    fn consecutive_periods_stay_separate_despite_arrival_jitter() {
         let mut keys = BusyKeys::default();
         let seconds = Duration::from_secs;
         keys.add(seconds(29), 1, &one(1, "a", "a", 5));

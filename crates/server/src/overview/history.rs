@@ -131,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn silence_leaves_gaps_and_old_samples_age_out() {
+    fn history_has_gaps_where_samples_are_missing() {
         let mut history = History::default();
         history.add(seconds(5), &[1.0; FIGURES]);
         history.add(seconds(45), &[2.0; FIGURES]);

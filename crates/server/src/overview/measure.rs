@@ -15,8 +15,8 @@ use crate::config::machine::memory_limit;
 use crate::disk::DiskSpace;
 use crate::metrics::ServerMetrics;
 
-/// Engine pressure at which throttling counts as a stall. The throttle then allows at most 16
-/// MiB/s.
+/// Engine pressure, in percent, from which write throttling counts as a stall. At this pressure the
+/// throttle allows at most 16 MiB/s.
 const THROTTLED_PERCENT: u64 = 50;
 
 /// One set of process measurements.

@@ -141,7 +141,8 @@ impl Overview {
             sources.metrics.clone(),
         );
         let mut tasks = Vec::new();
-        // Use a separate thread, so that a hung certificate volume is not taken for a hung disk.
+        // Check certificates on their own thread, so that a hung certificate volume is not reported
+        // as a hung data disk.
         if let Some(monitor) = sources.certificates.clone() {
             let check = move || monitor.check(Duration::from_millis(wall_clock_ms()));
             tasks.push(every_second("certificates", stopping.clone(), check)?);
@@ -164,10 +165,12 @@ impl Overview {
         let mut state = self.state.lock();
         state.on_summary(now, at_ms, summary.clone());
         let mut addresses = self.cluster.addresses();
-        // The other nodes ignore a removed store, so it must not report them as silent.
+        // If this store was removed, the other nodes ignore it. Drop them from its view, so that
+        // they are not reported as unresponsive.
         addresses.retain(|id, _| *id == self.cluster.store_id || !self.cluster.is_removed());
         state.tick(now, at_ms, addresses);
-        // Before the state is ready, the metrics must not say that nothing is wrong.
+        // Export the findings only once the state is ready; zeros would wrongly say that nothing is
+        // wrong.
         for kind in Kind::ALL.into_iter().filter(|_| state.is_ready) {
             let is_responsive = state.findings.iter().any(|finding| finding.kind == kind);
             builder

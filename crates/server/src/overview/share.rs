@@ -51,7 +51,7 @@ async fn send(overview: &Overview, store_id: u64, summary: NodeSummary) {
     let mut client = StoreTransportClient::new(channel);
     let response = match tokio::time::timeout(SHARE_TIME, client.share(request)).await {
         Ok(Ok(_)) => Ok(()),
-        // An older release does not support the call, but the node is alive.
+        // The node runs an older version without this call. It responded, so it is alive.
         Ok(Err(status)) if status.code() == Code::Unimplemented => Ok(()),
         Ok(Err(status)) => Err(root_cause(&status)),
         Err(_) => Err(format!("no response within {} s", SHARE_TIME.as_secs())),

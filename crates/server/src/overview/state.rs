@@ -1,10 +1,10 @@
-//! A node's knowledge of all nodes, as a stepped state machine that turns summaries and time into
-//! findings and events.
+//! A node's knowledge of all nodes. It is a state machine without I/O, which turns summaries and
+//! clock ticks into findings and events.
 //!
 //! It records the summaries of all nodes, and whether the other nodes accepted this node's summary.
-//! Once a second, it detects silent nodes and other problems, and tracks when each began.
+//! Once a second, it detects unresponsive nodes and other problems, and tracks when each began.
 //!
-//! Nodes of earlier releases send no summary. They respond to this node's summary, so they count as
+//! Nodes of earlier versions send no summary. They respond to this node's summary, so they count as
 //! alive, but their measurements are unknown.
 
 use std::collections::{BTreeMap, VecDeque};
@@ -18,7 +18,8 @@ use crate::findings::{Finding, Freshness, Kind, NodeView, findings};
 
 /// Interval at which a node sends its summary.
 pub(super) const SHARE_INTERVAL: Duration = Duration::from_secs(5);
-/// Time without a summary after which a node counts as silent. Two summaries are missing by then.
+/// Time without a summary after which a node counts as unresponsive. It has missed two summaries by
+/// then.
 const SILENT_AFTER: Duration = Duration::from_secs(12);
 const _: () = assert!(SILENT_AFTER.as_millis() > 2 * SHARE_INTERVAL.as_millis());
 /// A finding that recurs within this time counts as the same finding.
@@ -51,7 +52,7 @@ pub(crate) struct KnownNode {
 }
 
 impl KnownNode {
-    /// Returns the time of the last sign of life, if any.
+    /// Returns when the node last sent or accepted a summary, if ever.
     fn last_sign(&self) -> Option<Duration> {
         self.received_at.max(self.reached)
     }
@@ -116,7 +117,7 @@ impl State {
         for text in changes(before.as_ref(), &summary) {
             note(&mut self.events, at_ms, text);
         }
-        // Consecutive summaries repeat the same period, which must be added only once.
+        // A node repeats the key load of a period in several summaries, so add it only once.
         let period =
             |summary: &NodeSummary| Some((summary.started_ms, summary.key_load.as_ref()?.period));
         let is_new_period = before.as_ref().and_then(period) != period(&summary);
@@ -163,7 +164,7 @@ impl State {
             }
         }
         self.busy_keys.refresh();
-        // After startup, the first summaries take a while to arrive.
+        // Report no findings after startup until every node has been heard from, or has timed out.
         self.is_ready |= now >= self.started + SILENT_AFTER
             || self.nodes.values().all(|known| known.last_sign().is_some());
         let found = match self.is_ready {
@@ -181,7 +182,8 @@ impl State {
                 Some(summary) => summary.groups.clone(),
                 None => self.layout.iter().filter(of_store).cloned().collect(),
             };
-            // A group that includes a removed store is outdated, because its regions have moved.
+            // Drop groups that include a removed store. They are outdated, because their regions
+            // have moved.
             groups.retain(|group| group.voters.iter().all(|id| self.nodes.contains_key(id)));
             let build = || known.summary.as_ref().map(|summary| summary.build.clone());
             let summary = match known.is_responsive(now) {
@@ -255,12 +257,12 @@ impl State {
 fn grace_period(kind: Kind) -> Duration {
     Duration::from_secs(match kind {
         Kind::DiskFull | Kind::NodeSilent | Kind::CertificateExpiring => 0,
-        // Neither resolves itself within seconds.
+        // Reported immediately, because neither problem resolves itself within seconds.
         Kind::GcHeldUp | Kind::RegionOversized => 0,
         // Certificate and key briefly do not match while they are being replaced.
         Kind::CertificateUnusable => 3,
-        // After a pause, this machine considers the others silent until their next summaries
-        // arrive.
+        // If this machine was paused, the other nodes seem unresponsive until their next summaries
+        // arrive, so wait longer than one summary interval.
         Kind::NoMajority | Kind::NoLeader | Kind::DiskHangs => 6,
         Kind::LeadersChange | Kind::BuildsDiffer | Kind::DiskSlow => 5,
         Kind::MemoryShort | Kind::FilesShort | Kind::ClockOff | Kind::TimestampsAhead => 10,
@@ -362,7 +364,7 @@ mod tests {
     }
 
     #[test]
-    fn silent_node_is_detected_and_its_return_is_recorded() {
+    fn node_outage_and_recovery_are_recorded_as_events() {
         let mut state = State::new(1, Duration::ZERO, Vec::new());
         run(&mut state, 0..100, |second, id| id < 3 || second < 50);
         let found = &state.findings;
@@ -406,7 +408,7 @@ mod tests {
     }
 
     #[test]
-    fn brief_finding_is_ignored_and_flapping_one_is_reported_once() {
+    fn flapping_finding_is_reported_once_after_its_grace_period() {
         let mut state = State::new(1, Duration::ZERO, Vec::new());
         let stalled = |second: u64| {
             let mut summary = summary(2);

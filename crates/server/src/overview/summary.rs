@@ -23,7 +23,7 @@ use crate::metrics::CallTotals;
 const RATE_TIME: Duration = Duration::from_secs(10);
 /// Window over which elections are counted.
 const ELECTIONS_TIME: Duration = Duration::from_secs(300);
-/// The interval between two summaries is at least this many times as long as building one takes.
+/// A summary is reused for this many times as long as it took to build, which bounds the CPU cost.
 const IDLE_FACTOR: u32 = 50;
 /// Maximum number of lagging replicas in a summary.
 const LAGGING_MAX: usize = 20;
@@ -66,8 +66,8 @@ impl SummaryBuilder {
         }
     }
 
-    /// Returns the latest summary. Building one is slow with many regions, so it is cached to limit
-    /// that work to one part in [`IDLE_FACTOR`] of the time.
+    /// Returns the latest summary. Building one is slow with many regions, so the summary is cached
+    /// for [`IDLE_FACTOR`] times as long as it took to build.
     pub(super) fn current(&mut self) -> NodeSummary {
         let begun = Instant::now();
         if begun >= self.next {

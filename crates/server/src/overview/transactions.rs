@@ -13,7 +13,8 @@ use crate::load::truncate_key;
 
 /// Maximum number of oversized regions in a summary.
 const OVERSIZED_MAX: usize = 8;
-/// Raw keys with a common prefix of this length have no encoded key between them.
+/// Length of the key prefix shown for an oversized region. Raw keys that share this many bytes have
+/// no encoded key between them, so the region cannot be split there.
 const SHARED_PREFIX_BYTES: usize = 8;
 /// Maximum length of a failure message or service name in a summary, in characters.
 const TEXT_MAX: usize = 400;
@@ -74,7 +75,7 @@ pub(super) fn gc(sources: &Sources) -> Option<GcSummary> {
     let millis = |time: Duration| time.as_millis() as u64;
     let short = |text: &str| text.chars().take(TEXT_MAX).collect();
     let open_round = progress.open_round.map(|(age, key)| {
-        // The deadline has already passed, so the lookup does not wait for a leader.
+        // Pass the current time as the deadline, so that the lookup does not wait for a leader.
         let found = scheduler.look_up(tokio::time::Instant::now(), |directory| {
             directory.find(&key).into_iter().cloned().collect()
         });

@@ -87,7 +87,8 @@ impl SystemHost for SchedulerLeader {
 
     fn update_gc(&self, update: UpdateGc) -> BoxFuture<'_, Result<GcState, String>> {
         Box::pin(async {
-            // A store of an earlier version would stop when applying this command.
+            // Wait until all stores are upgraded, because an earlier version would stop when
+            // applying this command.
             if self.cluster.decisions().in_use().get() < TRANSACTION_LEVEL {
                 return Err(InvalidRequest::TransactionsNotYet.to_string());
             }

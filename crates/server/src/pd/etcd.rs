@@ -1,5 +1,5 @@
-//! The two etcd calls that transactional Go clients make on PD's port. Without a response, they
-//! refuse to start, or refuse all reads after 100 seconds.
+//! The two etcd calls that transactional Go clients make on PD's port. If these calls fail, the
+//! clients refuse to start, or refuse all reads after 100 seconds.
 
 use std::sync::Arc;
 
@@ -44,8 +44,8 @@ impl Kv for EtcdService {
     ) -> Result<Response<RangeResponse>, Status> {
         let (metadata, extensions, RangeRequest { key }) = request.into_parts();
         let mut kvs = Vec::new();
-        // Below this level, the leader may not support the call. Clients treat a missing key as
-        // zero.
+        // Until the cluster level supports transactions, the scheduler's leader may lack
+        // `GetGCState`, so return no value. Clients treat a missing key as zero.
         if key.ends_with(SAFE_POINT_KEY)
             && self.cluster.decisions().in_use().get() >= TRANSACTION_LEVEL
         {

@@ -52,7 +52,8 @@ pub(crate) struct SchedulerLeader {
     pub(crate) coordinator: Coordinator,
     pub(super) restore: Mutex<Option<RestoreMarker>>,
     pub(super) oracle: Mutex<TimestampOracle>,
-    /// Locked while a timestamp mark is replicated, so that one write serves all waiting requests.
+    /// Held while a new upper bound for timestamps is written to region 1, so that one write serves
+    /// all waiting requests.
     pub(super) reserving: tokio::sync::Mutex<()>,
     /// Notified when reports arrive.
     reported: Notify,
@@ -94,9 +95,10 @@ impl SchedulerLeader {
         }
     }
 
-    /// Returns whether the local peer of region 1 is still in this leader's term. After a
-    /// successful read or write of region 1, this proves that the operation happened in this term:
-    /// terms never decrease, and a term is published before any request in it gets a response.
+    /// Returns whether the local peer of region 1 is still in this leader's term. If it returns
+    /// true after a successful read or write of region 1, that operation happened in this term:
+    /// terms never decrease, and the peer publishes a new term before it responds to any request in
+    /// that term.
     pub(super) fn is_in_current_term(&self) -> bool {
         self.current_term() == self.term
     }
@@ -130,7 +132,7 @@ impl SchedulerLeader {
             .on_reports(now, reports, members, &known);
         self.reported.notify_waiters();
         if !outcome.fresh.is_empty() {
-            // Fails if there is no watcher.
+            // Sending fails only if there is no watcher.
             let _ = self.watchers.send(Arc::new(outcome.fresh));
         }
         self.start_updates(outcome.updates, outcome.decisions.in_use);
@@ -258,7 +260,8 @@ impl SchedulerLeader {
             .collect()
     }
 
-    /// Returns the last report from a region's leader, with peers on silent stores marked as down.
+    /// Returns the last report from a region's leader, with peers on unresponsive stores marked as
+    /// down.
     pub(crate) fn region_report(&self, region_id: u64) -> Option<RegionHeartbeatRequest> {
         self.leader_state
             .lock()
@@ -266,9 +269,9 @@ impl SchedulerLeader {
             .with_down_peers(self.store.now(), region_id)
     }
 
-    /// Returns all stores, with their reported addresses or else those in this node's address book.
-    /// The replicated addresses may predate `--initial-cluster`, and point to the cluster that this
-    /// one was copied from.
+    /// Returns all stores. Each member has the address that it last reported, or else the one in
+    /// this node's address book. These override the addresses stored in region 1, which still point
+    /// to the original cluster if the data was copied.
     pub(crate) fn stores(&self) -> Vec<Store> {
         let now = self.store.now();
         let leader_state = self.leader_state.lock();

@@ -64,7 +64,8 @@ pub(crate) struct Locator {
     leading: watch::Sender<Option<Arc<SchedulerLeader>>>,
     /// Notified when this store's peer of region 1 may have won or lost leadership.
     wake: Arc<Notify>,
-    /// The store that last responded as the leader. Used only if the local peer is not trusted.
+    /// The store that last responded as the leader of region 1. Used only if this store has no peer
+    /// of region 1, or that peer may be stale.
     last_responder: Mutex<Option<u64>>,
     doubts_own_peer: AtomicBool,
     turn: AtomicUsize,
@@ -147,8 +148,8 @@ impl Locator {
             && self.store.region_state(SYSTEM_REGION_ID).is_some()
     }
 
-    /// Stops trusting the local peer, because no leader has been reached for a while. Region 1 may
-    /// have moved without that peer's knowledge.
+    /// Stops relying on the local peer of region 1 to name the leader. Called when no leader has
+    /// been reached for a while, because region 1 may have moved without that peer's knowledge.
     pub(super) fn doubt_own_peer(&self) {
         self.doubts_own_peer.store(true, Ordering::Relaxed);
     }
@@ -168,9 +169,9 @@ impl Locator {
         Instant::now() + scheduler_time(metadata).map_or(own, |requested| own.min(requested))
     }
 
-    /// Returns the deadline for a GetMembers call with these headers. Published clients allow
-    /// several seconds, which is enough for an election. They try each node once, and fail if none
-    /// names a leader. The Rust client sets no deadline.
+    /// Returns the deadline for a GetMembers call with these headers. It is long enough for an
+    /// election, because published clients try each node only once and fail if none names a leader.
+    /// They allow several seconds; the Rust client sets no deadline.
     pub(crate) fn members_deadline(&self, metadata: &MetadataMap) -> Instant {
         let time = scheduler_time(metadata).unwrap_or(MEMBERS_TIME);
         Instant::now() + time.min(MEMBERS_TIME_MAX)
@@ -340,8 +341,8 @@ impl Locator {
         }
     }
 
-    /// Waits until this node learns of a leader other than `leader`, which may hang and never
-    /// respond.
+    /// Waits until this node learns of a leader other than `leader`. Used to abandon a call to a
+    /// former leader that hangs.
     async fn wait_for_other_leader(&self, leader: u64) {
         loop {
             tokio::time::sleep(LEADER_POLL).await;
@@ -357,8 +358,8 @@ impl Locator {
         let mut last_leader = None;
         while !*stopping.borrow() {
             let by_own_peer = self.leader_by_own_peer();
-            // A stale peer never learns of a new leader, so a change shows that the peer is
-            // current.
+            // Trust the local peer again if it names a new leader, which a stale peer never does,
+            // or the store that last responded as the leader.
             let has_changed = std::mem::replace(&mut last_leader, by_own_peer) != by_own_peer;
             if by_own_peer.is_some() && (has_changed || by_own_peer == *self.last_responder.lock())
                 || self.leading().is_some()
@@ -462,7 +463,8 @@ pub(crate) fn is_forwarded(metadata: &MetadataMap) -> bool {
     metadata.contains_key(FORWARDED)
 }
 
-/// Checks that a store leads region 1: any other store refuses a forwarded call.
+/// Checks that the store `leader` leads region 1, by sending it a call marked as forwarded, which
+/// only the leader accepts.
 pub(crate) async fn confirm(leader: u64, channel: Channel, time: Duration) -> Result<(), Status> {
     let time = time.min(CONFIRM_TIME);
     let message = GetStoreRequest {

@@ -29,7 +29,8 @@ pub(super) async fn region_response(
 
 /// Fills in a missing leader on the node that the client called. See [`substitute_leader`].
 pub(super) struct Substitution {
-    /// `None` if the caller is StrataKV itself, which shows a missing leader to the operator.
+    /// This node's store, or `None` if no leader may be substituted. StrataKV's own callers need to
+    /// see that the leader is unknown.
     own_store: Option<u64>,
 }
 

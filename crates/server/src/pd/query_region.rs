@@ -1,8 +1,8 @@
 //! Serves QueryRegion, a stream of lookups with many keys and IDs per request. Go clients use it to
 //! find regions.
 //!
-//! Each request gets one response, in order. Clients wait for it without a timeout, so it is sent
-//! immediately, even if a region currently has no leader.
+//! Each request gets one response, in order. Clients wait without a timeout, so the response is
+//! sent immediately, even if a region currently has no leader.
 //!
 //! If another store leads the scheduler, each region is looked up there with a unary call, which
 //! all versions support.
@@ -236,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn response_has_one_entry_per_key_and_no_duplicate_regions() {
+    fn response_maps_each_key_to_a_deduplicated_region() {
         let responses = vec![found(2), None, found(2), None, found(3), found(4), None];
         let result = response(9, responses, 3, 2);
         assert_eq!(result.key_id_map, [2, 0, 2]);

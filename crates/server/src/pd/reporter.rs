@@ -51,18 +51,18 @@ impl ReportQueue {
         })
     }
 
-    /// See [`Agent::pin`].
+    /// Keeps the region's leader on this store for a while. See [`Agent::pin`].
     pub(crate) fn pin(&self, now: Duration, region_id: u64) {
         self.agent.lock().pin(now, region_id);
         self.ready.notify_one();
     }
 
-    /// See [`Agent::on_load`].
+    /// Records the recent load of this store's regions. See [`Agent::on_load`].
     pub(crate) fn on_load(&self, now: Duration, keys: impl Iterator<Item = (u64, u64)>) {
         self.agent.lock().on_load(now, keys);
     }
 
-    /// See [`Agent::lag`].
+    /// Returns why this store has not caught up yet, or `None` if it has. See [`Agent::lag`].
     pub(crate) fn lag(&self) -> Option<String> {
         self.agent.lock().lag()
     }
@@ -132,7 +132,8 @@ impl Reporter {
     }
 
     fn next_message(&self) -> Option<RegionReports> {
-        // Until it is admitted, this may be a wiped node that is using an existing store's ID.
+        // Send no reports before admission, because this may be a wiped node that is using an
+        // existing store's ID.
         if !self.health.is_admitted() {
             return None;
         }
@@ -232,7 +233,7 @@ async fn send(locator: &Locator, message: &RegionReports) -> Option<RegionReport
         )
         .await;
     let reply = sent.ok()?;
-    // A leader of the first release sends no decisions.
+    // A leader that runs version 0.1.0 sends no decisions.
     let (cluster, decisions) = (
         locator.cluster.clone(),
         reply.decisions.clone().unwrap_or_default(),

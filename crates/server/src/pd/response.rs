@@ -146,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn foreign_cluster_id_is_refused_and_missing_header_is_accepted() {
+    fn header_is_refused_only_if_it_names_another_cluster() {
         let requested = |cluster_id| RequestHeader {
             cluster_id,
             ..Default::default()

@@ -12,7 +12,8 @@ impl SchedulerLeader {
         &self,
         update: UpdateRestore,
     ) -> Result<UpdateRestoreResponse, Status> {
-        // A store of an earlier version would stop when applying this command.
+        // Wait until all stores are upgraded, because an earlier version would stop when applying
+        // this command.
         if self.decisions().in_use < RESTORE_LEVEL {
             return Err(Status::unavailable(
                 InvalidRequest::BackupsNotYet.to_string(),
@@ -24,8 +25,8 @@ impl SchedulerLeader {
         Ok(UpdateRestoreResponse { marker })
     }
 
-    /// Returns the marker as of the last completed update. It is only for display, so it needs no
-    /// quorum.
+    /// Returns the marker of an incomplete restore, as of the last completed update. It is only
+    /// displayed, so it is read without a quorum.
     pub(crate) fn restore_marker(&self) -> Option<RestoreMarker> {
         *self.restore.lock()
     }

@@ -1,4 +1,4 @@
-//! PD's calls for GC safe points. Garbage collection runs without them: they only advance it or
+//! PD's calls for GC safe points. Garbage collection runs by itself; these calls only advance it or
 //! hold it back.
 
 use bytes::Bytes;
@@ -31,7 +31,8 @@ fn header(scheduler: &SchedulerLeader, error: Option<String>) -> Option<Response
     }
 }
 
-/// Records a request to collect up to `point`. The inner error is for the response's header.
+/// Records a request to collect garbage up to `point`. An inner error belongs in the response's
+/// header, and an outer error fails the call.
 async fn request(
     scheduler: &SchedulerLeader,
     point: u64,
@@ -71,8 +72,9 @@ pub(super) async fn update(
     })
 }
 
-/// Advances the safe point, but not past a hold, because the caller then removes all locks up to
-/// the returned point.
+/// Advances the safe point towards `target`, and returns the point reached. It stops at a service
+/// safe point or a running transaction, because the caller then removes all locks up to the
+/// returned point.
 pub(super) async fn advance(
     scheduler: &SchedulerLeader,
     target: u64,
@@ -127,7 +129,7 @@ pub(super) async fn update_service(
             });
         }
     };
-    // No service safe point is below the transaction safe point.
+    // Report the transaction safe point as the minimum, because no service safe point is below it.
     Ok(UpdateServiceGcSafePointResponse {
         header: header(scheduler, None),
         service_id: Bytes::from_static(GC_WORKER),

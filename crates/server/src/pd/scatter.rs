@@ -27,7 +27,8 @@ pub(super) fn scatter(
         .iter()
         .filter(|id| leader_state.scatter(now, **id))
         .count();
-    // Clients retry on this error, and often call before a new region's first report.
+    // Return RegionNotFound, on which clients retry. They often call before a new region has been
+    // reported to the scheduler.
     let header = match ids
         .iter()
         .find(|id| leader_state.directory().by_id(**id).is_none())
@@ -54,7 +55,8 @@ pub(super) fn operator(scheduler: &SchedulerLeader, region_id: u64) -> GetOperat
             desc: reason.into(),
             status: OperatorStatus::Running.into(),
         },
-        // PD returns the same error. Clients take it to mean that the operator has finished.
+        // Like PD, return RegionNotFound, which clients take to mean that the operator has
+        // finished.
         None => GetOperatorResponse {
             header: response::error_header(
                 cluster_id,

@@ -126,7 +126,8 @@ impl SchedulerLeader {
         deadline: Instant,
         mut decide: impl FnMut(&mut LeaderState, Duration) -> Result<Option<Update>, ChangeRefused>,
     ) -> Result<(), Status> {
-        // A deposed leader would validate the request against a stale list.
+        // Confirm leadership first, because a deposed leader would validate the request against a
+        // stale store list.
         let confirmed = read_system(
             &self.store,
             deadline.saturating_duration_since(Instant::now()),
@@ -140,8 +141,8 @@ impl SchedulerLeader {
                 // The update runs in its own task, because the caller may disconnect.
                 Ok(Some(update)) => self.start_updates(vec![update], self.decisions().in_use),
                 Err(ChangeRefused::Busy) => {}
-                // The wait may outlast the call, so return the reason for the client to show while
-                // it retries.
+                // The store is still joining, which may outlast this call. Return the reason, so
+                // that the client can show it while it retries.
                 Err(refused @ ChangeRefused::Joining(_)) => {
                     return Err(Status::aborted(refused.to_string()));
                 }

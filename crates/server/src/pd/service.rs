@@ -109,8 +109,8 @@ impl PdService {
             .map(Response::new)
     }
 
-    /// Fails if this store was removed. Clients then request the members, and so learn the
-    /// remaining addresses.
+    /// Fails if this store was removed. On that error, clients call GetMembers and learn the
+    /// addresses of the remaining nodes.
     fn check_not_removed(&self) -> Result<(), Status> {
         match self.locator.cluster.is_removed() {
             true => Err(Status::unavailable(
@@ -417,7 +417,8 @@ impl Pd for PdService {
             |scheduler, message, deadline| async move {
                 let (keys, retries) = (message.split_keys, message.retry_limit);
                 let split = split::split(&scheduler, keys.clone(), retries, deadline).await?;
-                // An earlier attempt of this call may have created some of the regions.
+                // Scatter the regions at all keys, because an earlier attempt of this call may have
+                // created some of them.
                 let scattered = scatter::scatter(&scheduler, &split::ending_at(&scheduler, &keys))?;
                 Ok(SplitAndScatterRegionsResponse {
                     header: split.header,

@@ -1,7 +1,7 @@
 //! PD's SplitRegions, which sends each key to the leader of the region that contains it.
 //!
-//! Keys are given as region boundaries. A key is done when a region in the directory starts at it,
-//! which also handles lost responses and client retries.
+//! Keys are encoded like region boundaries. A key counts as done once a region in the directory
+//! starts at it, so lost responses and client retries need no special handling.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -120,7 +120,8 @@ async fn split_one(
 ) {
     let step_deadline = || deadline.min(Instant::now() + STEP_TIME);
     let (mut done, mut failure) = (Vec::new(), None);
-    // The last part keeps the region's id, and holds the keys of the next group.
+    // After each split, the rightmost part keeps the region's ID and contains the next group of
+    // keys.
     for group in keys.chunks(MAX_SPLIT_KEYS) {
         match send(scheduler, region_id, group, step_deadline()).await {
             Ok(()) => done.extend_from_slice(group),

@@ -174,7 +174,8 @@ pub(super) async fn grant(
         let step = round.step(&mut oracle.lock(), count, scheduler.clocks())?;
         let (body, time) = match step {
             TimestampStep::Respond(timestamp) => return Ok(timestamp),
-            // Another stream may be writing a mark that covers this request, too.
+            // Take the lock and then check again, because another stream may be reserving
+            // timestamps that cover this request too.
             TimestampStep::Call(RequestBody::SystemWrite(_)) if turn.is_none() => {
                 turn = Some(scheduler.reserving.lock().await);
                 continue;

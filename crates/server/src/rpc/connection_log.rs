@@ -43,7 +43,8 @@ impl ConnectionLog {
     }
 
     fn warns_of_failure(&self, kind: io::ErrorKind, now: Instant) -> bool {
-        // Other kinds are closed or reset connections, which health checks cause routinely.
+        // Warn only about TLS errors. The other kinds are closed or reset connections, which health
+        // checks cause routinely.
         kind == io::ErrorKind::InvalidData && self.handshakes.allows(now)
     }
 }
@@ -68,7 +69,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_tls_errors_cause_warnings_which_are_rate_limited() {
+    fn tls_errors_cause_rate_limited_warnings() {
         let (log, start) = (ConnectionLog::default(), Instant::now());
         assert!(!log.warns_of_failure(io::ErrorKind::ConnectionReset, start));
         let warns = |second: &u64| {

@@ -65,7 +65,7 @@ mod tests {
     }
 
     #[test]
-    fn margin_is_subtracted_but_half_of_the_timeout_remains() {
+    fn deadline_margin_takes_at_most_half_of_the_timeout() {
         assert_eq!(time(Some("2000000u")), Duration::from_millis(1900));
         assert_eq!(time(Some("2S")), Duration::from_millis(1900));
         assert_eq!(time(Some("120m")), Duration::from_millis(60));

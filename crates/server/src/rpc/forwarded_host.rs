@@ -49,7 +49,8 @@ impl ForwardedHosts {
         }
         match store_id.and_then(|id| self.cluster.channel_for_clients(id)) {
             Some(channel) => Destination::At(channel),
-            // TiKV returns the same code if it cannot connect. The client then tries another route.
+            // Return `Unavailable`, as TiKV does if it cannot connect. The client then tries
+            // another route.
             None => Destination::Unknown(Status::unavailable(
                 "tikv-forwarded-host is not a store of this cluster",
             )),

@@ -4,8 +4,8 @@
 //!
 //! A connection that uses another protocol is closed and counted. So is a connection that sends
 //! nothing, or only part of the HTTP/2 preface, within `transport.handshake-time`, because it would
-//! otherwise hold its slot forever. When the node stops, connections get some time to complete
-//! their requests.
+//! otherwise count against the connection limit forever. When the node stops, connections get some
+//! time to complete their requests.
 //!
 //! Responses on one connection that are ready at the same time are written together
 //! ([`BufferedSocket`]).
@@ -124,8 +124,8 @@ impl<T: Tikv> PortServer<T> {
         let connections = u32::try_from(self.server.max_connections).unwrap_or(u32::MAX);
         let slots = Slots::new(connections, self.security.is_some());
         let log = Arc::new(ConnectionLog::default());
-        // TLS handshakes get their own pool, because anyone can make the node sign many of them at
-        // once.
+        // TLS handshakes get their own thread pool, because each needs an expensive signature and
+        // anyone can start many of them at once.
         let threads = Handle::current().metrics().num_workers();
         let handshakes = (self.security.as_ref()).map(|_| Pool::start("offload-tls", threads));
         let mut stopping = self.stopping.clone();
@@ -170,8 +170,9 @@ impl<T: Tikv> PortServer<T> {
             .http2()
             .timer(TokioTimer::new())
             .max_concurrent_streams(self.server.max_connection_streams as u32)
-            // While a node is stalled, clients cancel many calls before it reads them. By default,
-            // even a few such calls are treated as an attack and close the connection.
+            // While a node is stalled, clients cancel many calls before it reads them. With the
+            // default limit, hyper would take even a few such calls for an attack and close the
+            // connection.
             .max_pending_accept_reset_streams(self.server.max_connection_streams as usize)
             .initial_stream_window_size(stream_window)
             .initial_connection_window_size(connection_window)
@@ -191,7 +192,8 @@ impl<T: Tikv> PortServer<T> {
         };
         let mut stopping = self.stopping.clone();
         let time = self.transport.handshake_time;
-        // The slot moves with the socket, because a busy pool may close the socket late.
+        // Move the slot into the future along with the socket, so that the slot stays taken until
+        // the socket is closed, which a busy pool may delay.
         let admitting = async move { (admit(stream, security.as_deref()).await, slot) };
         let admitting = match handshakes {
             Some(pool) => pool.offload().run(admitting).boxed(),
@@ -241,7 +243,8 @@ impl<T: Tikv> PortServer<T> {
                     socket.drive(connection).await
                 }
             };
-            // hyper closes an idle HTTP/1.1 connection with a timeout error.
+            // Do not count a timeout as a failure: that is how hyper closes an idle HTTP/1.1
+            // connection.
             if let Err(error) = ended
                 && (first == PREFACE[0]
                     || !error.downcast_ref().is_some_and(hyper::Error::is_timeout))

@@ -22,8 +22,8 @@ use tokio::task::JoinSet;
 use tonic::body::Body;
 use tonic::codegen::Body as _;
 
-/// Size at which an uncompressed message is decoded or encoded in a pool. A message with a 1 MiB
-/// value stays below it, because that costs little more than a copy.
+/// Size from which an uncompressed message is decoded or encoded in a pool. A message with a 1 MiB
+/// value is deliberately below it, because decoding that costs little more than a copy.
 pub(crate) const LARGE_MESSAGE_BYTES: usize = 2 << 20;
 
 /// A thread pool that runs until it is dropped. The futures that it polls must not own it.
@@ -55,8 +55,9 @@ impl Pool {
 }
 
 impl Drop for Pool {
-    /// Waits for the polls in progress, which would panic if their timers' runtime stopped first.
-    /// tokio forbids that wait on a runtime's thread.
+    /// Waits for the polls in progress, which would panic if the runtime that owns their timers
+    /// stopped first. The wait needs a separate thread, because tokio forbids it on a runtime's
+    /// thread.
     fn drop(&mut self) {
         let runtime = self.runtime.take();
         let _ = std::thread::spawn(move || drop(runtime)).join();
@@ -93,7 +94,8 @@ impl Offload {
     /// Wraps a response body so that each frame is produced in the pool when the connection polls
     /// for it. That is when tonic encodes and compresses a message.
     pub(crate) fn body(&self, body: Body) -> Body {
-        // A status without messages must end the stream with its headers.
+        // Do not wrap an empty body: a gRPC response without messages must end the stream with its
+        // headers.
         if body.is_end_stream() {
             return body;
         }
@@ -173,7 +175,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn frames_are_produced_in_the_pool_and_only_on_demand() {
+    async fn offloaded_body_produces_frames_on_demand_in_the_pool() {
         let (pool, produced) = (Pool::start("pool", 1), Arc::new(AtomicUsize::new(0)));
         let counter = produced.clone();
         let frames = stream::iter(0..2).map(move |_| {

@@ -1,8 +1,10 @@
 //! Distinguishes gRPC calls from page requests, and rejects calls that violate the gRPC protocol.
 //!
 //! tonic executes any request for the path of a method, so a web page could call a node on its
-//! visitor's loopback address. A browser sends `text/plain` to any origin, and any content type to
-//! a name that its owner points at the node (DNS rebinding). It never uses HTTP/2 without TLS.
+//! visitor's loopback address. Checking the content type is not enough: a browser sends only simple
+//! types such as `text/plain` to other origins, but any type to a host name that an attacker points
+//! at the node (DNS rebinding). Calls must therefore also use HTTP/2, which browsers never do
+//! without TLS.
 
 use http_body_util::Full;
 use tonic::body::Body;

@@ -36,8 +36,9 @@ const COUNTED_BYTES_MIN: usize = 32 << 10;
 const RESERVATION_TIME_MAX: Duration = Duration::from_secs(5);
 /// Bytes per semaphore permit.
 const UNIT_BYTES: usize = 1 << 10;
-/// The part of a connection's window beyond the budget for waiting unary calls. They must never
-/// fill the window, because PD calls and calls that hold a reservation need it too.
+/// How much larger a connection's HTTP/2 window is than the budget for waiting unary calls. Those
+/// calls must never fill the window, because PD calls and calls that hold a reservation need it
+/// too.
 const CONNECTION_SLACK_BYTES: u64 = 16 << 20;
 
 /// The memory budget shared by all requests on a node.
@@ -171,8 +172,8 @@ impl RequestMemory {
         self.waits.inc_by(permit.is_none().into());
         let state = Arc::new(Mutex::new(State { bytes, permit }));
         let shared = state.clone();
-        // The caller is not polled while its client reads no responses, so a separate task waits
-        // for the permit and expires it.
+        // A separate task waits for the permit and later expires it, because the caller is not
+        // polled while its client reads no responses.
         let task = tokio::spawn(async move {
             if let Some(granted) = granted {
                 let permit = free.acquire_many_owned(units).await.ok();
@@ -221,7 +222,7 @@ mod tests {
 
     const MIB: usize = 1 << 20;
 
-    /// Returns a budget of 16 MiB, for which 128 unary calls may wait.
+    /// Returns a request budget of 16 MiB, with capacity for 128 waiting unary calls.
     fn memory() -> RequestMemory {
         let mut config = Config::default();
         config.set("server.memory-limit", "256MiB").unwrap();
@@ -240,7 +241,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn oversized_message_waits_its_turn_and_takes_the_whole_budget() {
+    async fn oversized_message_reserves_the_whole_budget_in_fifo_order() {
         let memory = memory();
         let first = memory.reserve(MIB).await;
         let mut oversized = memory.reserve(40 * MIB).boxed();
@@ -276,7 +277,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_unary_call_waits_for_half_of_its_timeout_at_most() {
+    async fn unary_call_waits_for_memory_at_most_half_its_timeout() {
         let memory = memory();
         let (held, started) = (memory.reserve(16 * MIB).await, Instant::now());
         let refused = memory.admit(&mut call(MIB)).await;

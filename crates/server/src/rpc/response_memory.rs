@@ -5,8 +5,8 @@
 //! therefore holds no memory, and no result is truncated. The memory is released when the last byte
 //! is written to the socket, or the client disconnects.
 //!
-//! A very large result counts as three quarters of the budget. Only one such result is held at a
-//! time, and a client that leaves a small response unread does not block it.
+//! A very large result is charged at most three quarters of the budget. Only one such result is
+//! therefore held at a time, and it is not blocked by a client that leaves a small response unread.
 //!
 //! Responses below [`COUNTED_BYTES_MIN`] are not counted: the number of calls in flight bounds
 //! them.

@@ -49,8 +49,8 @@ const LIST_PATHS: [&str; 4] = [
     "/pdpb.PD/BatchScanRegions",
     "/stratapb.Strata/Status",
 ];
-/// The path of the timestamp stream. The network threads decode its messages, so they have a small
-/// size limit.
+/// The path of the timestamp stream. Its messages have a small size limit, because they are decoded
+/// on the network threads.
 pub(crate) const TSO_PATH: &str = "/pdpb.PD/Tso";
 pub(crate) const TSO_MESSAGE_BYTES_MAX: usize = 4 << 10;
 /// The router's calls whose request is a stream.
@@ -185,7 +185,8 @@ where
 }
 
 impl<T> PortServices<T> {
-    /// Passes a call that carries no values to the router. It never waits for memory.
+    /// Passes a call that carries no user data to the router. Such a call never waits for the
+    /// memory budget.
     fn control_call<B>(&self, request: http::Request<B>, is_expensive: bool) -> Responding
     where
         B: Body<Data = Bytes> + Unpin + Send + 'static,
@@ -193,7 +194,8 @@ impl<T> PortServices<T> {
     {
         let (mut router, mut request) = (self.router.clone(), request.map(RequestBody::new));
         let offload = self.pools.calls.offload().clone();
-        // The client of a stream may wait for the response headers before it sends a message.
+        // Do not wait for the first message of a stream, because its client may wait for the
+        // response headers before it sends one.
         let is_stream = STREAM_PATHS.contains(&request.uri().path());
         Box::pin(async move {
             if !is_stream && let Err(status) = request.body_mut().peek().await {

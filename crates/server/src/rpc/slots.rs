@@ -1,9 +1,9 @@
-//! Shares `server.max-connections` so that connections without a certificate cannot keep others
-//! out.
+//! Allocates the `server.max-connections` connection slots, so that connections without a
+//! certificate cannot lock out the others.
 //!
-//! With TLS, a peer or a probe cannot be distinguished from an attacker before the handshake. A
-//! limit that rejected unverified connections would reject them too. Instead, a new connection is
-//! accepted, and the oldest unverified one is evicted.
+//! With TLS, another node or a health probe cannot be distinguished from an attacker before the
+//! handshake, so rejecting unverified connections at the limit would lock them out too. Instead, a
+//! new connection is accepted, and the oldest unverified one is evicted.
 //!
 //! Invariants
 //! * A verified connection is never evicted. Without TLS, all count as verified.
@@ -167,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn unverified_connections_yield_their_slots_oldest_first() {
+    fn unverified_connections_are_evicted_oldest_first() {
         let slots = Slots::new(4, true);
         let mut verified = vec![take(&slots, Some(Access::All))];
         let accesses = [Some(Access::Pages), None, Some(Access::Nothing)];
@@ -196,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn page_readers_have_a_limit_of_their_own() {
+    fn connections_without_a_certificate_have_a_separate_limit() {
         let slots = Slots::new(1000, true);
         let mut handshaking = take(&slots, None);
         let reader = || take(&slots, Some(Access::Pages));

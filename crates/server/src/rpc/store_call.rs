@@ -18,7 +18,7 @@ pub(crate) async fn call(store: &StoreHandle, request: Request) -> Result<Region
     let token = store.execute(
         request,
         Box::new(move |result| {
-            // Fails if the handler was cancelled, in which case no response is needed.
+            // Sending fails if the handler was cancelled, in which case no response is needed.
             let _ = reply.send(result);
         }),
     );

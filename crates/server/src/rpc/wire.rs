@@ -48,7 +48,7 @@ pub(crate) fn response(
             None => Status::ok(""),
         };
         let mut trailers = HeaderMap::new();
-        // The status code is added first, and that step cannot fail.
+        // Ignore errors: `add_header` adds the status code first, and that step cannot fail.
         let _ = status.add_header(&mut trailers);
         Some((Frame::trailers(trailers), None))
     });

@@ -140,7 +140,8 @@ impl Access {
             return Some(Status::unauthenticated(limit).into_http());
         }
         let mut page = protocol::refusal(http::StatusCode::FORBIDDEN, limit);
-        // HTTP/2 forbids this header, so such connections stay open until their slot is needed.
+        // Ask the client to close the connection. HTTP/2 forbids this header, so its connections
+        // stay open until they are evicted.
         if request.version() < http::Version::HTTP_2 {
             let close = http::HeaderValue::from_static("close");
             page.headers_mut().insert(http::header::CONNECTION, close);

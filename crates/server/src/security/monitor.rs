@@ -9,7 +9,7 @@ use slog::{Logger, error, warn};
 use strata_proto::stratapb::CertificateReport;
 use strata_socket::Security;
 
-/// Keeps the result of the latest check, so that readers never wait for file I/O.
+/// Checks the TLS certificates and caches the result, so that readers never wait for file I/O.
 pub(crate) struct CertificateMonitor {
     security: Arc<Security>,
     expiry: GaugeVec,

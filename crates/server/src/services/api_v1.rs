@@ -37,7 +37,8 @@ pub(super) async fn set(
                     "API v1 is already transactional, which is permanent",
                 ));
             }
-            // Nothing permanent is decided while the nodes can still be rolled back.
+            // The mode is permanent, so request it only after the upgrade, when the nodes can no
+            // longer be rolled back.
             Version1Use::Undecided if is_upgraded => decisions.request_v1(wanted),
             Version1Use::Undecided => {}
         }

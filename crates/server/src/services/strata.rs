@@ -73,7 +73,8 @@ impl StoreTransport for TransportService {
             )));
         }
         let level = reports.store.as_ref().map_or(0, level_of);
-        // A drained store keeps reporting, to learn of its removal and of the remaining members.
+        // Accept reports from a drained store, because the responses tell it of its removal and of
+        // the remaining members.
         let is_drained =
             level >= MEMBERSHIP_LEVEL && cluster.decisions().is_removed(reports.store_id);
         if let Some(refusal) = cluster
@@ -175,8 +176,9 @@ impl ToolService {
             .await
     }
 
-    /// Runs a call that older versions do not support on the leader of region 1, using `local` if
-    /// this store is the leader and `remote` otherwise.
+    /// Runs a call on the leader of region 1, using `local` if this store is the leader and
+    /// `remote` otherwise. If the leader is too old to support the call, the error says which store
+    /// to upgrade.
     async fn at_scheduler<Q, A, LF, RF>(
         &self,
         request: Request<Q>,
@@ -252,8 +254,8 @@ impl ToolService {
         time: Duration,
     ) -> Result<(), Status> {
         let store = &self.locator.store;
-        // Pin the region before the transfer, so that the scheduler knows of it before the new
-        // leader reports.
+        // Pin the region, so that balancing does not move the leader back. Do so before the
+        // transfer, so that the scheduler learns of the pin before the new leader reports.
         let peers = store
             .region_state(message.region_id)
             .map(|state| state.region.peers);

@@ -22,7 +22,8 @@ const V2_RAW_MODE: u8 = b'r';
 /// Builds the request header from a call's context. `deadline` is on the store's clock.
 pub(crate) fn header(context: Option<&Context>, deadline: Duration) -> RequestHeader {
     let Some(context) = context else {
-        // No store has region 0, so the response is RegionNotFound.
+        // Without a context the region ID is 0, which no store has, so the response is
+        // RegionNotFound.
         return RequestHeader {
             deadline,
             ..Default::default()
@@ -69,7 +70,7 @@ pub(crate) fn is_api_v2(context: Option<&Context>) -> bool {
 
 /// Returns the key space that a call addresses.
 pub(crate) fn space(context: Option<&Context>, cf: &str) -> Result<RawSpace, Refusal> {
-    // `lock` and `write` would reach transactional data.
+    // Reject the `lock` and `write` column families, which would expose transactional data.
     if !matches!(cf, "" | "default") {
         return Err(Refusal::text(format!(
             "invalid cf name: {cf}; raw requests support only the default column family"
@@ -85,7 +86,8 @@ pub(crate) fn space(context: Option<&Context>, cf: &str) -> Result<RawSpace, Ref
     }
 }
 
-/// Returns whether `key` could be stored. Calls without an error field report other keys as absent.
+/// Returns whether `key` is valid for storage. Calls whose response has no error field report an
+/// invalid key as absent.
 pub(crate) fn can_exist(space: RawSpace, key: &[u8], max_key_bytes: usize) -> bool {
     if key.len() > max_key_bytes {
         return false;
@@ -310,7 +312,7 @@ mod tests {
     }
 
     #[test]
-    fn absence_and_an_empty_value_differ_in_compare_and_swap() {
+    fn compare_and_swap_distinguishes_absent_from_empty_values() {
         let request = |previous_not_exist, delete| kvrpcpb::RawCompareAndSwapRequest {
             key: text("k"),
             previous_not_exist,

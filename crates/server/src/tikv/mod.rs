@@ -300,7 +300,7 @@ impl Tikv for TikvService {
                 call,
             )
             .await;
-        // Go clients check only the error string.
+        // Move a region error into the error string, because Go clients check only that.
         let error = region_error.map_or(error, |region_error| region_error.message);
         Ok(Response::new(UnsafeDestroyRangeResponse {
             region_error: None,

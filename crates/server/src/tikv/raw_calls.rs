@@ -46,7 +46,7 @@ macro_rules! common {
 
         fn error_response(refusal: Refusal) -> $response {
             let (region_error, error) = refusal.into_fields();
-            // Write responses have no other fields.
+            // Write responses have no other fields, so clippy flags the default for them.
             #[allow(clippy::needless_update)]
             $response {
                 region_error,
@@ -88,7 +88,7 @@ fn write(command: DataCommand) -> Result<Option<RequestBody>, Refusal> {
 
 /// Returns the error for a response of the wrong kind, which the store should never produce.
 pub(crate) fn wrong_response(response: &RegionResponse) -> Refusal {
-    // The store ID matters only for writes with an unknown outcome.
+    // Pass 0 as the store ID, which matters only for writes with an unknown outcome.
     refuse(unexpected(response), 0)
 }
 
@@ -176,8 +176,8 @@ impl RawCall for RawScanRequest {
 
     fn into_request_body(self, _: usize) -> Result<Option<RequestBody>, Refusal> {
         let space = convert::space(self.context.as_ref(), &self.cf).map_err(|refusal| {
-            // In API v2, each pair must start with a keyspace prefix. An error pair has none, and
-            // would crash a Rust client.
+            // In API v2, do not report the error in a pair. Such a pair lacks the keyspace prefix,
+            // which would crash a Rust client.
             match convert::is_api_v2(self.context.as_ref()) {
                 true => refusal.without_pairs(),
                 false => refusal,

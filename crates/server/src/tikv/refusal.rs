@@ -17,7 +17,8 @@ pub(crate) enum Refusal {
     Region(Box<errorpb::Error>),
     /// The call is invalid, and retrying it cannot succeed.
     Text(String),
-    /// Like `Text`, but never reported in a pair.
+    /// Like `Text`, but never reported in a `KvPair`. A response without an `error` field carries
+    /// it as a region error instead.
     TextAlone(String),
 }
 
@@ -90,7 +91,7 @@ impl Refusal {
         }
     }
 
-    /// Converts the error to one that is never reported in a pair.
+    /// Converts the error to one that is never reported in a `KvPair`.
     pub(crate) fn without_pairs(self) -> Self {
         match self {
             Refusal::Text(text) => Refusal::TextAlone(text),
@@ -162,7 +163,8 @@ fn refuse_for_capacity(error: Error, message: String, own_store_id: u64) -> Refu
             e.server_is_busy = Some(errorpb::ServerIsBusy {
                 reason: reason.to_owned(),
                 backoff_ms,
-                // Published clients check this field, and treat a server that omits it as slow.
+                // Always set this field, because published clients treat a server that omits it as
+                // slow.
                 estimated_wait_ms: u32::try_from(backoff_ms).unwrap_or(u32::MAX).max(1),
                 ..Default::default()
             });
@@ -198,9 +200,9 @@ fn refuse_for_capacity(error: Error, message: String, own_store_id: u64) -> Refu
                 reason: message,
             });
         }),
-        // Published clients do not know `undetermined_result`, and retry at the leader if another
-        // store is named. StrataKV's client reads the field, so it never mistakes a write that may
-        // have been executed for a rejected one.
+        // Set both fields. Published clients ignore `undetermined_result`, and retry at the leader
+        // that `not_leader` names. StrataKV's client reads `undetermined_result`, so it never
+        // mistakes a write that may have been executed for a rejected one.
         Error::Undetermined { region_id, leader } => region(message.clone(), |e| {
             e.not_leader = leader
                 .filter(|leader| leader.store_id != own_store_id)
@@ -257,7 +259,7 @@ pub(crate) fn refuse_outcome(outcome: CommandOutcome, region_id: u64) -> Option<
         CommandOutcome::ValueTooLarge { bytes, limit_bytes } => Some(Refusal::text(format!(
             "the value would grow to {bytes} bytes, above the limit of {limit_bytes}"
         ))),
-        // Raw requests carry no session.
+        // Not expected, because raw requests carry no session.
         CommandOutcome::SessionExpired | CommandOutcome::SequenceMismatch { .. } => {
             Some(Refusal::text("the session rejected the command"))
         }
@@ -384,7 +386,7 @@ mod tests {
     }
 
     #[test]
-    fn timeout_is_retryable_and_invalid_request_is_not() {
+    fn timeouts_are_retryable_unlike_invalid_requests() {
         for error in [
             Error::DeadlineExceeded,
             Error::Cancelled,
@@ -422,7 +424,7 @@ mod tests {
     }
 
     #[test]
-    fn error_that_may_not_use_a_pair_becomes_a_region_error() {
+    fn error_excluded_from_kv_pairs_becomes_a_region_error() {
         let alone = Refusal::text("not here").without_pairs();
         assert_eq!(alone.clone().into_fields(), (None, "not here".to_owned()));
         let (region_error, pairs) = alone.into_pairs();
@@ -431,7 +433,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unknown_outcome_names_another_leader_but_never_this_store() {
+    fn undetermined_result_never_names_this_store_as_leader() {
         let wire = |leader| {
             let error = Error::Undetermined {
                 region_id: 2,

@@ -36,7 +36,8 @@ pub(crate) fn response(regions: Vec<Region>) -> SplitRegionResponse {
     }
 }
 
-/// Builds an error response. It has no error string, so a message becomes a region error.
+/// Builds an error response. The response has no error string, so every error is reported as a
+/// region error.
 pub(crate) fn error_response(refusal: Refusal) -> SplitRegionResponse {
     let (region_error, _) = refusal.without_pairs().into_pairs();
     SplitRegionResponse {

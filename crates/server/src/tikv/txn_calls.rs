@@ -21,9 +21,9 @@ use crate::rpc::response_memory::Held;
 
 /// A command's response, its outcome in the metrics, and the memory that it holds until it is sent.
 ///
-/// The response is `None` if the command may have committed its transaction. TiKV's clients report
-/// an unknown outcome to the application only after a transport error. After a region error, they
-/// may report a failure and roll back.
+/// The response is `None` if the command may have committed its transaction, and the client then
+/// sees a transport error. TiKV's clients report an unknown outcome to the application only after
+/// such an error; after a region error, they may report a failure and roll back.
 pub(super) type Executed = (Option<Output>, Outcome, Option<Held>);
 
 /// Returns whether the command is a read, which may have a large response and is safe to repeat.

@@ -169,7 +169,7 @@ impl Host for NodeHost {
                 .ok()?
                 .into_inner()
                 .stores;
-            // A store without a version has not reported yet.
+            // Skip stores without a version, which have not reported yet.
             let outdated = stores
                 .iter()
                 .find(|store| !store.version.is_empty() && level_of(store) < TRANSACTION_LEVEL);
@@ -181,8 +181,8 @@ impl Host for NodeHost {
         self.cluster.decisions().known().v1()
     }
 
-    /// Estimates the size from all stores, because this one may have just joined. Its own data is a
-    /// lower bound.
+    /// Estimates the size of the cluster's raw API v1 data. Uses the sizes of all stores, because
+    /// this store may have just joined; its own size is only a lower bound.
     fn raw_v1_bytes(&self) -> u64 {
         let stores = self.cluster.addresses().len() as u64;
         let listed = self

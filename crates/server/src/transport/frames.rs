@@ -11,17 +11,18 @@
 //!
 //! A ping is an empty frame, unless the receiver's handshake reply included a wall clock. In that
 //! case it is a zero byte followed by the sender's wall clock, as milliseconds since 1970 in 8
-//! little-endian bytes. The zero byte would encode an empty message, which never starts a frame of
-//! messages.
+//! little-endian bytes. The zero byte distinguishes it from a frame of messages, which never starts
+//! with an empty message.
 //!
 //! Messages are length-delimited Protobuf `RaftMessage`s. Frame lengths are 4 bytes, little-endian.
 //! A length above the reader's limit ends the stream.
 //!
 //! This stream does not use HTTP/2, unlike everything else on the port. A frame of Raft messages is
-//! a few hundred bytes, each write needs several, and HTTP/2 would pass each through three tasks
-//! and two buffers on either side. Its features are not needed: a connection has one stream, the
-//! reader never applies backpressure, and pings detect a dead peer. The port recognises the stream
-//! by its first byte, which starts no HTTP method or TLS record ([`PREFACE`]).
+//! a few hundred bytes, each client write needs several frames, and HTTP/2 would pass each frame
+//! through three tasks and two buffers on either side. Its features are not needed: a connection
+//! has one stream, the reader never applies backpressure, and pings detect a dead peer. The port
+//! recognises the stream by its first byte, with which no HTTP method or TLS record begins
+//! ([`PREFACE`]).
 
 use std::io;
 use std::time::Duration;
@@ -124,9 +125,9 @@ impl Ping {
     }
 }
 
-/// Returns a frame's messages from store `from` to store `to`, and the number of other messages.
-/// Those are dropped as they are decoded, because an empty message takes one byte in a frame but
-/// much more in memory.
+/// Decodes a frame. Returns its messages from store `from` to store `to`, and the number of other
+/// messages. The others are dropped as they are decoded, because an empty message takes one byte in
+/// a frame but much more in memory.
 pub(crate) fn messages_between(
     mut frame: Bytes,
     from: u64,

@@ -102,7 +102,7 @@ pub(super) async fn accept_reply(
     if let Some(refusal) = cluster.refusal(store_id, reply.level) {
         return Err(Lost::Unwanted(refusal));
     }
-    // All of these sync to disk.
+    // Use a blocking thread, because these steps sync to disk.
     tokio::task::spawn_blocking(move || {
         let remote = reply.decisions.unwrap_or_default();
         meet(
@@ -121,8 +121,9 @@ pub(super) async fn accept_reply(
     })
 }
 
-/// Applies the decisions in a refusal if they remove this particular data directory. Clusters
-/// bootstrapped with the same flags have the same ID, so the store ID alone proves nothing.
+/// Applies the decisions that came with a refused handshake, but only if they list this store's
+/// incarnation. The store ID alone proves nothing, because clusters that were bootstrapped with the
+/// same flags have the same cluster ID.
 pub(super) async fn accept_removal(cluster: Arc<Cluster>, remote: ClusterDecisions) {
     let record = (remote.stores.as_ref()).and_then(|list| find_record(list, cluster.store_id));
     if record.is_some_and(|(_, record)| record.incarnation == cluster.incarnation) {
@@ -150,8 +151,8 @@ fn meet(
         };
         checked.map_err(|error| Lost::Rejected(error.to_string()))
     };
-    // A store that has just joined proves that with its store list. Any other store must have its
-    // known incarnation before its decisions are trusted.
+    // Check a known store's incarnation before trusting its decisions. A store that has just joined
+    // is checked only after the merge, because its store list is what proves its membership.
     let known = cluster.decisions().known();
     let is_joining = known
         .stores
@@ -231,8 +232,9 @@ impl HandshakeAcceptor {
         })
     }
 
-    /// Returns the decisions if they have removed the sender. No store connects to a removed store,
-    /// so one that was down during its removal can learn of it only from a refusal.
+    /// Returns the cluster's decisions if the sender is a removed store, so that the refusal can
+    /// carry them. No store connects to a removed store, so one that was down during its removal
+    /// has no other way to learn of it.
     pub(super) fn removal_of(&self, hello: &StoreHello) -> Option<ClusterDecisions> {
         let known = self.cluster.decisions().known();
         (hello.cluster_id == self.cluster.cluster_id && known.left_out.contains(&hello.store_id))
@@ -259,7 +261,8 @@ impl HandshakeAcceptor {
     }
 }
 
-/// The refusals that were already logged. Refused stores retry every second.
+/// The last logged refusal for each store. Refused stores retry every second, so repeats are not
+/// logged.
 #[derive(Default)]
 pub(crate) struct Refusals(Mutex<BTreeMap<u64, String>>);
 
@@ -285,8 +288,8 @@ impl Refusals {
     }
 }
 
-/// Refuses a handshake from another cluster, for another store, or from a store whose replicas
-/// might vote while a lease on this store is still valid.
+/// Refuses a handshake that is from another cluster or for another store, or whose sender has a
+/// different election timeout, which would make leader leases unsafe.
 fn check_hello(cluster: &Cluster, hello: &StoreHello) -> Result<(), String> {
     if hello.cluster_id != cluster.cluster_id {
         return Err(format!(
@@ -388,8 +391,8 @@ mod tests {
         assert!(refused(&|h| h.store_id = 3).contains("store forget"));
     }
 
-    /// A leader's lease relies on how long the other stores refuse to vote, which depends on their
-    /// own settings.
+    /// Election timeouts must match, because a leader's lease relies on how long the other stores
+    /// refuse to vote.
     #[test]
     fn bad_input_store_with_another_election_timeout() {
         let addresses = BTreeMap::from([(1, "a:1".to_owned()), (2, "b:1".to_owned())]);

@@ -85,7 +85,7 @@ mod tests {
     use std::sync::Arc;
 
     #[test]
-    fn first_incarnation_is_recorded_and_a_different_one_is_refused() {
+    fn only_the_first_incarnation_of_a_store_is_accepted() {
         let written = Arc::new(Mutex::new(Vec::new()));
         let log = written.clone();
         let persist: Persist = Box::new(move |record| {

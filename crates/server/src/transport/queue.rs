@@ -62,7 +62,7 @@ struct State {
     messages: VecDeque<(RaftMessage, usize)>,
     bytes: usize,
     ping: Option<Ping>,
-    /// Generation number of the stream. The writer of an earlier stream is not put back.
+    /// Generation number of the current stream. A writer with an older number is discarded.
     stream: u64,
     role: Role,
 }

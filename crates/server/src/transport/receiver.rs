@@ -34,7 +34,7 @@ use crate::security::Access;
 /// The allowed range of `transport.keepalive`.
 const KEEPALIVE_MIN: Duration = Duration::from_millis(100);
 const KEEPALIVE_MAX: Duration = Duration::from_secs(600);
-/// Number of missed pings after which a sender counts as dead. It sends one every
+/// Number of missed pings after which a sender counts as dead. The sender pings every
 /// `transport.keepalive`.
 const SILENT_PINGS_MAX: u32 = 5;
 
@@ -178,7 +178,7 @@ impl ExchangeServer {
                 send_pong(&stream.socket)?;
                 continue;
             }
-            // With TLS, reads may never yield while data is available.
+            // Let other tasks run, because a TLS read may never yield while data is available.
             tokio::task::coop::consume_budget().await;
             let (fitting, refused) = messages_between(frame, stream.store_id, to_store_id)?;
             self.metrics.transport_refused.inc_by(refused);
@@ -189,11 +189,11 @@ impl ExchangeServer {
     }
 }
 
-/// Sends a pong. If the socket is full, the sender has unread pongs and does not need another.
+/// Sends a pong. Skips it if the socket is full, because the sender then still has unread pongs.
 fn send_pong(socket: &WriteHalf) -> Result<(), FrameError> {
     match socket.try_write(&EMPTY_FRAME) {
         Ok(written) if written == EMPTY_FRAME.len() => Ok(()),
-        // After a partial pong, the sender could not parse what follows.
+        // Close the stream after a partial pong, because the sender could not parse what follows.
         Ok(_) => Err(FrameError::Closed),
         Err(error) if error.kind() == io::ErrorKind::WouldBlock => Ok(()),
         Err(error) => Err(error.into()),

@@ -24,7 +24,7 @@ const COLOURS: [[u8; 3]; 6] = [
 const SHADES: usize = 8;
 const PALETTE: usize = (COLOURS.len() - 1) * SHADES + 1;
 
-/// Share of the traffic, in percent, at which a range is named in the caption.
+/// The caption names the busiest range if it has at least this percentage of the traffic.
 const BUSY_PERCENT: f32 = 10.0;
 
 /// Renders the heat maps of client reads and writes.

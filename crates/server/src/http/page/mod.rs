@@ -96,7 +96,8 @@ fn ms(micros: u64) -> String {
 
 /// Renders a time as a short label, with the full date as its tooltip.
 fn when(at_ms: u64) -> Markup {
-    // Another node may send any value, and `httpdate` supports only years up to 9999.
+    // Clamp the time, because it may come from another node and `httpdate` supports only years up
+    // to 9999.
     const LAST_MS: u64 = 253_402_300_799_000;
     let at: SystemTime = UNIX_EPOCH + Duration::from_millis(at_ms.min(LAST_MS));
     // Such as `Wed, 23 Dec 2026 20:57:42 GMT`.

@@ -8,7 +8,8 @@ use strata_proto::stratapb::SchedulingSummary;
 use super::lasting;
 use crate::overview::State;
 
-/// Returns the newest scheduling summary. A former leader's summary may still be present.
+/// Returns the most recently received scheduling summary. There may be several, because the summary
+/// of the scheduler's former leader may still be present.
 pub(super) fn newest(state: &State, now: Duration) -> Option<&SchedulingSummary> {
     let summaries = state
         .nodes

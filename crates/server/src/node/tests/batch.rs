@@ -191,7 +191,7 @@ async fn batch_responds_to_each_command_with_the_matching_type() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn batch_runs_a_transaction_and_metrics_count_it() {
+async fn transaction_on_a_batch_stream_is_counted_in_metrics() {
     let served = TestNode::start().await;
     let channel = served.channel().await;
     let context = context(&mut PdClient::new(channel.clone()), b"k").await;
@@ -201,7 +201,7 @@ async fn batch_runs_a_transaction_and_metrics_count_it() {
         batch.responses(1).await.remove(&1).flatten().unwrap()
     };
     let (loser, start) = (timestamp(&served).await, timestamp(&served).await);
-    // The first write waits for the decision about API v1, and is retried if that is slow.
+    // The first write waits until the API v1 mode is decided, so retry it if that takes too long.
     let prewritten = until(async || {
         match execute(RequestCmd::Prewrite(transactions::prewrite(
             &context, start,
@@ -303,7 +303,7 @@ async fn bad_input_batch_with_ambiguous_ids_ends_the_stream() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn bad_input_batch_beyond_its_budget_ends_the_stream() {
+async fn bad_input_batch_with_too_many_commands_ends_the_stream() {
     let served = TestNode::start().await;
     let mut batch = Batch::open(served.channel().await).await;
     let empty = || RequestCmd::Empty(BatchCommandsEmptyRequest::default());
@@ -369,7 +369,7 @@ async fn bad_input_batch_stream_survives_invalid_commands() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn batch_is_compressed_in_both_directions_and_limited_after_decompression() {
+async fn compressed_batch_stream_works_and_enforces_the_command_limit() {
     let served = TestNode::start().await;
     let channel = served.channel().await;
     let context = context(&mut PdClient::new(channel.clone()), b"k").await;
@@ -393,7 +393,8 @@ async fn batch_is_compressed_in_both_directions_and_limited_after_decompression(
     served.stop().await;
 }
 
-/// Raft runs on the same thread, so it would have to wait for all tasks that one poll spawns.
+/// Raft shares the thread with the batch stream, so it would stall if a single poll spawned a task
+/// for every command.
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn large_batch_yields_to_other_tasks() {
     const COMMANDS: usize = 10_000;
@@ -461,8 +462,8 @@ async fn batch_accepts_messages_above_the_unary_size_limit() {
     served.stop().await;
 }
 
-/// The Go client resends its puts after a stream breaks, so the parked originals must not be
-/// executed.
+/// The Go client resends its puts after a stream breaks, so the original puts, which are still
+/// waiting for a leader, must not be executed.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn batch_cancels_parked_commands_when_its_stream_ends() {
     // The other two stores refuse connections, so requests stay parked without a leader.
@@ -475,7 +476,7 @@ async fn batch_cancels_parked_commands_when_its_stream_ends() {
         socket
     });
     let dir = new_dir(&[1, 2, 3], 1, 7);
-    // Within the time that the test waits, only a cancellation can drop a request.
+    // Park requests for as long as the test may wait, so that only a cancellation can drop one.
     let mut config = stable_connections();
     config.server.park_time = TIMEOUT;
     let served = TestNode::start_configured(1, listener, addresses, dir, config).await;

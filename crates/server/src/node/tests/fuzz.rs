@@ -277,7 +277,7 @@ impl TestNode {
         sent.extend(mutator.noise(60));
         if mutator.one_in(4) {
             sent = mutator.bytes(&sent);
-            // With any other first byte, the node would treat the connection as HTTP.
+            // Keep the preface's first byte, or the node would treat the connection as HTTP.
             sent.insert(0, PREFACE[0]);
         } else {
             let end = mutator.number() as usize % sent.len();
@@ -310,8 +310,8 @@ async fn fuzz_every_call_and_page_of_a_node() {
     let channel = served.channel().await;
     let context = context(&mut PdClient::new(channel.clone()), b"k").await;
     let services = services(&context, served.cluster_id);
-    // Otherwise a corrupted request could make API v1 raw, and transactional calls would be
-    // rejected before reaching their handlers.
+    // Make API v1 transactional first. Otherwise a corrupted request could make it raw, and
+    // transactional calls would be rejected before reaching their handlers.
     let refusal = transactions::set_api_v1(&served, Version1Use::Transactional).await;
     assert_eq!(refusal, None);
     let of_transactions = fuzz_txn::services(&context, served.cluster_id, timestamp(&served).await);

@@ -64,11 +64,11 @@ async fn store_does_not_serve_before_it_is_admitted() {
     let mut client = HealthClient::new(served.channel().await);
     let response = client.check(of("")).await.unwrap().into_inner();
     assert_eq!(response.status(), ServingStatus::NotServing);
-    // The node knows no leader, so it responds before the deadline without naming one.
+    // The node knows no leader, but must still respond to `GetMembers` before the deadline.
     let mut pd = PdClient::new(served.channel().await);
     let mut request = tonic::Request::new(GetMembersRequest::default());
-    // The response arrives only 100 ms before the caller's deadline. The tests in `deadline` cover
-    // that margin.
+    // The response arrives only 100 ms before the caller's deadline, so set a deadline only in soak
+    // runs, where timing is reliable. The tests in `deadline` cover that margin.
     if is_soak() {
         request.set_timeout(Duration::from_secs(2));
     }
@@ -105,7 +105,7 @@ async fn store_transfers_all_its_leaders() {
     let node = &nodes[leads_one(&nodes).await];
     let logger = Logger::root(slog::Discard, slog::o!());
     let end = tokio::time::Instant::now() + Duration::from_secs(60);
-    // On a stalled machine, the node may win another election in the meantime.
+    // Repeat, because on a stalled machine the node may win another election in the meantime.
     while led(node) > 0 {
         transfer_leaders(&node.cluster, &node.store, &[].into(), end, &logger).await;
         assert!(tokio::time::Instant::now() < end, "it still leads");

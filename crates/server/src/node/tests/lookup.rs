@@ -74,7 +74,7 @@ async fn every_node_serves_batched_region_lookups() {
     let mut pd = PdClient::new(nodes[0].channel().await);
     let context = context(&mut pd, KEY).await;
     for node in &nodes {
-        // The scheduler's leader may change meanwhile, which ends a stream.
+        // Retry, because a change of the scheduler's leader ends the stream.
         let deadline = Instant::now() + Duration::from_secs(60);
         let responses = loop {
             match query(node, vec![keys(40), keys(1)]).await {

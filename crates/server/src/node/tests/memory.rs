@@ -84,8 +84,8 @@ async fn wait_for_count(served: &TestNode, counter: &str, least: u64) {
 
 /// Starts `STALLED` messages that stall after their length prefix until the result is dropped.
 async fn announce_requests(channel: &Channel) -> Stalled {
-    // Each announces 16 MiB and holds its reservation until that expires. Together they block the
-    // budget for a minute.
+    // Each message announces 16 MiB, which the node reserves until the reservation times out. In
+    // sequence, they exhaust the request budget for a minute.
     let announce = async || {
         let (response, sender) = send_bytes(channel.clone(), "BatchCommands", &[&[0, 1, 0, 0, 0]]);
         (response.await, sender)
@@ -109,7 +109,7 @@ async fn code_of(response: http::Response<tonic::body::Body>) -> Code {
         .code()
 }
 
-/// Without flow control, the region's queue would refuse most of these as busy.
+/// Without flow control, the region's queue would reject most of these writes as busy.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn writes_beyond_the_request_budget_wait_and_succeed() {
     let (served, context) = small_node().await;
@@ -164,8 +164,8 @@ async fn bad_input_stalled_message_blocks_only_large_requests() {
     let small = client.raw_put(put(&context, 0, &"v".into())).await;
     assert_eq!(small.unwrap().into_inner(), RawPutResponse::default());
     timestamp(&served).await;
-    // One more call than may wait: it is rejected first, and the others complete once memory is
-    // available.
+    // Send one call more than may wait for memory. That call is rejected immediately, and the
+    // others complete once memory is available.
     let value = Bytes::from(vec![b'v'; MIB / 4]);
     let calls =
         (1..=129).map(async |number| client.clone().raw_put(put(&context, number, &value)).await);
@@ -197,7 +197,8 @@ async fn check_delayed_put_is_not_executed(waits: u64, wait: Duration) {
         for _ in 0..waits {
             counted += 1;
             wait_for_count(&served, MEMORY_WAITS, counted).await;
-            // These queue after the put that is waiting now, and therefore before the next put.
+            // Queue more stalled messages behind the waiting put, so that the next put has to wait
+            // too.
             let next = announce_requests(&channel).await;
             counted += STALLED;
             wait_for_count(&served, MEMORY_WAITS, counted).await;
@@ -225,12 +226,12 @@ async fn check_delayed_put_is_not_executed(waits: u64, wait: Duration) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn put_delayed_by_one_long_wait_is_not_executed() {
+async fn put_delayed_by_one_long_memory_wait_is_not_executed() {
     check_delayed_put_is_not_executed(1, MEMORY_WAIT_MAX).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn put_delayed_by_several_short_waits_is_not_executed() {
+async fn put_delayed_by_several_short_memory_waits_is_not_executed() {
     check_delayed_put_is_not_executed(3, BACKLOG_AGE_MAX / 3 + Duration::from_millis(1)).await;
 }
 

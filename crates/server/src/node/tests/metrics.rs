@@ -62,7 +62,7 @@ async fn write_stage_metrics_add_up_to_the_total_latency() {
         let response = tikv.raw_put(put).await.unwrap().into_inner();
         assert_eq!(response, RawPutResponse::default());
     }
-    // The last put is counted only after its response has been sent.
+    // Poll, because the last put is counted only after its response has been sent.
     let deadline = Instant::now() + Duration::from_secs(60);
     let (page, total) = loop {
         let page = served.get_page("/metrics").await;
@@ -78,7 +78,7 @@ async fn write_stage_metrics_add_up_to_the_total_latency() {
         let (counted, total) = stage_of(&page, "total");
         let all = counted == PUTS && stages.iter().all(|(count, _)| *count == PUTS);
         let sum: f64 = stages.iter().map(|(_, seconds)| seconds).sum();
-        // All values are whole microseconds.
+        // All values are whole microseconds, so the sum must match except for rounding errors.
         if all && (sum - total).abs() < 1e-9 {
             break (page, total);
         }

@@ -71,8 +71,9 @@ async fn timestamp_requests_are_forwarded_if_the_client_allows_it() {
     let nodes = TestNode::start_three().await;
     let deadline = Instant::now() + Duration::from_secs(60);
     let mut refused = 0;
-    // The leader may change at any time. Each node must eventually respond, and any refusal must
-    // give the reason.
+    // The scheduler's leader may change at any time. With the forwarding header, every node must
+    // eventually return a timestamp. Without it, a node that refuses must say that it is not the
+    // leader.
     for node in &nodes {
         // The address in the header is ignored, and is never contacted.
         while !matches!(

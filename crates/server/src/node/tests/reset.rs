@@ -70,7 +70,7 @@ async fn burst_of_cancelled_calls_does_not_close_the_connection() {
 
 /// A client that stops partway through the HTTP/2 preface does not hold a connection slot for long.
 #[tokio::test]
-async fn bad_input_connection_that_never_ends_its_preface_is_closed() {
+async fn bad_input_connection_with_an_incomplete_preface_is_closed() {
     let served = TestNode::start_with(Config::default()).await;
     let mut sockets = Vec::new();
     for partial in [&b"P"[..], b"PRI * HTTP/2.0\r\n\r\nSM"] {

@@ -8,8 +8,8 @@ use super::*;
 
 const HOUR: u64 = 3_600_000 << 18;
 
-/// Starts a node with a GC life time of one minute. It reports GC progress five times a second, and
-/// collects newer versions only on request.
+/// Starts a node with a GC life time of one minute. The node reports GC progress five times a
+/// second, and collects versions younger than a minute only if a client requests that.
 async fn start() -> (TestNode, PdClient<Channel>) {
     let mut config = long_timeouts();
     config.gc.life_time = Duration::from_secs(60);
@@ -61,7 +61,7 @@ async fn collected_to(pd: &mut PdClient<Channel>, point: u64) -> GcState {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn highest_requested_safe_point_is_returned_and_reached() {
+async fn gc_advances_to_the_highest_requested_safe_point() {
     let (served, mut pd) = start().await;
     let (earlier, later) = (timestamp(&served).await, timestamp(&served).await);
     assert_eq!(request(&mut pd, later).await.new_safe_point, later);
@@ -87,7 +87,7 @@ async fn highest_requested_safe_point_is_returned_and_reached() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn advancing_stops_at_a_service_safe_point_and_names_it() {
+async fn service_safe_point_blocks_advancing_and_is_reported() {
     let (served, mut pd) = start().await;
     let (held, target) = (timestamp(&served).await, timestamp(&served).await);
     let service = UpdateServiceGcSafePointRequest {
@@ -138,7 +138,7 @@ async fn bad_input_future_safe_point_and_nameless_service_are_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn service_holds_the_safe_point_until_it_is_removed() {
+async fn service_safe_point_holds_back_gc_until_removed() {
     let (served, mut pd) = start().await;
     let (held, wanted) = (timestamp(&served).await, timestamp(&served).await);
     assert!(hold(&mut pd, "backup", held, 3600).await.min_safe_point <= held);

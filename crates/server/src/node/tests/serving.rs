@@ -223,7 +223,7 @@ async fn one_node_serves_the_scheduler_calls() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn one_node_serves_pages_after_a_garbage_connection() {
+async fn node_serves_http_after_a_client_sends_garbage() {
     let served = TestNode::start().await;
     // Send bytes that are not HTTP at all.
     let mut garbage = TcpStream::connect(&served.address).await.unwrap();
@@ -272,7 +272,7 @@ async fn three_nodes_admit_each_other_and_refuse_a_wiped_node() {
         .zip(ports.iter().map(|(_, address)| address.clone()))
         .collect();
     let mut listeners: Vec<_> = ports.into_iter().map(|(listener, _)| listener).collect();
-    // Stays open while store 3 restarts, so that no other process takes its port.
+    // Keep this listener open while store 3 restarts, so that no other process takes its port.
     let reserved = listeners.pop().unwrap().into_std().unwrap();
     let third = TcpListener::from_std(reserved.try_clone().unwrap()).unwrap();
     let mut nodes = Vec::new();
@@ -320,7 +320,7 @@ async fn three_nodes_admit_each_other_and_refuse_a_wiped_node() {
     let wiped_waits = "waiting for stores [1, 2]";
     wait_for_page(&nodes[2], "/healthz", wiped_waits).await;
     let mut pd = PdClient::new(nodes[0].channel().await);
-    // The scheduler may name store 3 until the new leader has reported.
+    // The scheduler may return store 3 as the leader until the new leader has reported.
     let deadline = Instant::now() + Duration::from_secs(60);
     while context(&mut pd, b"k").await.peer.unwrap().store_id == 3 {
         assert!(Instant::now() < deadline, "store 3 is still the leader");

@@ -210,7 +210,8 @@ async fn fuzz_snapshot_streams_to_a_node() {
     if strata_fuzz::is_whole_run() {
         assert!(refused > 100, "{refused} refused");
     }
-    // A stream may release its slot shortly after it ends.
+    // Finally, send a valid snapshot. Retry, because an earlier stream may still hold its slot for
+    // a moment.
     let deadline = Instant::now() + TIMEOUT;
     loop {
         let stream = other.iter().map(|frame| frame.encode_to_vec().into());

@@ -66,7 +66,7 @@ async fn with_other_store() -> (TestNode, TcpListener) {
 }
 
 /// Accepts the node's next stream and responds to its handshake without a wall clock, like a store
-/// of the first release.
+/// of version 0.1.0.
 async fn accept(listener: &TcpListener, refusal: &str) -> End {
     accept_with_clock(listener, refusal, 0).await
 }
@@ -188,7 +188,7 @@ async fn stores_exchange_their_wall_clocks() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn refused_store_retries_the_handshake() {
+async fn store_retries_a_refused_handshake() {
     let (served, listener) = with_other_store().await;
     for _ in 0..3 {
         let mut end = accept(&listener, "not this one").await;
@@ -227,7 +227,7 @@ async fn bad_input_stray_messages_and_corrupt_frames_from_a_store() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn node_sends_pongs_during_a_slow_frame_and_closes_a_silent_stream() {
+async fn stream_stays_open_only_while_a_slow_frame_makes_progress() {
     let (served, _listener) = with_other_store().await;
     let mut end = connect(&served, 1_000).await;
     end.send(&1_000_000_u32.to_le_bytes()).await;

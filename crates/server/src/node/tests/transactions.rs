@@ -55,7 +55,7 @@ pub(super) async fn set_api_v1(served: &TestNode, api_v1: Version1Use) -> Option
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn stale_reads_get_data_is_not_ready_and_safe_ts_is_zero() {
+async fn stale_reads_are_rejected_as_not_ready() {
     let served = TestNode::start().await;
     let channel = served.channel().await;
     let context = Context {
@@ -116,7 +116,7 @@ async fn replica_read_at_a_follower_is_redirected_to_the_leader() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn bad_input_api_v1_is_decided_once_and_raw_refuses_transactions() {
+async fn bad_input_raw_api_v1_mode_permanently_refuses_transactions() {
     let served = TestNode::start().await;
     assert!(
         set_api_v1(&served, Version1Use::Undecided)

@@ -14,8 +14,9 @@ pub(super) struct Backlog {
     window: u64,
     /// Bytes read so far.
     position: u64,
-    /// For each message within the last window that needed memory: its end position, and when it
-    /// began to block the stream. Such messages are large, so a window has at most 128 of them.
+    /// The recently read messages that needed a memory reservation, within one HTTP/2 window of
+    /// `position`: where each ended, and when it began to block the stream. Such messages are
+    /// large, so there are at most 128.
     holds: VecDeque<(u64, Instant)>,
 }
 
@@ -42,8 +43,8 @@ impl Backlog {
             self.holds.pop_front();
         }
         if let Some(arrived) = arrived {
-            // A message that fills the window prevents later ones from arriving until it has been
-            // read.
+            // If the message filled the window, later ones could not arrive while it waited, so
+            // their delay starts only now.
             let since = if bytes < self.window { arrived } else { now };
             self.holds.push_back((self.position, since));
         }

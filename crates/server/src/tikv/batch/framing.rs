@@ -1,7 +1,8 @@
 //! Reads and writes the messages of a `BatchCommands` stream.
 //!
-//! tonic would read a message before its memory is reserved, hold it twice while decoding it, and
-//! keep buffers of the size of the largest request and response for as long as the stream lasts.
+//! This does not use tonic, which would read a message before its memory is reserved, hold it twice
+//! while decoding it, and keep buffers of the size of the largest request and response for as long
+//! as the stream lasts.
 //!
 //! Compressed and large messages are decoded and encoded off the network threads.
 

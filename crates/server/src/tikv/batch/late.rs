@@ -1,4 +1,4 @@
-//! Writes that are cancelled unless they are proposed within a fixed time.
+//! Tracks the batched writes that must be cancelled unless they are proposed within a fixed time.
 
 use std::collections::VecDeque;
 use std::future::Future;

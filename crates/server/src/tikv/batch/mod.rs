@@ -2,10 +2,10 @@
 //! everything.
 //!
 //! The commands of a message are started in order. A raw write goes to its region's shard, and any
-//! other command gets its own task. Commands do not wait for each other unless the message exceeds
-//! the request budget, in which case the regions would reject most of its writes as busy. The
-//! stream yields to Raft after every [`SLICE_COMMANDS`] commands. All responses that are ready when
-//! the stream is polled are sent in one message.
+//! other command gets its own task. Commands run concurrently, but those of a message that exceeds
+//! the request budget are started gradually; otherwise the regions would reject most of its writes
+//! as busy. The stream yields to Raft after every [`SLICE_COMMANDS`] commands. All responses that
+//! are ready when the stream is polled are sent in one message.
 //!
 //! When the stream ends, commands that have not been proposed are cancelled, like a unary call
 //! whose client disconnects. The client retries its puts on the next stream, and an old put must
@@ -69,8 +69,8 @@ const MESSAGE_BYTES_MAX: usize = 256 << 20;
 const BYTES_MAX: usize = 512 << 20;
 /// Size at which a response message stops accepting further responses.
 const RESPONSE_BYTES: usize = 1 << 20;
-/// Maximum number of commands started before yielding, because Raft's tasks queue after theirs.
-/// This is the Go client's default batch size.
+/// Maximum number of commands started before the stream yields, so that Raft's tasks do not queue
+/// behind too many command tasks. This is the Go client's default batch size.
 const SLICE_COMMANDS: usize = 128;
 /// A command of at least this size can have thousands of keys, so it runs off the network threads.
 const LARGE_COMMAND_BYTES: usize = 64 << 10;
@@ -81,10 +81,10 @@ const QUEUE_TIMEOUT: Duration = Duration::from_secs(2);
 /// A command that has waited this long for memory is rejected as busy. Otherwise its client might
 /// time out or reconnect, and the old command could overwrite later writes.
 pub(crate) const MEMORY_WAIT_MAX: Duration = Duration::from_secs(10);
-/// A stream is closed if a message may have been queued for this long. Go clients time out after 30
-/// s.
+/// A stream is closed if a message may have been queued for this long, which is safely below the
+/// 30-second timeout of Go clients.
 pub(crate) const BACKLOG_AGE_MAX: Duration = Duration::from_secs(20);
-/// Timeout of a command that specifies none. Go clients wait for 30 s.
+/// Timeout of a command that specifies none. It is below the 30-second timeout of Go clients.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(25);
 /// Longest timeout that a client can request.
 const TIMEOUT_MAX: Duration = Duration::from_secs(60);
@@ -106,8 +106,8 @@ struct CommandStream<M> {
     bytes: usize,
     /// The commands that have not been started, with their IDs, in order.
     unstarted: VecDeque<(u64, Option<Request>)>,
-    /// Completes when the tasks of the last slice have run. Simply yielding would not work, because
-    /// each response wakes this stream.
+    /// Pauses the start of further commands until the tasks of the last `SLICE_COMMANDS` commands
+    /// have run. Simply yielding would not work, because each response wakes this stream.
     pause: Option<JoinHandle<()>>,
     /// The part of `bytes` that belongs to started commands.
     started_bytes: usize,
@@ -404,7 +404,7 @@ impl<M> CommandStream<M> {
         })
     }
 
-    /// Submits a write to the gate. The thread that applies it queues the response.
+    /// Submits a raw write to the store. The thread that applies it queues the response.
     fn write<C: RawCall>(
         &mut self,
         id: u64,
@@ -596,7 +596,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn wait_for_memory_counts_against_the_timeout_and_is_limited() {
+    fn waiting_for_memory_reduces_the_remaining_timeout() {
         let seconds_left = |waited, timeout: u64| {
             let begun = Instant::now();
             let context = kvrpcpb::Context {

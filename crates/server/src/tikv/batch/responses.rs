@@ -108,8 +108,8 @@ impl Responses {
             "{} responses would be lost",
             responses.len()
         );
-        // Lists are reused, up to a limit, because responses are large and regrowing a list would
-        // dominate the cost.
+        // The list is reused, because regrowing it for each message is expensive. Drop an unusually
+        // large one, so that it does not hold memory forever.
         if responses.capacity() > KEPT_MAX {
             *responses = Vec::new();
         }

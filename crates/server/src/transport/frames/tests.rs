@@ -104,7 +104,7 @@ async fn small_frames_do_not_share_the_read_buffer() {
 }
 
 #[test]
-fn messages_between_other_stores_are_dropped() {
+fn messages_with_the_wrong_sender_or_recipient_are_dropped() {
     let fits = message(1, 10).0;
     let between = |from, to| RaftMessage {
         from_peer: Some(peer(from)),

@@ -278,7 +278,7 @@ async fn messages_from_each_thread_stay_in_order() {
 }
 
 #[tokio::test]
-async fn pings_are_sent_first_and_failures_wake_the_sender_task() {
+async fn queue_handles_pings_a_failed_stream_and_a_reconnect() {
     let queue = queue(LIMITS);
     let (socket, mut frames) = connection().await;
     attach(&queue, &socket).await;

@@ -163,7 +163,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn counters_outlive_transfers_in_flight() {
+    fn counters_are_kept_after_transfers_end() {
         let counts = Arc::new(SnapshotCounts::default());
         assert_eq!(counts.of_region(7), RegionSnapshots::default());
         let out = counts.begin(7, true, 2, 100);

@@ -1,12 +1,12 @@
 //! Transfers snapshots between stores, each over its own connection and stream.
 //!
 //! * `send`: the store passes in a Raft message ([`SnapshotLink::send`]). A task waits for one of
-//!   `snapshot.max-concurrent` permits, connects, and drives the stepped
-//!   [`SnapshotSender`](strata_raftstore::SnapshotSender). If a stream breaks, a new one resumes
-//!   the transfer. The outcome is reported to the store once.
-//! * `receive`: after the handshake, a stream drives a stepped
-//!   [`SnapshotReceiver`](strata_raftstore::SnapshotReceiver). The store approves the snapshot
-//!   before any data is accepted, and gets the Raft message once all files are synced.
+//!   `snapshot.max-concurrent` permits, connects, and drives the
+//!   [`SnapshotSender`](strata_raftstore::SnapshotSender) state machine. If a stream breaks, a new
+//!   one resumes the transfer. The outcome is reported to the store once.
+//! * `receive`: after the handshake, a stream drives the
+//!   [`SnapshotReceiver`](strata_raftstore::SnapshotReceiver) state machine. The store approves the
+//!   snapshot before any data is accepted, and gets the Raft message once all files are synced.
 //! * `counts`: per-region counters since startup, and the transfers in flight.
 //!
 //! Files are read, written and synced on the runtime's blocking threads. At most one window of a
@@ -122,8 +122,8 @@ type ReplySender = mpsc::Sender<Result<SnapshotReply, Status>>;
 /// A [`SnapshotLink`] with its file store type erased.
 pub(crate) trait SnapshotStreams: Send + Sync + 'static {
     /// Starts sending a snapshot to a store, and reports the outcome once. Never blocks. A later
-    /// snapshot for the same peer replaces an earlier one, which Raft has abandoned. Only the later
-    /// one is then reported.
+    /// snapshot for the same peer cancels an earlier one, which Raft has abandoned, and only the
+    /// outcome of the later snapshot is reported.
     fn send(self: Arc<Self>, to_store_id: u64, message: RaftMessage);
     /// Receives a stream whose handshake has completed.
     fn receive(
@@ -204,7 +204,7 @@ impl<F: FileStore> SnapshotLink<F> {
         self.started.elapsed()
     }
 
-    /// Converts a time on that clock to an `Instant`.
+    /// Converts a time on the clock of `now` to an `Instant`.
     fn instant(&self, time: Duration) -> tokio::time::Instant {
         tokio::time::Instant::from_std(self.started + time)
     }

@@ -27,8 +27,8 @@ const FRAMES_IN_STREAM: usize = 1;
 /// Maximum number of chunks being read or waiting to be sent. Reading one at a time would leave
 /// most of a disk's throughput unused.
 const READS_AHEAD: usize = 4;
-/// Delay before a failure is reported. Raft retries immediately, and the retry would likely be
-/// refused again.
+/// Delay before a failed transfer is reported to Raft. Raft retries immediately, and without the
+/// delay the retry would likely be refused again.
 const FAILURE_PAUSE: Duration = Duration::from_secs(1);
 /// How often progress is reported to the sending region, which retains the log after the snapshot
 /// as long as reports arrive.
@@ -285,7 +285,7 @@ impl<'a, F: FileStore> Outgoing<'a, F> {
                 }
                 Some(frame) = reading.next(), if ready.is_none() => {
                     ready = Some(frame?);
-                    // The wait was for the local disk, so it does not count as a stall of the
+                    // Time spent reading from the local disk must not count as a stall of the
                     // receiver.
                     sender.reset_stall_timer(link.now());
                 }

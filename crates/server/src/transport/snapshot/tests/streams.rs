@@ -3,7 +3,7 @@
 use super::*;
 
 #[tokio::test]
-async fn a_snapshot_travels_over_its_own_stream() {
+async fn snapshot_is_delivered_without_resending_chunks() {
     let mut pair = pair().await;
     let snapshot = generate(&pair.leader, 7, 50);
     pair.send(&snapshot);
@@ -33,8 +33,8 @@ async fn transfer_resumes_from_synced_data_after_a_broken_connection() {
     let snapshot = generate(&pair.leader, 7, 200);
     pair.send(&snapshot);
     pair.arrives(&snapshot).await;
-    // A retry is refused as busy while the receiver is still closing the broken stream. Such a
-    // connection ends before it reaches its fault.
+    // The second cut may never happen: a retry is refused as busy while the receiver is still
+    // closing the broken stream, and that connection ends before the proxy would cut it.
     let refused = pair.follower.metrics.snapshots_refused.get();
     let cuts = pair.proxy.faults.load(Ordering::Relaxed) as u64;
     assert!(cuts == 2 || (cuts == 1 && refused > 0), "{cuts} cuts");
