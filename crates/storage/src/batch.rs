@@ -1,8 +1,8 @@
 //! A write batch: changes to one engine that take effect atomically.
 //!
-//! The batch is a plain list, so it can be built by the stepped core, compared in tests, written to
-//! any engine, and read before it is written (a command sees the writes of earlier commands in the
-//! same batch). Changes take effect in the order they were added.
+//! The batch is a plain list, so it can be built by code that does no I/O, compared in tests,
+//! written to any engine, and read before it is written (a command sees the writes of earlier
+//! commands in the same batch). Changes take effect in the order they were added.
 
 use bytes::Bytes;
 

@@ -135,7 +135,7 @@ impl Cf {
     }
 
     /// Returns whether the column family is created in RocksDB only when its first key is written.
-    /// Earlier releases cannot open a database that contains it.
+    /// Creation is delayed because earlier releases cannot open a database that contains it.
     pub(crate) fn is_created_on_demand(self) -> bool {
         matches!(self, Self::Default2 | Self::Lock2 | Self::Write2)
     }
@@ -422,8 +422,8 @@ pub trait Engine: ReadView + Clone + Send + Sync + 'static {
     fn make_durable(&self) -> Result<(), EngineError>;
 
     /// Returns whether [`Engine::make_durable`] flushes memtables, as it must in an engine without
-    /// a WAL. Full memtables are also flushed automatically, so a caller that can wait avoids small
-    /// tables by polling [`Engine::get_durable`] instead.
+    /// a WAL. Frequent flushes create small tables, so a caller that is not in a hurry should
+    /// instead wait for an automatic flush by polling [`Engine::get_durable`].
     fn is_durable_by_flush(&self) -> bool {
         false
     }
@@ -492,8 +492,9 @@ pub trait Engine: ReadView + Clone + Send + Sync + 'static {
     }
 
     /// Compacts one group of tables with many tombstones, whose space would otherwise be reclaimed
-    /// only after more writes. The output must be certain to fit in half of the free space. Returns
-    /// whether a compaction ran. This may take long, but does not block writes.
+    /// only after more writes. A group is chosen only if its output is certain to fit in half of
+    /// `free_bytes`. Returns whether a compaction ran. This may take long, but does not block
+    /// writes.
     ///
     /// # Errors
     /// The errors of [`Engine::make_durable`] and [`ReadView::scan`].
@@ -502,8 +503,9 @@ pub trait Engine: ReadView + Clone + Send + Sync + 'static {
         Ok(false)
     }
 
-    /// Samples new tables for deleted and expiring data, one at a time while `proceed` returns
-    /// true. Returns the ranges of all sampled tables with values that have expired at `now_ms`.
+    /// Samples new tables for deleted and expiring data, one table at a time while `proceed`
+    /// returns true. Returns the key range of every sampled table that contains values expired at
+    /// `now_ms`.
     ///
     /// # Errors
     /// The errors of [`Engine::make_durable`] and [`ReadView::scan`].
@@ -516,9 +518,9 @@ pub trait Engine: ReadView + Clone + Send + Sync + 'static {
         Ok(Vec::new())
     }
 
-    /// Compacts the sampled tables in which much data is deleted, or expired according to the
-    /// published clocks, one at a time while `proceed` returns true. Returns the number of
-    /// compactions.
+    /// Compacts the tables in which `find_garbage` found much deleted or expired data, one table at
+    /// a time while `proceed` returns true. Expiry is judged by the published region clocks.
+    /// Returns the number of compactions.
     ///
     /// # Errors
     /// The errors of [`ReadView::scan`].
@@ -550,9 +552,9 @@ pub trait Engine: ReadView + Clone + Send + Sync + 'static {
 /// State of an engine's flushes and compactions. All zero for an engine that has neither.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct EnginePressure {
-    /// Writers wait until tables are flushed or compacted.
+    /// Whether writes are stopped until flushes or compactions catch up.
     pub is_stopped: bool,
-    /// Writers are slowed down until tables are flushed or compacted.
+    /// Whether writes are slowed down until flushes or compactions catch up.
     pub is_delayed: bool,
     /// Number of memtable flushes in progress.
     pub flushes: u64,

@@ -7,7 +7,7 @@
 //! Invariants
 //! * `first` is the first entry's index, or `None` if the cache is empty.
 //! * The entries are contiguous, and a non-empty cache ends with the last entry of the log.
-//! * Above `bytes_max` the oldest entries are evicted, but never one after the persisted index.
+//! * If the cache exceeds `bytes_max`, the oldest entries are evicted, but only persisted ones.
 
 use std::collections::VecDeque;
 
@@ -16,8 +16,8 @@ use strata_raft::entry_bytes;
 
 pub(crate) struct EntryCache {
     entries: VecDeque<Entry>,
-    /// Index of the first entry, if any. It is needed for every append, and reading it from the
-    /// oldest entry would usually miss the CPU cache.
+    /// Index of the first entry, if any. It is stored separately because every append needs it, and
+    /// reading it from the oldest entry would usually miss the CPU cache.
     first: Option<u64>,
     /// Index and term of the last evicted entry, which an append to a follower may refer to.
     evicted: Option<(u64, u64)>,
@@ -181,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn entry_cache_is_bounded_but_keeps_unpersisted_entries() {
+    fn entry_cache_evicts_only_persisted_entries() {
         let one = entry_bytes(&entries(1000..=1000, 5)[0]);
         let mut cache = EntryCache::new(10 * one);
         cache.append(&entries(1001..=1100, 5));

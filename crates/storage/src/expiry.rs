@@ -14,9 +14,11 @@
 //!    according to it.
 //!
 //! Invariants
-//! * An open snapshot sees region clocks at least as high as those in use, because it was taken
-//!   after their publication and clocks never move back. So a dropped value reads as absent in it.
-//! * A value is kept if there is no publication, it belongs to no region, or it cannot be decoded.
+//! * A dropped value reads as absent in every open snapshot: the snapshot was taken after the
+//!   clocks in use were published, and clocks never move back, so the value has expired for the
+//!   snapshot too.
+//! * A value is kept if no clocks were published, if it belongs to no region, or if it cannot be
+//!   decoded.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -45,11 +47,13 @@ pub struct ExpiredRange {
     pub is_due: bool,
 }
 
-/// Maximum number of publications waiting for snapshots to close. Another one replaces the newest.
+/// Maximum number of published clock sets that wait for older snapshots to close. At the limit, a
+/// new set replaces the newest waiting one.
 const WAITING_MAX: usize = 2;
 
-/// Tracks the region clocks in use, and the open snapshots that delay newer ones. Clones are
-/// handles to the same registry.
+/// Decides which published region clocks compaction may use to drop expired values. Newly published
+/// clocks become usable once all engine snapshots taken before them are closed. Clones are handles
+/// to the same registry.
 #[derive(Clone, Default)]
 pub struct ExpiryClocks {
     state: Arc<Mutex<State>>,
@@ -77,7 +81,8 @@ impl State {
     }
 }
 
-/// Held by an engine snapshot to prevent newer publications from being used while it is open.
+/// Held by an engine snapshot. While it exists, compaction does not use region clocks that were
+/// published after the snapshot was taken.
 pub struct SnapshotGuard {
     clocks: ExpiryClocks,
     number: u64,
@@ -96,8 +101,8 @@ impl ExpiryClocks {
         Self::default()
     }
 
-    /// Registers a snapshot. Call this *before* the engine takes the snapshot, so that a
-    /// publication in between is treated as newer.
+    /// Registers a snapshot. Call this *before* the engine takes the snapshot, so that clocks
+    /// published between the two steps also wait for the snapshot to close.
     #[must_use]
     pub fn register_snapshot(&self) -> SnapshotGuard {
         let mut state = self.state.lock();
@@ -138,7 +143,7 @@ impl ExpiryClocks {
         self.state.lock().next
     }
 
-    /// Returns whether a snapshot with a lower number is open.
+    /// Returns whether any open snapshot has a number below `number`.
     pub(crate) fn has_snapshot_below(&self, number: u64) -> bool {
         let state = self.state.lock();
         state.open.first().is_some_and(|oldest| *oldest < number)
@@ -200,13 +205,13 @@ mod tests {
     }
 
     #[test]
-    fn published_clocks_advance_while_snapshots_overlap() {
+    fn overlapping_snapshots_do_not_block_new_clocks_forever() {
         let clocks = ExpiryClocks::new();
         let mut open = clocks.register_snapshot();
         for clock in 1..100 {
             clocks.publish(fixed(clock));
             clocks.publish(fixed(clock));
-            // A snapshot is always open, and each one spans one round of publications.
+            // Open the next snapshot before closing the previous one, so that one is always open.
             let next = clocks.register_snapshot();
             drop(std::mem::replace(&mut open, next));
             assert_eq!(in_use(&clocks), Some(clock));

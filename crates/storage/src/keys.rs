@@ -19,10 +19,10 @@
 //! | kv, CFs `write`, `write2` | `z` + enc(key) + inverted commit timestamp | commit or rollback record |
 //! | kv, CFs `default`, `default2` | `z` + enc(key) + inverted start timestamp | long value |
 //!
-//! Integers in keys are big-endian. Engine keys sort bytewise by their *compared form*, which is
-//! the form that is compared with region boundaries: unchanged for raw v1 keys, and encoded for all
-//! others ([`compared_form`]). A region therefore covers the same key range in every data column
-//! family ([`data_range`]).
+//! Integers in keys are big-endian. A data key is `z` followed by the user key's *compared form*,
+//! the form that is compared with region boundaries: unchanged for raw v1 keys, and
+//! memcomparable-encoded for all others ([`compared_form`]). A region therefore covers the same key
+//! range in every data column family ([`data_range`]).
 //!
 //! Parsing never panics on data from disk or the network; it returns `None` instead.
 
@@ -283,13 +283,13 @@ pub fn mvcc_key(key: &[u8], timestamp: Option<u64>) -> Vec<u8> {
     out
 }
 
-/// Converts a key in compared form to an engine key by prepending `z`.
+/// Converts a key that is encoded like a region boundary to an engine key, by prepending `z`.
 #[must_use]
 pub fn data_key(compared: &[u8]) -> Vec<u8> {
     [&[DATA_PREFIX], compared].concat()
 }
 
-/// Returns the compared form of an engine key, including any MVCC suffix, or `None` if it is not a
+/// Strips the `z` prefix from an engine key, keeping any MVCC suffix. Returns `None` if it is not a
 /// data key.
 #[must_use]
 pub fn parse_data_key(engine_key: &[u8]) -> Option<&[u8]> {
@@ -303,8 +303,7 @@ pub fn data_range(start_key: &[u8], end_key: &[u8]) -> (Vec<u8>, Vec<u8>) {
     (data_key(start_key), data_end_key(end_key))
 }
 
-/// Converts an exclusive end key in compared form to an engine key. An empty key means the end of
-/// all data.
+/// Converts a region's exclusive end key to an engine key. An empty key means the end of all data.
 #[must_use]
 pub fn data_end_key(end_key: &[u8]) -> Vec<u8> {
     if end_key.is_empty() {
@@ -314,19 +313,20 @@ pub fn data_end_key(end_key: &[u8]) -> Vec<u8> {
     }
 }
 
-/// Returns whether a region may start at this key. API v2 clients decode the boundaries within
-/// their key range, which starts with `r` or `x` and a three-byte keyspace ID, so those boundaries
-/// must be valid encodings. The bootstrap boundaries already isolate the DEFAULT keyspace; this
-/// check keeps plain boundaries out of the first 65,536 keyspaces.
+/// Returns whether a region may start at this key.
+///
+/// API v2 clients decode the region boundaries in their key range, which starts with `r` or `x` and
+/// a three-byte keyspace ID. A boundary in that range must therefore be a valid memcomparable
+/// encoding. This is enforced for the first 65,536 keyspaces, whose IDs start with a zero byte.
 #[must_use]
 pub fn may_be_boundary(compared: &[u8]) -> bool {
     let is_api_v2 = matches!(compared, [b'r' | b'x', 0, ..]);
     !is_api_v2 || memcomparable::is_encoding(compared)
 }
 
-/// Returns a boundary in `(before, after]`, in compared form. It is a memcomparable encoding if
-/// possible, and otherwise `after` itself. Returns `None` if that is not a valid boundary, or if
-/// both keys are versions of the same key.
+/// Returns a region boundary in `(before, after]`, where both arguments are data keys without the
+/// `z` prefix. The result is a memcomparable encoding if possible, and otherwise `after` itself.
+/// Returns `None` if no valid boundary is found, or if both keys are versions of the same key.
 ///
 /// # Panics
 /// If the keys are not in ascending order.
@@ -347,8 +347,8 @@ pub fn boundary_between(before: &[u8], after: &[u8]) -> Option<Vec<u8>> {
     may_be_boundary(&boundary).then_some(boundary)
 }
 
-/// Returns whether a key in compared form is in `[start_key, end_key)`. An empty `end_key` means
-/// that the range is unbounded.
+/// Returns whether `compared`, a key encoded like a region boundary, is in `[start_key, end_key)`.
+/// An empty `end_key` means that the range is unbounded.
 #[must_use]
 pub fn range_contains(start_key: &[u8], end_key: &[u8], compared: &[u8]) -> bool {
     start_key <= compared && (end_key.is_empty() || compared < end_key)

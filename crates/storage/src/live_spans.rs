@@ -1,9 +1,10 @@
 //! Locates the live data in a range without reading all of it.
 //!
-//! An engine's size estimates measure file space, so deleted data counts until it is compacted. Here a range
-//! is narrowed to its first and last live key, and the largest span is halved and narrowed again until all
-//! spans are small. The file space between the spans holds no live key. Both ends of a span are existing
-//! keys, so a common prefix costs no steps.
+//! An engine's size estimates measure file space, so deleted data counts until it is compacted. To
+//! exclude such data, this module narrows a range to its first and last live key. It then
+//! repeatedly halves the largest span and narrows both halves, until all spans are small. The gaps
+//! between the spans hold no live keys and are not counted. Because both ends of a span are
+//! existing keys, no halvings are wasted on a prefix that all keys share.
 //!
 //! Limitation: deleted keys that are evenly mixed with live ones count as live, and so do expired values.
 
@@ -17,7 +18,7 @@ const HALVINGS_PER_PART: u64 = 8;
 const DELETED_MAX: u64 = 1_000_000;
 /// Estimates count whole blocks, so a gap of this size between two spans may be just rounding.
 const ROUNDING_BYTES: u64 = 32 << 10;
-/// Number of bytes after the common prefix of two keys that are interpreted as a number.
+/// `halfway` interprets this many bytes after the common prefix of two keys as a number.
 const COMPARED_BYTES: usize = 15;
 
 /// Consecutive live keys.
@@ -31,8 +32,8 @@ pub struct LiveSpan {
     pub bytes: u64,
 }
 
-/// Divides the live keys of `[start, end)` into ascending spans, each with at most about `1 / parts` of
-/// their bytes unless it is a single key. The column families count as one key space.
+/// Divides the live keys of `[start, end)` into ascending spans. Each span holds at most about
+/// `1 / parts` of the live bytes, unless it is a single key. All `families` count as one key space.
 ///
 /// # Errors
 /// The errors of [`Engine::nearest_key`].
@@ -78,7 +79,8 @@ impl<E: Engine> KeySpace<'_, E> {
         self.families.iter().map(bytes).sum()
     }
 
-    /// Returns a span whose size excludes its last entry, so that a single key is never halved.
+    /// Returns the span from `first` to `last`. Its size excludes the last entry, so a single-key
+    /// span has size 0 and is never halved.
     fn span(&self, first: Bytes, last: Bytes) -> Result<LiveSpan, EngineError> {
         let bytes = self.bytes(&first, &last)?;
         Ok(LiveSpan { first, last, bytes })
@@ -86,7 +88,7 @@ impl<E: Engine> KeySpace<'_, E> {
 
     /// Returns the span from `first` to the last key before `end`.
     fn span_from(&self, first: Bytes, end: &[u8]) -> Result<LiveSpan, EngineError> {
-        // `None` if `first` was deleted concurrently.
+        // The search finds nothing if `first` was deleted concurrently.
         let last = self.nearest(&first, end, Direction::Backward)?;
         self.span(first.clone(), last.unwrap_or(first))
     }
@@ -137,7 +139,7 @@ fn halfway(low: &[u8], high: &[u8]) -> Vec<u8> {
     let (from, to) = (number(low), number(high));
     let digits = (from + (to - from).div_ceil(2)).to_be_bytes();
     let middle = [&low[..common], &digits[16 - COMPARED_BYTES..]].concat();
-    // The padded key may be greater than `high`.
+    // Zero padding can make `middle` greater than `high`, so clamp it.
     middle.min(high.to_vec())
 }
 
@@ -146,7 +148,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn halfway_separates_any_two_keys() {
+    fn halfway_key_lies_between_any_two_keys() {
         let keys: [&[u8]; 8] = [
             b"",
             &[0],

@@ -152,7 +152,7 @@ mod tests {
         }
 
         #[test]
-        fn key_decoding_never_panics_and_is_canonical(bytes in strings()) {
+        fn key_decoding_accepts_only_canonical_encodings(bytes in strings()) {
             if let Ok((plain, length)) = decode(&bytes) {
                 prop_assert_eq!(encode(&plain), bytes[..length].to_vec());
             }

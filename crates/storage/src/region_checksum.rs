@@ -7,9 +7,9 @@
 //!
 //! The checksum is a single CRC-64/XZ. For each kind of content, it covers the name and a zero
 //! byte, and then each record as: key length (8 bytes, big-endian), engine key, value length,
-//! stored value. It differs from the result of the raw `Checksum` request, which XORs the CRCs of
-//! all pairs as clients expect. CRCs are linear, so that result does not change if two values of
-//! equal length are swapped.
+//! stored value. The raw `Checksum` request instead XORs the CRCs of all pairs, as clients expect.
+//! That would be too weak here: CRCs are linear, so swapping two values of equal length leaves the
+//! XOR unchanged.
 
 use std::ops::ControlFlow;
 
@@ -50,8 +50,8 @@ pub fn region_checksum(
         let Some((start, end)) = content.range(region) else {
             continue;
         };
-        // Omit empty contents that earlier releases lack, so that checksums agree during an
-        // upgrade.
+        // Skip an empty column family that earlier releases do not have, so that old and new nodes
+        // compute the same checksum during an upgrade.
         let range = (&start[..], Some(&end[..]));
         let first = || first_of(|visit| kv.scan_once(content.cf(), range.0, range.1, visit));
         if content.cf().is_created_on_demand() && first()?.is_none() {

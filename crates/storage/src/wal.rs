@@ -9,8 +9,8 @@
 //! split into first, middle and last fragments. Fewer than seven bytes at the end of a block are
 //! padding, and an all-zero header means that the rest of the block was never written.
 //!
-//! An unexpected type is refused. RocksDB drops everything after a corrupt record (point-in-time
-//! recovery), and those writes are replayed from the Raft log.
+//! A log with an unexpected record type is refused. Other corruption is left to RocksDB, which
+//! drops everything after it (point-in-time recovery); those writes are replayed from the Raft log.
 
 use std::fs::File;
 use std::io::{self, Read};
@@ -124,7 +124,7 @@ fn check_block(block: &[u8]) -> Result<(), (usize, WalFault)> {
         let length = usize::from(u16::from_le_bytes([header[4], header[5]]));
         let kind = header[6];
         if header.iter().all(|byte| *byte == 0) {
-            // RocksDB skips the rest of the block as well.
+            // An all-zero header ends the block. RocksDB skips the rest of it as well.
             return Ok(());
         }
         // Check the type before the checksum, because RocksDB acts on it first.
@@ -232,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn intact_bytes_end_at_the_damaged_record() {
+    fn intact_prefix_ends_at_the_first_corrupt_record() {
         assert_eq!(intact_bytes(&log()), log().len());
         for (flipped, intact) in [(0, 0), (111, 107), (BLOCK_BYTES + 200, BLOCK_BYTES + 107)] {
             let mut damaged = log();

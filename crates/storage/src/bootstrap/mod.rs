@@ -5,7 +5,8 @@
 //!
 //! * [`ClusterSpec::layout`] computes all regions.
 //! * [`write_bootstrap`] writes this store's replicas to both engines.
-//! * [`mark_admitted`] records that all other initial stores know this directory's incarnation.
+//! * [`mark_admitted`] records that all other initial stores know this directory's incarnation, the
+//!   random number that distinguishes it from any other directory with the same store ID.
 //! * [`read_ident`] reads the identity from both engines and compares the two copies.
 //!
 //! Invariants
@@ -34,7 +35,7 @@ pub const BOOTSTRAP_INDEX: u64 = 5;
 pub const BOOTSTRAP_TERM: u64 = 5;
 /// Version of the data directory layout.
 pub const FORMAT_VERSION: u32 = 2;
-/// Minimum number of user regions, which results from the fixed boundaries alone.
+/// Minimum number of user regions: the five `FIXED_BOUNDARIES` always create six regions.
 pub const REGIONS_MIN: u32 = 6;
 /// Maximum number of user regions.
 pub const REGIONS_MAX: u32 = 10_000;
@@ -51,8 +52,8 @@ const _: () = assert!((REPLICAS_MAX as u64) <= PEER_IDS_PER_REGION);
 const _: () =
     assert!(FIRST_PEER_ID + (REGIONS_MAX as u64 + 2) * PEER_IDS_PER_REGION < FIRST_ALLOCATED_ID);
 
-/// Fixed region boundaries: between the APIs and keyspaces that clients scan, and after all user
-/// keys.
+/// Region boundaries that every cluster starts with: the start and end of the default API v2
+/// keyspace for raw (`r`) and transactional (`x`) keys, and one boundary after all user keys.
 const FIXED_BOUNDARIES: [[u8; 4]; 5] = [
     [b'r', 0, 0, 0],
     [b'r', 0, 0, 1],
@@ -146,8 +147,8 @@ impl ClusterSpec {
         hash64(&bytes).max(1)
     }
 
-    /// Returns the identity of a new, not yet admitted data directory for `store_id`. The caller
-    /// chooses `incarnation` at random.
+    /// Returns the identity of a new data directory for `store_id`, with the `admitted` flag unset.
+    /// The caller chooses `incarnation` at random.
     #[must_use]
     pub fn ident(&self, store_id: u64, incarnation: u64) -> StoreIdent {
         StoreIdent {
@@ -239,10 +240,11 @@ fn region(id: u64, start: Vec<u8>, end: Vec<u8>, stores: &[u64]) -> Region {
     }
 }
 
-/// Returns the boundaries between `regions` user regions in ascending order: the fixed ones, plus n
-/// = regions - 6 extra ones that encode the two bytes of `i * 65536 / (n + 1)`. All are distinct:
-/// an extra boundary encodes two bytes and a fixed one four, and the extra boundaries differ from
-/// each other because n < 65536.
+/// Returns the boundaries between `regions` user regions, in ascending order.
+///
+/// Besides the fixed boundaries, there are `n = regions - 6` evenly spaced ones: boundary `i` is
+/// the encoding of the two-byte number `i * 65536 / (n + 1)`. They differ from each other because
+/// `n < 65536`, and from the fixed ones because those encode four bytes.
 fn boundaries(regions: u32) -> Vec<Vec<u8>> {
     let extra = u64::from(regions - REGIONS_MIN);
     let mut boundaries: Vec<_> = FIXED_BOUNDARIES

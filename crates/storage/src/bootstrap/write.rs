@@ -33,7 +33,8 @@ pub fn write_bootstrap<E: Engine>(
     }
     let mut raft = WriteBatch::new();
     let mut kv = WriteBatch::new();
-    // An interrupted bootstrap with different flags may have written other regions.
+    // First clear the Raft engine: an interrupted bootstrap with different flags may have written
+    // other regions.
     let (start, end) = keys::all_region_raft_range();
     raft.delete_range(Cf::RaftLog, start, end);
     for region in regions {
@@ -81,8 +82,8 @@ pub fn read_ident<E: ReadView>(engines: &Engines<E>) -> Result<Option<StoreIdent
     let raft = read_one(&engines.raft, EngineKind::Raft)?;
     match (kv, raft) {
         (None, None) => Ok(None),
-        // After an interrupted bootstrap, the store is not admitted and has no log. If it is
-        // admitted or has a log, the data engine was lost.
+        // Only the Raft engine has an identity. That is normal after an interrupted bootstrap, but
+        // such a store is not admitted and has no log. Otherwise the data engine was lost.
         (None, Some(ident)) if ident.admitted || has_log(&engines.raft)? => {
             Err(Error::Ident(IdentFault::Missing {
                 engine: EngineKind::Kv,

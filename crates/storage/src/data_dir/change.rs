@@ -34,7 +34,7 @@ pub fn change_raft_engine(
     let no_store = || DataDirError::NoStore {
         dir: path.to_owned(),
     };
-    // Check first, because opening would create a missing directory.
+    // Check that the directory exists first, because opening would create it.
     files::read_format(path)?.ok_or_else(no_store)?;
     let dir = DataDir::open(path, options, &ExpectedIdentity::default())?;
     dir.ident().ok_or_else(no_store)?;
@@ -43,7 +43,8 @@ pub fn change_raft_engine(
         return Ok(false);
     }
     let [old, new] = [from, to].map(|kind| files::engine_dir(path, EngineKind::Raft, kind));
-    // Opening only made a best effort to remove the leftovers of an earlier attempt.
+    // Remove the leftovers of an earlier attempt. `DataDir::open` tries this too, but ignores
+    // errors.
     files::remove_engine(&new)?;
     let options = EngineOptions {
         raft_engine: to,

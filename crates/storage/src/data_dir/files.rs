@@ -24,18 +24,19 @@ use crate::rocks::RaftEngineKind;
 const FORMAT_FILE: &str = "FORMAT";
 pub(super) const LOCK_FILE: &str = "LOCK";
 const IDENT_FILE: &str = "IDENT";
-/// The version in `FORMAT` if the Raft engine is RocksDB. Everything else is as in
-/// [`FORMAT_VERSION`], which the identities record for both engine kinds.
+/// The version in `FORMAT` if the Raft engine is RocksDB. The layout is otherwise that of
+/// [`FORMAT_VERSION`], and the stored identity records `FORMAT_VERSION` with either engine.
 const FORMAT_VERSION_RAFT_DB: u32 = FORMAT_VERSION + 1;
-/// The version in `FORMAT` if the layout is as in [`FORMAT_VERSION`], but the log may contain
-/// commands that the first release does not support. That release would reject them when it applies
-/// the log, and then continue.
+/// The version in `FORMAT` once the Raft log may contain commands that the first release does not
+/// support. It keeps that release from opening the directory, because it would reject such commands
+/// during apply and keep running. The layout is that of [`FORMAT_VERSION`].
 const FORMAT_VERSION_LATER_COMMANDS: u32 = FORMAT_VERSION + 2;
 /// The versions in `FORMAT` from cluster level 4 on, for the `rocksdb` and `log` Raft engines. The
 /// data engine may then have column families that earlier versions cannot open.
 const FORMAT_VERSION_TRANSACTIONS: u32 = 7;
 const FORMAT_VERSION_TRANSACTIONS_LOG: u32 = 8;
-/// The first cluster level that supports transactions, and therefore requires these formats.
+/// The first cluster level that supports transactions. From this level on, `FORMAT` has version 7
+/// or 8.
 pub const TRANSACTION_LEVEL: u64 = 4;
 /// The word that precedes the version in `FORMAT`.
 const FORMAT_WORD: &str = "strata";
@@ -126,15 +127,16 @@ fn check_no_engines(path: &Path) -> Result<(), DataDirError> {
 /// writing `FORMAT` but before creating the engines.
 pub(super) fn has_raft_engine(dir: &Path, kind: RaftEngineKind) -> bool {
     match kind {
-        // A directory that cannot be listed is refused when it is opened.
+        // If the directory cannot be listed, assume that the engine exists. Opening it then reports
+        // the error.
         RaftEngineKind::Log => raft_log::has_files(dir).unwrap_or(true),
         RaftEngineKind::RocksDb => dir.join("CURRENT").exists(),
     }
 }
 
-/// Writes `FORMAT` for a Raft engine of kind `raft` at cluster level `level`, which earlier
-/// versions may not support. In a new directory this precedes the engines' files; in an existing
-/// one it is the step that switches the engine.
+/// Writes `FORMAT` with the version for Raft engine `raft` and cluster level `level`. In a new
+/// directory, the file is written before the engines are created. In an existing directory, writing
+/// it with another engine kind is the step that activates that engine.
 pub(super) fn write_format(
     path: &Path,
     raft: RaftEngineKind,
@@ -145,7 +147,8 @@ pub(super) fn write_format(
         (RaftEngineKind::RocksDb, TRANSACTION_LEVEL..) => FORMAT_VERSION_TRANSACTIONS,
         (RaftEngineKind::Log, 0) => FORMAT_VERSION,
         (RaftEngineKind::Log, _) => FORMAT_VERSION_LATER_COMMANDS,
-        // The first release does not support this engine at any level.
+        // The first release cannot open the RocksDB Raft engine at all, so one version covers all
+        // levels before transactions.
         (RaftEngineKind::RocksDb, _) => FORMAT_VERSION_RAFT_DB,
     };
     let text = format!("{FORMAT_WORD} {version}\n");
@@ -193,8 +196,8 @@ pub(super) fn write_ident(path: &Path, ident: &StoreIdent) -> Result<(), DataDir
     write_small(path, IDENT_FILE, &stored)
 }
 
-/// Creates the directory if necessary, makes it private if it is empty, and refuses it if it is not
-/// writable.
+/// Creates the directory if necessary, and restricts it to its owner if it is empty. Returns an
+/// error if it is not writable.
 pub(super) fn prepare(path: &Path) -> Result<(), DataDirError> {
     let existing = path.ancestors().find(|part| part.exists());
     let mut parts = vec![existing.unwrap_or(Path::new(".")).to_owned()];
@@ -235,9 +238,9 @@ fn sync_parent(path: &Path) -> io::Result<()> {
     File::open(parent.unwrap_or(Path::new(".")))?.sync_all()
 }
 
-/// Syncs the entries of a directory whose engines are open and, if `is_new`, its entry in the
-/// parent. The process that created them may have been killed before syncing them, and this process
-/// would wrongly assume that they are durable.
+/// Syncs the entries of the data directory and, if `is_new`, the directory's own entry in its
+/// parent. Call this after opening the engines: an earlier process may have created the entries and
+/// been killed before it synced them.
 pub(super) fn sync_entries(path: &Path, is_new: bool) -> Result<(), DataDirError> {
     let synced = File::open(path).and_then(|dir| dir.sync_all());
     let synced = synced.and_then(|()| if is_new { sync_parent(path) } else { Ok(()) });
@@ -259,8 +262,8 @@ fn check_writable(dir: &Path) -> Result<(), DataDirError> {
 }
 
 /// Returns the reason why a directory with this mode and mount flag must not be written, if any.
-/// The mode also applies to root, although the system would let root write: a directory without any
-/// write permission is meant to stay unchanged.
+/// The mode is enforced even for the root user, whom the operating system would let write: a
+/// directory without any write permission is meant to stay unchanged.
 pub(super) fn forbids_writing(mode: u32, read_only_mount: bool) -> Option<&'static str> {
     if read_only_mount {
         Some("the file system is mounted read-only")
@@ -286,7 +289,8 @@ pub(super) fn lock(path: &Path) -> Result<DataDirLock, DataDirError> {
         .map_err(|error| file_error(&name, "open", &error))?;
     match Flock::lock(file, FlockArg::LockExclusiveNonblock) {
         Ok(mut locked) => {
-            // The process ID is only used in another process's error message.
+            // Record the process ID. Errors are ignored, because the ID only serves another
+            // process's "in use" message.
             let _ = locked.set_len(0);
             let _ = write!(&mut *locked, "{}", std::process::id());
             Ok(DataDirLock { _file: locked })
@@ -363,7 +367,7 @@ fn write_small(dir: &Path, name: &str, bytes: &[u8]) -> Result<(), DataDirError>
         File::open(dir)?.sync_all()
     };
     write().map_err(|error: io::Error| {
-        // Report the destination if a directory is in its place, and otherwise the temporary file.
+        // The error names the destination if that is a directory, and otherwise the temporary file.
         let at = if file.is_dir() { &file } else { &temporary };
         file_error(at, "write", &error)
     })

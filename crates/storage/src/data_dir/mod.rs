@@ -5,9 +5,8 @@
 //! DATA/LOCK     locked by the process that has the directory open; contains its process ID
 //! DATA/IDENT    copy of the store's identity, read before anything is opened
 //! DATA/kv       data engine
-//! DATA/raft     Raft engine `log`: format 2; 4 once it may contain commands that the first
-//!               release does not support; 8 from cluster level 4 on
-//! DATA/raftdb   Raft engine `rocksdb`: format 3; 7 from cluster level 4 on
+//! DATA/raft     Raft engine of kind `log` (format versions 2, 4 and 8; see `files`)
+//! DATA/raftdb   Raft engine of kind `rocksdb` (format versions 3 and 7)
 //! ```
 //! Other files in the directory are ignored.
 //!
@@ -51,8 +50,8 @@ pub use files::TRANSACTION_LEVEL;
 pub use reader::DataDirReader;
 pub use salvage::SalvagedDir;
 
-/// The store's identity according to the command line, which an initialised directory must match.
-/// Fields that are `None` are not checked.
+/// The identity that the command line specifies for this store. An initialised directory must match
+/// it. Fields that are `None` are not checked.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ExpectedIdentity {
     /// The store's ID.
@@ -64,8 +63,8 @@ pub struct ExpectedIdentity {
 }
 
 impl ExpectedIdentity {
-    /// Checks that `ident`, the identity of the directory `path`, matches this one and has a
-    /// supported format.
+    /// Checks that `ident`, the identity found in the directory `path`, has the expected values and
+    /// a supported format.
     ///
     /// # Errors
     /// `NewerFormat`, `OlderFormat`, `ForeignStore`, `ForeignCluster`, `ForeignStores`.
@@ -119,7 +118,8 @@ impl DataDir {
     /// a new directory; an existing one keeps its engine.
     ///
     /// # Errors
-    /// A [`DataDirError`], whose variants document whether the directory was modified.
+    /// A [`DataDirError`]. The directory is unchanged unless the variant's documentation says
+    /// otherwise.
     pub fn open(
         path: &Path,
         options: &EngineOptions,
@@ -226,8 +226,8 @@ impl DataDir {
         Ok(())
     }
 
-    /// Updates `FORMAT` so that versions which could misread the directory at this cluster level
-    /// refuse to open it.
+    /// Updates `FORMAT` for the cluster level `level`. Older binaries, which could misread data
+    /// written at that level, then refuse to open the directory.
     ///
     /// # Errors
     /// If the file cannot be written.

@@ -37,13 +37,13 @@ pub struct SalvagedDir {
     pub ident: StoreIdent,
     /// A copy of the data engine.
     pub kv: RocksEngine,
-    /// The Raft engine, or an earlier state of it.
+    /// The Raft engine. If it is damaged, this is the earlier state that could be recovered.
     pub raft: Box<dyn ReadView + Send + Sync>,
     /// A copy of the snapshots whose installation was interrupted.
     pub snapshots: SnapshotManager<DiskFiles>,
     /// The damage that was found, one line each.
     pub damage: Vec<String>,
-    /// Whether writes that were not flushed may be lost.
+    /// Whether a WAL, a manifest or the Raft log is damaged, so that unflushed writes may be lost.
     pub lacks_logs: bool,
     _lock: Option<Arc<DataDirLock>>,
 }
@@ -58,7 +58,8 @@ struct Opening<'a> {
 }
 
 impl SalvagedDir {
-    /// Opens `path`, with copies in the new directory `scratch`.
+    /// Opens the data directory `path` for salvage. Files that must be modified are copied to the
+    /// new directory `scratch`.
     ///
     /// # Errors
     /// `Engine` and `EnginesLost` if the directory is too damaged. Any other error is not caused by damage: for
@@ -114,8 +115,8 @@ impl SalvagedDir {
     }
 }
 
-/// Returns the Raft engine kind recorded in `FORMAT`, unless that file is unreadable or only the
-/// other kind exists.
+/// Returns the kind of the directory's Raft engine: the kind recorded in `FORMAT` (or the default,
+/// if that file is unreadable), unless only an engine of the other kind has files.
 fn raft_engine_of(path: &Path) -> Result<RaftEngineKind, DataDirError> {
     let named = match files::read_format(path) {
         Err(error @ (DataDirError::NewerFormat { .. } | DataDirError::NotADirectory { .. })) => {
@@ -140,8 +141,8 @@ fn ident_in(engine: &dyn ReadView, cf: Cf) -> Option<StoreIdent> {
 impl Opening<'_> {
     fn open_kv(&mut self) -> Result<RocksEngine, DataDirError> {
         let (kind, copy) = (EngineKind::Kv, self.copy_database("kv")?);
-        // Only this mode recovers a corrupt WAL up to the point of corruption. Afterwards the WAL
-        // is empty.
+        // Open the copy once with `Purpose::Copy`, the only mode that replays a corrupt WAL up to
+        // the corruption. This leaves the WAL empty for the final open below.
         if RocksEngine::open_copy(kind, &copy, self.options, Purpose::Copy).is_err() {
             self.truncate_manifest("kv")?;
             for log in wal::log_files(&copy).map_err(|error| self.failure(&error))? {
@@ -222,7 +223,8 @@ impl Opening<'_> {
         let manifest = Path::new(current.trim_end())
             .file_name()
             .unwrap_or_default();
-        // Only copied files may be written, because a table is a link to the original.
+        // Check that `CURRENT` really names a manifest. Tables are links to the original files, so
+        // they must never be written.
         let is_manifest = manifest
             .to_str()
             .is_some_and(|name| name.starts_with("MANIFEST-") && !name.ends_with(".sst"));
@@ -242,7 +244,8 @@ impl Opening<'_> {
         &mut self,
         kv: &RocksEngine,
     ) -> Result<SnapshotManager<DiskFiles>, DataDirError> {
-        // Errors can be ignored here: the caller gets the same error when it reads the states.
+        // Errors can be ignored here: the caller gets the same error when it reads the region
+        // states.
         let states = read_all_region_states(kv).unwrap_or_default().into_iter();
         let installing = states.filter(|state| state.state() == PeerState::Applying);
         let prefixes = Vec::from_iter(
@@ -256,7 +259,8 @@ impl Opening<'_> {
             .map_err(|error| self.failure(&error))
     }
 
-    /// Copies files of a subdirectory, as far as they can be read, and returns their names.
+    /// Copies the wanted files of the subdirectory `name` to the scratch directory, and returns
+    /// their names. A partly unreadable file is copied up to the read error.
     fn copy_files(
         &mut self,
         name: &str,
@@ -285,7 +289,7 @@ impl Opening<'_> {
             if file.ends_with(".sst") && name != SNAPSHOT_DIR {
                 std::os::unix::fs::symlink(from, to).map_err(|error| self.failure(&error))?;
             } else {
-                // Unlike `fs::copy`, this does not copy a read-only mode.
+                // Copy by hand, because `fs::copy` would also copy a read-only file mode.
                 let mut to = fs::File::create_new(to).map_err(|error| self.failure(&error))?;
                 match fs::File::open(from).and_then(|mut from| io::copy(&mut from, &mut to)) {
                     Err(error)

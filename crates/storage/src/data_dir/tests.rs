@@ -110,7 +110,7 @@ fn refused_as(
 }
 
 #[test]
-fn reopened_dir_keeps_identity_regions_and_unrelated_files() {
+fn reopening_a_data_dir_preserves_its_contents() {
     let dir = initialised();
     fs::write(dir.path().join("notes.txt"), "left alone").unwrap();
     let mut first = open(dir.path(), &expected()).unwrap();
@@ -222,7 +222,7 @@ fn bad_input_read_only_folder_is_refused() {
     let mode = |path: &Path, mode| {
         fs::set_permissions(path, fs::Permissions::from_mode(mode)).unwrap();
     };
-    // The mode also applies to root, although the system would let root write.
+    // The mode is enforced even for the root user, whom the operating system would let write.
     for part in ["", "kv", "raft"] {
         let part = dir.path().join(part);
         mode(&part, 0o555);
@@ -373,7 +373,7 @@ fn synced_data_survives_reopening() {
 }
 
 #[test]
-fn reader_sees_written_data_and_modifies_nothing() {
+fn reader_reads_data_without_modifying_the_dir() {
     let dir = initialised();
     let opened = open(dir.path(), &expected()).unwrap();
     let mut batch = WriteBatch::new();
@@ -462,7 +462,8 @@ fn raft_content(dir: &Path) -> (RaftEngineKind, BTreeMap<Vec<u8>, Vec<u8>>) {
     (reader.raft_engine(), found)
 }
 
-/// The first release supports only format 2, and the second release supports formats up to 4.
+/// Each cluster level needs a format that older binaries refuse: the first release supports only
+/// format 2, and the second release supports formats up to 4.
 #[test]
 fn format_version_follows_the_cluster_level() {
     check_formats(1, (3, 4));
@@ -550,14 +551,15 @@ fn crash_rule_raft_engine_change_is_atomic() {
         drop(opened);
         let (_, content) = raft_content(dir.path());
         let raft = |kind| files::engine_dir(dir.path(), EngineKind::Raft, kind);
-        // An incomplete copy is ignored.
+        // Killed during the copy: the incomplete new engine is ignored.
         let theirs = files::engine_dir(other.path(), EngineKind::Raft, kind.other());
         fs::rename(&theirs, raft(kind.other())).unwrap();
         assert!(raft_content(dir.path()) == (kind, content.clone()));
         drop(open(dir.path(), &expected()).unwrap());
         assert!(!raft(kind.other()).exists(), "removed at startup");
         assert!(raft_content(dir.path()) == (kind, content.clone()));
-        // The old engine still exists after the new one has become active.
+        // Killed after the rename of `FORMAT`: the new engine is active, but the old one still
+        // exists.
         let away = dir.path().join("away");
         fs::create_dir(&away).unwrap();
         for file in fs::read_dir(raft(kind)).unwrap() {
@@ -572,7 +574,7 @@ fn crash_rule_raft_engine_change_is_atomic() {
     }
 }
 
-/// Set in the child process that sees the directory on a read-only file system.
+/// Environment variable that passes the read-only directory's path to the child process.
 const READ_ONLY_CHILD: &str = "STRATA_TEST_READ_ONLY_DIR";
 /// Exit code of the script if it is not permitted to mount.
 const CANNOT_MOUNT: i32 = 77;

@@ -108,7 +108,7 @@ fn local_key_ranges_cover_exactly_one_region() {
 }
 
 #[test]
-fn data_range_is_half_open_and_empty_end_is_unbounded() {
+fn data_range_excludes_its_end_key_and_may_be_unbounded() {
     assert_eq!(data_range(b"", b""), (b"z".to_vec(), b"{".to_vec()));
     assert_eq!(data_range(b"a", b"b"), (b"za".to_vec(), b"zb".to_vec()));
     assert!(range_contains(b"", b"", b""));

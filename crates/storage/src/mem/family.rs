@@ -1,8 +1,8 @@
 //! One column family in memory, with as much history as open snapshots need.
 //!
-//! Each key holds its newest value, plus the older values that an open snapshot can still see. A
-//! list of superseded values in version order identifies those that can be dropped when the oldest
-//! snapshot closes, so no search is needed.
+//! Each key holds its newest value, plus the older values that an open snapshot can still see.
+//! Overwritten keys are also queued in version order, so that when the oldest snapshot closes, the
+//! values to drop are found without a search.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::{Bound, ControlFlow};
@@ -140,7 +140,8 @@ impl Family {
             let Some(cell) = self.cells.get_mut(&key) else {
                 continue;
             };
-            // Values written before `version` were superseded at `version` or earlier.
+            // Drop the values written before `version`: they were already overwritten at that
+            // version.
             cell.older.retain(|(since, _)| *since >= version);
             if cell.newest.is_none() && cell.older.is_empty() && cell.since <= oldest {
                 self.cells.remove(&key);

@@ -74,7 +74,7 @@ struct State {
     durable: Vec<BTreeMap<Bytes, Bytes>>,
     unsynced: VecDeque<WriteBatch>,
     unsynced_bytes: usize,
-    /// The first failed write.
+    /// Error message of the first failed write or sync, if any.
     failure: Option<String>,
     crashed: bool,
 }
@@ -371,7 +371,7 @@ impl Engine for MemEngine {
         self.shared.sync(&mut state)
     }
 
-    /// Mirrors the real data engine, which has no WAL.
+    /// Returns true for the data engine, to mirror the real one, which has no WAL.
     fn is_durable_by_flush(&self) -> bool {
         self.shared.kind == EngineKind::Kv
     }

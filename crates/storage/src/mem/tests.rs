@@ -38,7 +38,8 @@ fn crash_keeps_a_prefix_of_unsynced_batches() {
         let found = all(&after);
         assert_eq!(found[1], ("b".into(), "0".into()), "synced data survives");
         let n: usize = found[0].1.parse().unwrap();
-        // All earlier `c` keys survive. Only the one written right after the last `a` may be lost.
+        // Writes alternate between `a = n` and `cn`, so a prefix that ends with `a = n` has `n - 1`
+        // or `n` of the `c` keys.
         let c_keys = found.len() - 2;
         assert!(c_keys == n || c_keys + 1 == n, "seed {seed}: {found:?}");
         seen[n] = true;

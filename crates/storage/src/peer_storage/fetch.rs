@@ -3,13 +3,13 @@
 //! 1. A reader (a lagging follower, or this replica's apply) needs entries that the cache has
 //!    evicted. The request is recorded, and the reader pauses.
 //! 2. The driver takes the [`LogFetch`], runs it on another thread, and returns the [`FetchedLog`].
-//! 3. The entries serve reads until the end of that step. They are then dropped, so a follower that
-//!    stops responding holds no memory.
+//! 3. The fetched entries serve reads until the driver next calls `take_fetches`, at the end of its
+//!    step. They are then dropped, so a follower that stops responding holds no memory.
 //!
 //! Invariants
 //! * A reader has at most one fetch in flight, and the completion of every fetch is reported.
-//! * A result is discarded if, after the request, any entries were replaced or the fetched entries
-//!   were compacted.
+//! * A result is discarded if, since the request, log entries were overwritten or the fetched
+//!   entries were compacted.
 
 use std::collections::BTreeSet;
 
@@ -21,8 +21,8 @@ use super::read::{other, read_entries, read_entry};
 use crate::engine::{Engine, ReadView};
 use crate::error::Error;
 
-/// Maximum size of one fetch, unless its first entry is larger. A follower catches up only if this
-/// exceeds the amount that the leader appends during a fetch.
+/// Maximum size of one fetch, unless its first entry is larger. The limit must exceed the amount
+/// that the leader appends during a fetch, or a lagging follower would never catch up.
 const FETCH_BYTES_MAX: u64 = 8 << 20;
 
 /// A request to read log entries from the Raft engine.
@@ -78,7 +78,8 @@ impl LogFetch {
 /// The fetches of one replica.
 #[derive(Debug, Default)]
 pub(super) struct Fetches {
-    /// Incremented whenever log entries are replaced.
+    /// Incremented whenever log entries are overwritten, so that fetches requested earlier can be
+    /// recognized as stale.
     generation: u64,
     /// Readers with a fetch that is requested or running.
     readers: BTreeSet<u64>,
@@ -143,7 +144,8 @@ impl<E: Engine> PeerStorage<E> {
         false
     }
 
-    /// Ends a step: drops the fetched entries, and moves new requests to `requests`.
+    /// Moves the new fetch requests to `requests`, and drops the entries of completed fetches. The
+    /// driver calls this at the end of each step.
     pub fn take_fetches(&mut self, requests: &mut Vec<LogFetch>) {
         let fetches = self.fetches.get_mut();
         fetches.runs.clear();

@@ -77,9 +77,11 @@ pub struct PeerStorage<E: Engine> {
     unpersisted: VecDeque<(u64, u64)>,
     /// Encoded size of the log.
     log_bytes: u64,
-    /// In a `RefCell` because Raft requests snapshots through a shared reference.
+    /// Snapshot progress. It is in a `RefCell` because Raft requests snapshots through a shared
+    /// reference.
     snapshot: RefCell<SnapshotState>,
-    /// In a `RefCell` because Raft requests fetches through a shared reference.
+    /// Background reads of old entries. They are in a `RefCell` because Raft requests them through
+    /// a shared reference.
     fetches: RefCell<Fetches>,
 }
 
@@ -257,7 +259,8 @@ impl<E: Engine> PeerStorage<E> {
             );
             self.hard_state = *new;
         }
-        // Otherwise the next startup would refuse the region (rule `start-check`).
+        // Check now what the next startup would check (rule `start-check`), instead of writing a
+        // state that it would refuse.
         assert!(
             self.hard_state.term >= self.last_term && self.hard_state.commit <= self.last_index,
             "region {}: {:?} does not fit a log that ends in {:?}",
@@ -276,7 +279,8 @@ impl<E: Engine> PeerStorage<E> {
         self.cache.evict_persisted(self.persisted_index());
     }
 
-    /// Evicts applied entries until the cache holds at most `bytes_max`. Only a lagging follower needs them.
+    /// Evicts applied entries until the cache holds at most `bytes_max`. Such entries are needed
+    /// only to catch up a lagging follower.
     pub fn evict_applied(&mut self, bytes_max: u64) {
         let applied = self.apply_state.applied_index.min(self.persisted_index());
         self.cache.shrink(bytes_max, applied);

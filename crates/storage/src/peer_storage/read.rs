@@ -12,16 +12,17 @@ use crate::engine::{Cf, Direction, Engine, ReadView};
 use crate::error::Error;
 use crate::keys;
 
-/// Maximum number of entries per scan. A scan's cost depends on its whole range, and a lagging
-/// follower needs only part of the log at a time.
+/// Maximum number of entries per scan. Long reads are split because a scan's cost depends on its
+/// whole range, even if it stops early.
 const ENTRIES_PER_SCAN: u64 = 256;
-/// Maximum size of the uncached entries that one call returns, unless a single entry is larger. A
-/// leader sends hundreds of messages per step to a lagging follower, and full-size messages would
-/// overflow the connection's queue.
+/// Maximum size of the uncached entries that one call returns, unless a single entry is larger.
+/// This keeps append messages to a lagging follower small: a leader sends it hundreds at a time,
+/// and full-size messages would overflow the connection's queue.
 const READ_BYTES_MAX: u64 = 32 << 10;
 
-/// Reads the entries in `[low, high)` from the Raft engine that fit in `bytes_max`, but at least
-/// one, stopping at a gap. Also returns whether the size limit was reached.
+/// Reads the entries in `[low, high)` from the Raft engine, up to `bytes_max` or the first gap. The
+/// first entry is returned even if it exceeds the limit. Also returns whether the limit was
+/// reached.
 pub(super) fn read_entries(
     raft: &impl ReadView,
     region_id: u64,

@@ -182,9 +182,10 @@ impl<E: Engine> PeerStorage<E> {
         self.log_bytes = 0;
         self.cache.clear();
         self.fetches.get_mut().invalidate();
-        // Even the truncation point is not persisted until the batch is synced.
+        // Mark the snapshot's own index as unpersisted until the batch is synced.
         self.unpersisted.push_back((number, self.last_index));
-        // Startup uses the commit index to determine whether this batch was written.
+        // Raise the commit index to the snapshot's index. Startup relies on it to determine whether
+        // this batch was written.
         let hard_state = HardState {
             commit: hard_state.commit.max(self.last_index),
             ..*hard_state
@@ -211,7 +212,8 @@ impl<E: Engine> PeerStorage<E> {
         self.log_bytes
     }
 
-    /// Reduces the log size after `removed` of `before` entries were removed.
+    /// Reduces the estimated log size proportionally, after `removed` entries were removed from a
+    /// log of `before` entries.
     pub(super) fn shrink_log_bytes(&mut self, before: u64, removed: u64) {
         if let Some(kept) = before.checked_sub(removed).filter(|_| before > 0) {
             let share = u128::from(self.log_bytes) * u128::from(kept) / u128::from(before);

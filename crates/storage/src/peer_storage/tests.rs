@@ -125,7 +125,7 @@ fn ids(entries: &[Entry]) -> Vec<(u64, u64)> {
 }
 
 #[test]
-fn peer_storage_term_is_returned_only_within_the_log() {
+fn peer_storage_term_fails_for_an_index_outside_the_log() {
     let (_, storage) = three_four_five();
     assert_eq!(storage.term(2), Err(StorageError::Compacted));
     assert_eq!(storage.term(3), Ok(3));

@@ -1,13 +1,14 @@
 //! The RocksDB Raft engine.
 //!
 //! RocksDB replays its write-ahead log (WAL) after a crash, but none of its recovery modes is
-//! adequate for synced votes and entries. If the WAL is corrupt or has a gap, each mode either
-//! drops the rest, skips the corruption, or refuses even a last write that a power cut tore. So
-//! this module tracks how far the WAL must extend, and checks that before RocksDB opens it.
+//! adequate for synced votes and entries. If the WAL is corrupt or has a gap, a mode either
+//! silently loses data (by dropping the rest or skipping the corruption), or refuses to open even
+//! if a power cut merely tore the last write. So this module tracks how far the WAL must extend,
+//! and checks that before RocksDB opens it.
 //!
-//! * Each batch ends with a *mark*: its own consecutive number, and the number of the last batch
-//!   that was synced at the time. A gap in the numbers reveals a gap in the WAL, and the number in
-//!   the tables shows where the needed part of the WAL begins.
+//! * Each batch ends with a *mark* that holds the batch's consecutive number, and the number of the
+//!   last batch that was synced at the time. A gap in the numbers reveals a gap in the WAL. The
+//!   last mark that was flushed to the tables shows where the needed part of the WAL begins.
 //! * A small file, the [synced marker](crate::raft_log::synced_marker), records the last synced
 //!   batch. The WAL is synced, then the marker is written, and only then is the sync acknowledged.
 //!   After a power cut the marker may be stale, in which case the marks give a higher number.
@@ -51,7 +52,7 @@ pub(crate) use reach::{open_read_only, truncate_at_damage};
 const POINT_DELETES_MAX: u64 = 4096;
 const MARK_BYTES: usize = 16;
 
-/// The number of a batch, and of the last batch that was synced before it.
+/// A record at the end of each write batch, from which startup detects missing batches.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Mark {
     /// The batch's number, starting at 1.
@@ -119,8 +120,8 @@ impl RaftDbEngine {
         }
         let reach = Reach::of(dir, options, &with)?;
         let truncated_at = reach.repair(dir)?;
-        // The WAL is now repaired and synced. Make the marker cover all of it, so that the next
-        // startup also fails if RocksDB recovers less.
+        // The WAL is now repaired and synced. Record its last batch in the synced marker, so that
+        // if RocksDB recovers fewer batches, both this startup and the next one fail.
         let point = SyncedPoint {
             generation: 0,
             sequence: reach.last(),
@@ -161,7 +162,8 @@ impl RaftDbEngine {
         if syncing.marked >= number {
             return Ok(());
         }
-        // Read this before the sync, which may not cover batches that are written concurrently.
+        // Read the last batch number before the sync, which may not cover batches that are written
+        // concurrently.
         let last = *self.shared.last.lock();
         assert!(
             last >= number,
@@ -188,7 +190,8 @@ impl RaftDbEngine {
             let family = self.db.inner.handle(change.cf())?;
             match change {
                 Change::Put { key, value, .. } => {
-                    // `remove` reads the database, which does not contain this batch's puts yet.
+                    // Use range tombstones for the rest of the batch. To delete entries
+                    // individually, `remove` reads the database, where it would miss this put.
                     singles = 0;
                     native.put_cf(family, key, value);
                 }
@@ -201,9 +204,9 @@ impl RaftDbEngine {
         Ok(native)
     }
 
-    /// Deletes a range. A range within one region's log is deleted entry by entry if the `singles`
-    /// budget allows it; otherwise a range tombstone is written. No other thread may write to the
-    /// range concurrently.
+    /// Deletes a range. A range within one region's log is deleted entry by entry if it has at most
+    /// `singles` entries, which is the batch's remaining budget of point deletes. Otherwise a range
+    /// tombstone is written. No other thread may write to the range concurrently.
     fn remove(
         &self,
         native: &mut rocksdb::WriteBatch,
@@ -317,7 +320,7 @@ impl Engine for RaftDbEngine {
         self.shared.written_bytes.load(Ordering::Relaxed)
     }
 
-    /// Tables keep deleted entries until RocksDB compacts them.
+    /// Frees the space of deleted log entries, which stay in the tables until they are compacted.
     fn compact_deleted(&self, free_bytes: u64) -> Result<bool, EngineError> {
         self.db.compact_deleted(free_bytes)
     }

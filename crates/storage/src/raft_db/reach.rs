@@ -3,8 +3,8 @@
 //!
 //! The tables record the last batch that they contain. The WAL must contain every later batch;
 //! earlier ones are obsolete and may be corrupt or missing. If the valid part of the WAL ends
-//! before the last synced batch, the directory is refused and left unchanged. If it ends later, the
-//! rest is truncated.
+//! before the last synced batch, the directory is refused and left unchanged. Otherwise the WAL is
+//! truncated after its valid part.
 
 use std::fs::{self, File, OpenOptions};
 use std::io;
@@ -53,7 +53,8 @@ pub(crate) fn open_read_only(
     with: OpenWith<'_>,
 ) -> Result<RocksReader, OpenError> {
     let reach = Reach::of(dir, options, &with)?;
-    // RocksDB might continue reading after the corruption, or loop forever.
+    // Refuse a WAL with a torn write. A read-only open cannot truncate it, and RocksDB might read
+    // past the corruption or loop forever.
     if let Some((damage, _)) = reach.stop {
         return Err(OpenError::UnfinishedRaftLog(damage));
     }
@@ -100,7 +101,8 @@ impl Reach {
         }
         let tables = number_in_tables(dir, options, with)?;
         let logs = scan_logs(dir).map_err(unreadable)?;
-        // After a power cut the marker may be stale, so also use the marks in the WAL.
+        // After a power cut the marker file may be stale, so also use the synced batch numbers that
+        // the WAL's own records carry.
         let synced = logs.iter().fold(synced, |max, log| max.max(log.synced));
         let reach = reach(tables, synced, logs);
         if reach.last >= synced {

@@ -36,7 +36,7 @@ pub(super) struct ScannedLog {
     pub batches: Option<(u64, u64)>,
     /// The byte offset at which the valid part ends, and the reason.
     pub stop: Option<(u64, WalFault)>,
-    /// The highest synced batch number in any mark, including the marks after `stop`.
+    /// The highest batch number that any mark reports as synced, including the marks after `stop`.
     pub synced: u64,
 }
 
@@ -63,7 +63,7 @@ pub(super) fn scan_logs(dir: &Path) -> io::Result<Vec<ScannedLog>> {
 struct Partial {
     offset: u64,
     bytes: usize,
-    /// The most recent bytes, enough to hold the mark.
+    /// The last bytes read so far, enough to hold the mark that ends the batch.
     end: Vec<u8>,
 }
 
@@ -134,8 +134,8 @@ impl ScannedLog {
                 let batch = match kind {
                     WHOLE | FIRST if is_intact => Some(Partial::begin(offset)),
                     MIDDLE | LAST if is_intact => begun,
-                    // A record with a corrupt payload can be skipped by its length; unwritten space
-                    // cannot.
+                    // A record with a corrupt payload is skipped by its length. An unknown type, as
+                    // in unwritten space, ends the scan of this block.
                     WHOLE..=LAST => None,
                     _ => break,
                 };
@@ -162,7 +162,7 @@ impl ScannedLog {
         Ok(())
     }
 
-    /// Records a complete batch. After a corruption, only its synced number is used.
+    /// Records a complete batch. A batch that follows a corruption only updates `synced`.
     fn take(&mut self, batch: &Partial) {
         let mark = match batch.mark() {
             Ok(None) => return,

@@ -191,7 +191,7 @@ fn bad_input_raft_db_refuses_corrupt_synced_batches() {
             matches!(error, OpenError::RaftLogEnds { last, synced: ENTRIES, .. } if last < ENTRIES),
             "{error}"
         );
-        // The marker itself is corrupt.
+        // The synced marker file itself is corrupt.
         let dir = image::copy(original.path());
         change(&dir.path().join("synced"), |bytes| bytes[17] ^= 1);
         assert!(matches!(refused(dir.path()), OpenError::DamagedRaftLog(_)));
@@ -236,7 +236,8 @@ fn crash_rule_raft_db_truncates_torn_unsynced_writes() {
     }
 }
 
-/// After a power cut the marker may be stale, but the marks in the WAL show how far it was synced.
+/// After a power cut the marker file may be stale. Corruption of synced batches must still be
+/// detected, because later batches in the WAL record how far it was synced.
 #[test]
 fn crash_rule_raft_db_detects_corruption_despite_a_stale_marker() {
     let dir = tempfile::tempdir().unwrap();
@@ -260,8 +261,9 @@ fn crash_rule_raft_db_detects_corruption_despite_a_stale_marker() {
     assert_eq!(entries(&open(original.path())), ENTRIES);
 }
 
-/// A power cut may keep any part of the unsynced data. After their last sync, WAL files may be
-/// truncated or have holes. New files may vanish, and the marker may have any earlier value.
+/// A power cut may keep any part of the unsynced data: a WAL file may be truncated or have holes
+/// after its last synced byte, a new file may vanish, and the synced marker may have any earlier
+/// value.
 #[test]
 fn crash_rule_raft_db_keeps_synced_writes_after_power_cuts() {
     let mut cuts = 0;
@@ -319,7 +321,7 @@ fn crash_rule_raft_db_keeps_synced_writes_after_power_cuts() {
     assert!(cuts > 5, "{cuts} power cuts lost data");
 }
 
-/// This also holds if one batch compacts the logs of several regions.
+/// Log compaction uses point deletes for short ranges, even if one batch covers several regions.
 #[test]
 fn small_ranges_are_deleted_without_range_tombstones() {
     let dir = tempfile::tempdir().unwrap();
@@ -346,7 +348,8 @@ fn small_ranges_are_deleted_without_range_tombstones() {
     assert_eq!(content(&engine).len(), 5 * 10);
 }
 
-/// A nearly full disk causes writes to be refused, and without writes RocksDB does not compact.
+/// `compact_deleted` must free space without further writes. A node refuses writes when its disk is
+/// nearly full, and RocksDB by itself compacts only in response to writes.
 #[test]
 fn space_of_deleted_entries_is_reclaimed_without_writes() {
     let dir = tempfile::tempdir().unwrap();

@@ -15,11 +15,12 @@
 //! or two keys. Each of these is prefixed with its length as a varint. Integers are little-endian,
 //! and the CRC-32 is the IEEE variant.
 //!
-//! Files are recycled, so the bytes after a file's last record are either from an earlier
-//! generation or unwritten. A new header overwrites the old one; it fits in one sector, which a
-//! disk writes atomically. A record is valid only if it has the mark of its file's generation and
-//! the next sequence number. Marks are random and secret, so no value that a client writes can be
-//! mistaken for a record. Decoding never panics on data from disk.
+//! Files are recycled, and each use of a file is a *generation* with its own random *mark*. The
+//! bytes after a file's last record are therefore either unwritten or from an earlier generation. A
+//! new header overwrites the old one; it fits in one sector, which a disk writes atomically. A
+//! record is valid only if it has the mark of its file's generation and the next sequence number.
+//! Clients cannot know the mark, so no value that they write can be mistaken for a record. Decoding
+//! never panics on data from disk.
 
 use crate::batch::{Change, WriteBatch};
 
@@ -37,8 +38,8 @@ const HEADER_SUMMED_BYTES: usize = 40;
 const PUT: u8 = 1;
 const DELETE: u8 = 2;
 const DELETE_RANGE: u8 = 3;
-/// Exclusive upper limit for stored generations and sequence numbers, so that later ones never
-/// overflow.
+/// Exclusive upper limit for the generations and sequence numbers read from disk, so that
+/// incrementing them never overflows.
 const NUMBER_END: u64 = 1 << 62;
 /// Maximum size of a varint that encodes a 32-bit length.
 const VARINT_BYTES_MAX: usize = 5;
@@ -46,11 +47,13 @@ const VARINT_BYTES_MAX: usize = 5;
 /// The header of a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct FileHeader {
-    /// Identifies this use of the file. Generations are consecutive across all files.
+    /// Identifies this use of the file, since files are recycled. Generations are consecutive
+    /// across all files.
     pub generation: u64,
     /// Sequence number of the first record.
     pub first_sequence: u64,
-    /// Files of earlier generations were obsolete when this generation began.
+    /// The oldest generation that was still in use when this header was written. Files of earlier
+    /// generations are obsolete.
     pub oldest_generation: u64,
     /// A random number that appears in each record of this generation, and nowhere else.
     pub mark: u64,
@@ -96,7 +99,8 @@ pub(super) struct RecordHeader {
     pub checksum: u32,
     /// Length of the payload.
     pub length: usize,
-    /// The mark of the generation that the record was written to.
+    /// The random number from the file's header. It distinguishes current records from those left
+    /// by an earlier use of the file.
     pub mark: u64,
     /// The record's sequence number in the log.
     pub sequence: u64,
@@ -317,8 +321,8 @@ mod tests {
         assert_eq!((header.mark, header.sequence, header.synced), (3, 44, 43));
         assert!(header.checksum_matches(&record));
         let payload = &record[RECORD_HEADER_BYTES..];
-        // The value follows the type byte, the key's length (1 byte), the key and its own length (2
-        // bytes).
+        // The value's offset: one type byte, one byte of key length, three key bytes, and two bytes
+        // of value length.
         let first = 1 + 1 + 3 + 2;
         let expected = [
             Ok(StoredChange::Put(b"key", &[9; 300], first)),

@@ -14,7 +14,8 @@ use parking_lot::Mutex;
 
 /// Extension of log files.
 const EXTENSION: &str = "log";
-/// Extension of a file that is being created. After a crash, it is created again.
+/// Extension of a file that is still being created. A crash may leave such a file, which the next
+/// creation overwrites.
 const NEW_EXTENSION: &str = "new";
 
 /// File name of the synced marker.
@@ -32,9 +33,9 @@ pub(crate) trait LogFile: Send + Sync + 'static {
     /// Writes all of `data`.
     fn write_at(&self, offset: u64, data: &[u8]) -> io::Result<()>;
 
-    /// Blocks until the written data and the file's length are durable. After the first failure all
-    /// calls fail, including those already waiting, because the operating system reports a failure
-    /// only once and then treats the lost pages as written.
+    /// Blocks until the written data and the file's length are durable. After one sync has failed,
+    /// all later syncs fail too, including those already waiting. This is needed because the
+    /// operating system reports a failure only once and then treats the lost pages as written.
     fn sync(&self) -> io::Result<()>;
 
     /// Returns the file's length in bytes.
@@ -62,10 +63,11 @@ pub(crate) trait LogDir: Send + Sync + 'static {
     /// Removes a file. The removal is not synced, so a power cut may undo it.
     fn remove(&self, number: u32) -> io::Result<()>;
 
-    /// Opens the marker, for writing too if `write` is set. Returns `None` if it does not exist.
+    /// Opens the synced marker file for reading, and also for writing if `write` is set. Returns
+    /// `None` if it does not exist.
     fn open_marker(&self, write: bool) -> io::Result<Option<Self::File>>;
 
-    /// Creates the marker, with the same guarantees as [`LogDir::create`].
+    /// Creates the synced marker file, with the same guarantees as [`LogDir::create`].
     fn create_marker(&self, bytes: &[u8]) -> io::Result<Self::File>;
 
     /// Returns the approximate free space on the disk, in bytes.
@@ -74,7 +76,7 @@ pub(crate) trait LogDir: Send + Sync + 'static {
     /// Returns the path of a file, for error messages.
     fn path(&self, number: u32) -> PathBuf;
 
-    /// Returns the path of the marker, for error messages.
+    /// Returns the path of the synced marker file, for error messages.
     fn marker_path(&self) -> PathBuf;
 
     /// Returns an unpredictable random number.
@@ -116,7 +118,8 @@ impl DiskDir {
 
 fn open_at(path: PathBuf, write: bool) -> io::Result<DiskFile> {
     let open = || {
-        // Opening a pipe would block until its other end is opened.
+        // Accept only regular files, because opening a named pipe would block until its other end
+        // is opened.
         if !std::fs::metadata(&path)?.is_file() {
             return Err(io::Error::other("it is not a regular file"));
         }
@@ -266,7 +269,8 @@ fn named(path: &Path, error: &io::Error) -> io::Error {
 mod tests {
     use super::*;
 
-    /// Linux reports a failed page write only once, and then treats the page as written.
+    /// A retried sync must not report success: Linux reports a failed page write only once, and
+    /// then treats the page as written.
     #[test]
     fn all_syncs_fail_after_the_first_failure() {
         // A device that cannot be synced.

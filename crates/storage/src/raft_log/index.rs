@@ -18,9 +18,11 @@ use crate::keys;
 /// Bytes counted for each value in addition to its length, to cover its key and record overhead.
 const VALUE_OVERHEAD_BYTES: u64 = 48;
 
-/// Maximum ratio of a queue's capacity to its length.
+/// A region's queue of entry locations is shrunk when its capacity exceeds its length by this
+/// factor.
 const CAPACITY_RATIO_MAX: usize = 4;
-/// For this ratio, shorter queues are treated as having this length.
+/// For `CAPACITY_RATIO_MAX`, shorter queues count as having this length, so they are not shrunk
+/// repeatedly.
 const QUEUE_LEN_MIN: usize = 16;
 
 /// The location of a value on disk.
@@ -42,7 +44,7 @@ impl Location {
     pub fn of(file: u32, at: u64, begin: usize, value: &[u8]) -> Self {
         Self {
             file,
-            // A record is smaller than 4 GiB.
+            // The cast cannot truncate, because a record is smaller than 4 GiB.
             length: value.len() as u32,
             offset: at + (RECORD_HEADER_BYTES + begin) as u64,
             checksum: crc32fast::hash(value),
@@ -81,7 +83,7 @@ impl Key {
     }
 }
 
-/// The live values of one file.
+/// Counts of the values in one file that are neither overwritten nor deleted.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct LiveValues {
     /// Number of values.
@@ -90,7 +92,8 @@ pub(super) struct LiveValues {
     pub bytes: u64,
 }
 
-/// The key of a record. All keys that the store writes fit inline, so a search follows no pointers.
+/// The key of a value other than a log entry. All such keys that the store writes fit inline, so a
+/// lookup follows no extra pointers.
 type RecordKey = SmallVec<[u8; 24]>;
 
 /// The locations of one region's entries.
@@ -338,7 +341,8 @@ impl Index {
             }
             let entries = &self.regions[&region_id];
             for (index, location) in entries.locations.range(entries.positions(low, high)) {
-                // Another key can sort between two entries if it is longer than their keys.
+                // Merge the other keys in order. Such a key can sort between two entries if it
+                // extends the first entry's key.
                 while let Some(record) =
                     records.next_if(|(key, _)| ***key < *keys::raft_log(region_id, *index))
                 {
@@ -385,7 +389,7 @@ fn first_index_from(prefix: &[u8], bound: &[u8]) -> Option<u64> {
     let common = rest.len().min(8);
     index[..common].copy_from_slice(&rest[..common]);
     let index = u64::from_be_bytes(index);
-    // A longer bound sorts after the entry whose key is its prefix.
+    // If `bound` extends the key of entry `index`, it sorts after that entry.
     if rest.len() > 8 {
         index.checked_add(1)
     } else {

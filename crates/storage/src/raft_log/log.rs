@@ -46,7 +46,7 @@ pub(super) struct Log<D: LogDir> {
 struct Syncing<F> {
     /// `None` if the log is read-only.
     marker: Option<SyncedMarker<F>>,
-    /// Last record that the marker covers.
+    /// Sequence number of the last record that the synced marker covers.
     marked: u64,
 }
 
@@ -133,8 +133,8 @@ impl<D: LogDir> Log<D> {
         let (unsynced, point) = {
             let mut state = self.state.lock();
             if state.synced() >= sequence {
-                // Another thread synced the record when it started a generation, but did not write
-                // the marker.
+                // Another thread already synced the record when it rotated to a new file. Only the
+                // synced marker remains to be written.
                 (None, state.synced_point())
             } else {
                 let newest = state.newest().map_err(|error| self.fail(&error))?;
@@ -153,7 +153,8 @@ impl<D: LogDir> Log<D> {
             marker.write(point).map_err(|error| self.fail(&error))?;
         }
         let mut state = self.state.lock();
-        // Another thread may have started a generation meanwhile, and failed to sync the same file.
+        // Check again: another thread may have rotated the file meanwhile, and its sync of the same
+        // file may have failed.
         self.check_writable()?;
         state.on_synced(point.sequence);
         syncing.marked = point.sequence;
@@ -185,7 +186,8 @@ impl<D: LogDir> Log<D> {
             break;
         }
         if has_scanned {
-            // Otherwise the next writer's sync would have to flush all the copied values.
+            // Sync the copied values now, so that the next writer's sync does not have to flush
+            // them.
             self.make_durable()?;
         }
         // Remove one file at a time and outside the lock, because a removal may keep the disk busy
@@ -379,7 +381,7 @@ impl ReadAhead {
                 end = next_end;
             }
             self.bytes.resize((end - value.start) as usize, 0);
-            // Invalid until the read succeeds.
+            // Mark the buffer as invalid until the read succeeds.
             self.file = None;
             let file = file_in(files, location.file);
             file.read_at(value.start, &mut self.bytes)

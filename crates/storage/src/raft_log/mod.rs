@@ -22,8 +22,9 @@
 //!   contents of the log are durable.
 //! * A file is recycled only when it has no live values, their copies are durable, and no reader is
 //!   using it.
-//! * Apart from a few files, at most about half of the bytes are garbage. To ensure this, writes
-//!   scan at most three times as many bytes as they write, and `reclaim` scans the whole log once.
+//! * Apart from a few files, at most about half of the bytes are garbage. Garbage collection has a
+//!   bounded cost: a write scans at most three times as many bytes as it writes, and a `reclaim`
+//!   pass scans the log at most once.
 
 mod codec;
 mod files;

@@ -1,7 +1,7 @@
 //! Recovers the log from its files when it is opened. This module does not write.
 //!
-//! 1. The headers of all files are read. The newest one gives the oldest generation in use. All
-//!    generations from there on must exist, including the one in the marker.
+//! 1. The headers of all files are read. The newest header gives the oldest generation in use. All
+//!    generations from there on must exist, including the one that the synced marker names.
 //! 2. The records of each file are added to the index, oldest generation first. A file's records
 //!    must extend to the first record of the next generation, because a generation starts only
 //!    after the previous one is fully synced.
@@ -11,9 +11,9 @@
 //!    in the records of that sync is then treated as a torn write, and the regions' startup check
 //!    detects what is missing.
 //!
-//! The log continues in a new generation, never after a torn tail, whose remains could later be
-//! mistaken for records. Before that, the records that are not proven to be synced are rewritten
-//! ([`state`](super::state)).
+//! Writing resumes in a new generation. Appending after a torn tail would be unsafe, because its
+//! remains could later be mistaken for records. Before writing resumes, the records that are not
+//! proven to be synced are rewritten ([`state`](super::state)).
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
@@ -43,13 +43,14 @@ pub enum LogFault {
     /// Two files have the same generation.
     #[error("another file also has generation {0}")]
     DuplicateGeneration(u64),
-    /// A file is missing; the error names the next one.
+    /// The file of this generation is missing. The reported path is that of the following file.
     #[error("the preceding file, of generation {0}, is missing")]
     Missing(u64),
-    /// The newest file is missing; the error names the marker.
+    /// The newest file, of this generation, is missing. The reported path is that of the synced
+    /// marker.
     #[error("the log was synced in generation {0}, and the file of that generation is missing")]
     NewestMissing(u64),
-    /// The marker fails its checksum.
+    /// The synced marker fails its checksum.
     #[error("damaged; it records only how far the log was synced")]
     SyncedMarker,
 }
@@ -93,7 +94,7 @@ pub(super) struct LiveFile<F> {
     pub file: Arc<F>,
     /// The generation of the file's current contents.
     pub generation: u64,
-    /// The mark in this generation's records.
+    /// The random number that identifies the records of this generation.
     pub mark: u64,
     /// Offset at which the records end.
     pub end: u64,
@@ -106,7 +107,8 @@ struct Scanned {
     end: u64,
     /// The sequence number after the last record.
     next_sequence: u64,
-    /// Offset of the first record that no later record proves to be synced.
+    /// Offset of the first record that may be unsynced, because no later record reports it as
+    /// synced.
     unproven: u64,
 }
 
@@ -121,7 +123,8 @@ pub(super) struct Recovered<F> {
     pub next_generation: u64,
     /// The sequence number after the last record.
     pub next_sequence: u64,
-    /// Offset in the newest file of the first record that no later record proves to be synced.
+    /// Offset in the newest file of the first record that may be unsynced, because no later record
+    /// reports it as synced.
     pub unproven: u64,
 }
 
@@ -328,9 +331,9 @@ impl<D: LogDir> FileScan<'_, D> {
         })
     }
 
-    /// Returns whether a record after offset `at`, where the valid records end, proves that record
-    /// `sequence` was synced. If a record's length is corrupt, the next record may start at any
-    /// offset.
+    /// Returns whether any record after offset `at`, where the valid records end, reports that
+    /// record `sequence` was synced. All offsets are searched, because a corrupt length hides where
+    /// the next record starts.
     fn was_synced(
         &self,
         window: &mut Window<'_, D::File>,
@@ -340,7 +343,7 @@ impl<D: LogDir> FileScan<'_, D> {
         let mut from = at + 1;
         while from + RECORD_HEADER_BYTES as u64 <= self.length {
             let bytes = window.bytes(from, RECORD_HEADER_BYTES)?;
-            // Search every offset for the mark, which other data cannot contain.
+            // Find the next record header by its random mark, which no other data contains.
             let mark = self.header.mark.to_le_bytes();
             let Some(hit) = bytes.windows(8).skip(8).position(|found| found == mark) else {
                 from += (bytes.len() - RECORD_HEADER_BYTES + 1) as u64;

@@ -7,19 +7,19 @@
 //! * Append: a batch is written as one record at the end of the newest generation, and then
 //!   indexed. A record never spans files. If it does not fit, it starts the next generation, and if
 //!   it is larger than a file, it extends the file.
-//! * Rotate: first the newest file is fully synced, which the next header implies. Then a header
-//!   with the next generation is written to a spare or new file and synced, which invalidates that
-//!   file's old records. Only then are records added.
+//! * Rotate: the newest file is fully synced first, because recovery relies on that once the next
+//!   header exists. Then a header with the next generation is written to a spare or new file and
+//!   synced, which invalidates that file's old records. Only then are records added.
 //! * Collect: when the files hold more than twice the live bytes, each append also scans part of
-//!   the oldest file and rewrites its live values. A file without live values becomes a spare. Only
-//!   the oldest file is collected, because a deletion must outlive the puts that precede it, and no
-//!   puts precede the oldest file.
-//! * Reclaim: collects without an append until nothing is left to scan, and then removes the spare
-//!   files above a limit. Their records remain valid on disk until a header excludes them, so a new
-//!   generation starts before the first removal.
-//! * Open: all recovered data is synced before it is read. The newest header, and the records that
-//!   no later record proves to be synced, are rewritten first. If a sync failed in an earlier
-//!   process, the page cache may hold them as clean pages although they are not on disk.
+//!   the oldest file and rewrites its live values. A file without live values becomes a *spare*,
+//!   ready for reuse. Only the oldest file is collected: dropping a deletion from a newer file
+//!   could resurrect a put in an older one.
+//! * Reclaim: garbage is collected without waiting for appends, until nothing is left to scan. The
+//!   spare files above a limit are then removed. Recovery expects a file until a newer header marks
+//!   it as obsolete, so a new generation starts before the first removal.
+//! * Open: all recovered data is synced before it is read. The newest header and any possibly
+//!   unsynced records are rewritten first: if a sync failed in an earlier process, the page cache
+//!   may hold them as clean pages although they are not on disk.
 //! * Preallocate: a new file is extended with zeros ahead of its records, and a spare file is
 //!   mostly allocated already. A sync then writes only data, and no file length or block
 //!   allocation.
@@ -40,19 +40,22 @@ use crate::batch::WriteBatch;
 
 /// No garbage is collected until the log exceeds this many files.
 const FILES_MIN: u64 = 4;
-/// Bytes scanned per byte written while the files hold too much garbage.
+/// While the files hold too much garbage, the collector scans this many bytes for each byte
+/// written.
 const SCANNED_PER_WRITTEN: u64 = 3;
-/// Bytes scanned per step, unless the batch is large.
+/// Bytes that one garbage collection step scans. A step that accompanies a large batch scans more.
 pub(super) const SCAN_BYTES: u64 = 64 << 10;
 /// A new file is preallocated in steps of this size.
 const PREALLOCATE_BYTES: u64 = 256 << 10;
-/// Maximum number of spare files; the rest are removed. This is about as many as fill up before the
-/// data engine flushes their entries. Recycling a file is cheaper than creating one, and on a file
-/// system that discards freed blocks, each removal delays all syncs.
+/// Maximum number of obsolete files kept for reuse; the rest are removed. About this many files
+/// fill up between two flushes of the data engine, after which their entries can be deleted.
+/// Recycling a file is cheaper than creating one, and on a file system that discards freed blocks,
+/// each removal delays all syncs.
 pub(super) const SPARE_MAX: usize = 8;
-/// Free space, measured in files, below which reclaiming does not create a new file.
+/// Reclaiming creates a new file only if the disk has free space for this many files.
 const FREE_FILES_MIN: u64 = 4;
-/// Maximum number of files removed when a generation starts, because the writer waits for that.
+/// Maximum number of spare files removed at each rotation. It is small because the writer waits for
+/// the removals.
 const REMOVED_MAX: usize = 4;
 
 /// A file whose records are obsolete.
@@ -89,11 +92,12 @@ pub(super) struct State<D: LogDir> {
     next_number: u32,
     /// The last record that is known to be on disk.
     synced: u64,
-    /// Offset in the newest file of the recovered records that must be rewritten.
+    /// Offset in the newest file of the recovered records that may be unsynced. They must be
+    /// rewritten before the next sync.
     unproven: Option<u64>,
     /// Offset up to which the oldest file has been scanned.
     scanned_to: u64,
-    /// Remaining scan budget, in bytes.
+    /// Bytes that garbage collection may still scan. Each write adds to this budget.
     scan_credit: u64,
     /// The generation at which reclaiming ends, so that it scans the log at most once.
     reclaim_to: Option<u64>,
@@ -140,16 +144,16 @@ impl<D: LogDir> State<D> {
             synced: 0,
             unproven: Some(found.unproven),
             scanned_to: FILE_HEADER_BYTES,
-            // The first write starts a file however small it is, so grant credit to collect an old
-            // one.
+            // Start with enough budget to collect one old file. The first write after each startup
+            // begins a new file, so frequent restarts would otherwise accumulate files.
             scan_credit: SCANNED_PER_WRITTEN * PREALLOCATE_BYTES,
             reclaim_to: None,
         }
     }
 
-    /// Syncs the newest file, which makes all records durable. After recovery this is required
-    /// because an earlier process may have been killed before syncing, and readers assume
-    /// durability.
+    /// Syncs the newest file, which makes all records durable. This must be called after recovery,
+    /// because an earlier process may have been killed before syncing, and readers assume that
+    /// recovered data is durable.
     ///
     /// # Errors
     /// If a write or sync fails. The log must not be used afterwards.
@@ -200,7 +204,8 @@ impl<D: LogDir> State<D> {
         Ok(self.live.back().map(|live| live.file.clone()))
     }
 
-    /// Rewrites the header and records of an earlier process that may exist only in the page cache.
+    /// Rewrites the newest header and the possibly unsynced records of an earlier process. After a
+    /// failed sync they may exist only in the page cache, where a sync alone would not flush them.
     fn write_unproven(&mut self) -> io::Result<()> {
         let (Some(mut at), Some(newest)) = (self.unproven.take(), self.live.back()) else {
             return Ok(());
@@ -344,7 +349,8 @@ impl<D: LogDir> State<D> {
         Ok(())
     }
 
-    /// Takes a spare file that is safe to remove, because the newest header on disk excludes it.
+    /// Takes a spare file that is safe to remove, because the newest header on disk marks its
+    /// generation as obsolete.
     fn take_spare(&mut self) -> Option<u32> {
         let is_removable = |spare: &SpareFile<_>| spare.generation < self.oldest_on_disk;
         let found = self.spare.iter().position(is_removable)?;
@@ -365,10 +371,10 @@ impl<D: LogDir> State<D> {
             if builder.len() > RECORD_HEADER_BYTES {
                 self.append(builder)?;
             }
-            // Restore the scan budget of appends.
+            // Restore the scan budget that appends have earned; reclaiming does not use it up.
             self.scan_credit = credit;
             let oldest = self.live.front().map_or(to, |oldest| oldest.generation);
-            // A single file cannot be removed.
+            // Continue only while there is an older file to free. The newest file is never removed.
             if self.live.len() > 1 && oldest < to {
                 return Ok(Reclaimed::Scanned);
             }
@@ -386,8 +392,8 @@ impl<D: LogDir> State<D> {
         Ok(Reclaimed::Nothing)
     }
 
-    /// Returns whether there is space for the live values of one step. A write that fails on a full
-    /// disk would stop the node, although it was only meant to free space.
+    /// Returns whether there is space to copy the live values of one reclaim step. Without this
+    /// check, a write meant to free space could fail on a full disk and stop the node.
     fn has_space(&mut self) -> bool {
         self.retire();
         let needed = (2 * SCAN_BYTES).min(self.file_bytes / 8);
@@ -407,7 +413,7 @@ impl<D: LogDir> State<D> {
     /// Returns whether more than half of the files' contents is garbage.
     fn is_overfull(&self) -> bool {
         let kept = 2 * (self.index.live_bytes() + self.file_bytes);
-        // A shorter file counts at full size, because there may be many of them.
+        // Count a short file at full size, so that many short files also trigger collection.
         let held = self
             .live
             .iter()
@@ -415,7 +421,7 @@ impl<D: LogDir> State<D> {
         held.sum::<u64>() > kept.max(FILES_MIN * self.file_bytes)
     }
 
-    /// Writes and syncs this header to a spare file without readers, or to a new file.
+    /// Writes `header` to a spare file that has no readers, or else to a new file, and syncs it.
     fn begin_file(&mut self, header: &FileHeader) -> io::Result<(u32, Arc<D::File>)> {
         if let Some(found) = self.spare.iter().position(SpareFile::is_free) {
             let SpareFile {
@@ -430,7 +436,8 @@ impl<D: LogDir> State<D> {
             );
             file.write_at(0, &header.encode())?;
             file.sync()?;
-            // Truncate only after the sync, because until then the old records were valid on disk.
+            // Shrink an oversized file only now: until the new header was synced, recovery still
+            // expected the old records.
             if file.length()? > self.file_bytes {
                 file.truncate(self.file_bytes)?;
             }
@@ -481,10 +488,11 @@ impl<D: LogDir> State<D> {
             self.scanned_to,
             oldest.end
         );
-        // Rewritten values also earn credit, so without a limit one write could scan a whole file.
+        // Limit the scan per write. Copied values also add to the scan budget, so one write could
+        // otherwise scan a whole file.
         let max = SCAN_BYTES.max(SCANNED_PER_WRITTEN * batch_bytes);
         let until = oldest.end.min(self.scanned_to + self.scan_credit.min(max));
-        // Read only the part that is scanned, because the next write uses a new buffer.
+        // Read no further than this step scans, because the buffer is discarded afterwards.
         let read_bytes = (until - self.scanned_to) as usize;
         let mut window = Window::new(&*oldest.file, oldest.end, read_bytes);
         let mut at = self.scanned_to;

@@ -1,8 +1,8 @@
 //! The synced marker: a small file that records how far the log has been synced.
 //!
 //! Each record stores how far the log was synced when it was written. But no record can show that
-//! the last records were synced, or which file is the newest. If these were corrupted or truncated,
-//! it would look like a write torn by a power cut.
+//! the last records were synced, or which file is the newest. Without the marker, losing the last
+//! records or the newest file would look like a write torn by a power cut.
 //!
 //! The log is synced first, then the marker is written without a sync, and only then is the sync
 //! acknowledged. After a process crash the marker is up to date, so a log that ends earlier has

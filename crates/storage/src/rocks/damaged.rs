@@ -2,7 +2,8 @@
 //!
 //! Every iterator opens all level 0 tables, so one unreadable table would fail every scan of its
 //! column family. Omitting the table would resurrect the values that it overwrote or deleted.
-//! Instead it is replaced by a stand-in, which fails only the reads within the table's key range.
+//! Instead it is replaced by a placeholder (a *stand-in*): a deliberately corrupt table that fails
+//! only the reads within the original's key range.
 
 use std::fs::{self, File};
 use std::io;
@@ -18,11 +19,12 @@ use super::opening::OpenError;
 use super::options::EngineOptions;
 use crate::engine::{Direction, Engine as _, EngineKind, first_of};
 
-/// The last table format whose footer does not depend on its position in the file.
+/// Table format of the placeholders that replace lost tables. It is the last format whose footer
+/// does not depend on its position in the file.
 const STAND_IN_FORMAT: i32 = 5;
 /// The size of the footer in that format.
 const FOOTER_BYTES: usize = 53;
-/// The value stored in a stand-in's last block, used to find the byte to corrupt.
+/// The value in a placeholder table's last block, used to find the byte to corrupt.
 const MARKER: &[u8] = b"this table is lost";
 
 impl RocksEngine {
@@ -41,12 +43,13 @@ impl RocksEngine {
             tables.retain(|table| {
                 !replaced.contains(&name_of(table)) && engine.is_lost(table, &live)
             });
-            // If no stand-in can be written, keep the table, although more reads will fail.
+            // If a placeholder cannot be written, keep the damaged table, although more reads will
+            // fail.
             tables.retain(|table| write_stand_in(dir, table).is_ok());
             if tables.is_empty() {
                 return Ok((engine, replaced));
             }
-            // One lost table can mask another.
+            // Check again after reopening, because one lost table can hide another.
             replaced.extend(tables.into_iter().map(name_of));
         }
     }
@@ -65,9 +68,9 @@ impl RocksEngine {
         Self::open_for(kind, dir, options, with, purpose)
     }
 
-    /// Returns whether a table is unreadable, or blocks access to more data than it holds. If its
-    /// first block is corrupt, every seek to an earlier key fails, back to the previous table on
-    /// its level.
+    /// Returns whether a table should be replaced: it is unreadable, or it blocks access to more
+    /// data than it holds. The latter can happen if its first block is corrupt, because every seek
+    /// into the gap after the previous table on its level then fails.
     fn is_lost(&self, table: &LiveFile, live: &[LiveFile]) -> bool {
         let mut families = self.kind().column_families().iter();
         let cf = families.find(|cf| cf.name() == table.column_family_name);
@@ -83,7 +86,7 @@ impl RocksEngine {
             .is_err_and(|error| error.to_string().contains(&table.name))
         };
         let bytes_before = || {
-            // The tables of level 0 are searched independently.
+            // Level 0 tables are searched independently, so they have no previous table.
             let level = live.iter().filter(|other| {
                 table.level > 0
                     && other.level == table.level
@@ -102,8 +105,8 @@ fn name_of(table: &LiveFile) -> String {
     table.name.trim_start_matches('/').to_owned()
 }
 
-/// Writes a stand-in with two blocks: a tombstone just before the table's range, and a corrupt
-/// block with the table's last key.
+/// Replaces a lost table with a placeholder of two blocks: a tombstone just before the table's
+/// range, and a corrupt block with the table's last key. Reads within the range then fail.
 fn write_stand_in(dir: &Path, table: &LiveFile) -> Result<(), Box<dyn std::error::Error>> {
     let mut format = BlockBasedOptions::default();
     format.set_format_version(STAND_IN_FORMAT);
@@ -124,12 +127,12 @@ fn write_stand_in(dir: &Path, table: &LiveFile) -> Result<(), Box<dyn std::error
         .position(|found| found == MARKER);
     let marker = marker.filter(|_| bytes.len() <= table.size);
     bytes[marker.ok_or(io::Error::from(io::ErrorKind::FileTooLarge))?] ^= 1;
-    // RocksDB expects the footer at the size that the manifest records.
+    // Pad the file to the table size in the manifest, because RocksDB looks for the footer there.
     let (blocks, footer) = bytes.split_at(bytes.len() - FOOTER_BYTES);
     let file = File::create(&path)?;
     file.write_all_at(blocks, 0)?;
     file.write_all_at(footer, (table.size - FOOTER_BYTES) as u64)?;
-    // This replaces the link, not the original table.
+    // The rename replaces the scratch copy's symbolic link; the original table is untouched.
     Ok(fs::rename(path, dir.join(name_of(table)))?)
 }
 
@@ -151,7 +154,7 @@ mod tests {
     use crate::rocks::tests::{open, options, put};
 
     #[test]
-    fn damaged_first_block_below_level_0_hides_no_earlier_keys() {
+    fn keys_before_a_table_with_a_corrupt_first_block_stay_readable() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("kv");
         let engine = open(&path).unwrap();

@@ -4,8 +4,8 @@
 //!
 //! Each write is one RocksDB batch. In an engine without a WAL, a synced write flushes all column
 //! families. After the first failure, all later writes are refused (rule
-//! `failed-write-ends-the-process`). RocksDB itself may clear some errors in the background and
-//! continue, although the kernel has dropped the failed pages.
+//! `failed-write-ends-the-process`). This module enforces that itself, because RocksDB may clear
+//! some errors in the background and continue, although the kernel has dropped the failed pages.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -35,8 +35,8 @@ use crate::expiry::{ExpiredRange, ExpiryClocks, ExpiryLookup};
 /// other keys and is hidden from callers.
 pub(crate) const BATCH_NUMBER_KEY: [u8; 16] = [0xff; 16];
 
-/// Options that allow stand-in tables, and make a corrupt table fail on reads instead of on
-/// opening.
+/// Options for opening a damaged copy: they accept the placeholders that replace lost tables, and
+/// make a corrupt table fail on reads instead of on opening.
 const TOLERATE_DAMAGE: &str = "paranoid_checks=false;verify_sst_unique_id_in_manifest=false";
 
 /// Why a table was not ingested.
@@ -61,7 +61,7 @@ pub struct RocksEngine {
 }
 
 pub(crate) struct Inner {
-    /// Declared before `db`, so that it is dropped first.
+    /// Column family handles. They are declared before `db`, so that they are dropped first.
     pub(super) families: Families,
     pub(crate) db: Database,
     /// Settings for column families that are created later.
@@ -70,7 +70,7 @@ pub(crate) struct Inner {
     pub(super) wal: bool,
     pub(super) clocks: ExpiryClocks,
     pub(super) flush_number: FlushNumber,
-    /// The first failed write.
+    /// Error message of the first failed write, if any.
     failure: Mutex<Option<String>>,
     /// Number of operations in progress during which RocksDB blocks all writers on disk I/O.
     holds: AtomicUsize,
@@ -245,7 +245,8 @@ impl RocksEngine {
             .db
             .ingest_external_file_cf_opts(handle, &options, vec![path]);
         ingested.map_err(|error| match error.kind() {
-            // Nothing was ingested. RocksDB reports corruption in the preceding flush in the same way.
+            // The table is corrupt and was not ingested. RocksDB uses the same error for corruption
+            // in the flush that precedes an ingestion, so the message mentions both.
             ErrorKind::Corruption => IngestError::Table(format!(
                 "{} (in the table, or in the data that was flushed before it)",
                 error.into_string()
@@ -480,7 +481,7 @@ impl Engine for RocksEngine {
         let _writer = self.inner.empty_ranges.begin_write(batch);
         match self.inner.db.write_opt(native, &options) {
             Ok(()) => Ok(true),
-            // RocksDB checks this before it writes anything.
+            // The write would have been throttled. RocksDB detects this before it writes anything.
             Err(error) if error.kind() == ErrorKind::Incomplete => Ok(false),
             Err(error) => Err(self.inner.fail(error)),
         }

@@ -21,8 +21,8 @@ pub(crate) type Database = DBWithThreadMode<MultiThreaded>;
 /// A column family. It must not outlive its database.
 pub(crate) type Family = Arc<BoundColumnFamily<'static>>;
 
-/// Column family handles, indexed by [`Cf::position`]. RocksDB's own map takes a lock for each
-/// access.
+/// Cached column family handles, indexed by [`Cf::position`]. They avoid RocksDB's own map, which
+/// takes a lock for each access.
 pub(super) struct Families {
     handles: Vec<OnceLock<Family>>,
     creation: RwLock<()>,

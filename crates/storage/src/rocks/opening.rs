@@ -155,7 +155,8 @@ pub(crate) fn check_raft_dir(dir: &Path, create: bool) -> Result<(), OpenError> 
     if dir.join("CURRENT").exists() {
         return Err(OpenError::ForeignRaftEngine(dir.to_owned()));
     }
-    // A directory that cannot be listed is refused when it is opened.
+    // If the directory cannot be listed, assume that it has a log. Opening it then reports the
+    // error.
     if create || raft_log::has_files(dir).unwrap_or(true) {
         return Ok(());
     }
@@ -163,8 +164,8 @@ pub(crate) fn check_raft_dir(dir: &Path, create: bool) -> Result<(), OpenError> 
 }
 
 /// Refuses a directory that has WAL or SST files but no `CURRENT`, because RocksDB would create a
-/// new database and delete them. A database whose creation was interrupted has no such files, and
-/// its creation is completed.
+/// new database and delete them. A database whose creation was interrupted has no such files, so it
+/// is accepted.
 pub(crate) fn check_current(kind: EngineKind, dir: &Path) -> Result<(), OpenError> {
     if let Some(name) = find_pipe(dir) {
         return Err(OpenError::Refused {

@@ -38,8 +38,8 @@ const CACHE_SHARD_BYTES_MIN: usize = 16 * MIB;
 /// The block cache has at most 64 shards, which is RocksDB's default.
 const CACHE_SHARD_BITS_MAX: u32 = 6;
 
-/// A memtable is flushed at this many range tombstones. After each new one, the next read sorts all of them
-/// again, in quadratic time and memory if they overlap.
+/// Flushes a memtable once it has 256 range tombstones. After each new range tombstone, the next
+/// read sorts all of them again, which takes quadratic time and memory if they overlap.
 const RANGE_TOMBSTONES_MAX: &str = "memtable_max_range_deletions=256";
 /// A table is compacted as soon as any `TOMBSTONE_WINDOW` consecutive entries hold this many tombstones.
 const TOMBSTONES_MAX: usize = 32 * KIB;
@@ -57,9 +57,9 @@ const REGION_RECORD_HINTS: &str =
     "memtable_insert_with_hint_prefix_extractor=rocksdb.FixedPrefix.11";
 
 /// Minimum age in seconds before a bottommost table is rewritten because a snapshot was released.
-/// RocksDB only checks whether the table still has sequence numbers, as most do that were never
-/// merged with others. Without this delay, releasing a snapshot of even the smallest region would
-/// rewrite all such tables.
+/// RocksDB rewrites any such table that still has sequence numbers, which includes most tables that
+/// were never compacted. Without this delay, releasing even the smallest region's snapshot would
+/// rewrite all of them.
 const BOTTOMMOST_AGE: &str = "bottommost_file_compaction_delay=86400";
 
 /// Why engine settings are invalid.
@@ -174,8 +174,8 @@ impl EngineOptions {
         // helper thread cannot be spawned, RocksDB starts them itself.
         std::thread::scope(|scope| {
             let _ = std::thread::Builder::new().spawn_scoped(scope, || {
-                // On a small disk, delayed compactions would outgrow the space that is reserved for
-                // them.
+                // Keep the normal priority on a small disk, where a compaction backlog would
+                // outgrow the space reserved for it.
                 if self.small_disk_bytes.is_none() {
                     lower_thread_priority();
                 }
@@ -239,7 +239,8 @@ impl EngineOptions {
         table.set_cache_index_and_filter_blocks(true);
         table.set_pin_l0_filter_and_index_blocks_in_cache(true);
         table.set_pin_top_level_index_and_filter(true);
-        // Tables of earlier releases have one index and one filter block each, of up to several MiB.
+        // Pin unpartitioned indexes and filters. Tables of earlier releases have one of each, of up
+        // to several MiB, which would be expensive to reload.
         table.set_unpartitioned_pinning_tier(BlockBasedTablePinningTier::All);
         // The Raft engine is read in ranges or for keys that exist, so filters would not help it.
         if cf.engine() == EngineKind::Kv {
@@ -253,7 +254,7 @@ impl EngineOptions {
         options.set_block_based_table_factory(&table);
         options.set_compression_type(match cf.engine() {
             EngineKind::Kv => DBCompressionType::Lz4,
-            // Log entries are rarely read and soon deleted.
+            // Log entries are rarely read and soon deleted, so compressing them is not worthwhile.
             EngineKind::Raft => DBCompressionType::None,
         });
         options.set_level_compaction_dynamic_level_bytes(true);
@@ -262,7 +263,8 @@ impl EngineOptions {
             EngineKind::Raft => self.raft_memtable_bytes,
         });
         options.set_max_write_buffer_number(MEMTABLES_MAX as i32);
-        // A small disk keeps RocksDB's lower limits: a compaction of level 0 needs space for all its files.
+        // Raise the level 0 limits, except on a small disk, because compacting level 0 needs space
+        // for all its files.
         if self.small_disk_bytes.is_none() {
             options.set_level_zero_slowdown_writes_trigger(LEVEL0_FILES.end as i32);
             options.set_level_zero_stop_writes_trigger(LEVEL0_FILES_MAX as i32);
@@ -282,7 +284,8 @@ impl EngineOptions {
             );
         }
         if matches!(cf, Cf::Lock | Cf::Lock2 | Cf::Write | Cf::Write2) {
-            // Most lookups of a lock or of a rollback record find nothing.
+            // Add a memtable bloom filter, because most lookups of a lock or a rollback record find
+            // nothing.
             options.set_memtable_prefix_bloom_ratio(MEMTABLE_FILTER_SHARE);
             options.set_memtable_whole_key_filtering(true);
         }

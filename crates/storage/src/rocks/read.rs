@@ -10,9 +10,9 @@ use super::families::Database;
 use crate::engine::{Cf, Direction, EngineError, EngineKind, ReadView, Visitor};
 
 impl Inner {
-    /// Reads a key from the memtables and block cache only. RocksDB's `Get` returns `Incomplete`
-    /// for every kind of miss: an unopened table, an index partition or a data block. `MultiGet`
-    /// does not.
+    /// Reads a key from the memtables and block cache only. This must use RocksDB's `Get`, which
+    /// reports every kind of cache miss (an unopened table, an index partition or a data block) as
+    /// `Incomplete`; `MultiGet` does not.
     pub(super) fn get_cached(
         &self,
         cf: Cf,
@@ -67,8 +67,7 @@ impl Inner {
         }
         let mut iterator = self.db.raw_iterator_cf_opt(handle, options);
         visit_all(&mut iterator, direction, visit);
-        // An iterator stops at the end of its range or on an error, and only its status shows
-        // which.
+        // An iterator stops both at the end of its range and on an error, so check its status.
         iterator.status().map_err(|error| self.read_error(error))
     }
 }

@@ -21,10 +21,12 @@ pub struct RocksSnapshot {
     open: Arc<OpenSnapshot>,
 }
 
-/// Field order matters: the snapshot must be dropped before its database.
+/// The state that the clones of a snapshot share. Field order matters: the snapshot must be dropped
+/// before its database.
 struct OpenSnapshot {
     snapshot: SnapshotWithThreadMode<'static, Database>,
-    /// Empty ranges that were recorded up to this epoch are empty in the snapshot.
+    /// The version of the empty-range cache when the snapshot was taken. Only ranges recorded up to
+    /// then are known to be empty in the snapshot.
     epoch: Epoch,
     _guard: SnapshotGuard,
     inner: Arc<Inner>,

@@ -126,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn region_without_peers_covers_nothing() {
+    fn uninitialised_region_overlaps_no_other_region() {
         let created = Region {
             id: 8,
             ..Region::default()

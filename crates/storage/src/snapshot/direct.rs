@@ -24,8 +24,8 @@ pub(super) fn read(path: &Path, offset: u64, length: usize) -> io::Result<Option
     let in_block = (offset % BLOCK_BYTES as u64) as usize;
     let needed = in_block + length;
     let capacity = needed.next_multiple_of(BLOCK_BYTES);
-    // The buffer is not zeroed. The allocator zeroes a large reused block by releasing its pages,
-    // and each of them then costs a page fault.
+    // Do not zero the buffer. The allocator would zero a large reused block by releasing its pages,
+    // and each page would then cost a page fault.
     let mut memory: Vec<u8> = Vec::with_capacity(capacity + BLOCK_BYTES);
     let start = memory.as_ptr().align_offset(BLOCK_BYTES);
     memory.resize(start, 0);

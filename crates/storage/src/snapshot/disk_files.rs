@@ -186,11 +186,12 @@ impl FileStore for DiskFiles {
             .metadata()
             .map_err(|e| self.error(name, "inspect", &e))?;
         if found.nlink() > 1 {
-            // The file is hard-linked (see `create`), so copy the kept part to a new file.
+            // RocksDB may share this file through a hard link, so copy the kept part to a new file
+            // instead of truncating it.
             self.create(name)?;
             let mut copy = self.open_to_write(name)?;
             let kept = io::copy(&mut file.take(length), &mut copy);
-            // The kept part was recorded as synced, so the copy must be synced too.
+            // The receiver has recorded the kept part as synced, so the copy must be synced too.
             let synced = kept.and_then(|_| copy.sync_all());
             return synced.map_err(|e| self.error(name, "write", &e));
         }
@@ -203,7 +204,7 @@ impl FileStore for DiskFiles {
 
     fn read(&self, name: &str, offset: u64, length: usize) -> Result<Bytes, SnapshotError> {
         let file = self.open_to_read(name)?;
-        // The buffer is not zeroed, for the same reason as in `direct`.
+        // Do not zero the buffer, because that would cost a page fault for each of its pages.
         let mut data: Vec<u8> = Vec::with_capacity(length);
         while data.len() < length {
             let at = offset + data.len() as u64;

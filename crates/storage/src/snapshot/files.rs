@@ -23,8 +23,8 @@ pub(super) const NEW_SUFFIX: &str = ".new";
 /// Maximum size of a record.
 const RECORD_BYTES_MAX: u64 = 1 << 20;
 
-/// A file's identity, length and modification time. Equal stamps mean that the file was not written
-/// in between.
+/// A file's identity, length and modification time, used to detect changes. If two stamps of a file
+/// are equal, it was not written in between.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FileStamp {
     /// The file's inode number.
@@ -171,7 +171,7 @@ pub(super) fn read_record<F: FileStore, M: Message + Default>(
     let Some(length) = files.length(name)? else {
         return Ok(None);
     };
-    // A longer file is not a valid record, and will fail the checksum.
+    // Limit the read. An oversized file is not a valid record, and fails the checksum.
     let stored = files.read(name, 0, length.min(RECORD_BYTES_MAX) as usize)?;
     Ok(Some(record::decode(kind, name.as_bytes(), &stored)?))
 }

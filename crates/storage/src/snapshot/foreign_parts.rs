@@ -1,4 +1,4 @@
-//! A planted fault: the received parts of one snapshot are reused as the start of another.
+//! A planted fault: the partly received files (*parts*) of one snapshot are reused for another.
 //!
 //! Rule `same-snapshot` requires that an offer with a different ID discards the parts. This fault
 //! instead renames them for the new snapshot, and writes its ID into the progress record.

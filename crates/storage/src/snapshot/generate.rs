@@ -58,7 +58,8 @@ pub struct Generator<E: SnapshotEngine> {
 enum Phase<W> {
     /// No table is being written.
     Idle,
-    /// A step is in progress or has failed, so some content may be missing.
+    /// A step is in progress or has failed. If it failed, data may be missing, so the generator
+    /// must not continue.
     Broken,
     /// The snapshot is finished.
     Done,

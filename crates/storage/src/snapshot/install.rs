@@ -12,9 +12,9 @@
 //! are kept until step 6 is synced.
 //!
 //! At startup, [`recover_install`] finds regions in the Applying state. If the Raft engine's commit
-//! index is below the copy's, step 2 is repeated, keeping the higher term and its vote. Otherwise
-//! the Raft engine is left as it is, including any later appends. Then steps 3 to 6 are repeated,
-//! which is safe because they start by clearing the range.
+//! index is below the one saved in step 1, step 2 is repeated, keeping the higher term and its
+//! vote. Otherwise the Raft engine is left as it is, including any later appends. Then steps 3 to 6
+//! are repeated, which is safe because the range is cleared before anything is ingested.
 //!
 //! Invariants
 //! * Before step 1 the replica is unchanged, and an unsuitable snapshot is refused
@@ -74,7 +74,8 @@ pub fn check_install<'a>(
             (epoch.conf_ver, epoch.version)
         };
         let (found, current) = (epoch(region), epoch(own));
-        // A replica that was created by a message has only the sender's epoch, and no data to lose.
+        // Skip the epoch check for an uninitialised replica: it only has the sender's epoch, and no
+        // data to lose.
         if !own.peers.is_empty() && (found.0 < current.0 || found.1 < current.1) {
             return Err(SnapshotError::StaleEpoch {
                 region_id,
@@ -245,7 +246,8 @@ pub fn recover_install<E: Engine>(
     }))
 }
 
-/// Returns the higher term with its vote, and the snapshot's commit index.
+/// Merges the Raft engine's hard state with the copy saved by the installation. The result has the
+/// higher term with its vote, and the copy's commit index.
 fn merge_votes(found: &HardState, copied: &HardState) -> HardState {
     let (term, vote) = match found.term.cmp(&copied.term) {
         std::cmp::Ordering::Greater => (found.term, found.vote),
@@ -270,7 +272,8 @@ pub enum Installed {
     Done,
 }
 
-/// The next step of an installation. Files and tables are numbered across all snapshots.
+/// The next step of an installation. `Verify` and `Ingest` hold a file's position, counted across
+/// all snapshots that are installed together.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Phase {
     Verify(usize),
@@ -280,8 +283,8 @@ enum Phase {
     Done,
 }
 
-/// Runs steps 3 to 6 of an installation incrementally. It runs on the same worker as range clears,
-/// so the two never overlap.
+/// Verifies, clears and ingests snapshot data in small steps (steps 3 to 6 in the module
+/// documentation). It runs on the same worker as range clears, so the two never overlap.
 ///
 /// Snapshots that are installed together share the syncs of steps 4 and 6. Without a write-ahead
 /// log, each of these syncs flushes the memtables of all regions.

@@ -9,8 +9,8 @@
 //!
 //! Invariants
 //! * Files in use are not removed, and an incoming snapshot has only one receiver.
-//! * When a snapshot is started, the complete, incoming (at their full length) and partly generated
-//!   snapshots take at most `bytes_max` bytes in total.
+//! * A snapshot is started only if all snapshots together stay within `bytes_max`. This includes
+//!   complete and partly generated snapshots, and incoming ones at their full length.
 //!
 //! The manager's state is protected by one lock, which is never held while a table is read or
 //! written.
@@ -60,8 +60,8 @@ struct Complete {
     uses: usize,
     /// Whether its files were found to be corrupt. If so, no new references are handed out.
     damaged: bool,
-    /// The stamp of each file at the time it was verified. Empty if this process has not verified
-    /// them.
+    /// The length and modification time of each file when it was verified, so that an unchanged
+    /// file need not be verified again. Empty if this process has not verified the files.
     read_back: Vec<Option<FileStamp>>,
 }
 
@@ -88,7 +88,7 @@ pub struct SnapshotInfo {
 /// A snapshot that was unregistered, and whose files must be removed.
 type Unregistered = (SnapshotKey, Arc<SnapshotMeta>);
 
-/// Marks a snapshot's files as being removed until it is dropped.
+/// While this guard exists, the snapshot's key is marked as being removed.
 struct Removal<'a> {
     state: &'a Mutex<State>,
     key: SnapshotKey,
@@ -353,8 +353,8 @@ impl<F: FileStore> SnapshotManager<F> {
         Ok(removed)
     }
 
-    /// Removes all of a snapshot's files. The metadata goes first, so that after a crash the next
-    /// startup removes the rest.
+    /// Removes all of a snapshot's files. The metadata is removed first, so that after a crash the
+    /// next startup removes the rest.
     fn remove_files(&self, unregistered: Option<Unregistered>) -> Result<(), SnapshotError> {
         let Some((key, meta)) = unregistered else {
             return Ok(());

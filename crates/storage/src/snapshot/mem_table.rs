@@ -76,7 +76,8 @@ impl SnapshotEngine for MemEngine {
         let mut batch = WriteBatch::new();
         let mut offset = 0;
         while offset < length {
-            // A failed read is not corruption, so the installation can retry it.
+            // Only a short file means corruption. Other read errors are returned unchanged, so that
+            // the installation can retry.
             let header = match files.read(name, offset, HEADER_BYTES) {
                 Err(SnapshotError::FileLength { .. }) => return Err(cut()),
                 read => read?,

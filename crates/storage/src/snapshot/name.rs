@@ -133,7 +133,7 @@ impl SnapshotKey {
             index,
             id,
         };
-        // Only the canonical form is valid.
+        // Reject non-canonical spellings of the name, such as leading zeros.
         (key.name(role, suffix) == name).then_some((key, role))
     }
 }

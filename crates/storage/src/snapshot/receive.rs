@@ -48,9 +48,9 @@ pub enum Offered<F: FileStore> {
 struct Part {
     name: String,
     held: u64,
-    /// Checksum of the synced bytes, as read back.
+    /// Checksum of the synced bytes, computed by reading them back from the file.
     hasher: Hasher,
-    /// Invariant: `synced.synced <= held`.
+    /// Length and checksum of the synced prefix. Invariant: `synced.synced <= held`.
     synced: SnapshotPart,
 }
 
@@ -250,7 +250,8 @@ impl<F: FileStore> Receiver<F> {
         for (content, part) in contents(&self.meta).zip(&self.parts) {
             files.rename(&part.name, &key.name(Role::Table(content), F::SUFFIX))?;
         }
-        // Sync the renames before writing the metadata, which implies that all tables exist.
+        // Sync the renames first, because startup takes the metadata file to mean that all tables
+        // exist.
         files.sync_dir()?;
         write_record(files, &key.name(Role::Meta, F::SUFFIX), &*self.meta)?;
         for role in [Role::Offer, Role::Progress] {
@@ -261,8 +262,8 @@ impl<F: FileStore> Receiver<F> {
         Ok(complete)
     }
 
-    /// Verifies the read-back checksums of all parts against the metadata, and restarts any corrupt
-    /// part. Returns the stamp of each part.
+    /// Compares the checksum of each received file with the metadata, and empties any corrupt file
+    /// so that it is sent again. Returns the stamp of each file.
     fn verify_parts(&mut self) -> Result<Vec<Option<FileStamp>>, SnapshotError> {
         let files = self.guard.manager.files();
         let (mut stamps, mut first_fault) = (Vec::new(), None);
@@ -337,7 +338,8 @@ fn read_progress<F: FileStore>(
     }
 }
 
-/// Truncates a part to its recorded synced length, or restarts it if it does not match the record.
+/// Opens a partly received file and truncates it to its recorded synced length. If it does not
+/// match the record, it is emptied instead.
 fn open_part<F: FileStore>(
     files: &F,
     name: String,

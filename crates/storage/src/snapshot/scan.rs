@@ -68,7 +68,7 @@ fn complete<F: FileStore>(
             return Ok(None);
         }
     }
-    // The receiver's records are no longer needed.
+    // The snapshot is complete, so the offer and progress records are no longer needed.
     for role in [Role::Offer, Role::Progress] {
         files.remove(&key.name(role, F::SUFFIX))?;
     }

@@ -334,7 +334,7 @@ fn all(view: &impl ReadView, cf: Cf) -> Vec<(Bytes, Bytes)> {
 }
 
 /// Corrupts one key or value in a column family. Half of the corrupted state records get a valid
-/// checksum, so that the checks after the checksum are exercised too.
+/// checksum, so that later validation is exercised too.
 fn damage(mutator: &mut Mutator, engine: &MemEngine, cf: Cf) {
     let stored = all(engine, cf);
     let (key, value) = mutator.pick(&stored).clone();

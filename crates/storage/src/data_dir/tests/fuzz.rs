@@ -76,7 +76,8 @@ fn clear(path: &Path) {
 
 /// Damages one of the files.
 fn damage(mutator: &mut Mutator, file: &Path) {
-    // A case may pick a file twice. If it became a pipe the first time, reading it would block.
+    // The same file may be damaged twice. Read it only if it is still a regular file, because
+    // reading a named pipe would block.
     let original = if file.is_file() {
         fs::read(file).unwrap()
     } else {
@@ -160,7 +161,8 @@ fn fuzz_small_files_of_a_data_dir() {
     }
 }
 
-/// Creating a new database in its place would delete the tables of the old one.
+/// An engine without its `CURRENT` file must not be treated as new, because creating a database
+/// there would delete the existing tables.
 #[test]
 fn bad_input_engine_without_current_file_is_refused() {
     for (engine, ident) in [("kv", true), ("kv", false)] {

@@ -19,10 +19,10 @@ fn crash_rule_entry_applied_before_it_is_synced_panics() {
     storage.set_apply_state(apply_state((3, 3), (6, 5)));
 }
 
-/// Rule 1 with a power cut between its two writes: entries are synced, then applied without a sync.
-/// Whatever either engine loses, the startup check passes and no synced entry is lost.
+/// Rule 1: entries are synced first, and then applied without a sync. Whatever a power cut removes
+/// from either engine, the startup check passes and no synced entry is lost.
 #[test]
-fn crash_rule_applied_entries_are_synced_despite_power_cuts() {
+fn crash_rule_synced_and_applied_entries_survive_power_cuts() {
     for seed in 0..300 {
         let mut rng = ChaCha8Rng::seed_from_u64(seed);
         let (engines, mut storage) = three_four_five();
@@ -172,10 +172,10 @@ fn crash_rule_start_check_refuses_inconsistent_state() {
     );
 }
 
-/// A split writes the new region's records only to the data engine. The Raft engine contains either
-/// an earlier vote of its peer or nothing.
+/// A split writes the new region's records only to the data engine. The region must open whether
+/// the Raft engine has no state for it, or only a vote from before the split was applied.
 #[test]
-fn crash_rule_split_region_needs_no_raft_state_and_keeps_its_vote() {
+fn crash_rule_new_split_region_opens_with_only_a_vote_or_no_raft_state() {
     let part = Region {
         id: crate::bootstrap::FIRST_ALLOCATED_ID,
         ..region()

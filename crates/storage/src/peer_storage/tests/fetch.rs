@@ -14,7 +14,7 @@ fn request(storage: &mut PeerStorage<MemEngine>, low: u64) -> LogFetch {
 }
 
 #[test]
-fn fetched_entries_are_served_from_memory_for_one_step() {
+fn fetched_entries_stay_in_memory_until_take_fetches() {
     let (engines, mut storage) = three_four_five();
     let fetched = request(&mut storage, 5).run(&engines.raft);
     storage.on_fetched(fetched).unwrap();
@@ -41,7 +41,7 @@ fn entries_that_were_replaced_during_their_fetch_are_dropped() {
 }
 
 #[test]
-fn missing_entry_is_an_error_unless_it_was_compacted_during_its_fetch() {
+fn fetch_of_a_missing_entry_fails_unless_the_entry_was_compacted() {
     let (engines, mut storage) = three_four_five();
     let mut batch = WriteBatch::new();
     batch.delete(Cf::RaftLog, keys::raft_log(REGION, 4));

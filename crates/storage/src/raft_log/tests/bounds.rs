@@ -29,7 +29,8 @@ fn bound(content: &Content, file_bytes: u64) -> u64 {
     let live: u64 = values
         .map(|value| value.len() as u64 + VALUE_OVERHEAD_BYTES)
         .sum();
-    // While only live values are being scanned, new writes add a third of their size.
+    // The `live / 3` term allows for new writes while the collector scans only live values and
+    // frees nothing: one byte is written for every three scanned.
     (2 * (live + file_bytes)).max(4 * file_bytes) + live / 3 + EXTRA_FILES * file_bytes
 }
 
@@ -61,7 +62,7 @@ fn write_within_bound(
 }
 
 #[test]
-fn files_stay_within_the_bound_however_much_is_written() {
+fn disk_usage_stays_bounded_under_continuous_writes() {
     for length in [40, 1_000, 30_000, 60_000, 120_000] {
         let dir = MemDir::default();
         let log = open_with(&dir, FILE_BYTES);
@@ -85,7 +86,7 @@ fn files_stay_within_the_bound_however_much_is_written() {
 /// The oldest file has small records, some of them live, and later records are large. The scan must
 /// still keep up with the writes.
 #[test]
-fn files_stay_within_the_bound_when_batches_are_large() {
+fn disk_usage_stays_bounded_with_large_batches() {
     let file_bytes = 1 << 20;
     for length in [100_000, 900_000] {
         let dir = MemDir::default();
@@ -209,8 +210,8 @@ fn reclaim_all(log: &Log<MemDir>) {
     while log.reclaim().unwrap() {}
 }
 
-/// Two of these entries do not fit in one file, so however often they are rewritten, the files hold
-/// more than twice the live bytes.
+/// Two of these entries do not fit in one file, so the files always hold more than twice the live
+/// bytes. Reclaiming must stop although its target is unreachable.
 #[test]
 fn reclaim_terminates_when_no_space_can_be_freed() {
     let dir = MemDir::default();
@@ -231,7 +232,7 @@ fn reclaim_terminates_when_no_space_can_be_freed() {
     assert_eq!(all(&log), content);
 }
 
-/// Creating a file on a full disk would stop the node, although it only meant to free space.
+/// Creating a file on a full disk would fail and stop the node, so reclaiming must wait for space.
 #[test]
 fn reclaim_creates_no_file_on_a_full_disk() {
     let dir = MemDir::default();
@@ -330,7 +331,7 @@ fn reclaim_does_not_recycle_files_that_readers_use() {
 /// The space of deleted entries is freed without further writes. Live values survive, even if the
 /// node stops at any point in the process.
 #[test]
-fn reclaim_frees_files_and_survives_a_crash_at_any_point() {
+fn crash_at_any_point_of_reclaim_loses_no_live_value() {
     let filled = || {
         let dir = MemDir::default();
         let log = open_with(&dir, FILE_BYTES);
@@ -387,7 +388,8 @@ fn reclaim_frees_files_and_survives_a_crash_at_any_point() {
     }
 }
 
-/// Files that concurrent writers retire must not be removed before a header excludes them.
+/// Concurrent writers also make files obsolete. Reclaiming must not remove such a file before a
+/// header on disk marks it as obsolete, or recovery would report it as missing.
 #[test]
 fn reclaim_loses_nothing_during_concurrent_writes() {
     for seed in 0..20 {

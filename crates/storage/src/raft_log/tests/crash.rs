@@ -98,7 +98,7 @@ impl Run {
 }
 
 #[test]
-fn crash_keeps_a_prefix_that_includes_all_synced_batches() {
+fn crash_loses_only_a_suffix_of_the_unsynced_batches() {
     for seed in 0..150 {
         eprintln!("seed {seed}");
         let mut run = Run::new(seed);
@@ -136,9 +136,10 @@ fn crash_after_any_file_operation_keeps_synced_data() {
     }
 }
 
-/// The possible outcomes of a history.
+/// The two states that the log may recover to after `history` was interrupted.
 struct History {
-    /// The state after the last acknowledged batch; `after` also includes the next batch.
+    /// The state after the last acknowledged batch. The state in `after` also includes the
+    /// interrupted batch.
     before: Content,
     after: Content,
 }
@@ -222,10 +223,11 @@ fn recovered_data_is_durable_after_opening() {
     }
 }
 
-/// Starting a generation syncs the previous one. A thread waiting for that sync must write a marker
-/// that excludes later records, because the marker may reach the disk without them.
+/// Rotating to a new file syncs the previous one. A thread that waits only for records in the
+/// previous file must not put later records in the synced marker, because the marker may reach the
+/// disk without them.
 #[test]
-fn marker_excludes_unsynced_records_of_a_new_generation() {
+fn synced_marker_excludes_unsynced_records_after_rotation() {
     for seed in 0..40 {
         let dir = MemDir::default();
         let log = open_with(&dir, FILE_BYTES);
@@ -248,7 +250,7 @@ fn marker_excludes_unsynced_records_of_a_new_generation() {
 /// The killed process's writes are visible, so they must become durable together with the next
 /// process's writes.
 #[test]
-fn sync_after_a_kill_persists_the_killed_process_writes() {
+fn sync_also_persists_unsynced_writes_of_the_previous_process() {
     for seed in 0..50 {
         let mut rng = ChaCha8Rng::seed_from_u64(seed);
         let dir = MemDir::default();
@@ -268,8 +270,8 @@ fn sync_after_a_kill_persists_the_killed_process_writes() {
     }
 }
 
-/// All records have the same length, so a record after a torn one would line up with any record
-/// written in the torn one's place.
+/// All records have the same length. If a new record overwrote a torn one in place, the stale
+/// records after it would line up and look valid again.
 #[test]
 fn records_after_a_torn_record_never_reappear() {
     let mut gaps = 0;

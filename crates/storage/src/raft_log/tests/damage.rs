@@ -141,7 +141,7 @@ fn corrupt_record_is_refused_unless_it_could_be_a_torn_write() {
     }
 }
 
-/// Unsynced records may be lost: the marker never covers more than the last sync.
+/// Unsynced records may be lost, because the synced marker covers only the last sync.
 #[test]
 fn corrupt_unsynced_records_are_treated_as_torn() {
     let dir = MemDir::default();
@@ -163,7 +163,7 @@ fn corrupt_unsynced_records_are_treated_as_torn() {
 }
 
 #[test]
-fn corrupt_marker_is_refused_but_missing_marker_is_recreated() {
+fn synced_marker_may_be_missing_but_not_corrupt() {
     let (dir, states) = log(9);
     let length = dir.bytes(MARKER).len();
     for bit in 0..length * 8 {
@@ -206,7 +206,7 @@ fn log_truncated_within_synced_records_is_refused() {
 }
 
 #[test]
-fn corrupt_last_record_of_an_older_generation_is_refused() {
+fn corrupt_last_record_of_an_older_file_is_refused() {
     let dir = MemDir::default();
     write_synced(&open(&dir), &put_entry(1, 1, b"first"));
     write_synced(&open(&dir), &put_entry(1, 2, b"second"));
@@ -228,8 +228,8 @@ fn missing_file_is_refused() {
                 let expected = (next.number, LogFault::Missing(lost.generation));
                 assert_eq!(refusal(&damaged), expected);
             }
-            // Without the marker, the loss of the newest file is detected only if an older
-            // generation that it replaced is now missing.
+            // The synced marker reveals the loss of the newest file. Without the marker, the log
+            // may instead open in an earlier state.
             None => {
                 assert_eq!(
                     refusal(&damaged),
@@ -317,7 +317,7 @@ fn unparsable_record_with_a_valid_checksum_is_refused() {
 
 /// A recycled file holds records of an earlier generation after the current ones.
 #[test]
-fn record_from_another_generation_ends_the_log() {
+fn recovery_stops_at_a_stale_record_in_a_recycled_file() {
     let dir = MemDir::default();
     let log = open(&dir);
     write(&log, &put_entry(1, 1, b"first"));
@@ -328,7 +328,7 @@ fn record_from_another_generation_ends_the_log() {
     let (at, length) = file.records[1];
     let mut bytes = dir.bytes(file.number);
     let record = &mut bytes[at as usize..at as usize + length];
-    // Change only the mark, and keep the rest of the record valid.
+    // Change only the record's generation mark, and fix up the checksum.
     record[8] ^= 1;
     let sum = crc32fast::hash(&record[4..]).to_le_bytes();
     record[..4].copy_from_slice(&sum);
@@ -337,7 +337,7 @@ fn record_from_another_generation_ends_the_log() {
 }
 
 #[test]
-fn overwritten_bytes_never_yield_wrong_data() {
+fn randomly_corrupted_log_never_recovers_wrong_data() {
     let mut taken = 0;
     let (dir, states) = log(6);
     dir.lose(MARKER);
@@ -379,8 +379,8 @@ fn file_without_a_valid_header_is_refused() {
     }
 }
 
-/// Returns the best imitation of records that a client can produce: everything but the mark is
-/// valid.
+/// Returns the best imitation of records that a client could put in a value: everything is valid
+/// except the random mark, which a client cannot know.
 fn fake_records(generation: u64) -> Vec<u8> {
     let batch = put_entry(9, 9, b"planted");
     let mut bytes = Vec::new();

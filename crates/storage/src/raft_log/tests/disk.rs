@@ -151,7 +151,7 @@ fn log_with_a_missing_tail_is_refused_with_advice() {
 }
 
 #[test]
-fn unrelated_files_are_ignored_but_a_dir_named_like_a_log_is_refused() {
+fn log_opens_only_paths_that_are_named_like_log_files() {
     let dir = tempfile::tempdir().unwrap();
     let others = [
         "1.log",

@@ -131,7 +131,7 @@ fn failure_of_any_file_operation_keeps_synced_data() {
 }
 
 #[test]
-fn failed_read_changes_nothing() {
+fn log_stays_usable_after_a_failed_read() {
     let dir = MemDir::default();
     let log = open(&dir);
     write_synced(&log, &put_entry(1, 1, b"first"));
@@ -146,7 +146,8 @@ fn failed_read_changes_nothing() {
     write_synced(&log, &put_entry(1, 2, b"second"));
 }
 
-/// The live values of the oldest file cannot be copied, so continuing would lose them.
+/// Garbage collection cannot copy the live values out of a corrupt file. Writes must stop, because
+/// recycling that file would lose them.
 #[test]
 fn corruption_found_during_gc_blocks_later_writes() {
     let dir = MemDir::default();

@@ -98,7 +98,7 @@ fn check_counts(index: &Index, model: &Model) {
 }
 
 #[test]
-fn index_finds_every_range_between_any_two_bounds() {
+fn index_range_reads_match_a_plain_map() {
     for step in [1, 2, 3] {
         let (index, model) = filled(step);
         let bounds = bounds();
@@ -114,7 +114,7 @@ fn index_finds_every_range_between_any_two_bounds() {
 }
 
 #[test]
-fn index_removes_every_range_between_any_two_bounds() {
+fn index_range_deletions_match_a_plain_map() {
     let bounds = bounds();
     for step in [1, 2] {
         let (whole, model) = filled(step);

@@ -6,8 +6,8 @@
 //!
 //! * Each file keeps its synced data. Each sector independently keeps a prefix of the later
 //!   changes, because sectors are written atomically but in any order.
-//! * A file has a length that it had since the sync, or ends at a sector boundary between two such
-//!   lengths.
+//! * A file's length is one of the lengths it had since the last sync, or a sector boundary between
+//!   two of them.
 //! * A file is durable once `create` has returned. A removed file may reappear until the next
 //!   `create` syncs the directory.
 
@@ -57,7 +57,7 @@ pub struct MemFile {
 #[derive(Default)]
 struct Shared {
     state: Mutex<State>,
-    /// Notified when a count changes or the gate opens.
+    /// Notified when an operation count changes or syncs are unblocked.
     changed: Condvar,
 }
 
@@ -124,8 +124,8 @@ impl Content {
         }
     }
 
-    /// Removes and returns the changes numbered below `until`. There are none if a later sync has
-    /// already finished.
+    /// Removes and returns the unsynced changes numbered below `until`. Returns none if a later
+    /// sync has already covered them.
     fn take_since(&mut self, until: usize) -> Vec<Change> {
         let done = until.saturating_sub(self.before);
         self.before += done;
@@ -140,8 +140,8 @@ impl Content {
     /// Returns the file's contents after a power cut.
     fn crash(&self, rng: &mut ChaCha8Rng) -> Vec<u8> {
         let count = self.since.len();
-        // Random mixtures rarely keep everything, nothing or a prefix, so choose these cases
-        // explicitly.
+        // Choosing per sector would rarely keep everything, nothing or an exact prefix, so choose
+        // these cases explicitly.
         let any = match rng.random_range(0..6) {
             0 => Some(0),
             1 => Some(count),
@@ -299,7 +299,7 @@ impl MemDir {
         self.shared.state.lock().free_bytes = Some(bytes);
     }
 
-    /// Blocks syncs until the gate is opened.
+    /// Blocks all syncs until `open_gate` is called.
     pub fn shut_gate(&self) {
         self.shared.state.lock().is_gate_shut = true;
     }
@@ -420,7 +420,8 @@ impl LogDir for MemDir {
     }
 
     fn random_number(&self) -> u64 {
-        // Shared by all directories, because a crash creates a new one.
+        // The counter is global, so that numbers stay unique in the new directory that a crash
+        // creates.
         static NUMBERS: AtomicU64 = AtomicU64::new(1);
         let number = NUMBERS.fetch_add(1, Ordering::Relaxed);
         number.wrapping_mul(0x9e37_79b9_7f4a_7c15)
@@ -463,7 +464,7 @@ impl LogFile for MemFile {
         if self.sync_failed.load(Ordering::SeqCst) {
             return Err(io::Error::other("an earlier sync failed"));
         }
-        // A sync guarantees only the writes before its start, so later ones are not made durable.
+        // A sync covers only the writes before its start, so note how many there are.
         let until = {
             let content = self.content.lock();
             content.before + content.since.len()

@@ -16,10 +16,10 @@ use crate::raft_log::recovery::LogFault;
 
 const THREADS: u64 = 8;
 
-/// Starting a generation syncs the earlier records. A thread waiting for them must still update the
-/// marker before it returns.
+/// Rotating to a new file syncs the earlier records. A thread that waits for those records must
+/// still update the synced marker before it returns.
 #[test]
-fn marker_is_updated_even_if_rotation_did_the_sync() {
+fn synced_marker_is_updated_when_file_rotation_synced_the_record() {
     let dir = MemDir::default();
     let log = open(&dir);
     write_synced(&log, &put_entry(1, 1, b"first"));
@@ -63,8 +63,8 @@ fn writes_that_arrive_during_a_sync_share_the_next_sync() {
     assert_eq!(all(&open(&left)), all(&log));
 }
 
-/// New generations start while an older file is being synced. That sync must not be treated as
-/// covering their records.
+/// The log rotates to new files while an older file is being synced. That sync must not count as
+/// covering the records in the new files.
 #[test]
 fn synced_writes_are_durable_despite_concurrent_rotation() {
     let dir = MemDir::default();
@@ -147,7 +147,7 @@ fn check_view(log: &Log<MemDir>, region: u64, rng: &mut ChaCha8Rng) {
 }
 
 #[test]
-fn concurrent_writes_survive_and_readers_see_no_gaps() {
+fn log_stays_consistent_under_concurrent_writers_and_readers() {
     let dir = MemDir::default();
     let log = open(&dir);
     let is_over = AtomicBool::new(false);

@@ -2,7 +2,7 @@
 //!
 //! RocksDB compacts in response to writes, but writes are refused on a full disk, so the space
 //! would be freed only after a restart. This module compacts a group of overlapping tables if its
-//! live data is certainly smaller than the tables, and the output fits next to the input.
+//! live data is certainly smaller than the tables, and the disk has space for the output.
 //!
 //! A scan measures the live data uncompressed, so the estimate is never too low. Nothing is
 //! compacted while a snapshot is open, because it keeps deleted data alive. Tables that were not
@@ -26,14 +26,14 @@ use crate::rocks::engine::RocksEngine;
 /// Smaller groups are not worth a compaction.
 const GROUP_BYTES_MIN: u64 = 1 << 20;
 
-/// Groups that were not worth compacting. Maps their table names to the space available at the
-/// time.
+/// Groups of tables that were not worth compacting. Maps each group's table names to the disk space
+/// that was available when it was checked.
 #[derive(Debug, Default)]
 pub(crate) struct SkippedGroups(Mutex<BTreeMap<Vec<String>, u64>>);
 
 impl SkippedGroups {
-    /// Returns whether a group can be skipped: it has the same tables, and at most 25 % more space
-    /// is available.
+    /// Returns whether a group was checked before and need not be checked again: it has the same
+    /// tables, and the available space has grown by at most 25 %.
     fn can_skip(&self, names: &Vec<String>, space: u64) -> bool {
         let skipped = self.0.lock();
         skipped
@@ -195,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn deleted_values_are_compacted_if_the_live_data_fits() {
+    fn deleted_values_are_compacted_if_the_disk_has_space_for_the_output() {
         let dir = tempfile::tempdir().unwrap();
         let engine = RocksEngine::open(dir.path(), &EngineOptions::default()).unwrap();
         const VALUE: usize = 100_000;

@@ -10,7 +10,8 @@ use crate::raw_value;
 /// Number of expiry times in a sample.
 const SLOTS: usize = 32;
 
-/// The expiring data of one span.
+/// Sampled expiry times of the values in one key span, used to estimate how many bytes have
+/// expired.
 pub(super) struct Sample {
     /// The span's first key, which selects the region clock.
     pub key: Bytes,
@@ -19,8 +20,8 @@ pub(super) struct Sample {
     pub bytes_each: u64,
 }
 
-/// Reservoir sampling: each slot holds the expiry time of one entry so far, chosen at random by
-/// size.
+/// Samples expiry times by reservoir sampling. Each slot holds the expiry time of one of the
+/// entries seen so far, chosen with a probability proportional to its size.
 pub(super) struct Sampler {
     /// Each slot's expiry time, and the value of `total_bytes` at which it is replaced.
     slots: [(Option<u64>, u64); SLOTS],

@@ -3,10 +3,11 @@
 //! 1. Survey: a new table's range is divided into spans of live keys. File space outside the spans
 //!    is deleted data. The entries at both ends of a span give an estimate of when its data
 //!    expires.
-//! 2. Verify: the ends are biased; in a time series they are the oldest and newest points. So a
-//!    range that appears to have expired is read in full, which gives an unbiased sample and the
-//!    space that a compaction needs.
-//! 3. Compact: only the compaction filter decides which values have expired.
+//! 2. Verify: that estimate may be biased, because in a time series the ends of a span are its
+//!    oldest and newest points. So a range that appears to have expired is read in full, which
+//!    gives an unbiased sample and the space that a compaction needs.
+//! 3. Compact: the estimates only select the range. The compaction filter alone decides which
+//!    values are dropped.
 //!
 //! Table properties would be exact, but RocksDB's C API cannot collect them. Sampling also covers
 //! tables from snapshots and earlier releases.
@@ -28,8 +29,9 @@ use crate::rocks::engine::RocksEngine;
 
 /// A table's range is divided into at least this many spans.
 const SPANS: u64 = 8;
-/// Expiry is sampled only if a table holds at least `1 / OWN_PART` of the bytes in its range.
-/// Otherwise the tables below it cover that data, and verifying could read the whole store.
+/// Expiry is sampled only if a table holds at least `1 / OWN_PART` of the bytes in its key range.
+/// Otherwise most of that data is in other tables, which are sampled themselves, and reading the
+/// whole range could mean reading the whole store.
 const OWN_PART: u64 = 6;
 /// Maximum number of entries read from each end of a span.
 const END_ENTRIES_MAX: usize = 8;
@@ -37,18 +39,19 @@ const END_ENTRIES_MAX: usize = 8;
 const END_BYTES_MAX: usize = 32 << 10;
 /// Sampling stops after this many consecutive tombstones.
 const SAMPLE_SKIPPED_MAX: u64 = 4096;
-/// Smaller lock tables are left to RocksDB. Each flush writes one that contains mostly tombstones,
-/// and compacting it would trigger another flush.
+/// Tables of the lock column families are not sampled below this size. Each flush writes a small
+/// one that contains mostly tombstones, and compacting it would trigger another flush.
 const LOCK_TABLE_BYTES_MIN: u64 = 1 << 20;
-/// Maximum number of deleted ranges remembered between rounds. The last one grows to cover any
-/// more.
+/// Maximum number of deleted ranges remembered between two calls of `find_garbage`. Further ranges
+/// are merged into the last one.
 const DELETED_RANGES_MAX: usize = 256;
 
-/// The surveys of an engine's tables, which take at most a few KiB each.
+/// Garbage estimates (surveys) for an engine's tables. Each takes at most a few KiB of memory.
 #[derive(Default)]
 pub(crate) struct Surveys {
     by_table: Mutex<BTreeMap<String, Survey>>,
-    /// Ranges whose tombstones may be in a memtable, where no survey finds them.
+    /// Ranges deleted since the last survey. Their tombstones may still be in a memtable, which
+    /// surveys do not see.
     deleted: Mutex<Vec<KeyRange>>,
 }
 
@@ -87,7 +90,8 @@ struct Survey {
     /// A lower bound on the bytes that a compaction frees.
     certain_bytes: u64,
     samples: Vec<Sample>,
-    /// Snapshots below this number may still see the deleted data, which a compaction would then keep.
+    /// The number of the first engine snapshot taken after the survey. Earlier snapshots may still
+    /// see the deleted data, so compaction waits until they close.
     next_snapshot: u64,
     /// Set if a range was deleted after the survey: the table's position in the queue for
     /// resampling.
@@ -193,7 +197,8 @@ impl RocksEngine {
             is_worthwhile(garbage(survey), survey.bytes)
                 && !self.inner.clocks.has_snapshot_below(survey.next_snapshot)
         });
-        // Narrow ranges first: they need little free space, and often leave nothing to do for a wide one.
+        // Compact the smallest ranges first: they need little free space, and often make compacting
+        // a wider range unnecessary.
         due.sort_by_key(|(_, survey)| survey.bytes);
         let mut compactions = 0;
         for (name, survey) in due.into_iter().take_while(|_| proceed()) {
@@ -201,7 +206,8 @@ impl RocksEngine {
             let Some(table) = tables.iter().find(|table| table.name == *name) else {
                 continue;
             };
-            // Tables are rewritten in full, however little they overlap the range.
+            // The cost is the full size of all overlapping tables, because compaction rewrites them
+            // entirely.
             let overlapping = tables.iter().filter(|t| t.range().overlaps(&survey.range));
             let cost = overlapping.map(|t| t.bytes).fold(survey.bytes, u64::max);
             let input = compaction_input_bytes(&tables, &survey.range);
@@ -239,7 +245,8 @@ impl RocksEngine {
             stale_turn: None,
         };
         let spans = match spans {
-            // RocksDB compacts such runs of point tombstones by itself (`options`).
+            // Leave long runs of point tombstones to RocksDB, which is configured to compact them
+            // (`TOMBSTONES_MAX`).
             Err(EngineError::TooManyDeleted { .. }) => return Ok(survey),
             spans => spans?,
         };
@@ -294,7 +301,8 @@ impl RocksEngine {
         Ok(())
     }
 
-    /// Returns the uncompressed bytes that a compaction would keep.
+    /// Samples every entry in `keys`, and returns the uncompressed bytes that a compaction would
+    /// keep.
     fn sample_whole(
         &self,
         cf: Cf,

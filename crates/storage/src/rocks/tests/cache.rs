@@ -64,7 +64,7 @@ fn get_reads_few_bytes_from_an_unpartitioned_table() {
 /// There are more tables than open files, so tables, index partitions and data blocks all miss the
 /// cache.
 #[test]
-fn cached_get_never_reads_the_disk_or_returns_a_stale_value() {
+fn cache_only_get_returns_the_latest_value_or_a_cache_miss() {
     let directory = tempfile::tempdir().unwrap();
     let engine = open_with_small_cache(directory.path());
     write(&engine, |b| {

@@ -104,7 +104,7 @@ fn count(engine: &DiskEngine) -> usize {
 }
 
 #[test]
-fn crash_rule_raft_wal_recovery_keeps_synced_records_or_refuses() {
+fn crash_rule_raft_wal_recovery_never_drops_synced_records_silently() {
     // Synced records survive.
     let dir = thousand_keys();
     assert_eq!(count(&open_raft(dir.path()).unwrap()), KEYS);
@@ -146,7 +146,8 @@ fn damage(dir: &Path) -> (PathBuf, LogFault) {
     }
 }
 
-/// RocksDB would loop forever on a recyclable record type if WAL recycling is off.
+/// A corrupt record type can look like one of RocksDB's "recyclable" WAL types. With WAL recycling
+/// off, RocksDB would loop forever on it, so it must be refused before opening.
 #[test]
 fn crash_rule_kv_wal_with_a_recyclable_record_type_is_refused() {
     let dir = tempfile::tempdir().unwrap();
@@ -156,7 +157,8 @@ fn crash_rule_kv_wal_with_a_recyclable_record_type_is_refused() {
     engine.write(&batch, Durability::Synced).unwrap();
     let crashed = copy(dir.path());
     let log = log_file(crashed.path());
-    // Flip bit 2 of the first record's type. This record is also in the last block.
+    // Flip bit 2 of the first record's type, which turns type 1 into type 5. The record is in the
+    // last block, where other corruption would count as a torn write.
     flip(&log, 6, 4);
     let before = fs::read(&log).unwrap();
     let error = open(crashed.path()).unwrap_err();
@@ -259,9 +261,9 @@ fn crash_rule_full_memtable_flushes_all_families_atomically() {
     }
 }
 
-/// A synced write is in the SST files when it returns, even during concurrent flushes. RocksDB
-/// alone does not guarantee this, because it waits for one column family's memtable by another's
-/// ID.
+/// A synced write must be in the SST files when it returns, even during concurrent flushes. RocksDB
+/// alone does not guarantee this, because it may wait for the wrong memtable (see
+/// `rocks/flush.rs`).
 #[test]
 fn crash_rule_synced_write_is_durable_despite_concurrent_flushes() {
     let dir = tempfile::tempdir().unwrap();
@@ -342,7 +344,7 @@ fn get_durable_returns_only_flushed_values() {
     assert_eq!(engine.get_durable(Cf::Raft, b"applied").unwrap(), None);
 }
 
-/// Set in the process that `crash_rule_failed_write_on_real_files_poisons_the_engine` starts.
+/// Environment variable that passes the engine's directory to the child process of the test below.
 const CHILD: &str = "STRATA_TEST_FAILED_SYNC_DIR";
 
 /// Causes a real write failure with a file size limit. The engine then refuses all writes, even
@@ -485,7 +487,7 @@ fn load(engines: &Engines<DiskEngine>) -> Result<PeerStorage<DiskEngine>, Error>
 }
 
 #[test]
-fn bad_input_cut_raft_wal_is_refused() {
+fn bad_input_truncated_raft_wal_is_refused() {
     // Without truncation, everything is recovered.
     let storage = load(&open_both(&killed_node()).unwrap()).unwrap();
     assert_eq!(
@@ -498,7 +500,8 @@ fn bad_input_cut_raft_wal_is_refused() {
     truncate(&log_file(dirs.1.path()), FIRST_RECORD + 2 * BLOCK);
     let line = open_both(&dirs).unwrap_err().to_string();
     assert!(line.contains("damaged record at offset "), "{line}");
-    // Without the marker this looks like a torn write, but the startup check detects the loss.
+    // Without the synced marker this looks like a torn write, but the startup check detects the
+    // loss.
     std::fs::remove_file(dirs.1.path().join("synced")).unwrap();
     let engines = open_both(&dirs).unwrap();
     let error = load(&engines).unwrap_err();
@@ -553,7 +556,7 @@ fn bad_input_flipped_bit_in_kv_wal_causes_replay_or_refusal() {
         has(applied) && !has(applied + 1),
         "data and apply state agree"
     );
-    // Each call returns only some of the entries to replay.
+    // Read the entries to replay in a loop, because each call returns only a limited number.
     let mut replayed = applied;
     while replayed < LAST {
         let part = storage.entries(replayed + 1, LAST + 1, u64::MAX).unwrap();

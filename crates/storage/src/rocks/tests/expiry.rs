@@ -1,5 +1,5 @@
-//! Compaction drops values that have expired according to the published clocks, but no visible
-//! ones.
+//! Tests that compaction drops the values that have expired according to the published region
+//! clocks, but never a value that a reader can still see.
 
 use std::sync::Arc;
 
@@ -25,7 +25,7 @@ fn present(view: &impl ReadView, cf: Cf, key: &str) -> bool {
 }
 
 #[test]
-fn ttl_filter_drops_expired_values_of_live_regions() {
+fn ttl_filter_drops_expired_values_only_in_existing_regions() {
     let dir = tempfile::tempdir().unwrap();
     let engine = open(dir.path()).unwrap();
     for cf in [Cf::Raw, Cf::Raw2] {
@@ -67,7 +67,7 @@ fn ttl_filter_keeps_values_visible_to_an_open_snapshot() {
     assert!(present(&engine, Cf::Raw, "za"));
     drop(other);
     assert_eq!(engine.expiry_clocks().open_snapshots(), 0);
-    // RocksDB recompacts the table only together with a newer write.
+    // Add a write, because RocksDB does not recompact a table that has no newer data above it.
     write(&engine, Cf::Raw, "zb", None);
     engine.flush().unwrap();
     engine.compact(Cf::Raw).unwrap();

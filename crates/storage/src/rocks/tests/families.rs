@@ -45,7 +45,7 @@ fn keys(view: &dyn ReadView, cf: Cf, direction: Direction) -> Result<Vec<Bytes>,
 }
 
 #[test]
-fn reads_and_deletions_create_no_family() {
+fn reads_and_deletions_do_not_create_on_demand_column_families() {
     let directory = tempfile::tempdir().unwrap();
     let engine = open(directory.path()).unwrap();
     for cf in ON_DEMAND {
@@ -176,7 +176,7 @@ fn checksum_ignores_empty_on_demand_families() {
 }
 
 #[test]
-fn a_cached_scan_fails_instead_of_reading_the_disk() {
+fn cache_only_scan_fails_instead_of_reading_the_disk() {
     let directory = tempfile::tempdir().unwrap();
     let engine = open(directory.path()).unwrap();
     let cached = |direction| keys(&crate::Cached(&engine.snapshot()), Cf::Write, direction);
@@ -192,7 +192,7 @@ fn a_cached_scan_fails_instead_of_reading_the_disk() {
 }
 
 #[test]
-fn a_cached_scan_fails_instead_of_skipping_many_deleted_keys() {
+fn cache_only_scan_fails_instead_of_skipping_many_tombstones() {
     let directory = tempfile::tempdir().unwrap();
     let engine = open(directory.path()).unwrap();
     let mut batch = WriteBatch::new();

@@ -9,8 +9,8 @@ use std::time::SystemTime;
 
 use tempfile::TempDir;
 
-/// Maximum number of copy attempts. Nothing is written meanwhile, so background work eventually
-/// ends.
+/// Maximum number of attempts to copy a directory. The test writes nothing meanwhile, so RocksDB's
+/// background work ends and an attempt eventually succeeds.
 const ATTEMPTS_MAX: u32 = 10_000;
 
 /// Returns a point-in-time copy of a directory.

@@ -32,13 +32,14 @@ fn keys(
     found
 }
 
-/// Asserts that each tenth of the steps needs less than twice the key comparisons of the first
-/// tenth.
+/// Asserts that the cost of `step` stays flat: each tenth of the run needs less than twice as many
+/// key comparisons as the first tenth.
 fn assert_flat(steps: u64, step: impl FnMut(u64)) {
     assert_growth_below(2, steps, step);
 }
 
-/// Like [`assert_flat`], with a given factor. A cost proportional to the queue's age grows 19-fold.
+/// Like [`assert_flat`], but allows growth up to `factor`. For comparison, a cost proportional to
+/// the queue's age would grow 19-fold.
 fn assert_growth_below(factor: u64, steps: u64, mut step: impl FnMut(u64)) {
     let mut tenth = |n: u64| {
         let steps = n * steps / 10..(n + 1) * steps / 10;
@@ -76,7 +77,8 @@ fn trimming_a_queue_by_range_does_not_slow_down() {
 #[test]
 fn consuming_a_queue_by_key_does_not_slow_down() {
     for direction in [Forward, Backward] {
-        // A job that is never consumed puts the tombstones into the middle of the scan.
+        // With `stuck` = 1, one job is never consumed, so the scan meets the tombstones after its
+        // first key instead of at its start.
         for stuck in [0, 1] {
             let (_directory, engine) = default_engine();
             let job = |n| key(if direction == Forward { n } else { 99_999 - n });
@@ -105,7 +107,7 @@ fn consuming_a_priority_queue_does_not_slow_down() {
     });
 }
 
-/// Replicas group the same entries into different batches.
+/// Replicas may group the same entries into different batches, and must still reach the same state.
 #[test]
 fn range_deletion_result_is_independent_of_batch_boundaries() {
     let mut all = WriteBatch::new();
@@ -141,7 +143,7 @@ fn range_deletion_result_is_independent_of_batch_boundaries() {
 }
 
 #[test]
-fn scans_over_many_tombstones_match_the_model_in_old_and_new_snapshots() {
+fn snapshot_scans_over_many_tombstones_match_the_in_memory_engine() {
     for seed in 0..4 {
         let mut random = rand_chacha::ChaCha8Rng::seed_from_u64(seed);
         let ((_directory, engine), model) = (default_engine(), MemEngine::new(EngineKind::Kv));
@@ -178,7 +180,7 @@ fn scans_over_many_tombstones_match_the_model_in_old_and_new_snapshots() {
 }
 
 #[test]
-fn concurrent_scans_always_find_a_key_that_moves_among_tombstones() {
+fn scans_over_tombstones_never_miss_a_concurrently_written_key() {
     let (_directory, engine) = default_engine();
     write(&engine, |b| {
         (0..1000).for_each(|n| b.delete(Cf::Raw, key(n)));

@@ -57,7 +57,7 @@ fn tables_of_ascending_keys_are_reclaimed_as_they_expire() {
 }
 
 #[test]
-fn reclaiming_keeps_live_values_and_does_not_resurrect_old_ones() {
+fn reclaiming_expired_values_does_not_resurrect_older_versions() {
     let (_directory, engine) = default_engine();
     write_table(&engine, 0..4000, 10, |_| None);
     engine.compact(Cf::Raw).unwrap();
@@ -110,7 +110,7 @@ fn deleted_range_is_reclaimed_in_every_column_family() {
 }
 
 #[test]
-fn released_locks_cause_no_compaction() {
+fn small_table_of_lock_tombstones_is_not_compacted() {
     let (_directory, engine) = default_engine();
     write(&engine, |b| {
         (0..100).for_each(|n| b.delete(Cf::Lock, key(n)))
@@ -144,7 +144,7 @@ fn small_deleted_range_is_reclaimed_despite_scattered_writes() {
 }
 
 #[test]
-fn range_deletions_do_not_keep_new_tables_from_being_sampled() {
+fn new_tables_are_sampled_before_tables_with_deleted_ranges() {
     let (_directory, engine) = default_engine();
     for table in 0..3 {
         write_table(&engine, table * 4000..(table + 1) * 4000, 200, |_| None);
@@ -167,7 +167,8 @@ fn full_disk_compaction_counts_expired_values_as_garbage() {
     assert_eq!(megabytes(&engine), 0);
 }
 
-/// A span starts and ends at series boundaries, so its ends say little about the points in between.
+/// In a time series, the first and last points have extreme expiry times. Sampling only those
+/// points must not trigger a compaction too early.
 #[test]
 fn time_series_are_compacted_only_when_many_points_have_expired() {
     for newest_first in [false, true] {

@@ -3,7 +3,8 @@
 //! 1. A batch's ranges are merged and deleted first. Changes that a later range covers are dropped,
 //!    so the result does not depend on batch boundaries.
 //! 2. The keys in each range are looked up and deleted individually. The search has limits on keys,
-//!    bytes and skipped tombstones. It reads from disk, so such a batch is never written inline.
+//!    bytes and skipped tombstones. It may read from disk, so `write_at_once` declines such a
+//!    batch.
 //! 3. A range that exceeds a limit gets a range tombstone instead, starting at its first live key.
 
 use std::collections::BTreeMap;
@@ -106,7 +107,8 @@ impl Inner {
                     false => ControlFlow::Continue(()),
                 }
             });
-            // A range tombstone is always correct, and also deletes data that cannot be read.
+            // If the search failed or exceeded its budget, fall back to a range tombstone, which
+            // also deletes data that cannot be read.
             if searched.is_err() || plan.read_bytes > limit {
                 let start = keys.into_iter().next().unwrap_or(part.start);
                 plan.batch.delete_range(cf, start, range.end.clone());

@@ -23,15 +23,15 @@ use crate::key_range::KeyRange;
 /// How long a probe waits for earlier writers. If they are stalled, a later scan tries again.
 const WRITER_WAIT: Duration = Duration::from_millis(10);
 
-/// The number of ranges recorded so far.
+/// A version of the set of empty ranges: the number of ranges recorded so far.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Epoch(u64);
 
-/// The empty ranges of an engine, which are kept only in memory.
+/// An in-memory cache of the key ranges that hold only tombstones, which scans can skip.
 #[derive(Default)]
 pub(crate) struct EmptyRanges {
     state: Mutex<State>,
-    /// Changed only while `state` is locked.
+    /// The current `Epoch`. It is changed only while `state` is locked.
     epoch: AtomicU64,
     writer_finished: Condvar,
 }
@@ -41,7 +41,8 @@ struct State {
     families: BTreeMap<Cf, RangeMap>,
     /// The last ticket issued. Writers and probes get tickets in the order in which they start.
     last_ticket: u64,
-    /// Tickets of the writers in flight, ascending. At most one per thread, like `candidates`.
+    /// Tickets of the writers in flight, in ascending order. Each thread has at most one entry
+    /// here, and at most one in `candidates`.
     writers: Vec<u64>,
     candidates: BTreeMap<u64, Candidate>,
 }
@@ -98,7 +99,8 @@ impl EmptyRanges {
         self.writer(&mut state)
     }
 
-    /// Like [`EmptyRanges::begin_write`], for a table whose keys are unknown.
+    /// Like [`EmptyRanges::begin_write`], for ingesting a table. Its keys are unknown, so all empty
+    /// ranges of the column family are forgotten.
     pub fn begin_ingest(&self, cf: Cf) -> Writer<'_> {
         let mut state = self.state.lock();
         state.families.remove(&cf);
@@ -206,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn probe_never_hides_a_write_that_its_search_missed() {
+    fn concurrently_written_key_is_never_recorded_as_an_empty_range() {
         let ranges = EmptyRanges::default();
         let earlier = ranges.begin_write(&put("m"));
         assert_eq!(scan_start_after_probe(&ranges, || ()).unwrap(), b"a");

@@ -16,6 +16,6 @@ mod scan;
 pub(super) use delete::deletes_data_range;
 pub(super) use empty_ranges::{EmptyRanges, Epoch};
 
-/// Number of consecutive tombstones and overwritten values above which their range is worth
-/// remembering. Stepping over this many costs about as much as a few seeks.
+/// A range is remembered as empty once a scan must skip more than this many consecutive tombstones
+/// and overwritten values in it. Skipping this many costs about as much as a few seeks.
 pub(super) const SKIPPED_MAX: u64 = 128;

@@ -21,18 +21,19 @@ const SEGMENT_BYTES: usize = 160;
 const MERGE_AGE_RATIO: u64 = 4;
 /// Adjacent segments that are both older than this many epochs are always merged.
 const MERGE_AGE: u64 = 4096;
-/// A longer chain is merged into one segment.
+/// A chain with more adjacent segments than this is merged into one segment, regardless of age.
 const CHAIN_MAX: usize = 128;
 
-/// Which sides of a segment, in scan order, are kept when a key is put into it. A segment is split
-/// only once. Otherwise, refilling a deleted range would leave a useless segment between every two
-/// keys.
+/// Which parts of an empty segment are kept when a key is written into it: the part that a scan
+/// visits before the key (`Near`), the part after it (`Far`), or both. Only the first write keeps
+/// both. Otherwise, refilling a deleted range would leave a useless segment between every two keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Keeps {
     Both,
     Near,
-    /// The segment starts at the tail of a queue and may hold the tombstones of the next queue, as
-    /// with several priorities under one prefix. It is not merged with the preceding segment.
+    /// Keep the part after the key. Such a segment starts at the tail of a queue, and may cover the
+    /// tombstones of a following queue, such as the next priority under the same prefix. It is not
+    /// merged with the preceding segment.
     Far,
 }
 
@@ -228,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn growing_range_has_few_segments_and_stays_usable_by_old_readers() {
+    fn merged_segments_stay_usable_by_older_readers() {
         let mut map = RangeMap::default();
         for epoch in 1..=20_000 {
             map.insert(&range(0, epoch), Direction::Forward, epoch);
@@ -244,7 +245,7 @@ mod tests {
     }
 
     #[test]
-    fn eviction_bounds_memory_and_keeps_recently_used_ranges() {
+    fn eviction_keeps_recently_used_ranges() {
         let mut map = RangeMap::default();
         for n in 0..100_000 {
             map.insert(&range(2 * n, 2 * n + 1), Direction::Forward, n);

@@ -1,8 +1,8 @@
 //! Scans that skip known empty ranges and discover new ones.
 //!
 //! A scan starts with a limit on consecutive tombstones, which costs nothing unless it is reached.
-//! If it is, the scan finishes without the limit, and then probes that run of tombstones so that
-//! later scans can skip it.
+//! If the limit is reached, the scan finishes without it, and then records that run of tombstones
+//! as an empty range, so that later scans can skip it.
 
 use std::ops::ControlFlow;
 

@@ -10,7 +10,8 @@ use crate::{Error, StartFault};
 use prost::Message;
 use strata_raft::Storage;
 
-/// Last index of the receiver's log before the installation. It is truncated and applied at 5.
+/// Last index of the receiver's log before the installation. Its truncated and applied indexes are
+/// 5.
 const OLD_LAST: u64 = 8;
 const OLD_TERM: u64 = 5;
 
@@ -270,7 +271,8 @@ fn crash_rule_snapshot_install_keeps_later_appends() {
 #[test]
 fn crash_rule_snapshot_install_keeps_the_higher_term_with_its_vote() {
     let (_, _, snapshot) = sender();
-    // Each case has the (term, vote) in the Raft engine, in the copy, and expected after recovery.
+    // Each case has three (term, vote) pairs: in the Raft engine, in the data engine's copy, and
+    // expected after recovery.
     let cases = [
         ((9, 72), (6, 71), (9, 72)),
         ((9, 0), (6, 71), (9, 0)),
@@ -456,7 +458,7 @@ fn bad_input_corrupt_snapshot_file_is_detected_before_clearing() {
 }
 
 #[test]
-fn install_keeps_old_keys_that_another_replica_now_covers() {
+fn install_keeps_keys_that_now_belong_to_another_region() {
     let (_, _, snapshot) = sender();
     let node = follower();
     let (own, child) = (old_region(), with_range(8, "w", "y"));

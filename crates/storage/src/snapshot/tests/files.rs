@@ -219,7 +219,7 @@ fn snapshot_of_absent_or_installing_region_is_refused() {
 }
 
 #[test]
-fn files_in_use_are_kept_and_unused_ones_are_removed() {
+fn snapshot_files_are_removed_only_when_unreferenced() {
     let (kv, manager, snapshot) = sender();
     let again = generate(&manager, &kv, REGION);
     assert_eq!(again.key(), snapshot.key(), "generated twice, stored once");
@@ -240,7 +240,7 @@ fn files_in_use_are_kept_and_unused_ones_are_removed() {
 }
 
 #[test]
-fn startup_removes_leftovers_and_keeps_unrelated_files() {
+fn startup_removes_only_leftover_snapshot_files() {
     let (kv, manager, _snapshot) = sender();
     let mut generator = Generator::<MemEngine>::begin(&manager, kv.snapshot(), REGION).unwrap();
     generator.step(1).unwrap();

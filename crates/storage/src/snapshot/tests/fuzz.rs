@@ -19,10 +19,11 @@ fn fuzz_snapshot_metadata() {
         let data = mutator.message(&encoded);
         if let Ok(mut meta) = SnapshotMeta::decode(&data[..]) {
             if check_meta(&meta, SnapshotForm::Memory).is_ok() {
-                // The mutation can only have changed bytes that decoding ignores.
+                // The ID is a hash of all fields, so metadata that passes the check must be
+                // unchanged.
                 assert_eq!(&meta, snapshot.meta());
             }
-            // With a matching ID, all other checks must still apply.
+            // Recompute the ID, so that the mutation reaches the other checks.
             meta.id = snapshot_id(&meta);
             if check_meta(&meta, SnapshotForm::Memory).is_ok() {
                 let region = meta.region.as_ref().unwrap();
@@ -92,8 +93,8 @@ fn fuzz_snapshot_chunks() {
                 let held = receiver.held_bytes();
                 let mutated = mutated_chunk(mutator, &chunk);
                 match receiver.accept(&mutated) {
-                    // The chunk may have been accepted for another file at the same offset. That
-                    // file's checksum detects it later.
+                    // A mutated chunk may be accepted if it now names another file and fits there.
+                    // That file's checksum detects the error later.
                     Ok(()) => assert_eq!(receiver.held_bytes(), held + mutated.data.len() as u64),
                     Err(error) => {
                         assert!(!error.is_fatal(), "{error}");
@@ -171,7 +172,8 @@ fn fuzz_snapshot_dirs() {
             Offered::Complete(_) => {}
             Offered::Receive(mut receiver) => {
                 send(&sent, &mut receiver);
-                // This may fail on a corrupt part, which then restarts with the next offer.
+                // This may fail on a corrupt partial file, which the next offer would then transfer
+                // again.
                 drop(receiver.finish());
             }
         }

@@ -232,7 +232,7 @@ fn bad_input_inconsistent_metadata_is_refused() {
 }
 
 #[test]
-fn bad_input_flipped_bit_in_part_is_found_and_fetched_again() {
+fn bad_input_partial_file_with_a_flipped_bit_is_received_again() {
     let (_, _, snapshot) = sender();
     let files = MemFiles::new();
     let manager = open(&files);
@@ -280,7 +280,7 @@ fn bad_input_disk_full_during_snapshot_receive_can_be_retried() {
 }
 
 #[test]
-fn failed_sync_of_a_part_is_fatal() {
+fn failed_sync_of_a_partly_received_file_is_fatal() {
     let (_, _, snapshot) = sender();
     let files = MemFiles::new();
     let manager = open(&files);
@@ -315,7 +315,7 @@ fn region_has_only_one_receiver_at_a_time() {
 }
 
 #[test]
-fn crash_rule_parts_are_resumed_only_for_the_same_snapshot_id() {
+fn crash_rule_transfer_resumes_only_for_the_same_snapshot_id() {
     let (kv, sending, snapshot) = sender();
     let files = MemFiles::new();
     let mut before = receiver(&open(&files), snapshot.meta());
@@ -357,7 +357,7 @@ fn crash_rule_parts_are_resumed_only_for_the_same_snapshot_id() {
 }
 
 #[test]
-fn power_cuts_at_random_never_lose_synced_chunks() {
+fn random_power_cuts_never_lose_synced_chunks() {
     let (kv, _, snapshot) = sender();
     for seed in 0..200 {
         let mut rng = rng(seed);
@@ -417,7 +417,7 @@ fn power_cuts_at_random_never_lose_synced_chunks() {
 }
 
 #[test]
-fn crash_at_any_point_of_finish_loses_nothing() {
+fn crash_while_finishing_a_transfer_loses_no_received_data() {
     let (_, _, snapshot) = sender();
     let mut cut_off = 0;
     for stop in 0..60 {
@@ -448,7 +448,8 @@ fn crash_at_any_point_of_finish_loses_nothing() {
     );
 }
 
-/// Only the ID protects an offer's metadata in transit.
+/// An offer's metadata has no checksum of its own, so corruption in transit must be detected
+/// through the snapshot ID, which is a hash of the metadata.
 #[test]
 fn bad_input_flipped_bit_in_offered_metadata_is_detected() {
     let (_, _, snapshot) = sender();

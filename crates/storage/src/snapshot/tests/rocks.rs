@@ -252,7 +252,7 @@ fn transfer_resumes_from_synced_data_after_a_restart() {
     let mut after = receiver(&manager, snapshot.meta());
     assert_eq!(after.progress(), synced);
     drop(after);
-    // A part that was corrupted in the meantime starts over.
+    // A partial file that was corrupted in the meantime is received again from the start.
     flip_bit(&path_of(&files, "_raw2.part"), 99);
     let manager = open(&files);
     after = receiver(&manager, snapshot.meta());
@@ -330,7 +330,7 @@ fn verified_file_is_checked_again_after_a_write_or_restart() {
     let damaged = |checked: Result<(), SnapshotError>| {
         matches!(checked, Err(SnapshotError::FileChecksum { .. }))
     };
-    // Silent disk corruption does not change the file's stamp.
+    // Corrupt the file, and later restore its modification time to simulate silent disk corruption.
     let path = path_of(&to.files, "_raw.sst");
     let written = std::fs::metadata(&path).unwrap().modified().unwrap();
     flip_bit(&path, 400);
