@@ -195,7 +195,7 @@ impl Cluster {
 
     fn send_messages(&mut self, to: u64, messages: Vec<RaftMessage>) -> anyhow::Result<()> {
         let to = STORES.iter().position(|id| *id == to);
-        let to = to.context("a message to a store that there is not")?;
+        let to = to.context("a message is addressed to an unknown store")?;
         let inbox = &mut self.stores[to].inbox;
         inbox.extend(messages.into_iter().map(StoreEvent::Message));
         Ok(())
@@ -238,8 +238,10 @@ impl Cluster {
             StoreEffect::Reply { reply, result } => reply.deliver(result),
             StoreEffect::ProposeSplit(_) => {}
             StoreEffect::Report(_) => {}
-            StoreEffect::Job(job) => bail!("store {}: a job: {job:?}", STORES[index]),
-            StoreEffect::SendSnapshot { .. } => bail!("store {}: a snapshot", STORES[index]),
+            StoreEffect::Job(job) => bail!("store {}: unexpected job: {job:?}", STORES[index]),
+            StoreEffect::SendSnapshot { .. } => {
+                bail!("store {}: unexpected snapshot", STORES[index])
+            }
             StoreEffect::Fatal(line) => bail!("store {}: {line}", STORES[index]),
         }
         Ok(())

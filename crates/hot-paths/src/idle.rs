@@ -41,7 +41,7 @@ impl IdleTick {
         let regions = self.cluster.regions() as u64;
         ensure!(
             operations.is_multiple_of(regions),
-            "{operations} operations are no whole ticks of {regions} regions"
+            "{operations} operations are not a multiple of the {regions} regions"
         );
         Ok(operations / regions)
     }
@@ -65,7 +65,7 @@ impl HotPath for IdleTick {
         let sent = self.cluster.messages_sent() - self.sent_before;
         ensure!(
             (least..=most).contains(&sent),
-            "{sent} messages in {ticks} ticks, not {least} to {most}"
+            "{sent} messages in {ticks} ticks, expected {least} to {most}"
         );
         Ok(())
     }

@@ -39,7 +39,7 @@ use clap::{Parser, Subcommand};
 use paths::HotPath;
 
 #[derive(Parser)]
-#[command(about = "Runs one hot path a fixed number of times, for a count of its instructions")]
+#[command(about = "Runs one hot path a fixed number of times to count its instructions")]
 struct Options {
     #[command(subcommand)]
     command: Command,

@@ -35,7 +35,10 @@ pub trait HotPath {
 /// # Errors
 /// The count differs.
 pub fn check_count(what: &str, found: u64, expected: u64) -> anyhow::Result<()> {
-    anyhow::ensure!(found == expected, "{found} {what} of {expected}");
+    anyhow::ensure!(
+        found == expected,
+        "found {found} {what}, expected {expected}"
+    );
     Ok(())
 }
 
@@ -60,31 +63,31 @@ pub static PATHS: [PathEntry; 18] = [
     PathEntry {
         name: "raft-commit-1",
         operations: 4096,
-        operation: "an entry proposed, replicated, committed on three replicas; one a Ready",
+        operation: "an entry proposed, replicated, committed on three replicas; one per Ready",
         prepare: |_| Ok(Box::new(RaftCommit::new(1))),
     },
     PathEntry {
         name: "raft-commit-16",
         operations: 16_384,
-        operation: "an entry proposed, replicated, committed on three replicas; 16 a Ready",
+        operation: "an entry proposed, replicated, committed on three replicas; 16 per Ready",
         prepare: |_| Ok(Box::new(RaftCommit::new(16))),
     },
     PathEntry {
         name: "store-put",
         operations: 1024,
-        operation: "a put through three stores, from the gate to the answer; one at a time",
+        operation: "a put through three stores, from the gate to the response; one at a time",
         prepare: |_| Ok(Box::new(StorePut::new(1)?)),
     },
     PathEntry {
         name: "store-put-16",
         operations: 4096,
-        operation: "a put through three stores, from the gate to the answer; 16 at a time",
+        operation: "a put through three stores, from the gate to the response; 16 at a time",
         prepare: |_| Ok(Box::new(StorePut::new(16)?)),
     },
     PathEntry {
         name: "store-get",
         operations: 4096,
-        operation: "a get under the leader's lease, from the gate to the answer",
+        operation: "a get under the leader's lease, from the gate to the response",
         prepare: |_| Ok(Box::new(LeaseGet::new()?)),
     },
     PathEntry {
@@ -96,13 +99,13 @@ pub static PATHS: [PathEntry; 18] = [
     PathEntry {
         name: "server-get",
         operations: 4096,
-        operation: "the same for a get",
+        operation: "a get from a node over a socket: its network, the metrics and the client",
         prepare: |dir| Ok(Box::new(ServerCall::new(dir, Call::Get)?)),
     },
     PathEntry {
         name: "store-idle",
         operations: 4096,
-        operation: "a tick of a region with nothing to do, on all its three stores",
+        operation: "a tick of an idle region, on all three of its stores",
         prepare: |_| Ok(Box::new(IdleTick::new()?)),
     },
     PathEntry {
@@ -126,13 +129,13 @@ pub static PATHS: [PathEntry; 18] = [
     PathEntry {
         name: "raft-log-write-16",
         operations: 2048,
-        operation: "a batch of 16 entries into the log on disk, collecting included; no sync",
+        operation: "a batch of 16 entries written to the on-disk log, including GC; no sync",
         prepare: |dir| Ok(Box::new(RaftLogWrite::new(dir, RaftEngineKind::Log)?)),
     },
     PathEntry {
         name: "raft-db-write-16",
         operations: 512,
-        operation: "the same into a raft engine in RocksDB, without a flush",
+        operation: "a batch of 16 entries written to a raft engine in RocksDB; no flush",
         prepare: |dir| Ok(Box::new(RaftLogWrite::new(dir, RaftEngineKind::RocksDb)?)),
     },
     PathEntry {
@@ -150,7 +153,7 @@ pub static PATHS: [PathEntry; 18] = [
     PathEntry {
         name: "put-messages",
         operations: 8192,
-        operation: "a RawPut request decoded, its answer encoded",
+        operation: "a RawPut request decoded, its response encoded",
         prepare: |_| Ok(Box::new(PutMessages::new())),
     },
     PathEntry {
@@ -191,7 +194,11 @@ pub fn check_all(dir: &Path) -> anyhow::Result<()> {
             work.check(runs * OPERATIONS).context(path.name)?;
         }
         let missing = work.check(3 * OPERATIONS);
-        anyhow::ensure!(missing.is_err(), "{} has done two thirds of it", path.name);
+        anyhow::ensure!(
+            missing.is_err(),
+            "the check of {} passes although a third of the work is missing",
+            path.name
+        );
     }
     Ok(())
 }

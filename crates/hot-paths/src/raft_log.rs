@@ -78,7 +78,7 @@ impl HotPath for RaftLogWrite {
         let before = self
             .engine
             .get(Cf::RaftLog, &keys::raft_log(REGION, first - 1))?;
-        ensure!(before.is_none(), "entry {} is left", first - 1);
+        ensure!(before.is_none(), "entry {} was not removed", first - 1);
         Ok(())
     }
 }

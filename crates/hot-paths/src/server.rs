@@ -79,7 +79,7 @@ impl ServerCall {
         let node = runtime.spawn(async move {
             let stopped = async move { drop(stopped.await) };
             if let Err(error) = strata_server::node::run(options, stopped).await {
-                eprintln!("the node has ended: {error}");
+                eprintln!("the node has stopped: {error}");
             }
         });
         let (client, context) = runtime.block_on(connect(&address))?;
@@ -193,6 +193,6 @@ impl HotPath for ServerCall {
     }
 
     fn check(&self, operations: u64) -> anyhow::Result<()> {
-        check_count("good answers", self.good, operations)
+        check_count("correct responses", self.good, operations)
     }
 }

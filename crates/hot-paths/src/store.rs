@@ -95,7 +95,11 @@ impl GoodResponses {
     }
 
     fn check(&self, expected: u64) -> anyhow::Result<()> {
-        check_count("good answers", self.0.load(Ordering::Relaxed), expected)
+        check_count(
+            "correct responses",
+            self.0.load(Ordering::Relaxed),
+            expected,
+        )
     }
 }
 
