@@ -99,7 +99,7 @@ fn check_elements(elements: usize) -> Result<(), Status> {
         return Ok(());
     }
     Err(Status::resource_exhausted(format!(
-        "a message came with {elements} elements, the limit is {ELEMENTS_MAX}; send several"
+        "the message has {elements} elements, but the limit is {ELEMENTS_MAX}; split it up"
     )))
 }
 
@@ -130,7 +130,7 @@ impl Counts {
             // Check after every field, to avoid scanning the rest of an oversized message.
             if self.commands > COMMANDS_MAX || self.id_bytes > COMMANDS_MAX * ID_BYTES {
                 return Err(Status::resource_exhausted(format!(
-                    "a message came with more than {COMMANDS_MAX} commands; send several"
+                    "the message has more than {COMMANDS_MAX} commands; split it up"
                 )));
             }
         }

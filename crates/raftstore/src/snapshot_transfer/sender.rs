@@ -283,7 +283,7 @@ impl<F: FileStore> SnapshotSender<F> {
         let files = &self.snapshot.meta().files;
         if progress.parts.len() != files.len() {
             return Err(SendFault::Unexpected(format!(
-                "progress of {} files, there are {}",
+                "it reports progress for {} files, but the snapshot has {}",
                 progress.parts.len(),
                 files.len()
             )));
@@ -291,7 +291,7 @@ impl<F: FileStore> SnapshotSender<F> {
         for (part, file) in progress.parts.iter().zip(files) {
             if part.synced > file.length {
                 return Err(SendFault::Unexpected(format!(
-                    "{} bytes of {} held, there are {}",
+                    "it reports {} bytes of {}, but the file has only {}",
                     part.synced, file.name, file.length
                 )));
             }
@@ -305,7 +305,7 @@ impl<F: FileStore> SnapshotSender<F> {
     fn on_taken(&mut self, held_bytes: u64) -> Result<(), SendFault> {
         if held_bytes < self.held_bytes || held_bytes > self.sent_bytes() {
             return Err(SendFault::Unexpected(format!(
-                "{held_bytes} bytes held, between {} and {} can be",
+                "it acknowledges {held_bytes} bytes, expected between {} and {}",
                 self.held_bytes,
                 self.sent_bytes()
             )));
@@ -320,7 +320,7 @@ impl<F: FileStore> SnapshotSender<F> {
             return Ok(());
         }
         Err(SendFault::Unexpected(format!(
-            "snapshot {found:016x}, this is {expected:016x}"
+            "it refers to snapshot {found:016x}, expected {expected:016x}"
         )))
     }
 

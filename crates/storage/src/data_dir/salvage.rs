@@ -312,7 +312,7 @@ impl Opening<'_> {
     fn failure(&self, error: &dyn std::fmt::Display) -> DataDirError {
         DataDirError::File {
             path: self.scratch.to_owned(),
-            action: "make a scratch copy in",
+            action: "create a scratch copy in",
             detail: error.to_string(),
         }
     }

@@ -44,7 +44,7 @@ impl SnapshotTable {
             name: name.to_owned(),
         };
         let opened = table.writer.open(files.path(name));
-        opened.map_err(|error| table.error("make", error))?;
+        opened.map_err(|error| table.error("create", error))?;
         Ok(table)
     }
 

@@ -141,7 +141,9 @@ impl FileStore for DiskFiles {
             let path = self.path(name);
             OpenOptions::new().write(true).create_new(true).open(path)
         });
-        created.map(drop).map_err(|e| self.error(name, "make", &e))
+        created
+            .map(drop)
+            .map_err(|e| self.error(name, "create", &e))
     }
 
     fn append(&self, name: &str, offset: u64, data: &[u8]) -> Result<(), SnapshotError> {
@@ -197,7 +199,7 @@ impl FileStore for DiskFiles {
         }
         if found.len() > length {
             let cut = file.set_len(length);
-            cut.map_err(|e| self.error(name, "cut", &e))?;
+            cut.map_err(|e| self.error(name, "truncate", &e))?;
         }
         Ok(())
     }

@@ -199,7 +199,7 @@ impl Records {
             format!("  kind: {}{protocol}", kind(lock)),
             format!("  primary key: {}", text::show(&lock.primary, hex)),
             format!(
-                "  TTL: {} from the start; heartbeats extend that of the primary key",
+                "  TTL: {} from the start; heartbeats extend the primary lock's TTL",
                 seconds(lock.ttl)
             ),
         ];

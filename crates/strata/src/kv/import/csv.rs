@@ -5,6 +5,7 @@ use super::records::Found;
 use crate::args::CsvColumns;
 use crate::exit::Failure;
 use crate::kv::rows::{self, Row};
+use crate::output;
 use csv::{ByteRecord, ReaderBuilder};
 use csv_core::ReadRecordResult;
 
@@ -228,7 +229,8 @@ impl CsvRows {
         let needed = |name: &str, index: usize| {
             let missing = || {
                 format!(
-                    "it has {count} columns, and no {name} in column {}",
+                    "it has {}, but the {name} is expected in column {}",
+                    output::count(count as u64, "column"),
                     index + 1
                 )
             };

@@ -217,7 +217,7 @@ fn bad_input_import_reports_the_reason() {
             "a.csv",
             b"key,value\na\n",
             &[],
-            "2: it has 1 columns, and no value in column 2",
+            "2: it has 1 column, but the value is expected in column 2",
         ),
         (
             "a.csv",
