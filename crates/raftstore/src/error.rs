@@ -8,7 +8,8 @@ use strata_proto::metapb::{Peer, Region};
 pub struct DiskShortage {
     /// Free space in bytes.
     pub free_bytes: u64,
-    /// Space that is reserved for writes that were already accepted, in bytes.
+    /// The reserve (`store.reserve-space`), in bytes: space kept free for writes that were already
+    /// accepted.
     pub reserve_bytes: u64,
 }
 
@@ -49,7 +50,7 @@ pub enum Error {
         key: Bytes,
         /// The requested region.
         region_id: u64,
-        /// The region's start key, in boundary form.
+        /// The region's start key. Like all region boundaries, it may be memcomparable-encoded.
         start_key: Bytes,
         /// The region's exclusive end key, or empty if it is unbounded.
         end_key: Bytes,
@@ -260,7 +261,7 @@ pub enum SplitFault {
     /// A key is duplicated or out of order.
     #[error("the split key \"{}\" is duplicated or out of order", key.escape_ascii())]
     NotAscending {
-        /// The key, in boundary form.
+        /// The offending split key.
         key: Bytes,
     },
     /// The key is not strictly inside the region.
@@ -269,23 +270,24 @@ pub enum SplitFault {
         key.escape_ascii()
     )]
     NotInside {
-        /// The key, in boundary form.
+        /// The offending split key.
         key: Bytes,
     },
-    /// The key is in the API v2 range but is not encoded. API v2 clients decode the boundaries in
-    /// that range.
+    /// The split key is in the API v2 key range but is not memcomparable-encoded. API v2 clients
+    /// decode the region boundaries in that range, and would fail on this key.
     #[error(
         "the split key \"{}\" is in the API v2 key range, where a boundary must be an encoded key",
         key.escape_ascii()
     )]
     NotEncoded {
-        /// The key, in boundary form.
+        /// The offending split key.
         key: Bytes,
     },
-    /// The key is not encoded, but transactional clients decode region boundaries.
+    /// The split key is not memcomparable-encoded. Transactional clients decode region boundaries,
+    /// and would fail on this key.
     #[error("API v1 keys are transactional in this cluster: a split key must be an encoded key")]
     Transactional,
-    /// Region 1 has no range.
+    /// The region is the system region (region 1), which has no key range to split.
     #[error("it holds the scheduler's state and has no keys to split")]
     SystemRegion,
     /// A joint membership change is still in progress.
@@ -353,15 +355,15 @@ pub enum PeerChangeFault {
         /// The peer in the request.
         peer_id: u64,
     },
-    /// A joint change removes a voter. It must demote the voter to a learner instead, which can be
-    /// removed afterwards.
+    /// A joint change tries to remove a voter, which is not allowed. The voter must first be
+    /// demoted to a learner, and can be removed afterwards.
     #[error("voter {peer_id} cannot be removed among several changes; make it a learner first")]
     VoterRemovedInJoint {
         /// The peer in the request.
         peer_id: u64,
     },
-    /// A request with multiple changes affects only learners. Such changes must be made one at a
-    /// time.
+    /// A request has several changes that all affect only learners. Such changes must be made one
+    /// at a time.
     #[error("changes that affect only learners must be made one at a time")]
     OnlyLearners,
     /// No voter would be left.

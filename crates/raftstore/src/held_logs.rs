@@ -1,18 +1,20 @@
 //! Store-wide limits on the logs that are retained for followers recovering from a snapshot.
 //!
 //! While a follower receives a snapshot, the region's log grows beyond its normal limits on every
-//! replica, because only the leader decides when to compact. Each store therefore tracks the long
-//! logs of all its peers and computes a limit for each ([`HeldLogs::capacity`]). A leader respects the
-//! smallest of these limits (`peer::log_capacity`).
+//! replica, because only the leader decides when to compact. Each store therefore tracks the
+//! oversized logs of all its peers and computes a size limit for each log
+//! (`HeldLogs::capacity_for`). A leader respects the smallest limit that its replicas' stores
+//! report (`peer::log_capacity`).
 //!
-//! * The total is half of the free space above `store.reserve-space`, up to [`HELD_LOG_BYTES_MAX`].
-//! * The total is allocated first come, first served. A partial log after a snapshot is useless, so
-//!   with equal shares all regions could fail at once. The log that has been retained longest may
-//!   use the whole total, the next one the remainder, and so on. When space runs short, the newest
-//!   log is released first. Age is measured by the leader's wall clock, so all stores agree on the
-//!   order.
+//! * Together, a store's oversized logs may use half of the free space above `store.reserve-space`,
+//!   up to [`HELD_LOG_BYTES_MAX`].
+//! * This space is allocated first come, first served. A follower needs the whole log after its
+//!   snapshot, so with equal shares all regions could run out at once, and none would recover. The
+//!   log that has been retained longest may use all of the space, the next log whatever is left,
+//!   and so on. When space runs short, the newest log is compacted first. Age is measured by the
+//!   leader's wall clock, so all stores agree on the order.
 //!
-//! See `peer::compact_log` for when a log is retained and released.
+//! See `peer::compact_log` for when a log is retained and when it is compacted.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -27,7 +29,8 @@ const FREE_SPACE_PARTS: u64 = 2;
 /// A log is no longer tracked if its limit has not been requested for this long.
 const FORGOTTEN_AFTER: Duration = Duration::from_secs(10);
 
-/// A store's long logs and their limits. Shared by its Raft shards.
+/// Divides a store's disk space among the Raft logs that are retained for followers recovering from
+/// a snapshot. Shared by the store's Raft shards.
 #[derive(Debug)]
 pub struct HeldLogs {
     bytes_max: u64,
@@ -45,7 +48,7 @@ struct HeldLog {
     bytes: u64,
 }
 
-/// A log whose limit is being requested.
+/// Describes a region's log to `HeldLogs::capacity_for`, which returns its size limit.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct LongLog {
     pub region_id: u64,
@@ -65,14 +68,16 @@ impl HeldLogs {
         }
     }
 
-    /// Sets the free space of the disk above the reserve, in bytes. The logs themselves count as used.
+    /// Sets the disk's free space above `store.reserve-space`, in bytes. The space that the
+    /// retained logs occupy does not count as free.
     pub fn set_free_space(&self, above_reserve: u64) {
         let allowed = (above_reserve / FREE_SPACE_PARTS).min(self.bytes_max);
         self.allowed.store(allowed, Ordering::Relaxed);
     }
 
-    /// Returns the maximum size of a region's log on this store. A log larger than `ordinary` bytes
-    /// is tracked from now on, for as long as its limit keeps being requested.
+    /// Returns the size up to which a region's log may grow on this store. If the log already
+    /// exceeds `ordinary` bytes, its size is also deducted from the limits of newer logs, until the
+    /// caller stops asking about it.
     pub(crate) fn capacity_for(&self, now: Duration, log: LongLog, ordinary: u64) -> u64 {
         let mut logs = self.logs.lock();
         logs.retain(|_, log| now < log.asked_at + FORGOTTEN_AFTER);
@@ -113,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn older_logs_have_priority_for_the_total_limit() {
+    fn older_retained_logs_have_priority_for_disk_space() {
         let held = HeldLogs::new(1_000);
         // The order of the requests does not matter.
         ask(&held, 1, 6, 30, 50);
@@ -139,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn log_is_forgotten_when_its_limit_is_no_longer_requested() {
+    fn log_stops_counting_after_ten_seconds_without_an_update() {
         let held = HeldLogs::new(1_000);
         ask(&held, 1, 7, 10, 900);
         assert_eq!(ask(&held, 10, 8, 20, 50), 100);

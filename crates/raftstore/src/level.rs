@@ -1,7 +1,7 @@
 //! The cluster level, which determines the commands that stores may send each other.
 //!
 //! Nodes are upgraded one at a time, so a new kind of log entry cannot be used until every store
-//! supports it. Each release declares the highest level that it supports. The first release
+//! supports it. Each version of StrataKV declares the highest level that it supports. Version 0.1.0
 //! declares none, which counts as level 0. The cluster level is the minimum over all stores and
 //! never decreases (see the `scheduler` crate).
 //!
@@ -23,9 +23,11 @@ pub const KNOWN_LEVEL: u64 = 6;
 pub const EMPTY_KEY_LEVEL: u64 = 1;
 /// Minimum level for region splits. Older binaries do not know the command.
 pub const SPLIT_LEVEL: u64 = 2;
-/// Minimum level for moving replicas. Older versions know only the bootstrap stores.
+/// Minimum level for moving replicas. Older versions know only the stores that the cluster was
+/// bootstrapped with.
 pub const MEMBERSHIP_LEVEL: u64 = 3;
-/// Minimum level for proposing changes that the leader has computed, which transactions require.
+/// Minimum level for transactions. They replicate engine writes that the leader has computed
+/// (`ChangesCommand`), which older versions cannot apply.
 pub const TRANSACTION_LEVEL: u64 = strata_storage::TRANSACTION_LEVEL;
 /// Minimum level for restoring backups. Older versions cannot write absolute expiry times.
 pub const RESTORE_LEVEL: u64 = 5;

@@ -10,9 +10,11 @@
 //! * Startup: the [`StoreFsm`] loads and checks every region, and passes its peer to a shard.
 //!
 //! Invariants:
-//! * All logic is stepped: the caller passes in an event and the time, and receives actions. Only
-//!   the runtime module uses threads, clocks and channels.
-//! * A region belongs to one shard, which has exclusive ownership of its peer.
+//! * All logic is written as state machines without I/O ("stepped"): a driver passes in an event
+//!   and the time, and executes the actions that it gets back. The driver is the runtime module or
+//!   the simulator. Only the runtime module uses threads, clocks and channels.
+//! * A region belongs to one Raft shard, an event loop that has exclusive ownership of the region's
+//!   peer.
 //! * An entry is applied only once it is committed and synced to this store's Raft engine.
 //! * Every request receives exactly one response.
 

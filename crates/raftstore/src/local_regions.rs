@@ -1,15 +1,16 @@
 //! The regions of this store, and the published state of their peers.
 //!
-//! Only the store FSM changes the [`LocalRegions`]. Everything else reads immutable copies, each
-//! with a generation. Frequently changing state (leader, lease, indexes) is in a [`PeerView`],
-//! which the peer's shard publishes and any thread may read.
+//! Only the store FSM changes the [`LocalRegions`]. Everything else reads immutable copies, which
+//! are numbered by a generation counter. Frequently changing state (leader, lease, indexes) is in a
+//! [`PeerView`], which the peer's shard publishes and any thread may read.
 //!
 //! Invariants:
 //! * `PeerView::generation` changes before any message is sent that may let another peer accept
 //!   writes (a new term or a leader transfer), and whenever the leader or region changes. If a
 //!   reader sees the same generation before and after taking an engine snapshot, the state that it
 //!   checked was still valid for that snapshot.
-//! * A view's lease belongs to the term and leader of the same generation.
+//! * The lease in a view is valid only for the term and leader that were published with the same
+//!   generation.
 //! * `PeerView::range_version` changes before another peer may serve a key that has left the
 //!   region. If the version is unchanged between validating a request and taking the engine
 //!   snapshot, all keys that are read belong to the region.
@@ -29,7 +30,8 @@ use strata_storage::snapshot::overlaps;
 
 use crate::time::Now;
 
-/// Published state of a peer.
+/// The state of a peer that other threads may read: leader, term, lease and log indexes. Only the
+/// peer's shard writes it.
 #[derive(Debug, Default)]
 pub struct PeerView {
     generation: AtomicU64,
@@ -51,8 +53,9 @@ pub struct PeerView {
     truncated: AtomicU64,
     truncated_term: AtomicU64,
     clock_ms: AtomicU64,
-    /// The largest amount by which an applied region clock has been ahead of the driver's monotonic
-    /// clock, in milliseconds.
+    /// How far the region clock is ahead of the monotonic clock, in milliseconds: the largest
+    /// difference seen so far. `region_time_ms` adds it to the monotonic clock to extrapolate the
+    /// region clock.
     clock_lead_ms: AtomicU64,
     log_bytes: AtomicU64,
     size_bytes: AtomicU64,
@@ -79,7 +82,8 @@ pub struct LogHold {
     /// Maximum log size that every store with a replica can hold, or `None` if no follower needs
     /// the log.
     pub capacity_bytes: Option<u64>,
-    /// Followers that are recovering from a snapshot. Empty if the log has exceeded `capacity_bytes`.
+    /// The followers that are recovering from a snapshot and need the log. Empty if the log has
+    /// exceeded `capacity_bytes`, because it is then no longer retained.
     pub held_for: Vec<HeldFor>,
 }
 
@@ -94,7 +98,8 @@ pub struct HeldFor {
     pub bytes: u64,
 }
 
-/// A copy of a view's values, for display. They may have been read at slightly different times.
+/// A copy of the values in a `PeerView`, for display. The values are not read atomically, so they
+/// may be slightly inconsistent.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct PeerNumbers {
     /// Version of the region's range.
@@ -132,15 +137,15 @@ impl PeerView {
         }
     }
 
-    /// Returns the generation, which changes with the leader, term or region, and when a lease ends
-    /// early.
+    /// Returns a counter that changes whenever the leader, term or region changes, or a lease ends
+    /// early. A reader compares it before and after a read to detect such changes.
     pub fn generation(&self) -> u64 {
         self.generation.load(Ordering::SeqCst)
     }
 
-    /// Returns the data epoch, which changes before the region's data is cleared by an install or
-    /// by destroying the peer. A read is refused if the epoch changes between the read being issued
-    /// and its engine snapshot being taken.
+    /// Returns a counter that is incremented before the region's data is cleared, by a snapshot
+    /// install or by destroying the peer. A read is refused if the counter changes before the read
+    /// takes its engine snapshot.
     pub fn data_epoch(&self) -> u64 {
         self.data_epoch.load(Ordering::SeqCst)
     }
@@ -150,8 +155,8 @@ impl PeerView {
         self.range_version.load(Ordering::SeqCst)
     }
 
-    /// Returns whether a snapshot is being installed, in which case the data and the region clock
-    /// are inconsistent.
+    /// Returns whether a snapshot is being installed. During an install, the region's data does not
+    /// match its region clock.
     pub fn is_installing(&self) -> bool {
         self.installing.load(Ordering::SeqCst)
     }
@@ -197,9 +202,10 @@ impl PeerView {
     }
 
     /// Returns the time that a leader writes into entries and compares with expiry times, in
-    /// milliseconds since 1970. This is normally the wall clock. If an applied entry was ahead of
-    /// the wall clock, the time continues from that entry at the rate of the monotonic clock.
-    /// Otherwise it would stop until the wall clock caught up, and values would expire late.
+    /// milliseconds since 1970. This is normally the wall clock. If an applied entry's timestamp
+    /// was ahead of the wall clock, the time continues from that timestamp at the rate of the
+    /// monotonic clock. Otherwise the region clock would stand still until the wall clock caught
+    /// up, and values would expire late.
     pub fn region_time_ms(&self, now: Now) -> u64 {
         let lead = self.clock_lead_ms.load(Ordering::Relaxed);
         now.wall_ms
@@ -244,16 +250,18 @@ impl PeerView {
         *self.lagging.lock() = peers;
     }
 
-    /// Publishes the peer's numbers and lease. If a new term, a new leader or a lost lease
-    /// invalidates earlier checks, the generation changes first.
+    /// Publishes the peer's term, leader, indexes and lease to other threads. If the term or leader
+    /// has changed or the lease was lost, the generation is incremented first, so that concurrent
+    /// readers notice.
     pub(crate) fn publish(
         &self,
         numbers: &PeerNumbers,
         lease_until: Option<Duration>,
         now: Duration,
     ) {
-        // These values never decrease. The range version can: a peer created by a message starts
-        // with the sender's version, and may then receive an older snapshot.
+        // These values must never decrease. The range version is not checked, because it can: a
+        // peer created by a message starts with the sender's version, and may then receive an older
+        // snapshot.
         for (name, known, new) in [
             ("term", &self.term, numbers.term),
             ("commit index", &self.committed, numbers.committed),
@@ -296,8 +304,8 @@ impl PeerView {
                 target.store(value, Ordering::SeqCst);
             }
         };
-        // This must happen before any message with the commit index is sent. See
-        // `is_applied_to_commit`.
+        // The commit index must be published before any message tells a follower about it.
+        // `is_applied_to_commit` relies on this order.
         set_ordered(&self.committed, numbers.committed);
         set_ordered(&self.applied, numbers.applied);
         set(&self.first, numbers.first);
@@ -362,10 +370,10 @@ pub fn find_peer_on(region: &Region, store_id: u64) -> Option<&Peer> {
     region.peers.iter().find(|peer| peer.store_id == store_id)
 }
 
-/// All regions of this store at one generation.
+/// An immutable copy of all regions on this store, indexed by ID and by key.
 #[derive(Clone, Debug, Default)]
 pub struct LocalRegions {
-    /// Number of changes so far.
+    /// Version of this copy, which is incremented by every change.
     pub generation: u64,
     /// Peers that were created by a message, by region ID. They have no range until their first
     /// snapshot.
@@ -456,7 +464,8 @@ impl LocalRegions {
         self.by_id.get(&region_id)
     }
 
-    /// Returns this store's region that contains a key, which must be in boundary form.
+    /// Returns this store's region that contains a key. The key must be encoded like a region
+    /// boundary (`keys::compared_form`).
     pub fn covering(&self, compared: &[u8]) -> Option<&Arc<LocalRegion>> {
         let (_, id) = self
             .by_start
@@ -467,8 +476,8 @@ impl LocalRegions {
             .then_some(entry)
     }
 
-    /// Returns the regions that overlap `[start, end)`, given in boundary form. An empty `end` is
-    /// unbounded.
+    /// Returns the regions that overlap `[start, end)`. Both keys must be encoded like region
+    /// boundaries. An empty `end` is unbounded.
     pub(crate) fn between<'a>(
         &'a self,
         start: &'a [u8],

@@ -19,9 +19,9 @@ pub struct StoreOptions {
     pub tick_interval: Duration,
     /// Ticks between a leader's heartbeats.
     pub heartbeat_ticks: usize,
-    /// Minimum election timeout.
+    /// Minimum election timeout, in ticks.
     pub election_ticks: usize,
-    /// Maximum election timeout.
+    /// Maximum election timeout, in ticks.
     pub election_ticks_max: usize,
     /// Whether ticks skip idle peers. If false, every peer receives every tick. This affects only
     /// CPU use, and the tests compare both modes.
@@ -33,7 +33,7 @@ pub struct StoreOptions {
     pub lease_reads: bool,
     /// How long a request may wait for a leader or for queue capacity.
     pub park_time: Duration,
-    /// The cluster level, which rises while the store runs.
+    /// The highest feature level that all stores support. It can rise while the store runs.
     pub cluster_level: ClusterLevel,
     /// Size on disk above which a region is split. 0 disables splits by size.
     pub region_split_bytes: u64,
@@ -41,7 +41,7 @@ pub struct StoreOptions {
     pub max_key_bytes: usize,
     /// Maximum size of an entry.
     pub max_entry_bytes: usize,
-    /// Small writes share an entry up to this size.
+    /// Maximum size of an entry that combines several small writes.
     pub shared_entry_bytes: usize,
     /// Maximum number of commands that share an entry.
     pub shared_entry_commands: usize,
@@ -73,15 +73,17 @@ pub struct StoreOptions {
     /// Maximum number of batches that a shard may have outstanding at one apply shard.
     pub apply_credits: usize,
     /// Maximum number of messages for unknown regions that a shard may have outstanding at the
-    /// store FSM. Also limits the messages that the FSM holds, and the peers that wait for their
-    /// first snapshot.
+    /// store FSM. The same limit applies to the messages that the FSM holds back until their range
+    /// is free, and to the peers that wait for their first snapshot.
     pub max_pending_messages: usize,
     /// How long a peer goes without hearing from a leader before it checks whether it is still a
     /// member.
     pub peer_stale_time: Duration,
-    /// Maximum number of parked requests per region.
+    /// Maximum number of requests in each of a region's wait queues: for a leader, for a read
+    /// index, and for being proposed.
     pub max_parked_requests: usize,
-    /// Maximum size of a region's writes that wait to be proposed. One write can always be queued.
+    /// Maximum total size of a region's writes that wait to be proposed. An empty queue accepts a
+    /// write of any size.
     pub max_queued_write_bytes: usize,
     /// Maximum time that a write should wait for earlier writes to its region. The write is refused
     /// immediately if the region's recent throughput predicts a longer wait.
@@ -93,10 +95,11 @@ pub struct StoreOptions {
     pub report_interval: Duration,
     /// How often the store looks for expired and deleted data, and frees its space.
     pub expiry_interval: Duration,
-    /// Maximum time until a data engine without its own WAL is flushed, so that compacted entries
-    /// can be deleted.
+    /// Maximum time between flushes of a data engine that has no WAL, while compacted log entries
+    /// wait to be deleted. They can be deleted only after a flush.
     pub flush_interval: Duration,
-    /// Log growth that triggers such a flush early, if compacted entries are waiting to be deleted.
+    /// Growth of the Raft logs, in bytes, that triggers a flush of such an engine before
+    /// `flush_interval` has passed.
     pub flush_log_bytes: u64,
     /// How often a leader checks whether its log should be compacted.
     pub log_gc_tick_interval: Duration,
@@ -109,7 +112,8 @@ pub struct StoreOptions {
     /// Maximum total size of the logs that the store retains for followers recovering from a
     /// snapshot. Low free space can reduce the limit.
     pub held_log_bytes_max: u64,
-    /// Minimum number of entries that is worth a compaction while the log is within its limits.
+    /// While a log is within its limits, it is compacted only if at least this many entries can be
+    /// removed.
     pub log_gc_threshold: u64,
     /// How long a snapshot transfer may take before it is treated as failed.
     pub snapshot_send_timeout: Duration,

@@ -1,14 +1,15 @@
-//! Threads, channels and clocks around the stepped core.
+//! The threads, channels and clocks that drive the store's state machines in a real server.
 //!
 //! * Tasks: each Raft shard is a task on the network runtime (see `shard_task`).
 //! * Threads: there is one log writer per Raft shard, one thread per apply shard, and several
 //!   reader pools. A write passes from the caller to the shard, the log writer and back to the
 //!   shard, whose task applies small batches and replies. A lease read stays on the caller's thread
 //!   if it is small and needs no disk access.
-//! * Queues: a shard's inbox is bounded for external input, which is refused or dropped when it is
-//!   full. Queues between threads are bounded by the shards' credits, so sending never blocks.
-//! * Time: each event is timestamped after it is received, because a promise based on that time
-//!   must not start before the message that caused it was sent.
+//! * Queues: a shard's inbox is bounded for external input, which is refused or dropped when the
+//!   inbox is full. Queues between threads need no bound, because each shard limits how many
+//!   batches it has outstanding. Sending therefore never blocks.
+//! * Time: each event is timestamped after it is received. Leases rely on this: a follower's
+//!   promise not to vote must not start before the leader sent the message that caused it.
 //! * Failure: a failed write, a broken invariant or a panic in any thread or task stops the process
 //!   with a one-line message (rule `failed-write-ends-the-process`).
 //!
@@ -294,9 +295,9 @@ pub trait StoreApi: Send + Sync {
     fn pressure(&self) -> Engines<EnginePressure>;
 
     /// Sets the wall clock of the majority of stores, as an offset from this store's monotonic
-    /// clock, or `None` if it is unknown. The store distrusts its own wall clock if that is more
-    /// than [`WALL_AHEAD_MAX`](crate::WALL_AHEAD_MAX) ahead, because values would otherwise expire
-    /// early and irreversibly.
+    /// clock, or `None` if it is unknown. If the store's own wall clock is more than
+    /// [`WALL_AHEAD_MAX`](crate::WALL_AHEAD_MAX) ahead, the store uses the majority's clock
+    /// instead, because values would otherwise expire early and irreversibly.
     fn set_majority_clock(&self, offset: Option<WallOffset>);
 
     /// Returns the store's metrics.

@@ -1,14 +1,14 @@
 //! Slows writes down gradually before RocksDB would stall them all at once.
 //!
-//! [`WriteRate`] converts the engines' pressure into a rate. The rate falls as the pressure rises,
-//! until flushes and compactions keep up.
+//! [`WriteRate`] converts the engines' pressure (how close they are to a write stall) into a rate.
+//! The rate falls as the pressure rises, until flushes and compactions keep up.
 //!
 //! Each shard's [`Throttle`] releases writes at that rate, in arrival order across all its regions.
 //! Writes wait before they are proposed, so they can still be refused with a definite outcome.
 //!
-//! The rate is not divided among the shards, because that would starve a single busy region. If
-//! many shards are busy, the pressure settles at a higher level. Only a store's own proposals are
-//! throttled. A follower under pressure lags instead.
+//! Each shard may use the full rate, because dividing it among the shards would starve a single
+//! busy region. If many shards are busy, the pressure settles at a higher level. Only a store's own
+//! proposals are throttled. A follower under pressure lags instead.
 
 use std::time::Duration;
 
@@ -49,7 +49,7 @@ impl WriteRate {
 pub(crate) struct Throttle {
     bytes_per_second: Option<u64>,
     admitted: u64,
-    /// The number of admitted bytes that the rate had allowed by `covered_at`.
+    /// How many of the admitted bytes the rate limit had released at time `covered_at`.
     covered: u64,
     covered_at: Duration,
 }
@@ -73,11 +73,12 @@ impl Throttle {
         })
     }
 
-    /// Returns the ticket of a new write.
+    /// Adds a write to the end of the line, and returns the ticket to pass to `is_due`.
     pub(crate) fn admit(&mut self, now: Duration, bytes: usize) -> u64 {
         let ticket = self.admitted;
         if self.covered_by(now) == ticket {
-            // Idle time earns no credit.
+            // No write is waiting. Restart the accounting now, so that idle time does not allow a
+            // later burst.
             (self.covered, self.covered_at) = (ticket, now);
         }
         self.admitted += bytes as u64;
@@ -109,7 +110,7 @@ mod tests {
     /// Models an engine that compacts 8 MiB/s and stalls at a backlog of 400 MiB. Writers offer ten
     /// times that rate.
     #[test]
-    fn rate_limit_converges_to_engine_throughput_and_is_lifted_later() {
+    fn write_rate_limit_converges_to_the_engines_throughput() {
         let (mut rate, mut backlog, mut written) = (WriteRate::default(), 0, 0);
         for _ in 0..2000 {
             let percent = backlog * 100 / (400 * MIB);
@@ -122,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn idle_time_earns_no_credit() {
+    fn idle_time_does_not_allow_a_later_burst_of_writes() {
         let (mut throttle, now) = (Throttle::default(), Duration::from_secs(60));
         throttle.set_rate(Duration::ZERO, Some(1000));
         let tickets = [0; 2].map(|_| throttle.admit(now, 1000));

@@ -29,9 +29,9 @@ pub fn wall_offset(wall_ms: u64, monotonic: Duration) -> WallOffset {
     whole(u128::from(wall_ms)).saturating_sub(whole(monotonic.as_millis()))
 }
 
-/// Returns the wall clock time that a store uses, in milliseconds since 1970. This is its own time,
-/// unless that is more than [`WALL_AHEAD_MAX`] ahead of the majority's time, in which case it is
-/// the majority's.
+/// Returns the wall clock time that a store uses, in milliseconds since 1970. This is normally the
+/// store's own time. If that is more than [`WALL_AHEAD_MAX`] ahead of the majority of stores, their
+/// time is returned instead.
 #[must_use]
 pub fn trusted_wall_ms(wall_ms: u64, monotonic: Duration, majority_offset: WallOffset) -> u64 {
     let ahead_max = WALL_AHEAD_MAX.as_millis() as i64;

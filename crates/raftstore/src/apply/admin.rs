@@ -1,8 +1,9 @@
-//! Admin commands. Each has its own entry, and both parts of its epoch must match the region's
-//! epoch.
+//! Admin commands. Each command has a log entry of its own, and takes effect only if the entry's
+//! `conf_ver` and `version` both match the region's epoch.
 //!
 //! CompactLog advances the truncated index and term. A command that would move them backwards, or
-//! to an unapplied index, has no effect: a leader may have proposed it twice.
+//! to an unapplied index, is ignored. That is not an error, because a leader may propose the same
+//! compaction twice.
 
 use strata_proto::raft_cmdpb::{AdminCmdType, AdminRequest, CompactLogRequest};
 use strata_proto::stratapb::{EntryCommand, RaftApplyState};
@@ -20,7 +21,7 @@ pub(crate) struct AdminContext<'a> {
 pub(crate) enum AdminOutcome {
     /// The command took effect.
     Done,
-    /// The command has no effect on any replica.
+    /// The command was refused and changed nothing. Every replica decides the same way.
     Refused,
 }
 
@@ -33,8 +34,8 @@ pub(crate) fn execute_admin(
     command: &EntryCommand,
     admin: &AdminRequest,
 ) -> Result<AdminOutcome, ApplyFault> {
-    // Checked before the epoch: replicas that know the command may execute it, so this replica must
-    // stop.
+    // Check for an unknown command before checking the epoch. Newer replicas may execute the
+    // command, so this replica must stop instead of just refusing it.
     let (AdminCmdType::CompactLog, Some(request)) = (admin.cmd_type(), &admin.compact_log) else {
         return Err(ApplyFault::UnknownEntry {
             region_id: context.region.id,
@@ -48,7 +49,8 @@ pub(crate) fn execute_admin(
 }
 
 fn compact_log(state: &mut RaftApplyState, request: &CompactLogRequest) -> AdminOutcome {
-    // The applied index is that of the CompactLog entry, which cannot compact itself.
+    // The applied index is already that of the CompactLog entry. An entry cannot compact itself, so
+    // the compact index must be lower.
     let fits = request.compact_index > state.truncated_index
         && request.compact_index < state.applied_index
         && request.compact_term > 0;
@@ -83,7 +85,7 @@ mod tests {
     }
 
     #[test]
-    fn compact_log_only_advances_and_stays_below_the_applied_index() {
+    fn compact_log_with_an_out_of_range_index_is_refused() {
         for (index, term) in [(40, 5), (12, 5), (100, 7), (101, 7), (u64::MAX, 7), (50, 0)] {
             let mut unchanged = state();
             let outcome = compact_log(&mut unchanged, &request(index, term));

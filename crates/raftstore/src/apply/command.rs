@@ -54,8 +54,9 @@ pub(crate) fn execute<E: Engine>(
     position: u32,
     command: &DataCommand,
 ) -> Result<CommandOutcome, ApplyFault> {
-    // Replicas of a newer version execute this command. Refusing it, as the first release did,
-    // would make the replicas diverge.
+    // A command without a body was written by a newer version, whose replicas execute it. This
+    // replica must stop: refusing the command, as version 0.1.0 did, would make the replicas
+    // diverge.
     if command.body.is_none() {
         return Err(ApplyFault::UnknownEntry {
             region_id: context.region.id,

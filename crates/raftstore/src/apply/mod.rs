@@ -1,22 +1,23 @@
 //! Applies committed entries to the data engine.
 //!
-//! 1. The shard sends entries that are committed and synced to this store's Raft engine, in order
-//!    for each region, along with the proposals that wait for them.
+//! 1. A Raft shard sends entries that are committed and synced to this store's Raft engine, in
+//!    order for each region, along with the proposals that wait for them.
 //! 2. The apply shard executes the entries of all its regions into one write batch, and adds each
 //!    region's apply state. Commands read through an overlay of the batch.
-//! 3. The driver writes the batch. The write is synced only if it begins an install or destroys a
-//!    peer, because the log replays everything else after a crash. The driver then delivers the
-//!    replies, serves the reads that waited for a clock entry, and reports the applied indexes to
-//!    the shards. If the batch was full, the remaining tasks are applied next.
+//! 3. The driver writes the batch. The write is synced only if it begins a snapshot install or
+//!    destroys a peer, because everything else is replayed from the log after a crash. The driver
+//!    then delivers the replies, serves the reads that waited for the region clock to advance, and
+//!    reports the applied indexes to the Raft shards. If the batch was full, the remaining tasks
+//!    are applied next.
 //!
 //! Invariants:
 //! * Data and the apply state that covers it are written in the same batch.
 //! * The result depends only on the log, not on this store's clock, role or clients. Replicas that
 //!   have applied the same entries hold the same bytes.
 //! * A region's entries arrive without gaps. A gap stops the process.
-//! * A batch ends after the entry that fills it. An entry may write far more bytes than it
-//!   contains, because an append rewrites the whole value. Batch boundaries only limit memory use
-//!   and do not affect results.
+//! * A batch ends after the entry that fills it. It is measured by what the entries write, not by
+//!   their size, because an Append command rewrites the whole value. Batch boundaries only limit
+//!   memory use and do not affect results.
 //! * A refused command changes nothing and does not affect the commands after it.
 //!
 //! See also: `message::apply` (input and output), `command` and `admin` (commands), `budget` (batch
@@ -115,7 +116,8 @@ pub(crate) struct ApplyPeer {
 /// Applies the committed entries of the regions assigned to it.
 pub struct ApplyShard {
     store_id: u64,
-    /// Boxed, so that the keys that a lookup traverses are densely packed.
+    /// The regions by ID. The values are boxed to keep the map's nodes small, which makes lookups
+    /// cache-friendly.
     peers: BTreeMap<u64, Box<ApplyPeer>>,
     system: Arc<dyn SystemStateMachine>,
     metrics: Arc<StoreMetrics>,
@@ -167,9 +169,10 @@ impl ApplyShard {
         self.apply_to(kv, tasks, BatchBudget::whole(batch_bytes))
     }
 
-    /// Like [`ApplyShard::apply`] with a limit of `batch_bytes`, but stops before an entry that
-    /// reads, belongs to a session or changes its region, because the size of such an entry does
-    /// not predict its cost. May execute nothing. Pass the remaining tasks to `apply`.
+    /// Applies only entries that are known to be cheap, up to `batch_bytes`. Unlike
+    /// [`ApplyShard::apply`], it stops before an entry that reads data, belongs to a session or
+    /// changes its region, because the size of such an entry does not predict its cost. It may
+    /// therefore execute nothing. Pass the remaining tasks to `apply`.
     ///
     /// # Errors
     /// Same as `apply`.
@@ -231,8 +234,9 @@ impl ApplyShard {
                     &progress.state,
                 );
             }
-            // A change from the log needs no sync, because it is replayed after a crash (rule
-            // `change-committed-for-good`).
+            // A region change that comes from a log entry needs no sync, because the entry is
+            // replayed after a crash (rule `change-committed-for-good`). Any other change must be
+            // synced.
             let is_by_log = |change: &RegionChange| {
                 matches!(
                     change,
@@ -409,7 +413,8 @@ impl<E: Engine> ApplyBatch<'_, E> {
     ) -> Result<(), ApplyFault> {
         let region_id = peer.region.id;
         if peer.removed {
-            // The entry is committed, so the remaining members may execute it.
+            // This peer was removed and skips the entry. The entry is committed, so the remaining
+            // members may still execute it, and the outcome is unknown here.
             let leader = None;
             self.refuse(waiting, &Error::Undetermined { region_id, leader });
             return Ok(());

@@ -1,8 +1,9 @@
 //! A write batch for the data engine that can be read while it is being built.
 //!
-//! Each command in a batch sees the writes of earlier commands. (The RocksDB binding has no indexed
-//! batch.) A read checks the pending changes first, then the engine. Only reads extend the index
-//! over the changes, so blind writes, which are the common case, do not pay for it.
+//! Each command in a batch must see the writes of earlier commands. The RocksDB binding has no
+//! `WriteBatchWithIndex`, so this module keeps its own index over the pending changes. A read
+//! checks those first, then the engine. The index is updated only when a command reads, so blind
+//! writes, which are the common case, do not pay for it.
 //!
 //! Commands that read may write far more bytes than their entry contains: a one-byte append
 //! rewrites the whole value. A large value is therefore dropped from the batch when a later change
@@ -16,8 +17,8 @@ use strata_storage::{Cf, Change, Direction, EngineError, ReadView, Visitor, Writ
 
 use crate::system::{SystemView, SystemViewError, SystemWrites, system_bounds};
 
-/// Minimum size at which a replaced value is dropped from the batch. For a smaller value, the
-/// deletion that replaces it would cost just as much.
+/// Minimum size at which an overwritten value is dropped from the batch. Dropping a value leaves a
+/// deletion in its place, so it would save little for smaller values.
 const SUPERSEDED_BYTES_MIN: usize = 4 << 10;
 
 /// The latest pending change to a key: its position in the batch, and the value (`None` for a
@@ -240,7 +241,7 @@ impl<'a, I: Iterator<Item = (&'a Bytes, &'a Option<Bytes>)>> Merge<'a, I> {
         while !self.stopped
             && let Some((pending, written)) = self.pending.next()
         {
-            // `stopped` already records a break.
+            // The result can be ignored, because `show` sets `stopped` if the visitor breaks.
             let _ = self.show(pending, written, visit);
         }
     }

@@ -2,9 +2,10 @@
 //!
 //! * Opening: a log entry opens a session. The session ID is unique because it encodes the
 //!   command's position: region, log index and offset within the entry.
-//! * Execution: an operation carries its session ID and a sequence number. The next number is
-//!   executed, and its full response is retained. A retry of the last number receives the retained
-//!   response. Any other number is refused, as is an unknown session.
+//! * Execution: an operation carries its session ID and a sequence number. An operation with the
+//!   session's next number is executed, and its full response is retained. An operation that
+//!   repeats the last number is a retry, and receives the retained response. Any other number is
+//!   refused, as is an unknown session.
 //! * Size limit: a region retains at most a few megabytes of responses. Above that limit, sessions
 //!   with responses are evicted in expiry order. A client that retries an operation of an evicted
 //!   session is told that the outcome is unknown.
@@ -15,19 +16,23 @@
 //!   opens a session carries both limits, so all replicas enforce the same ones.
 //!
 //! Session records are stored in the data engine. A record is written in the same batch as its
-//! operation's data, and is included in snapshots. In memory, the table keeps the sequence numbers
-//! and the expiry order, which is enough for most decisions and takes about 150 bytes per session.
-//! Sessions are ordered by expiry time, then by the entry that last used them (the region clock
-//! does not advance while the leader's clock is behind it), then by ID. The first session command
-//! after startup or a snapshot install loads the table from the records, so it is the same on every
-//! replica. Responses are not kept in memory, because only retries read them.
+//! operation's data, and is included in snapshots.
+//!
+//! In memory, the table keeps only the sequence numbers and the expiry order, about 150 bytes per
+//! session. Responses stay on disk, because only retries read them. The first session command after
+//! startup or a snapshot install loads the table from the records, so the table is the same on
+//! every replica.
+//!
+//! Sessions are ordered by expiry time, then by the entry that last used them, then by ID. The
+//! entry breaks ties, which are common while the leader's clock is behind the region clock, because
+//! the region clock then stands still.
 //!
 //! Invariants:
 //! * Once a batch is written, the records and the in-memory table hold the same sessions with the
 //!   same sequence numbers.
 //! * A refused command changes no session and consumes no sequence number.
-//! * The region's next session command removes expired sessions before it reads the table. Until
-//!   then they have no effect.
+//! * Expired sessions are removed lazily, by the region's next session command, before it reads the
+//!   table. They therefore never affect a result.
 //!
 //! See also: `request::limits` (limits) and `client::clerk` (the client side).
 
@@ -67,7 +72,7 @@ pub(crate) fn session_id(region_id: u64, index: u64, position: u32) -> SessionId
     id
 }
 
-/// Input of a session command, and the batch for its changes.
+/// The state that a session command reads, and the batch that it writes to.
 pub(crate) struct SessionContext<'a, E> {
     pub kv: &'a E,
     pub overlay: &'a mut Overlay,
@@ -190,10 +195,11 @@ impl SessionTable {
         Ok(())
     }
 
-    /// Decides whether to execute a session operation. If the retained response is a
-    /// compare-and-swap result but `is_compare_and_swap` is false, the client has reused the
-    /// sequence number. The operation is then refused, which avoids rewriting a record with a large
-    /// value.
+    /// Decides whether to execute a session operation, or to respond without executing it.
+    ///
+    /// An apparent retry is refused if the retained response is a compare-and-swap result but
+    /// `is_compare_and_swap` is false, because the client has then reused the sequence number.
+    /// Treating it as a retry would rewrite the session's record, which may hold a large value.
     ///
     /// # Errors
     /// The engine failed or holds corrupt records.
@@ -276,8 +282,8 @@ impl SessionTable {
         }
     }
 
-    /// Enforces the size limit on retained responses before a split. Every replica must do this,
-    /// even one that creates no peer for a new region.
+    /// Enforces the size limit on retained responses before a split. To keep the tables identical,
+    /// every replica must call this, even if its store creates no peer for a new region.
     ///
     /// # Errors
     /// The engine failed or holds corrupt records.
@@ -290,8 +296,8 @@ impl SessionTable {
         Ok(())
     }
 
-    /// Returns the sessions that a split copies to a new region: up to `max_count` of those that expire
-    /// last.
+    /// Returns the sessions that a split copies to a new region: the `max_count` sessions that
+    /// expire last, or all of them if there are fewer.
     ///
     /// # Errors
     /// The engine failed or holds corrupt records.

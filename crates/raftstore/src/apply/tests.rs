@@ -235,7 +235,7 @@ fn command_outside_the_region_does_not_affect_later_commands() {
 
 /// Expiry is evaluated against the maximum of the leaders' clocks, which never decreases.
 #[test]
-fn region_clock_never_decreases_and_determines_expiry() {
+fn expiry_uses_the_highest_leader_clock_in_the_log() {
     let (mut shard, kv) = shard();
     let entries = vec![
         entry(6, 6, 10_000, 3, vec![put("c", "1", 5)]),
@@ -314,7 +314,7 @@ fn batching_does_not_change_the_result() {
 }
 
 #[test]
-fn unknown_entries_stop_the_store() {
+fn unknown_or_corrupt_entries_stop_the_store() {
     let admin = EntryCommand {
         admin: Some(AdminRequest::default()),
         ..EntryCommand::default()
@@ -436,10 +436,10 @@ fn values_in_responses_count_towards_the_batch_size() {
     assert_eq!(applied, [8, 10, 11]);
 }
 
-/// An entry's commands, not its size, determine whether it is quick. Entries after a slow entry are
-/// deferred along with it.
+/// A quick batch stops at the first entry that may be slow to apply, judging by the entry's
+/// commands rather than its size. That entry and all later entries are left for a normal batch.
 #[test]
-fn quick_batch_ends_before_an_entry_that_reads() {
+fn quick_batch_stops_before_an_entry_that_may_be_slow() {
     let session = DataCommand {
         session: Some(SessionOperation::default()),
         ..put("c", "session", 0)
@@ -511,8 +511,8 @@ fn quick_batch_ends_at_its_size_limit() {
     assert!(output.rest.is_empty());
 }
 
-/// The Raft engine relies on an install or tombstone being durable, so these batches must be
-/// synced, on a thread that may block.
+/// The Raft log is deleted after the first batch of a snapshot install or after a tombstone, so
+/// these batches must be durable. They must be left to a thread that may block on a sync.
 #[test]
 fn crash_rule_install_and_tombstone_are_never_written_without_a_sync() {
     let changes = |batch: &mut WriteBatch| batch.put(Cf::Raft, b"state".to_vec(), b"new".to_vec());

@@ -16,9 +16,9 @@ fn numbers(term: u64, leader: u64) -> PeerNumbers {
 
 const SECOND: Duration = Duration::from_secs(1);
 
-/// Compares the lookup by boundaries with a check of every region.
+/// Compares the result of `overlapping` with a brute-force check of every region.
 #[test]
-fn overlapping_returns_every_region_that_shares_keys() {
+fn overlap_lookup_finds_every_region_that_shares_keys() {
     let region = |id, start: &'static str, end: &'static str| Region {
         id,
         start_key: start.into(),

@@ -31,8 +31,8 @@ pub enum ApplyTask {
         /// The region's apply state on disk.
         state: RaftApplyState,
     },
-    /// Writes the first batch of an install (rule `install-repeated`), after the region's entries. Yields
-    /// [`RegionChange::InstallBegun`].
+    /// Starts a snapshot install by writing its first batch, after the region's earlier entries
+    /// have been applied (rule `install-repeated`). Yields [`RegionChange::InstallBegun`].
     BeginInstall {
         /// The region as described by the snapshot.
         region: Arc<Region>,
@@ -101,7 +101,7 @@ pub struct Proposal {
 /// A request that waits for an entry to be applied.
 #[derive(Debug)]
 pub enum Waiting {
-    /// A write request that owns the entry's next `commands` commands.
+    /// A write request. The next `commands` commands of the entry belong to it.
     Write {
         /// Number of commands in the request.
         commands: usize,
@@ -113,14 +113,14 @@ pub enum Waiting {
         /// When the write passed each stage up to its proposal.
         times: WriteTimes,
     },
-    /// A system region request that owns the entry's next command.
+    /// A request to the system region. The next command of the entry belongs to it.
     System {
         /// Receives the response. `None` if the request has already timed out.
         reply: Option<Reply>,
         /// When the sender stops waiting.
         deadline: Duration,
     },
-    /// A request for the region change in the entry.
+    /// The request for the membership change or split that the entry contains.
     Admin {
         /// Receives the changed region. `None` if the request has already timed out.
         reply: Option<Reply>,
@@ -168,15 +168,16 @@ impl Waiting {
     }
 }
 
-/// A change to a region itself. A change that comes from the log is replayed after a crash (rule
-/// `change-committed-for-good`). Any other change is synced before the shard is notified.
+/// A change to a region's range, membership or existence. A change that comes from a log entry is
+/// not synced, because the entry is replayed after a crash (rule `change-committed-for-good`). Any
+/// other change is synced before the Raft shard is notified.
 #[derive(Clone, Debug, PartialEq)]
 pub enum RegionChange {
     /// A conf change entry was applied, or refused.
     Conf {
-        /// The membership change.
+        /// Index of the entry.
         index: u64,
-        /// The change of the membership.
+        /// The membership change that the entry contains.
         change: ConfChangeV2,
         /// The region with its new membership, or `None` if the change was refused.
         region: Option<Arc<Region>>,
@@ -230,7 +231,8 @@ pub struct ApplyOutput {
     pub replies: Vec<(Reply, Result<RegionResponse, Error>)>,
     /// Stage times of the writes in `replies`, to be recorded when the replies are delivered.
     pub(crate) writes: Vec<ExecutedWrite>,
-    /// Reads that waited for a clock entry.
+    /// Reads that waited for one of these entries to advance the region clock, and can now be
+    /// served.
     pub reads: Vec<ReadTask>,
     /// Progress by region.
     pub applied: Vec<Applied>,
@@ -248,13 +250,16 @@ impl ApplyOutput {
         kv.write(&self.batch, self.durability)
     }
 
-    /// Writes the batch unless that would block on a sync or a write stall. If this returns false,
-    /// nothing was written, and a thread that may block must call [`ApplyOutput::write`].
+    /// Tries to write the batch without blocking, and returns whether it was written. Returns false
+    /// if the batch needs a sync, if the engine would stall the write, or if tasks remain in
+    /// `rest`. A thread that may block must then call [`ApplyOutput::write`], and apply the
+    /// remaining tasks.
     ///
     /// # Errors
     /// Same as [`Engine::write`].
     pub fn write_at_once<E: Engine>(&self, kv: &E) -> Result<bool, EngineError> {
-        // Remaining tasks would read data that is not written yet.
+        // If tasks remain, leave this batch to the apply thread too. That thread applies them, and
+        // must write the batch first because they may read its data.
         let waits = self.durability == Durability::Synced || !self.rest.is_empty();
         if waits {
             return Ok(false);

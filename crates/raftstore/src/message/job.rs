@@ -1,9 +1,9 @@
 //! Jobs that shards send to the two background workers, and their responses.
 //!
 //! The region worker generates and installs snapshots and clears region data. The log GC worker
-//! deletes compacted entries. Both are stepped ([`RegionWorker`](crate::RegionWorker),
-//! [`LogGcWorker`](crate::LogGcWorker)): the runtime gives each a thread, and the simulator steps
-//! them with delays.
+//! deletes compacted entries. Both work in discrete steps ([`RegionWorker`](crate::RegionWorker),
+//! [`LogGcWorker`](crate::LogGcWorker)): the runtime gives each a thread, and the simulator runs
+//! their steps with delays in between.
 //!
 //! Invariant: a shard has at most one outstanding job of each kind per region, so the number of
 //! regions bounds both queues.
@@ -108,7 +108,7 @@ pub enum JobDone {
     Measured {
         /// The region.
         region_id: u64,
-        /// Version of the measured range, or 0 if the region was not found.
+        /// The region's epoch `version` when it was measured, or 0 if the region was not found.
         version: u64,
         /// Approximate size on disk.
         bytes: u64,
@@ -118,8 +118,8 @@ pub enum JobDone {
         /// keys.
         search_abandoned: bool,
     },
-    /// Response to [`RegionJob::Install`]: the state Normal has been synced. An install that cannot
-    /// finish stops the process instead of responding.
+    /// Response to [`RegionJob::Install`]: the region is back in state Normal, and that state is
+    /// synced. An install that cannot finish stops the process instead of responding.
     Installed {
         /// The region.
         region_id: u64,

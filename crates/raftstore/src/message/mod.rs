@@ -1,5 +1,5 @@
-//! Messages between the components of a store. Each component is stepped independently, on its own
-//! thread.
+//! Messages between the components of a store. Each component is a separate state machine, and runs
+//! on its own thread or task.
 //!
 //! | from | to | contents |
 //! |---|---|---|

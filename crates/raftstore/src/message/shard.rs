@@ -23,10 +23,10 @@ use crate::request::{RegionResponse, Reply};
 pub enum ShardEvent {
     /// A Raft message from another store.
     Message(Box<RaftMessage>),
-    /// A request that has passed the gate.
+    /// A client request that the `Gate` has validated.
     Request(Box<PendingRequest>),
-    /// A lease read found a value that has expired by the leader's time but not by the region
-    /// clock.
+    /// A read found a value that has expired by the leader's time but not yet by the region clock.
+    /// The leader should propose an entry that advances the region clock.
     NeedsClockEntry(Box<ReadTask>),
     /// A tick interval has passed. Missed ticks are dropped by the driver.
     Tick,
@@ -40,14 +40,14 @@ pub enum ShardEvent {
     Applied {
         /// The apply shard.
         apply_shard: usize,
-        /// Number of outstanding batches, oldest first, that are now complete. 0 means that the
-        /// oldest batch has been only partly applied.
+        /// Number of the shard's outstanding apply batches that are now complete, counted from the
+        /// oldest. 0 means that the oldest batch has been only partly applied.
         batches: usize,
         /// Progress of the regions of this shard.
         regions: Vec<Applied>,
     },
-    /// Values in a region have expired by the wall clock, so its leader should propose a clock
-    /// entry.
+    /// Values in a region have expired by the wall clock but not yet by the region clock. The
+    /// leader should propose an entry that advances the region clock.
     AdvanceClock {
         /// The region.
         region_id: u64,
@@ -59,7 +59,8 @@ pub enum ShardEvent {
         /// The store.
         store_id: u64,
     },
-    /// The store has been admitted to its cluster (true) or barred from it (false).
+    /// Allows the store to take part in Raft (true) or stops it from doing so (false), depending on
+    /// whether its cluster has admitted it.
     Admitted(bool),
     /// The disk has become nearly full, or has enough space again (`None`).
     DiskNearlyFull(Option<DiskShortage>),
@@ -105,9 +106,9 @@ pub enum ShardEvent {
     },
     /// Creates the peer of a region that was split off.
     New(NewPeer),
-    /// Drops a peer that is waiting for its first snapshot, because another region is about to
-    /// cover its range and may contain the data that it needs. The response is
-    /// [`StoreRequest::Withdrawn`], unless the peer cannot be withdrawn.
+    /// Drops a peer that is waiting for its first snapshot. Another region's snapshot is about to
+    /// cover the peer's range, and a later split of that region creates the peer again. The
+    /// response is [`StoreRequest::Withdrawn`], unless the peer cannot be dropped.
     Withdraw {
         /// The region.
         region_id: u64,
@@ -124,7 +125,8 @@ pub enum ShardEvent {
 }
 
 /// An action that a shard requests from its driver. Actions must be executed in order, except that
-/// [`ShardAction::Apply`] may be executed after the other actions of its flush.
+/// [`ShardAction::Apply`] may be postponed until after the other actions from the same
+/// `Shard::flush`.
 #[derive(Debug)]
 pub enum ShardAction {
     /// Sends messages to a store. They may be lost, and there is no response.
@@ -202,15 +204,18 @@ pub fn apply_shard_of(region_id: u64, apply_shards: usize) -> usize {
     spread(region_id, apply_shards)
 }
 
-/// Maps a region ID to a shard. A split allocates the IDs of a region and its peers together, so
-/// region IDs are evenly spaced, and a plain modulo could map them all to one shard. The same
-/// applies to the regions that one store initially leads. The fractional parts of the multiples of
-/// an irrational number are evenly distributed for any stride (Knuth, volume 3, 6.4). The square
-/// root of 2 also works well for a stride of 3, where multiples of the golden ratio cluster.
+/// Maps a region ID to a shard by multiplicative hashing.
+///
+/// A plain modulo could map all regions to one shard, because their IDs are often evenly spaced: a
+/// split allocates the IDs of a region and its peers together, and each store initially leads every
+/// n-th region. The fractional parts of the multiples of an irrational number are evenly
+/// distributed for any stride (Knuth, volume 3, 6.4). The multiplier is the square root of 2,
+/// because the usual golden ratio spreads a stride of 3 poorly.
 fn spread(region_id: u64, shards: usize) -> usize {
     /// The fractional part of the square root of 2, times 2^64.
     const STEP: u64 = 0x6a09_e667_f3bc_c908;
-    /// An offset that spreads the first regions of a new cluster, whose IDs start at 2.
+    /// An offset, chosen so that the first regions of a new cluster (IDs from 2 up) are spread
+    /// evenly.
     const FIRST: u64 = 4;
     let position = region_id.wrapping_add(FIRST).wrapping_mul(STEP) >> 32;
     ((position * shards as u64) >> 32) as usize
@@ -221,7 +226,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn initial_leaders_of_a_store_are_spread_evenly_over_shards() {
+    fn regions_that_a_store_initially_leads_are_spread_over_its_shards() {
         let most = |regions: &mut dyn Iterator<Item = u64>, shards| {
             let mut counts = vec![0; shards];
             regions.for_each(|region_id| counts[shard_of(region_id, shards)] += 1);

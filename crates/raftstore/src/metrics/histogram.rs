@@ -2,8 +2,8 @@
 //!
 //! The bucket bounds are powers of two from 16 microseconds to about 8 seconds. That is precise
 //! enough to distinguish a context switch from a sync, and a duration's bucket follows from its bit
-//! length. Durations are whole microseconds, so the sums of successive stages add up exactly to the
-//! total. The floating-point sums of the `prometheus` crate's histogram would not.
+//! length. Durations are whole microseconds, so the sums of a write's stages add up exactly to its
+//! total. The `prometheus` crate's histogram cannot guarantee that, because it sums floats.
 //!
 //! A snapshot taken during concurrent recording may include a duration in a bucket but not in the
 //! sum, or vice versa. The count is computed from the buckets, so it always matches them.
@@ -90,7 +90,7 @@ mod tests {
     }
 
     #[test]
-    fn snapshot_has_cumulative_buckets_and_total_count_and_sum() {
+    fn histogram_snapshot_reports_cumulative_totals() {
         let histogram = Histogram::default();
         histogram.record(16, 1);
         histogram.record(17, 3);

@@ -26,7 +26,7 @@ const SAMPLE_BYTES: usize = 64;
 pub struct KeySample {
     /// The key's region.
     pub region_id: u64,
-    /// The key, in boundary form.
+    /// The key, encoded like a region boundary.
     pub key: Bytes,
     /// Whether the key was written rather than read.
     pub is_write: bool,
@@ -64,8 +64,8 @@ impl KeySamples {
             };
             if let Some(((space, key), is_write)) = found {
                 let key = keys::compared_form(space, key);
-                // A scan may start at the region's end key, and a reverse scan may start after all
-                // keys.
+                // Skip keys outside the region. A scan may start at the region's end key, and a
+                // reverse scan may start after all keys.
                 if keys::range_contains(&region.start_key, &region.end_key, &key) {
                     // Copy the key, because it shares its buffer with the whole request message.
                     let (region_id, key) = (region.id, Bytes::copy_from_slice(&key));
@@ -116,8 +116,8 @@ impl KeySamples {
     }
 }
 
-/// Returns whether to sample the key with this sequence number. Sampling every 64th key would be
-/// biased, because clients often repeat their requests in cycles.
+/// Returns whether to sample the key with this sequence number. The choice is pseudo-random: taking
+/// exactly every 64th key would be biased, because clients often repeat their requests in cycles.
 fn is_kept(number: u64) -> bool {
     // The multiplier is 2^64 divided by the golden ratio, which spreads consecutive numbers evenly.
     number.wrapping_mul(0x9E37_79B9_7F4A_7C15) < u64::MAX / SAMPLED_EVERY

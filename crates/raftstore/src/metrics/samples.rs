@@ -62,7 +62,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn fast_calls_are_sampled_and_slow_calls_are_kept_up_to_a_limit() {
+    fn samples_include_some_fast_calls_and_all_recent_slow_calls() {
         let samples = Samples::default();
         for _ in 0..SAMPLED_EVERY * 3 {
             samples.note(1, Duration::ZERO, || (7, 'q'));

@@ -24,10 +24,11 @@
 //! | `log_queue` | the shard submits the batch | the log writer dequeues it |
 //! | `log_write` | the log writer starts gathering batches | they are written and synced |
 //!
-//! A flush reads the clock when it begins, so its own duration counts towards the following stage.
+//! "Flush" means `Shard::flush`. It reads the clock when it begins, so its own duration counts
+//! towards the following stage.
 //!
-//! The stepped core never reads a clock, and uses the times of its events instead. Between two
-//! events, the runtime reads the clock once per batch.
+//! The state machines never read a clock, and use the timestamps of their events instead. For the
+//! stages that end between two events, the runtime reads the clock once per batch.
 
 use std::time::Duration;
 
@@ -145,7 +146,8 @@ impl WriteStages {
             self.propose
                 .record(between(times.taken_us, times.proposed_us), 1);
         }
-        // Writes of one entry, or of one flush, have the same times.
+        // Writes that were proposed and committed together have the same times, so record them as a
+        // group.
         let together = |one: &ExecutedWrite, next: &ExecutedWrite| {
             (one.times.proposed_us, one.committed) == (next.times.proposed_us, next.committed)
         };
@@ -293,7 +295,7 @@ mod tests {
     }
 
     #[test]
-    fn log_stages_are_recorded_and_negative_durations_count_as_zero() {
+    fn negative_log_stage_durations_are_recorded_as_zero() {
         let stages = WriteStages::default();
         stages.record_log_queue(us(100), us(130));
         stages.record_log_queue(us(140), us(130));

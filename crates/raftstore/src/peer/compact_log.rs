@@ -8,8 +8,7 @@
 //!    once the truncated index is durable in the data engine (rule `truncate-before-delete`).
 //!
 //! Policy:
-//! * Entries that every member has are removed once there are enough of them to justify a log
-//!   entry.
+//! * Entries that every member has are removed once there are at least `log_gc_threshold` of them.
 //! * Once the log exceeds its entry or size limit, members that have been unresponsive for two
 //!   election timeouts are ignored. For a responsive but lagging follower, the log can grow to
 //!   twice the limits.
@@ -17,7 +16,7 @@
 //!   snapshot is generated, sent and installed, and until the follower has caught up. If any part
 //!   were missing, the follower would immediately need another snapshot. This log may therefore
 //!   exceed the limits, provided that every store with a replica has space for it:
-//!   - A store allows such logs, across all its regions, half of its free space above
+//!   - On each store, all such logs together may use half of the free space above
 //!     `store.reserve-space`, up to [`HELD_LOG_BYTES_MAX`](crate::HELD_LOG_BYTES_MAX) (4 GiB). The
 //!     log that has been retained longest has priority (`held_logs`).
 //!   - The leader's heartbeats ask the followers for their limits (`log_capacity`). A store that
@@ -77,8 +76,8 @@ pub(crate) struct LogFacts {
 }
 
 impl LogFacts {
-    /// Returns the index to compact to for the log to fit in `times` times the limits, assuming
-    /// equally sized entries.
+    /// Returns the index up to which the log must be compacted to shrink to `times` times its
+    /// limits, assuming that all entries have the same size.
     fn horizon(&self, limits: &LogLimits, times: u64) -> u64 {
         let count = self.last.saturating_sub(self.truncated).max(1);
         let average = (self.bytes / count).max(1);
@@ -87,7 +86,8 @@ impl LogFacts {
         self.last.saturating_sub(window)
     }
 
-    /// Returns the lowest index after which a recovering follower needs the log.
+    /// Returns the index after which the log must be kept for followers that are recovering from a
+    /// snapshot, or `None` if there is no such follower.
     fn recovers_from(&self) -> Option<u64> {
         // Ignore a snapshot that no follower needs any more.
         let needed = self
@@ -109,8 +109,8 @@ pub(crate) struct LogLimits {
     pub threshold: u64,
 }
 
-/// Implements the policy. Returns the index up to which the log should be compacted, if that
-/// justifies an entry. The index is above the truncated index and not above the applied index.
+/// Returns the index up to which the log should be compacted, or `None` if too few entries can be
+/// removed. The index is above the truncated index and not above the applied index.
 pub(crate) fn compact_to(limits: &LogLimits, facts: &LogFacts) -> Option<u64> {
     let count = facts.last.saturating_sub(facts.truncated);
     let held_by_all = facts.followers.iter().map(|follower| follower.matched);
@@ -125,14 +125,15 @@ pub(crate) fn compact_to(limits: &LogLimits, facts: &LogFacts) -> Option<u64> {
             .map(|follower| follower.matched);
         target = holding.fold(facts.applied, u64::min);
     }
-    // A log within the normal limits can always be retained.
+    // Keep the entries that recovering followers need, if every store has space for the log. A log
+    // within the normal limits always fits.
     if facts.bytes <= facts.capacity.max(limits.bytes)
         && count <= HELD_ENTRIES_MAX.max(limits.count)
     {
         target = target.min(facts.recovers_from().unwrap_or(u64::MAX));
     }
-    // A compaction adds an entry of its own. If it removed only one entry, it would trigger the
-    // next compaction.
+    // Within the limits, require at least two entries. A compaction adds an entry of its own, so
+    // with a threshold of one, each compaction would trigger the next.
     let worth = match over {
         true => 1,
         false => limits.threshold.max(2),
@@ -160,8 +161,8 @@ impl<E: Engine> Peer<E> {
         let facts = self.log_facts(context);
         let mut followers = facts.followers.iter();
         if self.snapshots.leads_since.is_some() && followers.any(|f| f.live && f.matched == 0) {
-            // A follower that has not responded yet may need the log after a snapshot from the
-            // previous leader.
+            // This leader is new and does not know a follower's match index yet. Wait, because the
+            // follower may be recovering from the previous leader's snapshot and need the log.
             return;
         }
         let Some(index) = compact_to(&log_limits(context.options), &facts) else {
@@ -175,8 +176,8 @@ impl<E: Engine> Peer<E> {
             facts.applied
         );
         if facts.recovers_from().is_some_and(|from| from < index) {
-            // This log is released, so the next log that the region retains ranks after those of
-            // other regions.
+            // This compaction gives up on a recovering follower. Reset the retention time, so that
+            // the region goes to the back of the queue for disk space (`held_logs`).
             self.snapshots.since_ms = Some(context.now.wall_ms);
         }
         let Ok(term) = self.raft.storage().term(index) else {
@@ -196,8 +197,8 @@ impl<E: Engine> Peer<E> {
                 ..AdminRequest::default()
             }),
         };
-        // Fails during a leader transfer, or with too many uncommitted bytes. The next check
-        // retries.
+        // Proposing fails during a leader transfer, or with too many uncommitted bytes. The next
+        // check retries.
         if self
             .raft
             .propose(bytes::Bytes::new(), command.encode_to_vec().into())
@@ -252,7 +253,7 @@ impl<E: Engine> Peer<E> {
         }
     }
 
-    /// Returns the index to compact to for the log to fit within its normal limits.
+    /// Returns the index up to which the log must be compacted to fit within its normal limits.
     pub(crate) fn log_horizon(&self, options: &StoreOptions) -> u64 {
         let storage = self.raft.storage();
         let facts = LogFacts {
@@ -365,14 +366,14 @@ mod tests {
     }
 
     #[test]
-    fn unresponsive_follower_holds_the_log_only_up_to_the_limits() {
+    fn unresponsive_follower_delays_compaction_only_up_to_the_log_limits() {
         let one_silent = [follower(900, true), follower(20, false)];
         assert_eq!(compact_to(&LIMITS, &log(10, 1_010, &one_silent)), None);
         assert_eq!(compact_to(&LIMITS, &log(10, 1_011, &one_silent)), Some(900));
     }
 
     #[test]
-    fn lagging_follower_holds_the_log_up_to_twice_the_limits() {
+    fn lagging_follower_delays_compaction_up_to_twice_the_log_limits() {
         let slow = [follower(2_000, true), follower(20, true)];
         assert_eq!(compact_to(&LIMITS, &log(10, 2_000, &slow)), Some(20));
         assert_eq!(compact_to(&LIMITS, &log(20, 2_020, &slow)), None);
@@ -391,7 +392,7 @@ mod tests {
     }
 
     #[test]
-    fn log_after_a_snapshot_in_flight_is_retained_up_to_capacity() {
+    fn log_is_retained_during_a_snapshot_transfer_while_space_allows() {
         let gone = [follower(3, false)];
         let sending = |bytes, capacity| LogFacts {
             bytes,
@@ -408,8 +409,8 @@ mod tests {
         assert_eq!(compact_to(&LIMITS, &over), Some(3_000));
     }
 
-    /// The log has grown since the snapshot, so without these entries the follower would need
-    /// another snapshot.
+    /// The follower has installed a snapshot but still lacks the entries written since. If they
+    /// were compacted, it would need another snapshot.
     #[test]
     fn log_is_retained_until_a_follower_catches_up_after_a_snapshot() {
         let behind = |catches_up| {
@@ -434,7 +435,7 @@ mod tests {
 
     /// Both followers caught up from the log while a snapshot was being generated for one of them.
     #[test]
-    fn snapshot_that_no_follower_needs_does_not_hold_the_log() {
+    fn unneeded_snapshot_does_not_delay_compaction() {
         let arrived = [follower(100, true), follower(100, true)];
         let facts = LogFacts {
             snapshot: Some(59),

@@ -47,7 +47,7 @@ pub(crate) struct StepContext<'a> {
     pub out: &'a mut Outbox,
 }
 
-/// Effects that accumulate until the next flush.
+/// The effects of a shard's peers, which accumulate until `Shard::flush` turns them into actions.
 #[derive(Debug, Default)]
 pub(crate) struct Outbox {
     pub messages: BTreeMap<u64, Vec<RaftMessage>>,
@@ -56,7 +56,7 @@ pub(crate) struct Outbox {
     pub messages_expected: usize,
     pub replies: Vec<(Reply, Result<RegionResponse, Error>)>,
     pub reads: Vec<ReadTask>,
-    /// Filled and emptied within one flush.
+    /// Log reads to run on a reader thread. They are added and taken within the same flush.
     pub fetches: Vec<LogFetch>,
     pub reports: Vec<RegionHeartbeatRequest>,
     pub log: WriteBatch,

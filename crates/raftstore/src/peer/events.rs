@@ -77,8 +77,8 @@ impl<E: Engine> Peer<E> {
             ready = self.raft.tick(context.now.monotonic);
             let is_asking = self.raft.soft_state().role == Role::Candidate;
             if std::mem::take(&mut self.campaign_first) && self.leader == 0 && !is_asking {
-                // This fails if another peer is already leading or campaigning, which is just as
-                // good.
+                // Ignore errors. Campaigning fails if another peer may already be the leader, and
+                // the normal election timeout still applies.
                 let _ = self.raft.campaign(context.now.monotonic);
                 ready = true;
             }
@@ -117,8 +117,8 @@ impl<E: Engine> Peer<E> {
         refuse_expired(&mut self.parked, context, now, park_time, &error);
     }
 
-    /// Runs once per flush, after all events. Proposes queued writes, starts read index rounds,
-    /// processes Readys until none is left, and publishes the peer's view.
+    /// Proposes queued writes, starts read index rounds, processes Readys until none is left, and
+    /// publishes the peer's state. Called once per `Shard::flush`, after all events.
     pub(crate) fn collect(&mut self, context: &mut StepContext<'_>) {
         self.propose_changes(context);
         self.propose_writes(context);
@@ -155,12 +155,12 @@ impl<E: Engine> Peer<E> {
         if led_before && !self.leads() && !self.proposals.is_empty() {
             self.lost_leadership_at = Some(now);
         }
-        // The entries in the window belong to an earlier term as leader.
+        // Stop counting the writes in flight, because they were proposed in an earlier term.
         self.window.clear();
         self.changes.end_split(None);
         if self.leads() {
             self.lost_leadership_at = None;
-            // No follower has responded to this leader yet.
+            // Clear the list of lagging followers, because none has responded to this leader yet.
             self.view.set_lagging(Vec::new());
             self.snapshots.leads_since = Some(now);
             self.size.forget();

@@ -58,8 +58,8 @@ impl<E: Engine> Peer<E> {
         }
     }
 
-    /// Returns whether a tick would find nothing pending. Conditions that are cheap, or often true
-    /// under load, are checked first.
+    /// Returns whether a tick would find nothing pending. The checks that are cheap, or that
+    /// usually find work under load, come first.
     fn is_idle(&self) -> bool {
         let waits = !self.proposals.is_empty()
             || !self.writes.is_empty()

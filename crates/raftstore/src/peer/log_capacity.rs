@@ -5,7 +5,7 @@
 //! 2. Each follower's store computes its limit (`held_logs`) and returns it in the heartbeat
 //!    response. Older versions return no limit.
 //! 3. The smallest limit applies, including the limit of the leader's own store.
-//! 4. The peer's view lists the followers for which the log is retained.
+//! 4. The leader publishes the followers for which it retains the log in its `PeerView`.
 //!
 //! See also: `held_logs` (a store's limits), `recovery` (recovering followers) and `compact_log`
 //! (the policy).
@@ -54,8 +54,9 @@ impl<E: Engine> Peer<E> {
         held_logs.capacity_for(context.now.monotonic, log, ordinary)
     }
 
-    /// Records a message from another peer, including any request for or report of a log size
-    /// limit.
+    /// Handles the log size negotiation in an incoming message. A leader records the contact and
+    /// any limit that the follower reported. A follower computes its limit if a heartbeat requests
+    /// it.
     pub(crate) fn note_log_capacity(
         &mut self,
         context: &StepContext<'_>,
@@ -73,9 +74,9 @@ impl<E: Engine> Peer<E> {
         }
     }
 
-    /// Returns the extra context for an outgoing message. A leader's heartbeats request the limit
-    /// while the log is retained for snapshots, and every response must then include it. A response
-    /// without it would look like it came from an older version.
+    /// Returns the `extra_ctx` of an outgoing message. While the log is retained for snapshots, a
+    /// leader's heartbeats request the follower's log size limit. Every heartbeat response must
+    /// then include the limit, or the leader would mistake the follower for an older version.
     pub(crate) fn log_capacity_context(&self, kind: MessageType) -> Bytes {
         let payload = match kind {
             MessageType::MsgHeartbeat => LogCapacity {

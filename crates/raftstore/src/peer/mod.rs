@@ -1,10 +1,12 @@
 //! One replica of one region on this store.
 //!
 //! A peer owns the Raft core with its storage, and all pending requests: requests that wait for a
-//! leader, queued writes, proposals, reads and a leader transfer. This file assembles the peer from
-//! the types in `state/`. Each operation has its own file of [`Peer`] methods: `peer/` contains the
-//! operations of a single replica, and `region/` those that change the region. The operations
-//! import this file, and this file imports `state/`.
+//! leader, queued writes, proposals, reads and a leader transfer.
+//!
+//! This file defines the peer, using the types in `state/`. Each operation has its own file of
+//! [`Peer`] methods: `peer/` contains the operations of a single replica, and `region/` those that
+//! change the region. In all of them, a flush means `Shard::flush`, which runs after each batch of
+//! events and is unrelated to engine flushes.
 //!
 //! Invariants:
 //! * Every request is in exactly one queue, or its reply is in the outbox.
@@ -64,7 +66,7 @@ pub(crate) const MAX_COMMITTED_BYTES_PER_READY: u64 = 1 << 20;
 pub struct Peer<E: Engine> {
     /// Ticks that the shard may skip for this peer.
     pub(crate) hibernation: Hibernation,
-    /// Whether the peer has handled an event since the last flush.
+    /// Whether the peer has handled an event since the last `Shard::flush`.
     pub(crate) touched: bool,
     pub(crate) region: Arc<Region>,
     /// The regions that the last split created, as they were at that time. They are included in
@@ -83,12 +85,12 @@ pub struct Peer<E: Engine> {
     pub(crate) apply_backlog_bytes: usize,
     /// Index of the last entry that was passed to the apply shard.
     pub(crate) applying_index: u64,
-    /// Index of the last entry that may be applied, because it is committed and locally synced.
-    /// Never below `applying_index`, and above it only while the backlog is full, a snapshot is
-    /// being installed, or entries are being fetched.
+    /// Index of the last entry that may be applied, because it is committed and locally synced. It
+    /// normally equals `applying_index`, and is higher only while the apply backlog is full, a
+    /// snapshot is being installed, or entries are being read from the log.
     pub(crate) applicable_index: u64,
-    /// The commit index on disk at startup. Until the log is replayed up to this index, the region
-    /// may lack changes that are known to be committed.
+    /// The commit index on disk at startup, up to which the log must be replayed. Until then,
+    /// `region` may be outdated, because a crash can lose applied splits and membership changes.
     replay_to: u64,
     /// Readys that are not synced yet, oldest first.
     pub(crate) unsynced: VecDeque<UnsyncedReady>,
@@ -96,35 +98,39 @@ pub struct Peer<E: Engine> {
     pub(crate) writes: WriteQueue,
     /// Writes that are proposed and not applied, and their recent rate.
     pub(crate) window: WriteWindow,
-    /// Proposals since the last Ready. The next Ready determines their terms.
+    /// Proposals made since the last Ready. Their terms are unknown until their entries appear in
+    /// the next Ready.
     pub(crate) fresh: Vec<FreshProposal>,
-    /// Reads that need a clock entry that has not been proposed yet.
+    /// Reads that wait for this leader to propose a clock entry, which is an entry that only
+    /// advances the region clock.
     pub(crate) needs_clock_entry: Vec<ReadTask>,
-    /// The next flush proposes a clock entry even if no read needs one.
+    /// Whether to propose an entry that advances the region clock, even if no read is waiting for
+    /// it.
     pub(crate) advance_clock: bool,
     /// Proposals whose entries have not been passed to the apply shard yet, in index order.
     pub(crate) proposals: VecDeque<Proposal>,
     pub(crate) reads: Reads,
     pub(crate) transfer: Option<Transfer>,
     pub(crate) changes: PeerChanges,
-    /// Stores of peers that are not in the region's peer list.
+    /// Store IDs of peers that are not in the region's peer list, so that this peer can still send
+    /// them messages.
     pub(crate) addresses: Addresses,
     /// Requests that wait for a leader.
     pub(crate) parked: VecDeque<PendingRequest>,
-    /// When this peer lost leadership with proposals pending. They receive a response within
-    /// `park_time`.
+    /// When this peer lost leadership with proposals pending. Any proposals that are still pending
+    /// `park_time` later fail with `Undetermined`.
     pub(crate) lost_leadership_at: Option<Duration>,
     pub(crate) reported_at: Option<Duration>,
-    /// The pending peers in the last report.
+    /// IDs of the peers that the last report to the scheduler listed as pending.
     pub(crate) reported_pending: Vec<u64>,
     pub(crate) clock_proposed_at: Option<Duration>,
-    /// When this peer last heard from a leader, or last asked the other members whether it is still
-    /// a member.
+    /// Start of the current wait for a leader: when this peer last heard from one, or last asked
+    /// whether it is still a member.
     pub(crate) leader_contact_at: Option<Duration>,
-    /// Time that this peer spent without a leader before `leader_contact_at`, since it last asked the
-    /// other members.
+    /// Total length of the earlier waits for a leader. When it reaches `peer_stale_time`, this peer
+    /// asks the other members whether it is still a member, and resets the total.
     pub(crate) leaderless_for: Duration,
-    /// Whether the next flush starts destroying this peer.
+    /// Whether the shard will start destroying this peer in its next flush.
     pub(crate) destroy_scheduled: bool,
     pub(crate) log_gc: LogGc,
     pub(crate) size: RegionSize,
@@ -137,7 +143,7 @@ pub struct Peer<E: Engine> {
     /// Set for the first peer of a bootstrapped region, and after a split for the new peer on the
     /// old leader's store.
     campaign_first: bool,
-    /// The Raft core's counters that have already been added to the metrics.
+    /// The values of the Raft core's counters when they were last added to the metrics.
     counted: Counts,
 }
 
@@ -156,8 +162,8 @@ impl<E: Engine> Peer<E> {
     ) -> Result<Self, strata_raft::Error> {
         let apply_state = *storage.apply_state();
         let hard_state = *storage.hard_state();
-        // A replica with the bootstrap state, or with no state, has not voted or acknowledged
-        // anything.
+        // A replica with the bootstrap state, or with no state, has never voted or acknowledged a
+        // leader. No lease can depend on it, so it needs no quiet period after it starts.
         let never_led = hard_state.term == BOOTSTRAP_TERM && hard_state.vote == 0;
         let fresh = never_led || hard_state == HardState::default();
         let install = storage
@@ -251,7 +257,7 @@ impl<E: Engine> Peer<E> {
         self.leader == self.peer.id
     }
 
-    /// Returns whether this peer will campaign on its first tick, which is still to come.
+    /// Returns whether this peer has not had its first tick yet and will campaign on it.
     pub(crate) fn campaigns_first(&self) -> bool {
         self.campaign_first
     }
@@ -355,9 +361,11 @@ fn raft_config(
         max_committed_bytes_per_ready: MAX_COMMITTED_BYTES_PER_READY,
         check_quorum: true,
         pre_vote: true,
-        // Otherwise, with sequential writes, half of all messages would carry only a commit index.
+        // Send commit indexes with the next append or heartbeat. Otherwise, with sequential writes,
+        // half of all messages would carry only a commit index.
         lazy_commit: true,
-        // Apply writes conf changes without flushing the data engine (rule
+        // Sync the commit index of region changes. Applying such a change does not flush the data
+        // engine, so it must be replayed from the log after a crash (rule
         // `change-committed-for-good`).
         sync_changes: true,
         quiet_after_start,

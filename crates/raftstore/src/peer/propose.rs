@@ -14,7 +14,7 @@
 //!
 //! `Undetermined` means that the write may still be executed. It is returned in three cases: the
 //! write's deadline has passed, the peer lost leadership `park_time` ago, or the peer has become
-//! leader again and overwrites the index.
+//! leader again and proposes a different entry at the write's index.
 //!
 //! Invariants:
 //! * Only data commands share an entry.
@@ -46,8 +46,8 @@ const BACKOFF_MIN: Duration = Duration::from_millis(100);
 /// Minimum interval between two entries that only advance the region clock.
 const CLOCK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// A write with a shorter estimated wait is accepted regardless of its deadline, because the
-/// estimate may be wrong.
+/// A write whose estimated wait is below this duration is accepted regardless of its deadline,
+/// because the estimate may be wrong.
 const WAIT_ALWAYS_ACCEPTED: Duration = Duration::from_millis(500);
 
 /// Proposed [`Changes`](crate::Changes) never time out, because their sender holds latches until it
@@ -124,7 +124,8 @@ impl<E: Engine> Peer<E> {
         self.propose_clock(context);
         while self.leads()
             && !self.writes.is_empty()
-            // The writes would be applied after the split, and refused because of the new epoch.
+            // Hold writes back during a split. They would be applied after it, and then refused
+            // because of their stale epoch.
             && !self.changes.is_splitting()
             && self.apply_backlog_bytes <= context.options.max_apply_backlog_bytes
             && !self.has_deferred()
@@ -167,8 +168,8 @@ impl<E: Engine> Peer<E> {
         group
     }
 
-    /// Refuses changes that were computed in another term, because another leader may have written
-    /// the same keys since.
+    /// Returns `StaleCommand` for a `Changes` request that was computed in an earlier term, because
+    /// another leader may have written the same keys since.
     fn check_term(&self, pending: &PendingRequest) -> Option<Error> {
         let RequestBody::Changes(changes) = &pending.request.body else {
             return None;
@@ -234,8 +235,9 @@ impl<E: Engine> Peer<E> {
     }
 
     /// Handles a read that found a value that has expired by the leader's time but not by the
-    /// region clock. The next flush proposes a clock entry, at most once a second. In between,
-    /// reads use only the region clock.
+    /// region clock. The read waits for a clock entry, which advances the region clock. At most one
+    /// such entry is proposed per second. In between, the read is served using the region clock as
+    /// it is.
     pub(crate) fn on_needs_clock_entry(
         &mut self,
         context: &mut StepContext<'_>,
@@ -270,8 +272,8 @@ impl<E: Engine> Peer<E> {
                 let waiting = reads.into_iter().map(Waiting::Clock).collect();
                 self.fresh.push(FreshProposal { index, waiting });
             }
-            // Refused for the same reasons as in `propose_group`. The reads use only the region
-            // clock.
+            // The Raft core refused the entry, for one of the reasons listed in `propose_group`.
+            // Serve the reads using the region clock as it is.
             Err(_) => context.out.reads.extend(reads),
         }
     }
@@ -318,8 +320,9 @@ impl<E: Engine> Peer<E> {
         }
         let leads = self.leads();
         for proposal in &mut self.proposals {
-            // If an entry from an earlier term was overwritten, it is possible that nothing is ever
-            // applied at its index.
+            // A proposal from an earlier term may have been overwritten, and an idle region may
+            // never apply another entry at its index. If it has no deadline, fail it now, or it
+            // could wait forever.
             let is_of_past_term = leads && proposal.id.term < self.term;
             for waiting in &mut proposal.waiting {
                 let ends = is_of_past_term
@@ -375,8 +378,8 @@ fn command_count(pending: &PendingRequest) -> usize {
 }
 
 /// Returns whether a request stores a value and therefore needs disk space. Opening a session is
-/// exempt, because its record is small and clerks need a session to delete data. Writes to the
-/// system region, which come from the cluster itself, are exempt too.
+/// exempt, because its record is small and a client may need a session to delete data. Writes to
+/// the system region, which come from the cluster itself, are exempt too.
 fn needs_disk_space(pending: &PendingRequest) -> bool {
     let stores = |command: &DataCommand| match &command.body {
         Some(Body::Write(write)) => write.mutations.iter().any(|one| one.value.is_some()),

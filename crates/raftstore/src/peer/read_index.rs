@@ -1,4 +1,4 @@
-//! Linearizable reads that the gate could not serve under a lease.
+//! Linearizable reads that could not be served directly under the leader's lease.
 //!
 //! 1. If the leader has acquired a lease in the meantime, the read waits until the current commit
 //!    index is applied locally, because followers may already have served those entries.
@@ -33,7 +33,8 @@ impl<E: Engine> Peer<E> {
     pub(crate) fn on_read(&mut self, context: &mut StepContext<'_>, pending: PendingRequest) {
         let now = context.now.monotonic;
         let leased = self.leads() && self.raft.lease_until().is_some_and(|until| now < until);
-        // A follower may have served committed entries that this peer has not applied yet.
+        // Even under a lease, serve the read now only if all committed entries are applied here,
+        // because a follower may already have served reads that include them.
         if leased && self.committed <= self.apply_state.applied_index {
             context.metrics.reads_lease.increment();
             let task = self.read_task(context, pending);
@@ -147,7 +148,8 @@ impl<E: Engine> Peer<E> {
         };
         refuse_expired(&mut self.reads.asking, context, now, park_time, &error);
         for round in &mut self.reads.rounds {
-            // These reads are already in a round, so only their deadline applies.
+            // These reads are already in a round, so `park_time` does not apply, only their own
+            // deadline.
             refuse_expired(&mut round.reads, context, now, Duration::MAX / 2, &error);
         }
         self.reads.rounds.retain(|round| !round.reads.is_empty());
@@ -165,7 +167,8 @@ impl<E: Engine> Peer<E> {
 
     fn repeat_rounds(&mut self, context: &mut StepContext<'_>) {
         if self.leads() {
-            // A leader's heartbeats retry the round.
+            // A leader does not need to repeat a round, because each heartbeat asks for
+            // confirmation again.
             return;
         }
         let now = context.now.monotonic;
@@ -184,7 +187,8 @@ impl<E: Engine> Peer<E> {
         let body = match pending.request.body {
             RequestBody::Read(command) => ReadBody::Raw(command),
             RequestBody::SystemRead => ReadBody::System,
-            // The Ready that confirms a round may also end this peer's leadership.
+            // Use term 0 if this peer is no longer the leader, so that the read is refused. The
+            // Ready that confirmed the round may also have ended its leadership.
             RequestBody::Snapshot => ReadBody::Snapshot {
                 term: if self.leads() { self.term } else { 0 },
             },

@@ -41,7 +41,8 @@ impl<E: Engine> Peer<E> {
         if !self.is_for_this_peer(context, &envelope) {
             return;
         }
-        // The sender is asking whether it is still a member. It is, so no response is needed.
+        // An envelope without a Raft message asks whether its sender is still a member. Removed
+        // senders were handled above, so no response is needed.
         let Some(message) = envelope.message.take() else {
             return;
         };
@@ -50,7 +51,8 @@ impl<E: Engine> Peer<E> {
             .is_some_and(|from| from.id == message.from);
         // A peer cannot become leader while it is installing a snapshot.
         let transfer = message.msg_type() == MessageType::MsgTimeoutNow && self.is_installing();
-        // Every log starts after the bootstrap index or a snapshot, never at 0.
+        // An append at index 0 would bypass this peer's first snapshot. It is never valid, because
+        // every log starts after the bootstrap index or a snapshot.
         let from_nothing = !self.is_initialized()
             && message.msg_type() == MessageType::MsgAppend
             && message.index == 0;
@@ -99,7 +101,8 @@ impl<E: Engine> Peer<E> {
         let newer = to.id > self.peer.id;
         if (envelope.is_tombstone && to.id == self.peer.id) || newer {
             if self.is_replaying() {
-                // The region is not up to date yet. The sender will resend the message.
+                // This peer is still replaying its log, so its membership may be outdated. Drop the
+                // message, which the sender will resend.
                 context.metrics.messages_dropped_refused.increment();
                 return false;
             }
@@ -182,7 +185,8 @@ impl<E: Engine> Peer<E> {
         if ready.must_sync {
             context.out.log_sync = true;
             context.out.logged.push((self.region.id, number));
-            // The log writer sends these messages. Keep only those that it cannot send.
+            // Hand the messages to the log writer, which sends them after the sync. This peer keeps
+            // only those that the log writer cannot send.
             messages = messages
                 .into_iter()
                 .filter_map(|message| self.send_after_sync(context, message))
@@ -232,8 +236,9 @@ impl<E: Engine> Peer<E> {
         }
     }
 
-    /// Returns whether this peer has work to do once its log is synced. A follower has none if the
-    /// log writer sends its responses and there are no committed entries to apply.
+    /// Returns whether this peer has work to do once its log is synced. A follower has nothing to
+    /// do if the log writer sends all its responses and no committed entries are waiting to be
+    /// applied.
     pub(crate) fn waits_for_sync(&self) -> bool {
         let follows = self.raft.soft_state().role == Role::Follower;
         let has_no_messages = self.unsynced.iter().all(|ready| ready.messages.is_empty());
@@ -310,8 +315,8 @@ impl<E: Engine> Peer<E> {
         }));
     }
 
-    /// Reads the entries that [`Peer::take_committed`] dropped back from the log, as many as fit in
-    /// the backlog.
+    /// Resumes applying the entries that [`Peer::take_committed`] deferred. Reads them back from
+    /// the log, as many as fit in the apply backlog.
     pub(crate) fn resume_apply(&mut self, context: &mut StepContext<'_>) {
         while self.has_deferred()
             && !self.is_installing()
@@ -421,7 +426,7 @@ impl<E: Engine> Peer<E> {
     }
 
     /// Assigns each proposal since the last Ready the term of its entry. The term is read from the
-    /// entries, because `term` may be stale.
+    /// Ready's entries, because `self.term` has not been updated from this Ready yet.
     fn assign_proposal_terms(&mut self, context: &mut StepContext<'_>, ready: &Ready) {
         for fresh in std::mem::take(&mut self.fresh) {
             let entry = ready

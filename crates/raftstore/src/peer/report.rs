@@ -34,7 +34,8 @@ impl<E: Engine> Peer<E> {
             region: Some((*self.region).clone()),
             leader: Some(self.peer),
             term: self.term,
-            // 0 means that the region has not been measured yet.
+            // The scheduler reads 0 as "not measured yet", so report at least 1 for a measured
+            // region.
             approximate_size: self.size.bytes.map_or(0, |bytes| bytes.max(1)),
             pending_peers,
             ..RegionHeartbeatRequest::default()
@@ -42,8 +43,9 @@ impl<E: Engine> Peer<E> {
     }
 
     /// Returns whether this peer is the leader and still tracks its followers. Between stepping
-    /// down and the next Ready, [`Peer::leads`] is still true, but the Raft core has dropped their
-    /// progress. A report would then show all of them as caught up.
+    /// down and the next Ready, [`Peer::leads`] is still true, but the Raft core has already
+    /// dropped the followers' progress. A report sent then would wrongly show all followers as
+    /// caught up.
     fn tracks_followers(&self) -> bool {
         self.leads() && self.raft.soft_state().role == Role::Leader
     }

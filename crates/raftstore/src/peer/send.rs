@@ -63,7 +63,7 @@ impl<E: Engine> Peer<E> {
             to_peer: Some(to_peer),
             message: Some(message),
             region_epoch: self.region.region_epoch,
-            // The receiver may create its peer from this message.
+            // Include the range, because the receiving store may create its peer from this message.
             start_key: self.region.start_key.clone(),
             end_key: self.region.end_key.clone(),
             ..RaftMessage::default()

@@ -4,19 +4,20 @@
 //!    of such outstanding messages is limited.
 //! 2. If the region has a tombstone, the message must have a later epoch and be for a newer peer. A
 //!    sender that is not among the tombstone's members is told that it was removed. Only a vote
-//!    request or a leader's first heartbeat creates a peer. Any other message is for a peer that
-//!    used to exist on this store and has lost its data.
-//! 3. While a live region covers part of the message's range, the message is held (rule
-//!    `covered-range-waits`), because that region has not applied its split yet, or does not know
-//!    yet that it was removed. Held messages are re-evaluated whenever a region changes its range
-//!    or is removed. Their number and holding time are limited.
+//!    request or a leader's first heartbeat creates a peer. Any other message is dropped, because
+//!    it must be for a peer that used to exist on this store and has lost its data.
+//! 3. While a live region covers part of the message's range, the message is held back (rule
+//!    `covered-range-waits`). Either that region has not applied its split yet, or its peer does
+//!    not know yet that it was removed. Held messages are re-evaluated whenever a region changes
+//!    its range or is removed. Their number and holding time are limited.
 //! 4. The shard opens the replica. The hard state and log are read from the Raft engine (rule
 //!    `vote-read-first`), so that an earlier vote is not forgotten. The peer then handles the
 //!    message. It can vote, but has no range, membership or data until its first snapshot.
 //!
-//! If a snapshot for another region covers the range of a peer that is waiting for its first
-//! snapshot, it predates a split of that region. The waiting peer is withdrawn: only its votes
-//! remain in the Raft engine, and the split creates it again.
+//! A peer may still be waiting for its first snapshot when another region receives a snapshot that
+//! covers the peer's range. That snapshot predates the split that created the peer's region. The
+//! waiting peer is then withdrawn (dropped): only its votes remain in the Raft engine, and applying
+//! the split creates it again.
 //!
 //! Invariants:
 //! * A region is in at most one of these sets: `LocalRegions`, the peers being created, and the
@@ -47,13 +48,14 @@ use crate::region::stale_peer::{expects_reply, tombstone_response};
 use crate::shard::Shard;
 use crate::time::Now;
 
-/// How long a message is held. Its sender resends it much sooner.
+/// How long a message is held back while another region covers its range. Dropping it afterwards is
+/// harmless, because its sender resends it much sooner.
 const HOLD_TIME: Duration = Duration::from_secs(10);
 /// Maximum number of held messages per region: enough for a vote request and a heartbeat from each
 /// of several members.
 const MAX_HELD_OF_REGION: usize = 16;
 
-/// A message whose range is still covered by another region.
+/// A message that would create a peer, and is held back until the peer can be created.
 #[derive(Debug)]
 struct Held {
     message: Box<RaftMessage>,
@@ -171,7 +173,8 @@ impl Creations {
         processed.into_iter().chain([settled]).collect()
     }
 
-    /// Re-evaluates the held messages after a region has changed its range or been removed.
+    /// Retries the messages that were held back, after a region has changed its range or been
+    /// removed.
     pub(crate) fn retry_held(&mut self, now: Now, covered: Covered<'_>) -> Vec<StoreResponse> {
         let mut responses = Vec::new();
         for held in std::mem::take(&mut self.held) {
@@ -305,8 +308,8 @@ impl Creations {
     }
 }
 
-/// Returns false for the tombstone of a peer that never received its snapshot. Such a tombstone
-/// lists only that peer, so it does not show who was removed.
+/// Returns whether a tombstone lists the region's members. The tombstone of a peer that never
+/// received its snapshot lists only that peer, so it cannot show whether a sender was removed.
 fn knows_members(tombstone: &Region) -> bool {
     tombstone.peers.len() > 1
 }
@@ -336,7 +339,7 @@ impl<E: Engine> Shard<E> {
         if !may_create(&message)
             && let Some(inner) = &mut message.message
         {
-            // Only the sender matters, so drop the payload.
+            // The store FSM only checks whether the sender was removed, so drop the payload.
             inner.entries.clear();
             inner.snapshot = None;
         }

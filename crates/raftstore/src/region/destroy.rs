@@ -4,11 +4,11 @@
 //! when another member reports a later membership without the peer ([`Peer::on_tombstone`]), or
 //! when a message arrives for a newer peer on this store. It has five steps:
 //!
-//! 1. Close: the flush sends the peer's pending messages. Those in a log batch are sent after its
-//!    sync, as usual. The peer is then removed from its shard: the data epoch changes for readers,
-//!    and requests fail with `RegionNotFound`.
-//! 2. Tombstone: the tombstone is synced to the data engine, after the region's entries. The apply
-//!    shard removes the region. The apply state and sessions remain.
+//! 1. Close: the shard sends the peer's pending messages. Those in a log batch are sent after its
+//!    sync, as usual. The peer is then removed from its shard. Reads in progress see that the data
+//!    epoch has changed and are refused, and requests fail with `RegionNotFound`.
+//! 2. Tombstone: after applying the region's earlier entries, the apply shard syncs the tombstone
+//!    to the data engine and drops the region. The apply state and sessions remain.
 //! 3. Log: the log and RaftLocalState are deleted, and the log writer syncs the deletion.
 //! 4. Clear: the region worker deletes the data that no live region covers, then the sessions, and
 //!    finally the apply state, with a sync.
@@ -44,7 +44,8 @@ use crate::peer::Peer;
 use crate::peer::context::StepContext;
 use crate::shard::Shard;
 
-/// A reserved Ready number that marks the deletion of a log in a log batch's list of Readys.
+/// A placeholder for the Ready number in `Outbox::logged`. It marks a write that deletes a
+/// destroyed peer's log.
 const LOG_DELETED: u64 = u64::MAX;
 
 /// The current phase of a peer's destruction.
@@ -83,7 +84,8 @@ pub(crate) fn tombstone_of(region: &Region, own: PeerMeta) -> RegionLocalState {
 }
 
 impl<E: Engine> Peer<E> {
-    /// Marks the peer for destruction. The next flush first sends its pending messages.
+    /// Marks the peer for destruction. The shard sends the peer's pending messages before
+    /// destroying it.
     pub(crate) fn schedule_destroy(&mut self, context: &mut StepContext<'_>) {
         if !self.destroy_scheduled {
             self.destroy_scheduled = true;
@@ -107,8 +109,8 @@ impl<E: Engine> Peer<E> {
     fn close(mut self, context: &mut StepContext<'_>) -> (Arc<Region>, PeerMeta) {
         let region_id = self.region.id;
         self.view.bump_data_epoch();
-        // With no leader, the gate passes requests to the shard, which responds with
-        // `RegionNotFound`.
+        // Publish that there is no leader. The gate then passes requests on to the shard, which
+        // responds with `RegionNotFound`.
         self.leader = 0;
         self.publish(context.now.monotonic);
         let absent = Error::RegionNotFound { region_id };
@@ -137,7 +139,8 @@ impl<E: Engine> Peer<E> {
 }
 
 impl<E: Engine> Shard<E> {
-    /// Performs step 1 and starts step 2 for every scheduled peer.
+    /// Closes every peer that is scheduled for destruction, and submits its tombstone (steps 1 and
+    /// 2).
     pub(crate) fn begin_destroys(&mut self, now: crate::time::Now) {
         for region_id in std::mem::take(&mut self.out.destroy) {
             if self
@@ -145,8 +148,8 @@ impl<E: Engine> Shard<E> {
                 .get(&region_id)
                 .is_some_and(|peer| peer.is_installing())
             {
-                // Wait for the install to finish, or it would overwrite the tombstone with the
-                // state Normal.
+                // Wait for the snapshot install to finish. Otherwise the install would overwrite
+                // the tombstone with state Normal.
                 self.out.destroy.push(region_id);
                 continue;
             }
@@ -216,7 +219,7 @@ impl<E: Engine> Shard<E> {
         });
     }
 
-    /// Starts step 3, once step 2 is synced.
+    /// Deletes the peer's log, now that its tombstone is synced (step 3).
     fn on_tombstone_synced(&mut self, region_id: u64) {
         self.advance_destroy(region_id, Phase::Tombstone, Phase::Log);
         self.out.log.append(log_deletion_batch(region_id));
@@ -225,7 +228,7 @@ impl<E: Engine> Shard<E> {
     }
 
     /// Handles a synced log batch for a region with no peer. If the batch deleted the region's log,
-    /// starts step 4.
+    /// starts clearing the region's data (step 4).
     pub(crate) fn on_log_of_destroyed(&mut self, region_id: u64, number: u64) {
         if number != LOG_DELETED {
             // This is an earlier Ready of the destroyed peer.
@@ -243,7 +246,7 @@ impl<E: Engine> Shard<E> {
         }
     }
 
-    /// Starts step 5, once step 4 is synced.
+    /// Tells the store FSM to remove the region, now that its data is cleared (step 5).
     pub(crate) fn on_cleared(&mut self, region_id: u64) {
         self.advance_destroy(region_id, Phase::Clear, Phase::Clear);
         if let Some(Destroying { region, .. }) = self.destroying.remove(&region_id) {
@@ -271,8 +274,8 @@ pub(crate) fn log_deletion_batch(region_id: u64) -> WriteBatch {
     batch
 }
 
-/// Repeats steps 3 to 5 of an interrupted destruction at startup. `live` lists the regions of all
-/// live peers. Each step is synced before the next starts.
+/// Completes an interrupted destruction at startup: deletes the log and then the data, syncing each
+/// deletion. `live` lists the regions of all live peers, whose data is kept.
 ///
 /// # Errors
 /// An engine failed, and the process must stop.

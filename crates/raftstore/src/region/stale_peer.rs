@@ -1,10 +1,11 @@
 //! Stale peers, which have been removed from their region but do not know it yet.
 //!
 //! 1. A peer that has not heard from a leader for `peer_stale_time` asks all other members whether
-//!    it is still a member, and repeats the question at the same interval. It asks even if it knows
-//!    a leader, because a learner never campaigns and would remember its last leader forever.
-//! 2. A peer that knows a later membership without a message's sender responds with a tombstone
-//!    message. So does a store that has a tombstone for the region
+//!    it is still a member, and repeats the question at the same interval. It asks even if it still
+//!    has a leader on record, because a learner never campaigns and would remember its last leader
+//!    forever.
+//! 2. If the receiver of a message knows a later membership that excludes the sender, it responds
+//!    with a tombstone message. A store that has a tombstone for the region does the same
 //!    ([`create`](crate::region::create)).
 //! 3. The stale peer destroys itself if the tombstone message is addressed to it and has a later
 //!    membership than its own.
@@ -16,9 +17,10 @@
 //!   such messages.
 //! * Messages from removed peers do not reach the Raft core, so they cannot disrupt elections.
 //!
-//! All members that a peer knows may have left the region while it was partitioned. So after
-//! [`stale_time`], it also sends the scheduler a report without a leader, and receives the same
-//! tombstone message from there.
+//! Asking the other members may not be enough, because they may all have left the region while the
+//! peer was partitioned. After [`stale_time`], the peer therefore also asks the scheduler, by
+//! sending it a report without a leader. If the peer was removed, it receives a tombstone message
+//! from there.
 
 use std::time::Duration;
 
@@ -33,8 +35,8 @@ use crate::options::StoreOptions;
 use crate::peer::Peer;
 use crate::peer::context::StepContext;
 
-/// Upper bound on the wait before a peer asks the scheduler. A stale peer occupies disk space, and
-/// may block a new peer in its range.
+/// Upper bound on the wait before a peer asks the scheduler whether it is still a member. The wait
+/// is short because a stale peer occupies disk space, and may block a new peer in its range.
 const STALE_TIME_MAX: Duration = Duration::from_secs(30);
 
 /// Returns how long a peer goes without a leader before it asks the scheduler whether it is still a
@@ -107,8 +109,8 @@ impl<E: Engine> Peer<E> {
         }
     }
 
-    /// While this peer hears from no leader, asks the scheduler whether it is still a member, and
-    /// less often asks the other members.
+    /// Checks on every tick whether this peer may have been removed. If it has not heard from a
+    /// leader for a while, it asks the scheduler, and less often the other members.
     pub(crate) fn tick_stale(&mut self, context: &mut StepContext<'_>) {
         let now = context.now.monotonic;
         if self.leads() {

@@ -1,15 +1,17 @@
 //! The interface for layers that compute their writes on the leader, as transactions do.
 //!
 //! Such a layer takes a [`RegionSnapshot`], computes [`Changes`] from it, and submits them for
-//! replication. It must prevent other writes to its keys in between. The store guarantees the rest.
+//! replication. The layer must prevent other writes to the same keys in between. The store
+//! guarantees the invariants below.
 //!
 //! Invariants:
 //! * A snapshot includes every entry from earlier terms that will ever be committed, and every
 //!   acknowledged write.
-//! * Changes are proposed only in their snapshot's term, and applied only at its range version.
-//!   Otherwise another leader or another region may have written the same keys in the meantime.
-//! * Proposed changes have no deadline. They receive a response when they are applied or refused,
-//!   or after this peer has published that it lost the leadership in which it proposed them.
+//! * Changes are proposed only in their snapshot's term, and applied only if the region's epoch
+//!   `version` is still that of the snapshot. Without these checks, another leader or another
+//!   region could have written the same keys in the meantime.
+//! * Proposed changes have no deadline. They receive a response when they are applied or refused.
+//!   If this peer loses leadership first, they fail only after other threads can see that loss.
 
 use std::sync::Arc;
 
@@ -26,11 +28,12 @@ pub struct RegionSnapshot {
     pub view: Arc<dyn ReadView + Send + Sync>,
     /// The region's range and epoch in the snapshot.
     pub region: Arc<Region>,
-    /// The term in which this store led the region at some point after the request arrived.
+    /// The term in which the snapshot was taken. This store led the region in that term at some
+    /// point after the request arrived.
     pub term: u64,
 }
 
-/// Changes that every replica writes as given.
+/// Engine writes that the leader has computed, and that every replica applies unchanged.
 #[derive(Clone, Debug)]
 pub struct Changes {
     /// The term of the snapshot from which the changes were computed. The request header carries

@@ -1,8 +1,9 @@
 //! Validates requests before they are served.
 //!
-//! * The form check needs only the request and the store's limits. It runs once, at the gate.
-//! * The address check compares the request's target with the region's peer. It runs at the gate
-//!   against the published view, and again in the shard against the peer itself.
+//! * The form check verifies that a request is well-formed and within the store's limits. It runs
+//!   once, at the gate.
+//! * The address check verifies that a request has reached the right peer. It runs at the gate
+//!   against the peer's published state, and again in the shard against the peer itself.
 //!
 //! Clients rely on the order of the address checks: store, region, leader, peer, term, epoch, key.
 
@@ -27,7 +28,7 @@ const ENTRY_OVERHEAD_BYTES: usize = 64;
 /// Size of the mode byte and keyspace ID that prefix every API v2 key.
 const V2_PREFIX_BYTES: usize = 4;
 
-/// State of a peer for the address checks.
+/// The peer state that `check_address` compares a request with.
 pub(crate) struct PeerFacts<'a> {
     pub region: &'a Region,
     /// The regions that the last split created.
@@ -184,9 +185,10 @@ fn check_write(
     Ok(bytes)
 }
 
-/// Returns whether the commands load a single value that a store could have held. Appends can grow
-/// a value up to the entry size limit, so restoring it needs an entry that exceeds the limit by the
-/// size of its key. Messages may be twice as large as the limit.
+/// Returns whether the commands restore exactly one pair whose value is within the entry size
+/// limit. Such a request may exceed that limit: appends can grow a value up to the limit, so the
+/// value and its key together may be larger. The entry can still be replicated, because messages
+/// may be twice as large as the limit.
 fn is_single_load(options: &StoreOptions, commands: &[DataCommand]) -> bool {
     let [
         DataCommand {
@@ -276,9 +278,9 @@ fn check_ttl(seconds: u64) -> Result<(), InvalidRequest> {
     Ok(())
 }
 
-/// Refuses writes of the empty key until the cluster level guarantees that all stores can apply
-/// them. Reads of the empty key always pass, because clients use them to probe the first region's
-/// leader and would mistake an error for success.
+/// Validates the key of a write. The empty key is refused until the cluster level guarantees that
+/// all stores can apply such writes. Reads of the empty key are always allowed, because clients use
+/// them to probe the first region's leader and would mistake an error for success.
 fn check_key(options: &StoreOptions, space: RawSpace, key: &Bytes) -> Result<(), InvalidRequest> {
     if key.is_empty() && options.cluster_level.get() < EMPTY_KEY_LEVEL {
         return Err(InvalidRequest::EmptyKey);
@@ -415,7 +417,8 @@ fn check_keys(body: &RequestBody, region: &Region) -> Result<(), Error> {
             .iter()
             .try_for_each(|(start, _)| check_scan_start(region, *space, start, *reverse)),
         RequestBody::Read(ReadCommand::Dump { start, .. }) => {
-            // The bound is already in boundary form, so compare it unchanged, like an API v1 key.
+            // The bound is already encoded like a region boundary, so compare it unchanged, like an
+            // API v1 key.
             check_in_region(region, RawSpace::RawV1, start)
         }
         RequestBody::Write(commands) => commands
@@ -449,9 +452,9 @@ fn check_command_keys(region: &Region, command: &DataCommand) -> Result<(), Erro
     }
 }
 
-/// Checks that a scan starts inside the region. Otherwise it would silently skip the keys between
-/// its start and the region. The region's end key counts as inside, and so does an empty bound if
-/// the region is unbounded on that side, because clients send both.
+/// Checks that a scan starts inside the region. Otherwise the scan would silently skip the keys
+/// between its start and the region. Two edge cases are accepted because clients send them: a start
+/// equal to the region's end key, and an empty start if the region is unbounded on that side.
 fn check_scan_start(
     region: &Region,
     space: RawSpace,

@@ -1,7 +1,8 @@
 //! Reads raw pairs with their expiry times, for backups.
 //!
-//! Unlike a scan, a page may end anywhere, because it includes the key at which the range
-//! continues. Expired values count towards a page's limits, so that its cost is bounded too.
+//! Unlike a scan response, a page may be cut short anywhere, because it includes the key at which
+//! the range continues. Expired values are omitted but count towards a page's limits, so that the
+//! work per page stays bounded.
 
 use std::ops::ControlFlow::{Break, Continue};
 
@@ -123,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn large_value_gets_its_own_page_and_last_page_points_to_next_region() {
+    fn pages_end_at_the_size_limit_or_the_region_boundary() {
         let pairs = [
             ("a", 1),
             ("b", 2 * PAGE_BYTES_MAX),

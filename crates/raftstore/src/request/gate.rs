@@ -4,9 +4,9 @@
 //! * Validation checks the store, then the form and limits, and then the region, leader, peer,
 //!   term, epoch and keys against the peer's published view.
 //! * A lease read requires a leader that holds a lease and has applied every entry that it knows to
-//!   be committed. The gate records the view's generation, takes an engine snapshot, checks that
-//!   the generation and range version are unchanged, and serves the read. The calling thread also
-//!   runs Raft, so it serves only point reads that need no disk access.
+//!   be committed. The gate takes an engine snapshot, checks that the peer's leadership and range
+//!   did not change meanwhile, and serves the read. The calling thread also runs Raft, so it serves
+//!   only point reads that need no disk access.
 //! * Writes and all other requests go to the region's shard, which checks the address again,
 //!   because the published view may be stale by then.
 //!
@@ -56,7 +56,8 @@ pub enum GateAction<S> {
         /// The read.
         task: ReadTask,
     },
-    /// Pass a read to its shard, which proposes a clock entry before the read is retried.
+    /// Pass a read to its shard, which advances the region clock with a log entry and then retries
+    /// the read.
     NeedsClockEntry(ReadTask),
     /// The read failed, and the process must stop.
     Fatal(ReadFault),
@@ -241,7 +242,8 @@ impl<E: Engine> Gate<E> {
         if !entry.view.is_applied_to_commit() {
             return Ok(LeaseRead::ToShard);
         }
-        // The address was checked against this entry's range, possibly in an earlier generation.
+        // The request was validated against the range in `entry`, which may already be outdated.
+        // Remember that range's version, so that `is_unchanged` detects a split.
         let version = range_version(&entry.region);
         if matches!(body, ReadBody::Snapshot { term } if *term != entry.view.term()) {
             return Ok(LeaseRead::ToShard);
@@ -325,9 +327,9 @@ impl<E: Engine> Gate<E> {
         }
     }
 
-    /// Fast path for a single key. If the key is absent or never expires, no snapshot is needed,
-    /// because nothing else has to be consistent with it. Returns `None` if the normal path is
-    /// required.
+    /// Serves a single-key get without taking an engine snapshot. That is safe if the key is absent
+    /// or never expires, because the region clock does not have to be read along with it. Returns
+    /// `None` if the normal path is required.
     fn get_plain(
         &self,
         region: &Region,
@@ -368,7 +370,8 @@ pub enum ReadOutcome {
         /// The result.
         result: Result<RegionResponse, Error>,
     },
-    /// Pass the read to its shard, which proposes a clock entry before the read is retried.
+    /// Pass the read to its shard, which advances the region clock with a log entry and then
+    /// retries the read.
     NeedsClockEntry(ReadTask),
     /// The read failed, and the process must stop.
     Fatal(ReadFault),

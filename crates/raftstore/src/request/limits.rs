@@ -20,8 +20,8 @@ pub(crate) fn attach_limits(commands: &mut [DataCommand], options: &StoreOptions
     let bounds_responses = options.cluster_level.get() >= SPLIT_LEVEL;
     for command in commands {
         if let Some(operation) = &mut command.session {
-            // Always overwrite the client's value. It must be 0 while older versions, which ignore
-            // the field, may be running.
+            // Always overwrite the client's value. Use 0 (no limit) while older versions may be
+            // running, because they ignore the field and would not evict the same sessions.
             operation.max_answers_bytes = if bounds_responses {
                 MAX_RESPONSES_BYTES
             } else {
@@ -81,7 +81,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn attached_limits_fit_in_the_reserved_bytes() {
+    fn leader_limits_fit_in_the_bytes_reserved_in_a_command() {
         let options = StoreOptions {
             session_ttl: std::time::Duration::MAX,
             max_sessions_per_region: u32::MAX,

@@ -64,8 +64,8 @@ pub enum RequestBody {
     Write(Vec<DataCommand>),
     /// Takes a snapshot on the leader. Response: [`RegionResponse::Snapshot`].
     Snapshot,
-    /// Replicates changes that were computed from a snapshot. Response:
-    /// [`RegionResponse::Written`].
+    /// Replicates engine writes that the leader has computed from a snapshot, as transactions do.
+    /// Response: [`RegionResponse::Written`].
     Changes(Box<Changes>),
     /// Transfers leadership to the peer on a store. Response: [`RegionResponse::Done`] once that
     /// peer is the leader.
@@ -74,17 +74,19 @@ pub enum RequestBody {
         to_store_id: u64,
     },
     /// Changes the region's membership. A single change takes one step. Multiple changes use a
-    /// joint membership, which the leader leaves automatically. Both parts of the header's epoch
-    /// must match. Response: [`RegionResponse::Region`] once the change is applied or, for multiple
-    /// changes, once the joint membership is entered.
+    /// joint membership, which the leader then exits automatically. The header's `conf_ver` and
+    /// `version` must both match. Response: [`RegionResponse::Region`] once the change is applied
+    /// or, for multiple changes, once the joint membership is entered.
     ChangePeers {
         /// The changes. Each peer and each store may appear only once.
         changes: Vec<PeerChange>,
     },
-    /// Splits the region so that each key starts a part. Both parts of the header's epoch must
-    /// match. Response: [`RegionResponse::Regions`] with all parts, once the split is applied.
+    /// Splits the region, with each key becoming the start key of a region. The header's `conf_ver`
+    /// and `version` must both match. Response: [`RegionResponse::Regions`] with all resulting
+    /// regions, once the split is applied.
     Split {
-        /// Split keys in boundary form, in ascending order and inside the region.
+        /// Split keys, encoded like region boundaries. They must be ascending and inside the
+        /// region.
         keys: Vec<Bytes>,
         /// Cluster-wide unique IDs for the new regions and their peers.
         /// [`split_ids`](crate::split_ids) returns how many are needed.
@@ -186,9 +188,9 @@ pub enum ReadCommand {
     Dump {
         /// The key space, which determines the column family.
         space: RawSpace,
-        /// Inclusive lower bound within the region, in boundary form.
+        /// Inclusive lower bound, encoded like a region boundary. It must be within the region.
         start: Bytes,
-        /// Exclusive upper bound in boundary form, or empty if unbounded.
+        /// Exclusive upper bound, encoded like a region boundary, or empty if unbounded.
         end: Bytes,
     },
 }
@@ -322,9 +324,9 @@ impl CommandOutcome {
 
 /// Delivers the result of one request, exactly once.
 ///
-/// The stepped core returns replies with their results, and the driver calls [`Reply::deliver`].
-/// Dropping a reply delivers [`Error::Stopping`], so that no client waits for a stopped store. Once
-/// the command is proposed, it may still be executed, so dropping the reply delivers
+/// The shards return replies with their results, and the driver calls [`Reply::deliver`]. Dropping
+/// a reply delivers [`Error::Stopping`], so that no client waits for a stopped store. Once the
+/// command is proposed, it may still be executed, so dropping the reply delivers
 /// [`Error::Undetermined`] instead.
 pub struct Reply {
     deliver: Option<ReplyFn>,
@@ -431,7 +433,8 @@ impl RequestToken {
 /// Lets tests observe whether a request is still waiting, even after its token is dropped.
 #[derive(Debug)]
 pub struct RequestWatch {
-    /// The request and its token each hold a strong reference.
+    /// The cancellation flag. The request and its token each hold a strong reference, so the
+    /// reference count shows whether the request is still waiting.
     flag: Weak<AtomicBool>,
 }
 
@@ -451,7 +454,7 @@ impl Drop for RequestToken {
     }
 }
 
-/// The request's side of a [`RequestToken`].
+/// Tells the store whether the sender has cancelled a request by dropping its [`RequestToken`].
 #[derive(Clone, Debug, Default)]
 pub struct Cancellation {
     flag: Option<Arc<AtomicBool>>,

@@ -28,7 +28,7 @@ pub struct PendingRequest {
     pub arrived: Duration,
     /// When the region's shard dequeued the request. Equal to `arrived` until then.
     pub taken: Duration,
-    /// A write's position in the shard's throttle, or 0 if it does not have to wait.
+    /// A write's place in line in the shard's `Throttle`, or 0 if the write does not have to wait.
     pub ticket: u64,
 }
 
@@ -97,8 +97,9 @@ impl ReadBody {
 pub enum Expiry {
     /// Uses only the region clock.
     RegionClock,
-    /// Uses the region clock, which may lag behind the leader's time. If a value has expired only
-    /// by the leader's time, a clock entry is proposed and the read is retried.
+    /// Uses the region clock, but also checks the leader's time, which may be ahead. If a value has
+    /// expired only by the leader's time, the region clock is advanced with a log entry and the
+    /// read is retried.
     Leader {
         /// The leader's time when the read began, in milliseconds since 1970.
         time_ms: u64,
@@ -125,7 +126,8 @@ pub struct ReadTask {
     pub cancellation: Cancellation,
     /// Published state of the region's peer.
     pub view: Arc<PeerView>,
-    /// The view's data epoch when the read was issued.
+    /// The value of `PeerView::data_epoch` when the read was issued. If it has changed since, the
+    /// region's data may have been cleared.
     pub data_epoch: u64,
     /// Receives the result.
     pub reply: Reply,
@@ -144,8 +146,8 @@ impl ReadTask {
         }
         // Planted fault: skips this check, and so may read cleared data.
         let moved = self.view.data_epoch() != self.data_epoch && !planted!(ReadWithoutSecondCheck);
-        // The snapshot may contain a later leader's entries, but the caller would assume that it is
-        // from its own term.
+        // Refuse a snapshot request if the term has changed. The snapshot may then contain a later
+        // leader's writes, which the caller would not expect.
         let is_deposed =
             matches!(self.body, ReadBody::Snapshot { term } if term != self.view.term());
         (moved || is_deposed).then_some(Error::NotLeader {

@@ -3,10 +3,11 @@
 //! The caller provides a snapshot that includes everything acknowledged before the read started.
 //! This module clips ranges to the region and omits expired values.
 //!
-//! Expiry happens through the log: a value has expired once the region clock, read from the same
-//! snapshot, has passed its expiry time. If only the leader's own time has passed it, the result is
-//! [`Served::ClockBehind`]: a clock entry is proposed, and the read is retried once that entry is
-//! applied. The region clock is read only for values that can expire.
+//! A value has expired once the region clock, read from the same snapshot, has passed its expiry
+//! time. The region clock advances only through log entries. If only the leader's own time has
+//! passed the expiry time, the result is [`Served::ClockBehind`]: the leader proposes a clock
+//! entry, which advances the region clock, and the read is retried once that entry is applied. The
+//! region clock is read only for values that can expire.
 
 use std::cell::Cell;
 use std::ops::ControlFlow;
@@ -28,8 +29,8 @@ use crate::system::SnapshotSystemView;
 
 static CRC64: Crc<u64> = Crc::<u64>::new(&CRC_64_XZ);
 
-/// Sizes of the first and the largest shared chunk for copies. Each chunk is twice as large as the
-/// previous one. A copy larger than an eighth of the largest chunk gets its own allocation.
+/// Minimum and maximum size of the chunks that `Copies` allocates. Each chunk is twice as large as
+/// the previous one. A copy larger than an eighth of the maximum gets its own allocation.
 const COPIES_BYTES_MIN: usize = 512;
 const COPIES_BYTES_MAX: usize = 64 << 10;
 
@@ -38,8 +39,8 @@ const COPIES_BYTES_MAX: usize = 64 << 10;
 pub enum Served {
     /// The response.
     Response(RegionResponse),
-    /// A value has expired by the leader's time but not by the region clock, so a clock entry must
-    /// be applied first.
+    /// A value has expired by the leader's time but not by the region clock. The read must be
+    /// retried after a log entry has advanced the region clock.
     ClockBehind,
     /// The pairs exceed the response size limit. Nothing is returned, because a client would
     /// mistake a truncated response for a complete one.
@@ -63,7 +64,7 @@ pub enum ReadFault {
 }
 
 impl ReadFault {
-    /// Returns whether this only means that a non-blocking read would have needed the disk.
+    /// Returns whether the error is only a cache miss in a read that must not wait for the disk.
     pub(crate) fn is_cache_miss(&self) -> bool {
         *self == strata_storage::EngineError::NotCached.into()
     }
@@ -139,7 +140,7 @@ struct Reader<'a, V> {
     expiry: Expiry,
     /// The region clock, which is loaded when a value first needs it.
     clock_ms: Cell<Option<u64>>,
-    /// Set when a value requires a clock entry.
+    /// Set when a value has expired by the leader's time but not by the region clock.
     clock_behind: Cell<bool>,
     /// Maximum size of the keys and values in a response.
     bytes_max: usize,
@@ -156,11 +157,12 @@ pub(super) struct Copies {
 
 impl Copies {
     pub(super) fn copy(&mut self, bytes: &[u8]) -> Bytes {
-        // A large copy that does not fit would leave much of the current chunk unused.
+        // Allocate large copies separately. If one did not fit in the current chunk, the rest of
+        // that chunk would be wasted.
         if bytes.is_empty() || bytes.len() > COPIES_BYTES_MAX / 8 {
             return Bytes::copy_from_slice(bytes);
         }
-        // The capacity of `chunk` excludes the copies that were split off.
+        // Earlier copies were split off `chunk`, so its capacity is the space that is still free.
         if self.chunk.capacity() < bytes.len() {
             self.chunk_bytes = (self.chunk_bytes * 2).clamp(COPIES_BYTES_MIN, COPIES_BYTES_MAX);
             self.chunk = BytesMut::with_capacity(self.chunk_bytes.max(bytes.len()));
@@ -474,7 +476,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn copies_share_memory_and_match_the_originals() {
+    fn small_copies_are_packed_into_shared_chunks() {
         let mut copies = Copies::default();
         let originals: Vec<Vec<u8>> = (0..2000usize)
             .map(|number| vec![number as u8; (number * 37) % 1500])

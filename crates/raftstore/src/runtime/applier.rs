@@ -60,7 +60,8 @@ pub(super) enum Inline {
     Left(ThreadWork),
 }
 
-/// An apply shard with its engine, readers and metrics.
+/// An apply shard with everything needed to run it. The Raft shards' tasks share it with the apply
+/// thread.
 pub(super) struct Applier<E: Engine> {
     pub shard: Mutex<ApplyShard>,
     /// Maximum size of an inline batch.
@@ -119,7 +120,8 @@ impl<E: Engine> Applier<E> {
     /// remaining tasks.
     fn finish(&self, computed: Computed) -> (Vec<Applied>, Vec<ApplyTask>) {
         let Computed { begun, output } = computed;
-        // Batches of followers have no replies, so their times are not recorded.
+        // Record stage times only if clients wait for writes in this batch, which is never the case
+        // on a follower.
         let written = (!output.writes.is_empty()).then(clock::monotonic);
         for (reply, result) in output.replies {
             reply.deliver(result);
@@ -163,8 +165,9 @@ impl<E: Engine> ApplyThread<E> {
         }
     }
 
-    /// Applies tasks together with the next tasks in the queue. Returns the first mail of a
-    /// different kind, if it dequeued one.
+    /// Applies tasks together with those that follow in the queue. Stops collecting at a batch that
+    /// is already executed (`ThreadWork::Write`), and returns that item for the caller to handle
+    /// next.
     fn gather(&self, shard: usize, mut tasks: Vec<ApplyTask>) -> Option<ApplyMail> {
         let mut batches = vec![0; self.inboxes.len()];
         batches[shard] = 1;
@@ -187,8 +190,9 @@ impl<E: Engine> ApplyThread<E> {
         other
     }
 
-    /// Applies and writes one batch after another until no task remains. The shards get their
-    /// credits back after the last batch.
+    /// Applies and writes one batch after another until no task remains. `batches` is the number of
+    /// batches that each Raft shard submitted, and is reported as complete only after the last
+    /// write.
     fn apply_all(&self, mut work: ThreadWork, batches: &[usize]) {
         let none = vec![0; batches.len()];
         loop {

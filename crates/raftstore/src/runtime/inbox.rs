@@ -1,8 +1,9 @@
 //! The inbox of a shard.
 //!
-//! Requests, Raft messages and reads that need a clock entry count towards the inbox's weight, and
-//! are refused while it is at the `store.inbox-messages` limit. Responses from this store's own
-//! threads are not counted, because credits already limit them.
+//! The inbox is limited by weight: each item counts as one, plus one for every 4 KiB of payload.
+//! Requests, Raft messages and reads that wait for the region clock are refused while the total
+//! weight is at the `store.inbox-messages` limit. Responses from this store's own threads are not
+//! counted, because the shard already limits how much work it has outstanding.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -14,7 +15,7 @@ use crate::error::Error;
 use crate::message::shard::ShardEvent;
 use crate::request::pending::{PendingRequest, ReadTask};
 
-/// Payload size that weighs as much as an empty request.
+/// Each time an item's payload grows by this many bytes, its weight in the inbox increases by one.
 const WEIGHT_BYTES: usize = 4 << 10;
 
 /// An item in a shard's inbox.
@@ -23,10 +24,10 @@ pub(super) enum ShardMail {
     Messages(usize, Vec<RaftMessage>),
     /// A client's request. Its weight is [`request_weight`].
     Request(Box<PendingRequest>),
-    /// A read that needs a clock entry. Its weight is 1.
+    /// A read that needs the region clock to be advanced. Its weight is 1.
     NeedsClockEntry(Box<ReadTask>),
-    /// An event from one of this store's threads. Credits limit the number of responses, and the
-    /// entries in an apply batch limit the number of its progress reports.
+    /// An event from one of this store's threads. It has no weight, because the work that the shard
+    /// has outstanding already bounds the number of such events.
     Event(ShardEvent),
     /// Stops the shard's task.
     Stop,
@@ -47,10 +48,10 @@ pub(super) fn message_weight(message: &RaftMessage) -> usize {
 #[derive(Clone)]
 pub(super) struct Inbox {
     pub sender: MailSender<ShardMail>,
-    /// Weight of the counted mail in the inbox.
+    /// Total weight of the items in the inbox.
     pub waiting: Arc<AtomicUsize>,
     pub capacity: usize,
-    /// Whether a synced log would give the shard work.
+    /// Whether the shard needs to be woken when a log write completes.
     pub waits_for_log: Arc<AtomicBool>,
 }
 
@@ -67,7 +68,7 @@ impl Inbox {
         (inbox, receiver)
     }
 
-    /// Sends mail that counts towards the weight. Returns the mail if the inbox is full or the
+    /// Sends an item and adds its weight to the inbox. Returns the item if the inbox is full or the
     /// shard has stopped.
     pub fn offer(&self, weight: usize, mail: ShardMail) -> Result<(), ShardMail> {
         if self.waiting.fetch_add(weight, Ordering::Relaxed) >= self.capacity {
@@ -95,9 +96,9 @@ impl Inbox {
     }
 }
 
-/// Passes a read that needs a clock entry to its shard, or refuses it if the inbox is full. These
-/// reads must be limited, because clients cause one whenever they read a value that has just
-/// expired.
+/// Passes a read that needs the region clock to be advanced to its shard, or refuses it if the
+/// inbox is full. Such reads count towards the inbox limit, because clients can cause any number of
+/// them by reading values that have just expired.
 pub(super) fn request_clock_entry(inbox: &Inbox, task: ReadTask) {
     let mail = ShardMail::NeedsClockEntry(Box::new(task));
     if let Err(ShardMail::NeedsClockEntry(task)) = inbox.offer(1, mail) {
@@ -162,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn clock_entry_requests_are_refused_when_the_inbox_is_full() {
+    fn reads_that_need_a_clock_entry_are_refused_when_the_inbox_is_full() {
         let (inbox, mails) = Inbox::new(2);
         let (results, responses) = channel::<Result<RegionResponse, Error>>();
         for _ in 0..3 {

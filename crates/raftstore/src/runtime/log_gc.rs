@@ -1,13 +1,13 @@
 //! The log GC worker's thread. It batches jobs, and makes the data engine durable once for all of
 //! them.
 //!
-//! * If a sync makes the engine durable, all jobs that have arrived in the meantime share that
-//!   sync. If a flush is required, the jobs wait for the engine to flush on its own, because
-//!   flushing every few seconds would create many small tables under light load. [`FlushLimits`]
-//!   bounds this wait.
-//! * If the logs grow past the same limit while no job is waiting, for example because a follower
-//!   is down, the engine is also flushed. Otherwise a restart would have to replay all those
-//!   entries.
+//! * If the data engine has a WAL, one sync covers all jobs that have arrived so far. Without a
+//!   WAL, only a flush makes it durable. The jobs then wait for the engine to flush on its own,
+//!   because flushing every few seconds would create many small tables under light load.
+//!   [`FlushLimits`] bounds this wait.
+//! * The engine is also flushed if the Raft logs grow by `FlushLimits::log_bytes` while no job is
+//!   waiting, for example because a follower is down. Otherwise a restart would have to replay all
+//!   those entries.
 //! * After a deletion, the Raft engine returns unused space to the disk. It does so in small steps,
 //!   so that writers are not blocked for long.
 
@@ -34,14 +34,14 @@ const RECLAIM_INTERVAL: Duration = Duration::from_millis(10);
 /// Limits after which jobs stop waiting for the engine to flush on its own.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct FlushLimits {
-    /// Maximum time since jobs last completed.
+    /// Maximum time since the data engine was last known to be durable.
     pub interval: Duration,
-    /// Maximum growth of the logs since then, in bytes.
+    /// Maximum growth of the Raft logs since that time, in bytes.
     pub log_bytes: u64,
 }
 
-/// Runs until all shards have stopped. The entries of any jobs still waiting are deleted after a
-/// later compaction.
+/// Runs the log GC worker until all shards have stopped. Jobs that are still waiting then are
+/// dropped, and a later compaction deletes their entries.
 pub(super) fn run_log_gc_worker<E: Engine>(
     engines: &Engines<E>,
     jobs: &Receiver<RegionJob>,
@@ -82,12 +82,14 @@ pub(super) fn run_log_gc_worker<E: Engine>(
     }
 }
 
-/// When the data engine was last known to be durable, and the size of the logs at that time. An
-/// automatic flush is noticed only while a job is waiting.
+/// Decides when to force a flush of the data engine, from the time that has passed and the log
+/// growth since the engine was last known to be durable. The worker learns that the engine has
+/// flushed on its own only when this lets a waiting job complete.
 struct FlushPace<'a, E> {
     engines: &'a Engines<E>,
     since: Duration,
-    /// Size of the logs at that time, or their smallest size since.
+    /// The baseline for measuring log growth: the smallest size that the logs have had since
+    /// `since`.
     held_bytes: u64,
     /// Size of the logs at the last check.
     seen_bytes: u64,
@@ -124,7 +126,8 @@ impl<'a, E: Engine> FlushPace<'a, E> {
         let mut done = worker.step_durable()?;
         let is_grown = self.seen_bytes >= self.held_bytes.saturating_add(limits.log_bytes);
         if !done.is_empty() {
-            // The remaining jobs arrived after the data engine was made durable.
+            // Jobs completed, so the data engine has become durable. Any remaining jobs arrived
+            // after that, so their limits start counting now.
             *self = Self::new(self.engines);
         } else if worker.has_work() {
             let is_late = clock::monotonic() >= self.since + limits.interval;
@@ -209,7 +212,8 @@ mod tests {
             responses,
             thread,
         };
-        // Growth counts from the worker's first measurement, which must precede the test's writes.
+        // The worker measures log growth from its first measurement, so wait for that before the
+        // test writes anything.
         running.wait_until_logs_are_measured();
         running
     }
@@ -299,7 +303,7 @@ mod tests {
     const SHORT_WAIT: Duration = Duration::from_millis(600);
 
     #[test]
-    fn jobs_wait_until_the_engine_flushes_on_its_own() {
+    fn log_gc_jobs_wait_until_the_engine_flushes_on_its_own() {
         let running = run(NEVER);
         running.compact(1);
         running.compact(2);
@@ -313,7 +317,7 @@ mod tests {
     }
 
     #[test]
-    fn jobs_wait_at_most_for_the_flush_interval() {
+    fn log_gc_jobs_wait_no_longer_than_the_flush_interval() {
         let interval = Duration::from_millis(100);
         let running = run(FlushLimits { interval, ..NEVER });
         running.compact(1);
@@ -322,7 +326,7 @@ mod tests {
     }
 
     #[test]
-    fn jobs_stop_waiting_once_log_growth_reaches_the_limit() {
+    fn log_gc_jobs_force_a_flush_once_log_growth_reaches_the_limit() {
         let log_bytes = 4 << 20;
         let running = run(FlushLimits { log_bytes, ..NEVER });
         running.compact(1);
@@ -335,8 +339,8 @@ mod tests {
         running.stop();
     }
 
-    /// No job arrives while a follower is down, but the amount that a restart would replay must
-    /// stay within the limit.
+    /// While a follower is down, the log is not compacted and no job arrives. The engine must still
+    /// be flushed, to limit how much log a restart has to replay.
     #[test]
     fn log_growth_triggers_a_flush_even_without_jobs() {
         let log_bytes = 4 << 20;

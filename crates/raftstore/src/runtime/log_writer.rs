@@ -2,8 +2,10 @@
 //!
 //! [`log_write`](crate::worker::log_write) merges batches, and returns the messages that may be
 //! sent after the sync. A failed write stops the process, because none of its messages may be sent.
-//! The shard receives an event for each write. If the event gives it no work, as on a follower with
-//! nothing to apply, the shard is not woken, and handles the event with its next mail or tick.
+//!
+//! The shard receives an event for each write, but is woken only if the event gives it work. A
+//! follower with nothing to apply, for example, handles the event along with its next message or
+//! tick.
 
 use std::collections::VecDeque;
 use std::time::Duration;

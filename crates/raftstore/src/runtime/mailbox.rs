@@ -11,8 +11,8 @@
 //!   mailbox is closed. After the receiver is dropped, queued mail is dropped and further sends
 //!   return their mail.
 //!
-//! The queues are unbounded. Callers limit them, by weight for external mail and by credits for all
-//! other mail.
+//! The queues are unbounded, so callers must limit what they send. `Inbox` limits external input,
+//! and each shard limits the batches that it has outstanding.
 
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};

@@ -1,10 +1,10 @@
 //! A pool of threads for jobs that wait for the disk.
 //!
 //! Most such jobs hit the page cache and take less time than a context switch. The pool therefore
-//! wakes only one thread at a time, which wakes the next if jobs remain once it is running. While
-//! the CPUs are busy, a few threads each take many jobs. While threads wait for the disk, the whole
-//! pool is soon in use. Threads are started on demand, and the most recently idle thread is woken
-//! first.
+//! wakes only one thread at a time. Once that thread is running, it wakes another if jobs remain.
+//! As a result, a few threads handle all jobs while reads are fast, and the whole pool is soon in
+//! use when threads block on the disk. Threads are started on demand, and the most recently idle
+//! thread is woken first.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -144,7 +144,8 @@ impl<T: Send + 'static> Shared<T> {
                 state = self.state.lock();
             } else {
                 state.idle.push(woken.clone());
-                // This condition variable has no spurious wakeups.
+                // No loop is needed around the wait, because `parking_lot` condition variables have
+                // no spurious wakeups.
                 woken.wait(&mut state);
                 state.is_waking = false;
             }

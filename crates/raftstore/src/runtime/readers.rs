@@ -28,8 +28,8 @@ const READ_QUEUE_MAX: usize = 16 << 10;
 const POINT_THREADS: usize = 32;
 const PREFETCH_THREADS: usize = 16;
 const LOG_THREADS: usize = 4;
-/// The prefetch for a batch stops after this many bytes of values, or it would evict its own
-/// blocks.
+/// Prefetching for a batch stops after this many bytes of values. More data could evict the blocks
+/// that were prefetched first from the cache.
 const PREFETCH_BYTES_MAX: usize = 8 << 20;
 
 /// A key that apply will read.
@@ -108,7 +108,8 @@ impl<E: Engine> Readers<E> {
             batches: client_pool("read-batch", read_threads)?,
             scans: client_pool("read-scan", read_threads)?,
             prefetches: Pool::start(prefetches, logger, prefetch)?,
-            // The peers bound this queue, with one fetch per region member.
+            // This queue needs no limit, because a peer has at most one fetch outstanding per
+            // region member.
             logs: Pool::start(options("read-log", LOG_THREADS, usize::MAX), logger, fetch)?,
         })
     }
@@ -117,7 +118,8 @@ impl<E: Engine> Readers<E> {
     pub fn read(&self, snapshot: Option<E::Snapshot>, task: ReadTask) {
         let (class, read) = (task.body.class(), (snapshot, Box::new(task)));
         if matches!(read.1.body, ReadBody::Snapshot { .. }) {
-            // A snapshot request reads no data, so it needs neither a thread nor a clock entry.
+            // A snapshot request reads no data, so it cannot block or find an expired value. Serve
+            // it on this thread.
             return serve(&self.kv, read, &[], &self.logger);
         }
         if let Err(Work::Read((_, task))) = self.pool(class).push(Work::Read(read)) {
@@ -199,7 +201,8 @@ mod tests {
     use crate::request::pending::{Expiry, ReadBody};
     use crate::request::{Cancellation, ReadCommand, RegionResponse, Reply};
 
-    /// The lease or read index was valid when the snapshot was taken, and may no longer be.
+    /// The reader must not take a new engine snapshot, because the lease or read index was checked
+    /// only for the snapshot that came with the read.
     #[test]
     fn reader_uses_the_snapshot_passed_with_the_read() {
         let kv = MemEngine::new(EngineKind::Kv);

@@ -1,9 +1,10 @@
 //! The thread that frees the space of expired and deleted values. It runs one round every
 //! `expiry_interval`.
 //!
-//! A round finds garbage, advances the region clocks that prevent its removal, publishes the
-//! clocks, and compacts. An advanced clock takes effect in the next round. The decisions are made
-//! in [`expiry`](crate::store::expiry) and in the engine.
+//! A round finds expired and deleted data, asks leaders to advance the region clocks that still
+//! prevent its removal, passes the clocks to the engine, and compacts. An advanced clock takes
+//! effect in the next round. The decisions are made in [`expiry`](crate::store::expiry) and in the
+//! engine.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,10 +21,11 @@ use crate::message::shard::{ShardEvent, shard_of};
 use crate::metrics::StoreMetrics;
 use crate::store::expiry::ClockPublisher;
 
-/// Sampling may take the interval divided by this number, so that a store that starts with many
-/// tables does not overload the disk.
+/// The search for garbage may take up to `expiry_interval` divided by this number, so that a store
+/// that starts with many tables does not overload the disk.
 const SURVEY_PART: u32 = 10;
-/// No compaction starts after this time in a round, so that clocks and samples stay current.
+/// A round starts no more compactions after this long, so that the next round can refresh the
+/// region clocks and garbage estimates.
 const COMPACTION_TIME: Duration = Duration::from_secs(60);
 
 pub(super) struct ReclaimThread<E> {
@@ -44,7 +46,8 @@ impl<E: Engine> ReclaimThread<E> {
         while self.runs_after(self.interval) {
             match self.round(&mut publisher) {
                 Ok(()) => {}
-                // A stopping store cancels flushes and compactions.
+                // The store is stopping, which cancels flushes and compactions, so the error is
+                // expected.
                 Err(_) if !self.runs_after(Duration::ZERO) => return,
                 Err(Error::Engine(error)) if !error.is_fatal() => {
                     warn!(self.logger, "cannot reclaim disk space, will retry"; "reason" => %error);

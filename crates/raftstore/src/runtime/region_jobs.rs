@@ -98,7 +98,7 @@ pub(super) fn run_region_worker<E: SnapshotEngine>(
             Err(RecvTimeoutError::Timeout) => {}
             Err(RecvTimeoutError::Disconnected) => return,
         }
-        // Jobs that arrived during a flush share the next flush.
+        // Queue all waiting jobs before the next step, so that they can share one engine flush.
         jobs.try_iter().for_each(|job| worker.push(job));
         let now = clock::monotonic();
         let budget_bytes = pace.budget_bytes * usize::from(pace.wait(now).is_zero());
@@ -120,8 +120,8 @@ struct JobLog<'a> {
     logger: &'a Logger,
     /// The start time of each job that has not responded yet.
     started: BTreeMap<RunningJob, Duration>,
-    /// The time up to which generation and installation, respectively, have been added to the
-    /// metrics.
+    /// For snapshot generation (index 0) and installation (index 1): the time up to which that
+    /// activity has been added to the metrics.
     counted_until: [Duration; 2],
     /// The most recently logged reason for retrying an install.
     logged_wait: Option<(u64, SnapshotError)>,
@@ -321,7 +321,7 @@ mod tests {
 
     /// At this rate the region's snapshot would take minutes.
     #[test]
-    fn rate_limited_snapshot_does_not_block_checks_or_shutdown() {
+    fn rate_limited_snapshot_does_not_block_check_jobs_or_shutdown() {
         let running = run(REGION_BYTES / 256);
         running.generate();
         assert_eq!(running.wait_for_responses(1, SHORT_WAIT), 0);
@@ -340,7 +340,7 @@ mod tests {
     }
 
     #[test]
-    fn clear_neither_waits_for_a_snapshot_nor_lifts_its_rate_limit() {
+    fn clear_job_finishes_while_a_snapshot_stays_rate_limited() {
         let running = run(REGION_BYTES / 256);
         running.generate();
         assert_eq!(running.wait_for_responses(1, SHORT_WAIT), 0);
@@ -376,8 +376,8 @@ mod tests {
     }
 
     #[test]
-    fn steps_are_delayed_in_proportion_to_the_bytes_read() {
-        // One second's worth, plus the burst of an idle bucket.
+    fn snapshot_steps_are_delayed_in_proportion_to_the_bytes_read() {
+        // Expect one second's worth of steps, plus the initial burst that the token bucket allows.
         let step_count = steps(SnapshotPace::new(100 * MIB), MIB);
         assert!((100..=112).contains(&step_count), "{step_count}");
         let smaller = steps(SnapshotPace::new(100 * MIB), MIB / 4);

@@ -52,14 +52,15 @@ pub(super) struct Running<E: SnapshotEngine> {
     inboxes: Vec<Inbox>,
     readers: Arc<Readers<E>>,
     snapshots: SnapshotManager<E::Files>,
-    /// Taken when the threads start.
+    /// The shards' channels to the other threads. `start_threads` takes them, leaving `None`.
     senders: Mutex<Option<Senders>>,
     metrics: Arc<StoreMetrics>,
     held_logs: Arc<HeldLogs>,
     logger: Logger,
     /// Dropping this sender stops the reclaim thread.
     reclaim_stop: Mutex<Option<Sender<()>>>,
-    /// Joined last, after any compaction that it is waiting for has been cancelled.
+    /// The reclaim thread. It is joined last, because it may be waiting for a compaction that only
+    /// the engine's shutdown cancels.
     reclaim_thread: Mutex<Option<JoinHandle<()>>>,
     /// Closes when the tasks of all shards have finished.
     shards_ended: Receiver<()>,
@@ -230,7 +231,8 @@ impl<E: SnapshotEngine> Running<E> {
     fn applier(&self, shard: ApplyShard) -> Arc<Applier<E>> {
         Arc::new(Applier {
             shard: Mutex::new(shard),
-            // A write takes more bytes in a batch than in an entry.
+            // Allow twice the entry limit, because a write takes more bytes in a batch than in an
+            // entry.
             inline_batch_bytes: self.options.inline_apply_bytes.saturating_mul(2),
             kv: self.engines.kv.clone(),
             readers: self.readers.clone(),

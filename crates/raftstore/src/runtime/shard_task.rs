@@ -10,9 +10,12 @@
 //! A shard is a task rather than a thread because a write passes through it twice on the leader and
 //! once on each follower, each time coming from the network and returning to it. Every switch to
 //! another thread needs a wakeup, and with three nodes on two CPUs, wakeups cost as much as the
-//! work itself. So nothing in this task may block for long: log writes, client reads, reads of old
-//! log entries and large apply batches run on other threads. The task reads only individual terms,
-//! newly committed entries that the cache has evicted, and the few records of a new peer.
+//! work itself.
+//!
+//! Because the task shares its thread with the network, nothing in it may block for long. Log
+//! writes, client reads, reads of old log entries and large apply batches run on other threads. The
+//! task itself reads only the terms of individual entries, newly committed entries that the cache
+//! has evicted, and the few records of a new peer.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -40,7 +43,7 @@ use crate::metrics::StoreMetrics;
 use crate::shard::Shard;
 use crate::time::Ticker;
 
-/// Maximum number of mails that a shard handles before it flushes.
+/// Maximum number of inbox items that a shard handles before it calls `Shard::flush`.
 const DRAIN_MAILS: usize = 1024;
 
 /// A Raft shard's access to an apply shard: directly for inline batches, and through its thread for
@@ -217,7 +220,8 @@ impl<E: Engine> ShardTask<E> {
         true
     }
 
-    /// Subtracts dequeued mail from the weight of the inbox.
+    /// Subtracts the weight of a dequeued item from the inbox's total, which frees capacity for new
+    /// items.
     fn release(&self, weight: usize) {
         let waiting = self.waiting.fetch_sub(weight, Ordering::Relaxed);
         assert!(

@@ -14,8 +14,8 @@ pub(super) const GATHER_BYTES: usize = 8 << 20;
 /// Logs the reason and aborts the process (rule `failed-write-ends-the-process`). The logger must
 /// write critical messages synchronously.
 pub fn stop_process(logger: &Logger, why: &str) -> ! {
-    // Later failures are consequences of the first, whose message must be fully written before the
-    // abort.
+    // Only the first failing thread proceeds. Later failures are consequences of the first, and
+    // must not abort the process before its message is written.
     static FIRST: Mutex<()> = Mutex::new(());
     let _first = FIRST.lock();
     crit!(logger, "fatal store error, exiting"; "reason" => why);

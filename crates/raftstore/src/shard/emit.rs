@@ -2,13 +2,13 @@
 //!
 //! * Messages that need no sync are sent immediately. A store that is not admitted sends none.
 //! * The log records of all peers form one batch. It is emitted when one of its records must be
-//!   synced, or otherwise on a tick, and only if a log writer credit is available. The [`LogQueue`]
-//!   tracks the batches in flight.
-//! * Apply tasks wait in their apply shard's [`ApplyQueue`], and are emitted as one batch per
-//!   credit.
+//!   synced, or otherwise on a tick, and only if fewer than `log_credits` batches are in flight.
+//!   The [`LogQueue`] tracks those batches.
+//! * Apply tasks wait in their apply shard's [`ApplyQueue`]. They are emitted as one batch whenever
+//!   fewer than `apply_credits` batches are in flight.
 //! * Snapshots are sent with their files, or reported as failed if the store is not admitted.
 //!
-//! Credits limit the number of batches in flight, so that a slow log writer or apply shard receives
+//! Because the number of batches in flight is limited, a slow log writer or apply shard receives
 //! larger batches instead of more batches. Memory is limited per region, not across all regions of
 //! a store.
 
@@ -92,8 +92,8 @@ impl<E: Engine> Shard<E> {
         }
     }
 
-    /// Passes one batch with the records of all peers to the log writer, if a write is due and a
-    /// credit is available.
+    /// Passes one batch with the records of all peers to the log writer, if a write is due and
+    /// fewer than `log_credits` batches are in flight.
     pub(crate) fn emit_log(&mut self, actions: &mut Vec<ShardAction>) {
         if !self.out.log_sync || self.log.in_flight.len() >= self.options.log_credits {
             return;
@@ -124,7 +124,8 @@ impl<E: Engine> Shard<E> {
         }));
     }
 
-    /// Passes one batch of tasks to each apply shard for which a credit is available.
+    /// Passes the waiting tasks to each apply shard as one batch, unless `apply_credits` batches
+    /// are already in flight to that shard.
     pub(crate) fn emit_apply(&mut self, actions: &mut Vec<ShardAction>) {
         let queues = self.apply.len();
         for task in self.out.apply.drain(..) {

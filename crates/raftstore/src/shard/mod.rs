@@ -2,9 +2,9 @@
 //!
 //! 1. [`Shard::handle`] takes one event and steps the peer that it is for. The driver passes in all
 //!    waiting events before it flushes.
-//! 2. [`Shard::flush`] lets each touched peer propose its queued writes, and processes its Readys.
-//!    It returns [`ShardAction`]s, which the driver executes in order: first the messages that need
-//!    no sync, then one log batch with the records of all peers.
+//! 2. [`Shard::flush`] lets each peer that handled an event propose its queued writes, and
+//!    processes its Readys. It returns [`ShardAction`]s, which the driver executes in order: first
+//!    the messages that need no sync, then one log batch with the records of all peers.
 //! 3. The log writer and the apply shards respond with events. Messages that require a synced log,
 //!    such as votes and append responses, are sent by the log writer after its sync.
 //!
@@ -56,7 +56,8 @@ pub struct Shard<E: Engine> {
     pub(crate) admitted: bool,
     disk_nearly_full: Option<DiskShortage>,
     pub(crate) throttle: Throttle,
-    /// Boxed, so that the keys that a lookup traverses are densely packed.
+    /// The peers by region ID. They are boxed to keep the map's nodes small, which makes lookups
+    /// cache-friendly.
     pub(crate) peers: BTreeMap<u64, Box<Peer<E>>>,
     /// Peers that are being destroyed, by region ID. None of them is in `peers`.
     pub(crate) destroying: BTreeMap<u64, Destroying>,
@@ -160,7 +161,8 @@ impl<E: Engine> Shard<E> {
             }
             ShardEvent::Unreachable { store_id } => self.on_unreachable(now, store_id),
             ShardEvent::Admitted(admitted) => {
-                // The Raft cores of a store that is not admitted do not tick.
+                // Count the ticks that hibernating peers have skipped before the state changes,
+                // because Raft cores tick only while the store is admitted.
                 self.peers.values_mut().for_each(|p| p.wake(self.ticks));
                 self.admitted = admitted;
             }
@@ -224,7 +226,8 @@ impl<E: Engine> Shard<E> {
             }
             peer.touched = false;
         }
-        // Reuse the allocation. No peer was touched in the meantime.
+        // Put the emptied vector back to reuse its allocation. The loop marked no peer as dirty, so
+        // nothing is lost.
         self.dirty = dirty;
         self.begin_destroys(now);
         let mut actions = Vec::new();
@@ -250,9 +253,9 @@ impl<E: Engine> Shard<E> {
         actions
     }
 
-    /// Returns whether a flush is due or a [`ShardEvent::LogPersisted`] would unblock work. If not,
-    /// that event only advances the persisted index, and can be delivered together with the next
-    /// event. The result may change after every event.
+    /// Returns whether the shard must be woken for a [`ShardEvent::LogPersisted`], because a flush
+    /// is due or the event would unblock work. If not, the event only advances the persisted index,
+    /// and can be delivered together with the next event. The result may change after every event.
     pub fn waits_for_log(&self) -> bool {
         let mut readys = self.log.in_flight.iter().flat_map(|(_, readys)| readys);
         self.out.log_sync
@@ -284,8 +287,8 @@ impl<E: Engine> Shard<E> {
         Some((peer, context))
     }
 
-    /// Runs `action` on a peer and marks the peer as touched. Returns false if the region has no
-    /// peer in this shard.
+    /// Runs `action` on a peer, and marks the peer for the next flush. Returns false if the region
+    /// has no peer in this shard.
     pub(crate) fn step(
         &mut self,
         now: Now,
@@ -387,7 +390,8 @@ impl<E: Engine> Shard<E> {
                 peer.maybe_hibernate(context.options, self.ticks);
             }
         }
-        // If there are no other writes, commit indexes are written once per tick.
+        // A changed commit index does not trigger a log write of its own. If no other write is in
+        // flight, write it now, once per tick.
         self.out.log_sync |= !self.out.log.is_empty() && self.log.in_flight.is_empty();
     }
 

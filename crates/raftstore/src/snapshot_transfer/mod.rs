@@ -14,15 +14,15 @@
 //!   has the whole snapshot, the stream finishes immediately.
 //! * At most [`WINDOW_CHUNKS`] chunks are in flight, which limits memory use on both sides.
 //! * The receiver may refuse any frame. It syncs the bytes that it has received, and then the
-//!   stream ends. The kind of refusal indicates whether a retry can succeed. If the receiver has
-//!   already applied the snapshot's entries, it responds with done, because the leader may not know
-//!   that.
+//!   stream ends. The kind of refusal indicates whether a retry can succeed.
+//! * If the receiver has already applied the snapshot's entries, it responds with `done` instead of
+//!   a refusal, so that the leader stops offering the snapshot.
 //! * After a stream breaks or is refused, [`SendRetry`] allows a new stream that resumes the
 //!   transfer, until there has been no progress for too long.
 //!
-//! Both sides are stepped: they take a frame and the time, and return a frame. They block only on
-//! the disk. The host must keep a stream's frames in order. A lost or duplicated frame ends the
-//! stream with a typed refusal.
+//! Both sides are state machines: they take a frame and the time, and return a frame. They block
+//! only on the disk. Their host (the server or the simulator) must keep a stream's frames in order.
+//! A lost or duplicated frame ends the stream with a refusal that names the problem.
 //!
 //! Invariants:
 //! * The Raft message is returned only once the snapshot is complete and synced.

@@ -14,8 +14,8 @@ const BURST_TIME: Duration = Duration::from_millis(100);
 pub struct RateLimit {
     /// The rate, or 0 for no limit.
     bytes_per_second: u64,
-    /// When the tokens taken so far will have been refilled. Before more are taken, this is
-    /// advanced to at most [`BURST_TIME`] in the past.
+    /// The time at which the tokens taken so far will have been refilled. To limit bursts, `take`
+    /// treats it as no earlier than [`BURST_TIME`] ago.
     paid_until: Duration,
 }
 
@@ -49,7 +49,7 @@ mod tests {
     const MB: u64 = 1_000_000;
 
     #[test]
-    fn one_second_allows_the_rate_plus_one_burst() {
+    fn throughput_is_limited_to_the_rate_plus_one_burst() {
         let mut limit = RateLimit::new(100 * MB);
         let (mut now, mut sent) = (Duration::from_secs(9), 0);
         while now < Duration::from_secs(10) {

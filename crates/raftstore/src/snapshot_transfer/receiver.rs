@@ -1,7 +1,7 @@
 //! The receiving side of one stream.
 //!
 //! 1. `Waiting`: the receiver waits for the offer, which must be a snapshot from the sending store
-//!    to this store, have valid metadata, and pass the host's check.
+//!    to this store, have valid metadata, and pass the caller's `check`.
 //! 2. `Receiving`: each chunk is verified and appended. All files are synced periodically.
 //! 3. `Over`: the snapshot is complete, or a frame was refused.
 //!
@@ -36,8 +36,9 @@ pub enum Received {
         /// Reply for the sender.
         reply: SnapshotReply,
     },
-    /// Send the reply and close the stream. A fatal error must stop the process. If the snapshot is
-    /// no longer needed, the reply says that it is done.
+    /// The stream ends without a snapshot. Send the reply and close the stream, and stop the
+    /// process if the error is fatal. If this store no longer needs the snapshot, the reply is
+    /// `Done` rather than a refusal.
     Refused {
         /// The reason for the refusal.
         error: SnapshotError,
@@ -231,9 +232,9 @@ impl<F: FileStore> SnapshotReceiver<F> {
         }
     }
 
-    /// Handles a snapshot whose entries this store has already applied, which the leader does not
-    /// know. Responding with done makes the leader probe for the next entry. After a failure, it
-    /// would repeat the same offer forever.
+    /// Ends the stream for a snapshot whose entries this store has already applied. The reply is
+    /// `Done`, which makes the leader probe for the next entry. A refusal would make the leader
+    /// repeat the same offer forever, because it does not know that this store has caught up.
     fn not_needed(&mut self, error: SnapshotError, id: u64) -> Received {
         self.phase = Phase::Over;
         Received::Refused {

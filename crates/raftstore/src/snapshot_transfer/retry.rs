@@ -48,8 +48,8 @@ impl SendRetry {
         }
     }
 
-    /// Records that the snapshot was queued after others for `time`, which does not count towards
-    /// the timeout.
+    /// Records that the snapshot waited in the send queue for `time`. That wait does not count
+    /// towards the timeout.
     pub fn on_waited(&mut self, time: Duration) {
         self.progressed_at += time;
     }
@@ -105,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn retry_delay_doubles_up_to_the_maximum_until_the_timeout() {
+    fn retries_back_off_exponentially_until_the_timeout() {
         let mut retry = SendRetry::new(&options(), SECOND);
         let mut now = SECOND;
         let mut pauses = Vec::new();

@@ -21,8 +21,8 @@ use strata_storage::snapshot::{CHUNK_BYTES, FileStore, SnapshotError, SnapshotRe
 
 use super::{TransferOptions, WINDOW_CHUNKS};
 
-/// The slowest assumed rate, in bytes per second, at which a receiver reads back its files after an
-/// offer. The same time is allowed for its final sync.
+/// The slowest rate, in bytes per second, at which a receiver is assumed to verify its files. The
+/// stall timeout is extended accordingly after the offer and after the end frame.
 const READ_BACK_BYTES_PER_SECOND: u64 = 64 << 20;
 
 /// Maximum length of a refusal's reason, in characters. Longer reasons are truncated.
@@ -48,7 +48,8 @@ pub enum SendFault {
         /// Milliseconds since its last response.
         silent_ms: u64,
     },
-    /// The connection broke or could not be opened. Reported by the host.
+    /// The connection broke or could not be opened. The transport creates this error, not the
+    /// sender.
     #[error("{0}")]
     Broken(String),
     /// This store's snapshot files are unreadable or corrupt.
@@ -57,8 +58,8 @@ pub enum SendFault {
     /// This store no longer has the files of the snapshot.
     #[error("its files no longer exist")]
     Gone,
-    /// This store no longer leads the region in the message's term, so the snapshot is useless.
-    /// Reported by the host.
+    /// This store no longer leads the region in the message's term, so the snapshot is useless. The
+    /// transport creates this error, not the sender.
     #[error("this store no longer leads the region in term {term}")]
     Outdated {
         /// Term of the message.
@@ -76,7 +77,8 @@ enum Phase {
     Done,
 }
 
-/// The next frame to send. Its chunk counts as sent, but has not been read from the file yet.
+/// The next frame to send. If it is a chunk, the sender already counts it as sent, but its data is
+/// read from the file only by `into_frame`.
 #[derive(Debug)]
 pub struct NextFrame<F: FileStore>(Source<F>);
 
@@ -127,7 +129,8 @@ pub struct SnapshotSender<F: FileStore> {
     /// Total bytes that the receiver has acknowledged. Never decreases, and never exceeds the sum
     /// of `sent`.
     held_bytes: u64,
-    /// When the receiver last responded, or when it last had nothing to respond to.
+    /// Start of the stall timer: when the receiver last responded, or when the timer was last
+    /// reset.
     last_activity: Duration,
     chunks_sent: u64,
 }
@@ -227,8 +230,8 @@ impl<F: FileStore> SnapshotSender<F> {
         Some(NextFrame(Source::Ready(Box::new(frame))))
     }
 
-    /// Restarts the stall timer at `now`. The host calls this after waiting for the rate limit or
-    /// its own disk, which must not count as the receiver's silence.
+    /// Restarts the stall timer at `now`. The transport calls this after waiting for the rate limit
+    /// or the local disk, so that the receiver is not blamed for that time.
     pub fn reset_stall_timer(&mut self, now: Duration) {
         self.last_activity = self.last_activity.max(now);
     }

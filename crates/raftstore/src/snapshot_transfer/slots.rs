@@ -1,10 +1,10 @@
 //! Limits the number of snapshots that are received concurrently, and allows one stream per region.
 //!
 //! After a sender's connection breaks, its next stream may arrive before the receiver notices that
-//! the previous one is dead. A former leader may also still be sending. A later offer from the same
-//! store, or an offer with a higher term, therefore ends the earlier stream. The new offer is
-//! refused as busy until that stream has released its files, and the sender retries after a short
-//! delay.
+//! the previous stream is dead. A former leader may also still be sending. A later offer from the
+//! same store, or an offer with a higher term, therefore ends the earlier stream. The new offer is
+//! refused as busy until the earlier stream has released its files, and the sender retries after a
+//! short delay.
 
 use std::collections::BTreeMap;
 
@@ -31,7 +31,8 @@ struct Slot {
 pub struct SlotRefused {
     /// `Busy` or `TooMany`.
     pub error: SnapshotError,
-    /// The number of a slot whose stream the host must now end, if any.
+    /// The slot number of an earlier stream that this offer supersedes, if any. The caller must end
+    /// that stream.
     pub end: Option<u64>,
 }
 

@@ -237,7 +237,7 @@ fn nothing_is_complete(manager: &SnapshotManager<MemFiles>) {
 }
 
 #[test]
-fn snapshot_is_delivered_and_its_files_are_sent_only_once() {
+fn repeated_snapshot_offer_does_not_resend_the_files() {
     let (snapshot, manager) = (snapshot(), manager(&MemFiles::new()));
     assert_eq!(completes(&snapshot, &manager), chunks_of(snapshot.meta()));
     // On a second offer, the receiver already has the files, so no chunk is sent and the message is

@@ -1,9 +1,9 @@
 //! A whole store as one stepped state machine, which the simulator drives on a single thread.
 //!
 //! It runs the same gate, shards, apply shards and store FSM as the threaded runtime. Every queue
-//! between them is replaced by [`StoreEffect`]s. The driver executes each effect, delays it, or
-//! loses it in a crash, and passes in the [`StoreEvent`] that responds to it.
-//! [`events`](crate::store::events) describes each effect.
+//! between them is replaced by [`StoreEffect`]s. The driver may execute an effect, delay it, or
+//! lose it in a simulated crash. After executing an effect, it passes in the corresponding
+//! [`StoreEvent`]. [`events`](crate::store::events) describes each effect.
 
 use std::sync::Arc;
 
@@ -119,7 +119,7 @@ impl<E: SnapshotEngine> StoreCore<E> {
         &self.engines
     }
 
-    /// Creates idle workers for this run of the store.
+    /// Creates idle workers for this store. A restarted store needs new workers.
     pub fn workers(&self, options: &StoreOptions) -> Workers<E> {
         let (kv, snapshots) = (self.engines.kv.clone(), self.snapshots.clone());
         Workers {

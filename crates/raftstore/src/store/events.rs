@@ -53,15 +53,16 @@ pub enum StoreEvent {
     },
     /// Response to [`StoreEffect::Apply`]: the apply shard now executes the work.
     Apply(ApplyWork),
-    /// Like [`StoreEvent::Apply`], but applies inline as the shard's task would, stopping before
-    /// any slow entry. The driver tries [`DataWrite::write_at_once`] first.
+    /// Like [`StoreEvent::Apply`], but models a Raft shard that applies inline: it stops before any
+    /// entry that may be slow to apply. The driver then tries [`DataWrite::write_at_once`] before a
+    /// normal write.
     ApplyQuick(ApplyWork),
     /// Response to [`StoreEffect::WriteData`]: the batch has been written.
     DataWritten(DataWrite),
     /// Response to [`StoreEffect::Read`]: a reader now serves the read.
     Serve(ReadTask),
-    /// Values in a region have expired by the wall clock, so its leader should propose a clock
-    /// entry.
+    /// Values in a region have expired by the wall clock but not yet by the region clock. The
+    /// leader should propose an entry that advances the region clock.
     AdvanceClock {
         /// The region.
         region_id: u64,
@@ -73,7 +74,8 @@ pub enum StoreEvent {
         /// The store.
         store_id: u64,
     },
-    /// The store has been admitted to its cluster (true) or barred from it (false).
+    /// Allows the store to take part in Raft (true) or stops it from doing so (false), depending on
+    /// whether its cluster has admitted it.
     Admitted(bool),
     /// The disk has become nearly full, or has enough space again (`None`).
     DiskNearlyFull(Option<DiskShortage>),

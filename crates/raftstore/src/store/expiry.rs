@@ -1,13 +1,13 @@
 //! Publishes region clocks to the data engine, which removes expired raw values in the background.
 //!
-//! 1. The clocks that the peers have published for their applied entries are collected. If the
-//!    engine becomes durable by flushing, the clocks in its tables are used instead.
-//! 2. The data engine is made durable, unless the clocks were read from its tables, so that no
-//!    clock can go backwards after a crash.
-//! 3. The engine receives a function from engine key to clock, and starts using it once all older
-//!    snapshots are closed.
+//! 1. The publisher collects each peer's region clock as of its applied index. If the data engine
+//!    has no WAL, it uses the clocks that have already been flushed instead.
+//! 2. Unless the clocks are already flushed, the publisher makes the data engine durable, so that
+//!    no published clock can go backwards after a crash.
+//! 3. The engine receives a function that maps an engine key to its region's clock, and starts
+//!    using it once all older engine snapshots are closed.
 //! 4. An idle region's clock does not advance. If that keeps expired values on disk, the region's
-//!    leader proposes a clock entry.
+//!    leader proposes an entry that only advances the clock.
 //!
 //! Invariant: a key has no clock, and is therefore kept, if no region on this store covers it or if
 //! its region is installing a snapshot.
@@ -26,9 +26,9 @@ pub struct ClockPublisher {
 }
 
 impl ClockPublisher {
-    /// Publishes the clocks if any has changed. This flushes the engine only if the compaction of a
-    /// range in `expired` requires it. Returns the regions that this store leads and that need a
-    /// clock entry.
+    /// Passes the region clocks to the engine if any has changed. Forces a flush only if a range in
+    /// `expired` cannot be compacted without it. Returns the regions that this store leads and
+    /// whose clocks must be advanced before their expired values can be removed.
     ///
     /// # Errors
     /// An engine error, or `CorruptRecord`.
@@ -42,7 +42,8 @@ impl ClockPublisher {
         let durable = RegionClocks::collect_durable(local_regions.clone(), kv)?;
         let (mut behind, mut needs_flush) = (BTreeSet::new(), false);
         for expired in expired {
-            // A table that ends with a range tombstone may extend beyond all data keys.
+            // Treat a bound that is not a data key as unbounded. A table that ends with a range
+            // tombstone may extend beyond all data keys.
             let bound = |key| keys::parse_data_key(key).unwrap_or_default();
             for entry in
                 local_regions.between(bound(&expired.range.start), bound(&expired.range.end))
@@ -100,9 +101,9 @@ impl RegionClocks {
         }
     }
 
-    /// Like [`RegionClocks::collect`], but if the data engine becomes durable by flushing, caps
-    /// each clock at its flushed value. Flushing just for the clocks would create small tables, and
-    /// values in memory are not compacted anyway.
+    /// Collects the clocks like [`RegionClocks::collect`], but if the data engine has no WAL, caps
+    /// each clock at its flushed value. This avoids flushing just for the clocks, which would
+    /// create small tables.
     ///
     /// # Errors
     /// An engine error, or `CorruptRecord`.

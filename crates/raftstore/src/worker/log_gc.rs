@@ -65,7 +65,7 @@ impl<E: Engine> LogGcWorker<E> {
     }
 
     /// Deletes the compacted entries of queued regions whose truncated index is already durable.
-    /// Stops at the first region for which that is not known.
+    /// Stops at the first region whose truncated index is not known to be durable.
     ///
     /// # Errors
     /// An engine failed, and the process must stop.
@@ -115,7 +115,8 @@ impl<E: Engine> LogGcWorker<E> {
             Self::delete(region_id, index, &mut batch);
             done.push(JobDone::LogDeleted { region_id, index });
         }
-        // The order matters, because each engine recovers independently.
+        // Make the truncated indexes durable before deleting the entries, because the two engines
+        // recover independently after a crash.
         let Engines { kv, raft } = &self.engines;
         // Planted fault: deletes entries before the truncated index is durable (rule
         // `truncate-before-delete`).

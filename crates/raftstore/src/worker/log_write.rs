@@ -129,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn failed_write_releases_no_messages() {
+    fn failed_log_write_returns_no_messages_to_send() {
         let raft = MemEngine::new(EngineKind::Raft);
         raft.fail_next(Fault::Write);
         assert!(write_log(&raft, batch(1, true)).is_err());

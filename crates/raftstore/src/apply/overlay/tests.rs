@@ -55,7 +55,8 @@ fn overlay_reads_match_a_plain_map() {
     }
 }
 
-/// Every command in a small entry may rewrite a large value, as appends do.
+/// A small entry can hold many appends that each rewrite the same large value. The batch must not
+/// keep a copy for each of them.
 #[test]
 fn batch_keeps_one_value_of_a_repeatedly_overwritten_key() {
     const VALUE_BYTES: usize = 1 << 20;
@@ -79,7 +80,7 @@ fn batch_keeps_one_value_of_a_repeatedly_overwritten_key() {
 /// Scans of the system region merge pending records with stored ones in both directions, and stop
 /// when the visitor breaks.
 #[test]
-fn system_scans_match_a_plain_map() {
+fn system_region_scans_match_a_plain_map() {
     for seed in 0..50 {
         let mut rng = ChaCha8Rng::seed_from_u64(seed);
         let engine = MemEngine::new(EngineKind::Kv);

@@ -22,7 +22,7 @@ use crate::system::{SystemView, SystemViewError, SystemWrites};
 const REGION: u64 = 7;
 const SYSTEM: u64 = 1;
 
-/// A state machine that stores each command, keyed by its length.
+/// A system state machine that stores each request, using the request's length as the key.
 struct RecordingStateMachine;
 
 impl SystemStateMachine for RecordingStateMachine {
@@ -224,7 +224,7 @@ fn apply_one(
 }
 
 #[test]
-fn fuzz_entries_apply_identically_or_stop_the_store_with_an_error() {
+fn fuzz_replicas_handle_arbitrary_entries_identically() {
     let (mut applied, mut refused, mut changed) = (0, 0, 0);
     run("entries", 3_000, |mutator| {
         let (mut one, mut other) = (replica(), replica());

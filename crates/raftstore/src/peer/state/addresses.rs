@@ -1,8 +1,10 @@
 //! Cache of store IDs for peers that are not in the region's peer list.
 //!
-//! A peer that waits for its first snapshot knows only the senders of its messages, and a leader
-//! still responds to a removed member. When the cache is full, the oldest entry is evicted. The
-//! next message from that peer restores it.
+//! The cache is needed in two cases. A peer that waits for its first snapshot has no peer list, and
+//! knows only the senders of its messages. A leader must still respond to a removed member.
+//!
+//! When the cache is full, the oldest address is evicted. The next message from that peer restores
+//! it.
 
 use std::collections::VecDeque;
 

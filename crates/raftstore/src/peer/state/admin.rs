@@ -23,7 +23,7 @@ impl Transfer {
 pub(crate) struct PeerChanges {
     /// A membership change or split request that has not been proposed yet.
     pub waiting: Option<PendingRequest>,
-    /// Whether the leader should try to leave a joint membership.
+    /// Whether the leader should propose the conf change that leaves the joint membership.
     pub leave_due: bool,
     /// Index of a split that this leader has proposed but not applied. Writes wait until it is
     /// applied.
@@ -41,8 +41,8 @@ impl PeerChanges {
         self.splits_at = Some(index);
     }
 
-    /// Clears the pending split if it is applied at or below `applied`, or if the leader has
-    /// changed (`None`).
+    /// Ends the wait for a proposed split once `applied` has reached the split's index. `None`
+    /// means that the leader has changed, and always ends the wait.
     pub(crate) fn end_split(&mut self, applied: Option<u64>) {
         self.splits_at = self
             .splits_at

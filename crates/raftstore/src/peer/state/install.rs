@@ -8,8 +8,8 @@ use crate::peer::state::ready::UnsyncedReady;
 /// The current phase of an install.
 #[derive(Debug)]
 pub(crate) enum Phase {
-    /// Waiting for the data engine batch to be synced. Holds the Raft batch and the Ready's
-    /// messages, which follow it.
+    /// Waiting for the data engine batch to be synced. The Raft batch and the Ready's messages are
+    /// held back until then.
     Beginning {
         raft: WriteBatch,
         ready: UnsyncedReady,

@@ -18,8 +18,8 @@ pub(crate) struct LogGc {
     pub next_at: Option<Duration>,
     /// Last contact with each follower.
     pub contacts: BTreeMap<u64, LastContact>,
-    /// On a follower: the maximum log size on this store, if the leader's last heartbeat requested
-    /// it.
+    /// On a follower: the log size limit to report in the next heartbeat response. `None` unless
+    /// the leader's last heartbeat requested it.
     pub requested_capacity: Option<u64>,
     /// Whether a deletion is in progress on the log GC worker.
     pub outstanding: bool,
@@ -52,7 +52,7 @@ impl LogGc {
         self.next_at
     }
 
-    /// Returns whether any leader-only state remains.
+    /// Returns whether this peer still has state from its time as leader.
     pub(crate) fn has_led(&self) -> bool {
         !self.contacts.is_empty() || self.next_at.is_some()
     }
@@ -93,11 +93,11 @@ impl LogGc {
 /// their responses.
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
 pub(crate) struct LogCapacity {
-    /// Set if the leader requests the limit: the time on its wall clock since which it has retained
-    /// the log for snapshots.
+    /// Set by a leader to request the limit. The value is the wall clock time at which the leader
+    /// started retaining the log, which gives older logs priority for disk space.
     #[prost(uint64, optional, tag = "1")]
     pub retained_since_ms: Option<u64>,
-    /// The limit in bytes.
+    /// Set by a follower to report the limit, in bytes.
     #[prost(uint64, optional, tag = "2")]
     pub bytes: Option<u64>,
 }

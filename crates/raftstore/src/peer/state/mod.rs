@@ -1,4 +1,4 @@
-//! The components of a peer's state. None of them depends on `Peer`: the operations import both.
+//! The types that make up a peer's state. None of them depends on `Peer`.
 
 pub(crate) mod addresses;
 pub(crate) mod admin;

@@ -6,8 +6,8 @@
 //!    compaction keeps the entries it needs.
 //!
 //! A new leader does not know which followers received a snapshot from the previous leader. It
-//! inherits a recovery for each responsive follower that lags but whose next entries are still in
-//! the log.
+//! therefore assumes that each responsive follower that lags, but whose next entries are still in
+//! the log, is recovering. Such a recovery is called inherited.
 //!
 //! The log is retained for a recovering follower (`compact_log`) as long as the follower makes
 //! progress. After [`STALLED_AFTER`] without progress, compaction ignores the follower, no matter
@@ -46,8 +46,8 @@ pub(crate) struct Recovery {
     pub matched: u64,
     /// When the follower last made progress.
     progressed_at: Duration,
-    /// Whether the recovery was inherited from an earlier leader and has made no progress since. In
-    /// that case the follower may simply have crashed.
+    /// Whether a new leader has only assumed that this follower is recovering, and has seen no
+    /// progress since. Such a follower may simply have crashed.
     pub is_inherited: bool,
 }
 
@@ -67,8 +67,8 @@ impl Recovery {
         }
     }
 
-    /// Creates the recovery of a follower that lags behind a new leader, whose log has all entries
-    /// that the follower needs.
+    /// Starts tracking a follower that a new leader finds lagging. The follower is treated as if it
+    /// had just received a snapshot at index `matched`.
     pub(crate) fn inherited(matched: u64, now: Duration) -> Self {
         Recovery {
             index: matched,
@@ -143,7 +143,8 @@ mod tests {
         assert!(recovery.is_late(SECOND * 1_001, 2 * SECOND));
         assert!(!recovery.is_stalled(SECOND * 1_058));
         assert!(recovery.is_stalled(SECOND * 1_059));
-        // A queued snapshot counts as progressing, because the snapshots ahead of it are.
+        // Waiting in the send queue counts as progress, because the snapshots ahead in the queue
+        // are being sent.
         recovery.on_progress(SECOND * 1_100, None);
         assert!(!recovery.is_stalled(SECOND * 1_100));
     }

@@ -22,14 +22,14 @@ pub(crate) struct SnapshotSends {
     pub recoveries: BTreeMap<u64, Recovery>,
     pub generating: Option<GeneratingSnapshot>,
     pub generated_at: Option<Duration>,
-    /// When this peer became leader. Set only while lagging followers are still assumed to be
-    /// recovering.
+    /// When this peer became leader. For a short time after that, lagging followers are assumed to
+    /// be recovering from the previous leader's snapshot. `None` once that time is over.
     pub leads_since: Option<Duration>,
-    /// Since when the log has been retained for a snapshot, in milliseconds since 1970. `None` if
-    /// it is not retained.
+    /// When this leader started retaining the log for a snapshot, in milliseconds since 1970.
+    /// `None` if the log is not being retained.
     pub since_ms: Option<u64>,
-    /// When the list of followers that hold the log was last published. `None` if no follower holds
-    /// it.
+    /// When this leader last published the followers for which it retains the log. `None` if there
+    /// are no such followers.
     pub published_at: Option<Duration>,
     /// Whether the region worker is checking the generated snapshot.
     pub checking: bool,
@@ -38,8 +38,9 @@ pub(crate) struct SnapshotSends {
 }
 
 impl SnapshotSends {
-    /// Returns whether any timeout is pending, in which case the peer must not hibernate. A new
-    /// leadership alone does not count, because the log grows only with writes.
+    /// Returns whether any timeout is pending, in which case the peer must not hibernate.
+    /// `leads_since` does not count: it matters only if the log grows, and writes wake the peer
+    /// anyway.
     pub(crate) fn has_timers(&self) -> bool {
         self.generating.is_some() || self.generated_at.is_some() || !self.recoveries.is_empty()
     }

@@ -3,18 +3,21 @@
 //!
 //! * A write is in flight from its proposal until its entry is applied locally.
 //! * The rate is the number of writes applied per second in the best of the last few periods. It
-//!   excludes stalls of the disk or a follower, and the writes that piled up during a stall. A
-//!   region that keeps up reveals only its load, not its capacity, so the rate is known only after
-//!   a period with enough writes in flight.
-//! * The estimated wait is the number of writes ahead divided by the rate, plus the time since a
-//!   write was last applied, because a stall is expected to last as long again.
-//! * While the writes in flight need more than [`INFLIGHT_TIME_MAX`], new writes wait in the queue
-//!   instead of being proposed. There they can still be refused with a definite outcome.
+//!   excludes stalls of the disk or a follower, and the writes that piled up during a stall. The
+//!   rate counts as known only after a period with many writes in flight, because a lightly loaded
+//!   region does not show how fast it could be.
+//! * The estimated wait is the number of writes ahead divided by the rate. The time since a write
+//!   was last applied is added, on the assumption that a stall will last as long again as it
+//!   already has.
+//! * While the writes in flight would take more than [`INFLIGHT_TIME_MAX`] to apply, new writes
+//!   wait in the queue instead of being proposed. A queued write can still be refused safely,
+//!   whereas the outcome of a proposed write would be unknown.
 //! * A write whose estimated wait is too long is refused on arrival, before it costs anything.
 //!
-//! The size limits (`max_uncommitted_bytes`, `max_queued_write_bytes`) bound memory, not time: a
-//! hundred thousand small writes fit within them, and each would wait until its deadline. The rate
-//! reflects every cause of a slow region: disk, follower, network or CPU.
+//! The size limits (`max_uncommitted_bytes`, `max_queued_write_bytes`) are not enough, because they
+//! bound memory, not time: a hundred thousand small writes fit within them, and each would wait
+//! until its deadline. The rate reflects every cause of a slow region: disk, follower, network or
+//! CPU.
 //!
 //! The estimate is zero unless both of these conditions hold:
 //! * At least [`INFLIGHT_WRITES_MIN`] writes are ahead.
@@ -31,7 +34,7 @@ use std::time::Duration;
 const INFLIGHT_WRITES_MIN: usize = 512;
 /// A region is lagging once its oldest write in flight is this old.
 const LAGS_AFTER: Duration = Duration::from_millis(125);
-/// No more writes are proposed while those in flight need longer than this.
+/// No more writes are proposed while the writes in flight would take longer than this to apply.
 const INFLIGHT_TIME_MAX: Duration = Duration::from_millis(500);
 /// Length of a period over which the rate is measured.
 const PERIOD: Duration = Duration::from_millis(250);
@@ -181,8 +184,9 @@ impl WriteWindow {
         self.wait(now, 0) > INFLIGHT_TIME_MAX
     }
 
-    /// Returns the rate in writes per second, if known. Until a busy period has ended, the current
-    /// period is used once it is half over.
+    /// Returns the best recent rate in writes per second, or `None` if it is unknown. If no busy
+    /// period has ended recently, the current period is used instead, provided that it is busy and
+    /// at least half over.
     fn rate(&self, now: Duration) -> Option<f64> {
         let rates = self.rates.iter();
         let known = rates.filter(|rate| now < rate.measured_at + RATE_KEPT);
@@ -262,7 +266,7 @@ mod tests {
     }
 
     #[test]
-    fn excess_writes_are_refused_and_accepted_writes_finish_in_time() {
+    fn overloaded_region_accepts_only_writes_that_finish_in_time() {
         for (offered, served) in [(6, 2), (30, 10), (100, 10), (12, 10), (10, 2)] {
             let run = run(offered, |_| served, 20);
             let rate = served * 1000;
@@ -274,7 +278,8 @@ mod tests {
                 run.longest <= WAIT * 11 / 10,
                 "{offered} to {served}: {run:?}"
             );
-            // An idle region proposes everything that arrives until its rate is known.
+            // Allow for the initial burst: until its rate is known, a region proposes every write
+            // that arrives.
             let burst = (LAGS_AFTER + PERIOD / 2) * (offered / served) as u32;
             let bound = burst.max(INFLIGHT_TIME_MAX * 5 / 4);
             assert!(
@@ -285,7 +290,7 @@ mod tests {
     }
 
     #[test]
-    fn fast_region_accepts_all_writes_and_idle_region_accepts_bursts() {
+    fn region_that_is_not_lagging_accepts_all_writes() {
         let run = run(10, |_| 10, 3);
         assert_eq!((run.accepted, run.refused), (10_000, 0));
         assert!(run.longest < ms(5), "{run:?}");
@@ -345,7 +350,8 @@ mod tests {
         }
     }
 
-    /// The region's earlier low load says nothing about its capacity.
+    /// A region that was lightly loaded has applied few writes per second. That must not be
+    /// mistaken for its capacity.
     #[test]
     fn quiet_region_accepts_a_burst_during_a_disk_stall() {
         let offered = |at| {
@@ -379,7 +385,7 @@ mod tests {
     }
 
     #[test]
-    fn minimum_number_of_writes_is_always_accepted() {
+    fn writes_are_always_accepted_while_few_are_pending() {
         let mut window = WriteWindow::default();
         window.on_proposed(1, INFLIGHT_WRITES_MIN - 1, ms(0));
         assert_eq!(window.wait(ms(124), 1), ms(0), "it may keep up");

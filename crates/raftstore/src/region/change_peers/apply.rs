@@ -1,10 +1,10 @@
 //! Applies a membership change.
 //!
-//! The conf change entry carries the admin command. If both parts of the epoch match, the region is
-//! changed and its RegionLocalState is added to the batch. The batch is not synced: after a crash,
-//! the change is replayed from the log, whose commit index is synced (rule
-//! `change-committed-for-good`). A replica that is itself removed writes its tombstone instead, and
-//! ignores later entries.
+//! The conf change entry carries the admin command. If the command's `conf_ver` and `version` match
+//! the region's, the region is changed and its RegionLocalState is added to the batch. The batch is
+//! not synced: after a crash, the change is replayed from the log, whose commit index is synced
+//! (rule `change-committed-for-good`). A replica that is itself removed writes its tombstone
+//! instead, and ignores later entries.
 
 use std::sync::Arc;
 
@@ -42,7 +42,8 @@ impl<E: Engine> ApplyBatch<'_, E> {
         let changes = changes_of(admin).ok_or(ApplyFault::UnknownEntry { region_id, index })?;
         let expected = raft_change_of(&changes);
         if (expected.transition, &expected.changes) != (change.transition, &change.changes) {
-            // The Raft core's membership would differ from the region's.
+            // The conf change and its admin command disagree, so applying both would give the Raft
+            // core and the region different memberships.
             return Err(corrupt);
         }
         peer.state.region_clock_ms = peer.state.region_clock_ms.max(command.leader_clock_ms);

@@ -1,24 +1,25 @@
 //! Membership changes of a region.
 //!
 //! 1. The gate validates the request. A region has at most one waiting request for a membership
-//!    change or split (`split`). The first flush after all earlier changes are applied proposes it.
+//!    change or split (`split`). It is proposed once all earlier changes have been applied.
 //! 2. The leader computes the resulting region (`region`), and refuses a change that is invalid or
 //!    would make the region unavailable. Otherwise it proposes a conf change entry, whose context
 //!    is the admin command with the epoch and clock.
-//! 3. Every replica compares both parts of the epoch and computes the same region (`apply`). The
-//!    RegionLocalState is added to the write batch, which is not synced (rule
+//! 3. Every replica checks the epoch's `conf_ver` and `version`, and computes the same region
+//!    (`apply`). The RegionLocalState is added to the write batch, which is not synced (rule
 //!    `change-committed-for-good`). A removed replica writes its tombstone instead.
 //! 4. The Raft core receives the new membership, and only then the applied index. The store FSM
 //!    updates `LocalRegions`, and the scheduler receives a report. A removed peer is destroyed
 //!    (`destroy`).
-//! 5. The leader proposes leaving a joint membership as soon as it is applied and no change is
-//!    pending, and retries on every tick. So does a new or restarted leader.
+//! 5. Once a joint membership is applied and no other change is pending, the leader proposes the
+//!    conf change that leaves it, and retries on every tick. A new or restarted leader does the
+//!    same.
 //!
 //! Invariants:
 //! * A region has at most one unapplied change.
 //! * The Raft core's membership is determined by the roles of the region's peers.
 //! * A leader does not remove itself in one step. A joint change may demote it to a learner: it
-//!   stays leader until the joint membership is left, and then steps down.
+//!   stays leader until the region leaves the joint membership, and then steps down.
 //!
 //! A new member always needs a snapshot, even if the log has never been compacted, because the log
 //! starts at the bootstrap index and no entry contains the initial membership.
@@ -54,7 +55,8 @@ use crate::request::{PeerChange, PeerChangeKind, Request, RequestBody};
 use region::{change_region, is_joint};
 
 impl<E: Engine> Peer<E> {
-    /// Queues a membership change or split for the next flush to propose, or refuses it.
+    /// Queues a membership change or split to be proposed, or refuses it if another is already
+    /// waiting.
     pub(crate) fn on_change_peers(
         &mut self,
         context: &mut StepContext<'_>,
@@ -68,8 +70,8 @@ impl<E: Engine> Peer<E> {
         self.changes.waiting = Some(pending);
     }
 
-    /// Checks on every tick whether a joint membership must be left, and refuses a request that has
-    /// waited too long for an earlier change.
+    /// Runs on every tick. Schedules an attempt to leave a joint membership, and refuses a request
+    /// that has waited too long for an earlier change.
     pub(crate) fn tick_changes(&mut self, context: &mut StepContext<'_>) {
         self.changes.leave_due = self.leads() && is_joint(&self.region);
         let now = context.now.monotonic;
@@ -105,7 +107,8 @@ impl<E: Engine> Peer<E> {
             context.out.replies.push((pending.reply, Err(error)));
             return;
         }
-        // An earlier change may have been applied while the request waited.
+        // Check the epoch again, because an earlier change may have been applied while the request
+        // waited.
         let Request { header, body } = &pending.request;
         let fits = check_epoch(header, body, (&self.region, &self.split_off));
         let proposed = fits.and_then(|()| match body {
@@ -142,8 +145,8 @@ impl<E: Engine> Peer<E> {
         Ok(Some(index))
     }
 
-    /// Checks that the region stays available after the change, which only its leader can
-    /// determine.
+    /// Checks that the region stays available after the change. Only the leader can check this,
+    /// because it knows the followers' progress.
     fn check_proposed_changes(
         &self,
         context: &StepContext<'_>,
@@ -175,8 +178,9 @@ impl<E: Engine> Peer<E> {
     }
 
     /// Returns whether a majority of the voters in `next` can commit entries without first
-    /// receiving a snapshot, based on their match indexes. Always true for a region with a single
-    /// voter, because the second voter cannot respond until it is added.
+    /// receiving a snapshot, based on their match indexes. Always true if the region currently has
+    /// a single voter. Otherwise a second voter could never be added, because it has no match index
+    /// yet.
     fn majority_is_caught_up(&self, next: &Region) -> bool {
         let voters = conf_state_of(&self.region).voters.len();
         let Ok(membership) = Membership::from_conf_state(&conf_state_of(next)) else {
@@ -190,7 +194,7 @@ impl<E: Engine> Peer<E> {
         voters == 1 || membership.voters.agreed(matched) >= self.apply_state.truncated_index
     }
 
-    /// Proposes a conf change. An empty change leaves the joint membership.
+    /// Proposes a conf change. An empty list of changes makes the region exit its joint membership.
     fn propose_membership(
         &mut self,
         context: &StepContext<'_>,
@@ -223,8 +227,8 @@ impl<E: Engine> Peer<E> {
         };
         let state = match self.raft.apply_conf_change(change) {
             Ok(state) => state,
-            // The snapshot's membership already includes this change, and takes effect with the
-            // install.
+            // The Raft core has accepted a snapshot that already includes this change. The new
+            // membership takes effect when that snapshot is installed.
             Err(strata_raft::Error::ConfChange(ConfChangeError::CoveredBySnapshot)) => return,
             Err(error) => panic!(
                 "region {}: the change of entry {index} is applied and does not fit: {error}",
@@ -240,7 +244,8 @@ impl<E: Engine> Peer<E> {
         );
         for gone in &self.region.peers {
             if find_peer(&region, gone.id).is_none() {
-                // The leader still needs to send the removed peer a final message.
+                // Remember the removed peer's store, because the leader still needs to send it a
+                // final message.
                 self.addresses.note(*gone);
             }
         }
@@ -315,8 +320,8 @@ fn changes_of(admin: &AdminRequest) -> Option<Vec<PeerChange>> {
     request.changes.iter().map(change).collect()
 }
 
-/// Returns the conf change for the Raft core. A joint membership is always left with a separate
-/// entry.
+/// Returns the conf change for the Raft core. Several changes use an explicit transition, so
+/// leaving the joint membership takes a separate entry.
 fn raft_change_of(changes: &[PeerChange]) -> ConfChangeV2 {
     let transition = if changes.len() > 1 {
         ConfChangeTransition::Explicit

@@ -3,8 +3,8 @@
 //!
 //! A single change takes one step. Multiple changes enter a joint membership: a new voter becomes
 //! an `IncomingVoter`, a demoted voter becomes a `DemotingVoter`, and entries need both majorities
-//! until the joint membership is left. `conf_ver` increases by the number of changes. When a joint
-//! membership is left, it increases by the number of peers whose role changes, as in TiKV.
+//! until the region leaves the joint membership. `conf_ver` increases by the number of changes. On
+//! leaving, it increases by the number of peers whose role changes, as in TiKV.
 //!
 //! Invariants:
 //! * The roles determine the membership, so a replica that starts from the stored region has the
@@ -54,7 +54,8 @@ pub fn is_joint(region: &Region) -> bool {
     })
 }
 
-/// Returns the region after `changes`. An empty list of changes leaves the joint membership.
+/// Returns the region after `changes`. An empty list of changes makes the region exit its joint
+/// membership.
 pub(crate) fn change_region(
     region: &Region,
     changes: &[PeerChange],
@@ -72,7 +73,8 @@ pub(crate) fn change_region(
         make_change(&mut next, change, joint)?;
     }
     if joint && !is_joint(&next) {
-        // Learner roles cannot express a joint membership.
+        // Only learners changed. A joint membership is recorded in the voters' roles, so the region
+        // would not show that Raft has entered one.
         return Err(PeerChangeFault::OnlyLearners);
     }
     let votes = |peer: &Peer| matches!(peer.role(), PeerRole::Voter | PeerRole::IncomingVoter);
@@ -208,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn simple_conf_change_takes_one_step_and_increments_conf_ver() {
+    fn simple_conf_change_increments_conf_ver_by_one() {
         let start = region(&[(1, Voter), (2, Voter)]);
         let next = change_region(&start, &[change(AddLearner, 3)]).unwrap();
         assert_eq!(

@@ -4,19 +4,21 @@
 //! 1. The message arrives once all files have been received. The store FSM reserves the range, and
 //!    the message is stepped into the Raft core. If the core refuses it, the reservation ends.
 //! 2. The Ready with the snapshot is taken once the region has no pending log write and all entries
-//!    passed to the apply shard have been applied. One of them may be a split, and the snapshot
-//!    must not clear the range of the new regions. From now on, the peer's storage and region come
-//!    from the snapshot. The data engine batch (state Applying, apply state, copy of the Raft
-//!    state) goes to the apply shard.
+//!    passed to the apply shard have been applied. This wait is needed because one of those entries
+//!    may be a split, and the snapshot must not clear the range of the new regions. From now on,
+//!    the peer's storage and region come from the snapshot. The data engine batch (state Applying,
+//!    apply state, copy of the Raft state) goes to the apply shard.
 //! 3. Once that batch is synced, the Raft batch, which empties the log, goes to the log writer.
 //! 4. Once the Raft batch is synced, the follower responds to the leader, and the region worker
 //!    installs the data.
-//! 5. Once the state Normal is synced, later entries are applied and reads are served again.
+//! 5. Once the region is back in state Normal and that state is synced, later entries are applied
+//!    and reads are served again.
 //!
 //! Invariants:
 //! * Between steps 2 and 4, the peer takes no other Ready, so none of the region's entries or votes
-//!   is written between the two batches. An earlier commit index may be written, but it is below
-//!   the snapshot's index, so a restart repeats the Raft batch.
+//!   is written between the two batches. An earlier commit index may still be written. That is
+//!   harmless: it is below the snapshot's index, so a restart still sees that the Raft batch is
+//!   missing, and writes it.
 //! * Until step 5, the peer appends entries and responds as a follower. It does not tick, campaign,
 //!   apply entries or serve reads.
 //! * The view's data epoch changes before the shard emits the data engine batch. That batch clears
@@ -73,8 +75,8 @@ impl<E: Engine> Peer<E> {
             return;
         }
         let described = meta_of(&message).ok().and_then(|meta| meta.region);
-        // The store FSM responds to the peer of the region in the metadata, so that must be this
-        // region.
+        // The snapshot must describe this region, because the store FSM sends its response to the
+        // region that the metadata names.
         let Some(region) = described.filter(|region| region.id == self.region.id) else {
             context.metrics.messages_dropped_refused.increment();
             return;
@@ -115,7 +117,8 @@ impl<E: Engine> Peer<E> {
     fn check_snapshot(&self, message: &RaftMessage) -> Result<(), SnapshotError> {
         let meta = meta_of(message)?;
         let region = meta.region.as_ref().ok_or(MetaFault::Region)?;
-        // The store ID must match too, because startup uses it to find the peer.
+        // The snapshot must list this peer on this store, because startup finds the peer by its
+        // store ID.
         let own = find_peer_on(region, self.peer.store_id);
         if own.is_none_or(|own| own.id != self.peer.id) {
             // The snapshot was generated before this peer joined.
@@ -159,8 +162,8 @@ impl<E: Engine> Peer<E> {
             .hard_state
             .unwrap_or(*self.raft.storage().hard_state());
         let own = Some(&*self.region).filter(|own| !own.peers.is_empty());
-        // No other live region overlaps this region, so the part of its range that the snapshot
-        // does not cover can be cleared.
+        // Pass no live regions: none overlaps this region, so any part of its old range that the
+        // snapshot does not cover can safely be cleared.
         let begun = begin_install(own, [], &meta, &hard_state)
             .unwrap_or_else(|error| panic!("region {region_id}: cannot start an install: {error}"));
         let region = Arc::new(meta.region.clone().unwrap_or_default());
@@ -245,7 +248,7 @@ impl<E: Engine> Peer<E> {
             must_sync: true,
             messages,
         });
-        // In this order, the range is always covered by the reservation or by the region.
+        // Add the region before ending the reservation, so that the range is never unprotected.
         context.out.store.push(StoreRequest::SetRegion {
             region: self.region.clone(),
             peer: self.peer,
@@ -267,7 +270,7 @@ impl<E: Engine> Peer<E> {
         }
     }
 
-    /// Finishes the install, once the state Normal is synced.
+    /// Finishes the install, once the region worker has synced the region's return to state Normal.
     pub(crate) fn on_installed(&mut self, context: &mut StepContext<'_>, index: u64) {
         let region_id = self.region.id;
         let install = self.install.take().unwrap_or_else(|| {

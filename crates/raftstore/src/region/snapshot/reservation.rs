@@ -4,11 +4,11 @@
 //! it, because the core cannot abandon a snapshot that it has accepted. No other live region or
 //! earlier reservation may overlap the range.
 //!
-//! The region's `EndReservation` releases the reservation, when `LocalRegions` covers the range or
-//! the snapshot was not used. A `SetRegion` alone does not release it, because a membership change
-//! may send one before the Raft core sees the snapshot. A reservation also ends with `Destroyed`,
-//! and when the region splits: the snapshot then predates the split, and the Raft core will refuse
-//! it.
+//! A reservation normally ends with `EndReservation`, which the peer sends once `LocalRegions`
+//! covers the range, or if the snapshot was not used. `SetRegion` alone does not end it, because a
+//! membership change may send that request before the Raft core sees the snapshot. A reservation
+//! also ends when the peer is destroyed, and when the region splits. In the latter case, the
+//! snapshot predates the split, and the Raft core will refuse it.
 //!
 //! Invariants:
 //! * No two reservations overlap, and no reservation overlaps a region in `LocalRegions` other than

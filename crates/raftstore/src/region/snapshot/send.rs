@@ -39,7 +39,7 @@ use crate::region::split::Measured;
 const RETRY_BASE: Duration = Duration::from_millis(500);
 /// How long a new leader assumes that lagging followers are recovering from a snapshot.
 const INHERIT_TIME: Duration = Duration::from_secs(10);
-/// How often the list of followers that hold the log is published.
+/// How often a leader publishes the followers for which it retains the log.
 const PUBLISH_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum number of times that the retry delay is doubled.
 const RETRY_DOUBLINGS_MAX: u32 = 6;
@@ -120,7 +120,8 @@ impl<E: Engine> Peer<E> {
                 if version == Some(range_version(&self.region)) {
                     self.snapshots.generated_at = Some(now);
                 } else {
-                    // The region was split in the meantime.
+                    // The region was split during generation, so the snapshot covers the wrong
+                    // range.
                     storage.drop_generated();
                 }
             }
@@ -190,8 +191,8 @@ impl<E: Engine> Peer<E> {
         self.raft.report_snapshot(to_peer_id, status);
     }
 
-    /// Asks the region worker to check the generated snapshot. Otherwise a snapshot whose files are
-    /// missing would be offered repeatedly until it expired.
+    /// Asks the region worker to check that the generated snapshot's files still exist. Without
+    /// this check, a snapshot with missing files would be offered again and again until it expired.
     fn check_generated(&mut self, context: &mut StepContext<'_>) {
         let Some(meta) = self.raft.storage().generated() else {
             return;
@@ -257,7 +258,8 @@ impl<E: Engine> Peer<E> {
         let sends = &self.snapshots;
         let is_recovering = sends.generating(now).is_some() || !sends.recoveries.is_empty();
         let holds = is_recovering || self.fresh_snapshot(context).is_some();
-        // A new leader requests the limits before it needs them, because the log may grow quickly.
+        // A new leader asks for its followers' log size limits before it needs them, because the
+        // log may grow quickly.
         let asks = holds || self.may_inherit(context);
         let since_ms = sends.since_ms.unwrap_or(context.now.wall_ms);
         let is_due = match sends.published_at {
@@ -335,8 +337,9 @@ impl<E: Engine> Peer<E> {
         });
     }
 
-    /// Returns the index of a snapshot that was just generated and has not been sent yet. If the
-    /// Raft core sends it at all, it does so on the follower's next heartbeat response.
+    /// Returns the index of a snapshot that was generated within the last two election timeouts.
+    /// The log after that index must be kept, because the Raft core sends the snapshot only on the
+    /// follower's next heartbeat response.
     pub(crate) fn fresh_snapshot(&self, context: &StepContext<'_>) -> Option<u64> {
         let timeout = context.options.election_timeout() * 2;
         let generated_at = self.snapshots.generated_at?;

@@ -27,9 +27,9 @@ use crate::message::apply::{RegionChange, Waiting};
 use crate::request::RegionResponse;
 use crate::request::serve::ReadFault;
 
-/// Maximum total number of sessions that a split copies: enough for 16 regions with the default
-/// limit. This is part of the command's semantics, so changing it requires a new cluster level
-/// (`level`).
+/// Maximum total number of sessions that a split copies: enough for 16 new regions with the default
+/// `max_sessions_per_region`. All replicas must use the same value, so changing it requires a new
+/// cluster level (`level`).
 const COPIED_SESSIONS_MAX: usize = 16 * 4096;
 
 impl<E: Engine> ApplyBatch<'_, E> {
@@ -105,8 +105,8 @@ impl<E: Engine> ApplyBatch<'_, E> {
             .transpose()
             .map_err(ReadFault::from)?;
         if let Some(found) = found {
-            // While the old region was not on this store, one message created the peer and another
-            // destroyed it.
+            // The new region can only have a tombstone here. Before the old region arrived on this
+            // store, one message created the new region's peer and a later message destroyed it.
             assert_eq!(
                 found.state(),
                 PeerState::Tombstone,

@@ -18,7 +18,7 @@ pub struct NewPeer {
     pub region: Arc<Region>,
     /// The peer.
     pub peer: PeerMeta,
-    /// The peer's view, which is already in `LocalRegions`.
+    /// The peer's published state, which `LocalRegions` already refers to.
     pub view: Arc<PeerView>,
     /// Whether the peer campaigns immediately, because this store led the old region.
     pub campaign: bool,
@@ -56,8 +56,8 @@ impl<E: Engine> Shard<E> {
         self.add_peer(new_peer);
         if campaign {
             self.step(now, region_id, |peer, context| {
-                // This fails if the peer may have voted before a crash. It then campaigns after its
-                // election timeout.
+                // Campaigning fails if the peer may have voted before a crash. The peer then
+                // campaigns after its election timeout instead.
                 let _ = peer.raft.campaign(context.now.monotonic);
             });
         }

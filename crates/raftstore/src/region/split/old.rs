@@ -31,8 +31,8 @@ impl<E: Engine> Peer<E> {
     ) -> Result<Option<u64>, Error> {
         let region_id = self.region.id;
         let invalid = |fault| InvalidRequest::Split { region_id, fault };
-        // Check the keys before the IDs, because a request without IDs is used to validate the
-        // keys.
+        // Check the keys before the IDs, so that a caller can validate split keys by sending a
+        // request without IDs.
         check_split(&self.region, keys).map_err(invalid)?;
         let splits = split_request(&self.region, keys, ids).map_err(invalid)?;
         split_region(&self.region, &splits).map_err(invalid)?;
@@ -76,7 +76,7 @@ impl<E: Engine> Peer<E> {
         self.split_off = created.map(|(region, _)| (**region).clone()).collect();
         self.set_region(split.region.clone());
         self.size.forget();
-        // A snapshot from before the split contains data of the new regions.
+        // Discard any snapshot from before the split, because it contains data of the new regions.
         self.raft.storage_mut().drop_generated();
         context.out.store.push(StoreRequest::Split {
             region: split.region,
@@ -94,7 +94,8 @@ impl<E: Engine> Peer<E> {
                     region: Some((**region).clone()),
                     leader: Some(*peer),
                     term: BOOTSTRAP_TERM,
-                    // Nothing is known about the followers, so no learner may be promoted yet.
+                    // Report all followers as pending. Nothing is known about them yet, so the
+                    // scheduler must not promote a learner.
                     pending_peers: region
                         .peers
                         .iter()

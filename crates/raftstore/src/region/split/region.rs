@@ -43,8 +43,8 @@ pub(crate) fn check_split_keys(keys: &[Bytes]) -> Result<(), SplitFault> {
     }
 }
 
-/// Returns the number of IDs needed to split `region` at `keys` keys: one for each new region and
-/// each new peer.
+/// Returns the number of IDs needed to split `region`: one for each new region and each new peer.
+/// `keys` is the number of split keys.
 #[must_use]
 pub fn split_ids(region: &Region, keys: usize) -> u64 {
     keys as u64 * (1 + region.peers.len() as u64)
@@ -175,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn parts_cover_the_region_and_the_last_keeps_its_id() {
+    fn split_divides_the_range_and_leaves_the_old_id_on_the_last_part() {
         let parts = split(&["g", "m"]).unwrap();
         let shown: Vec<_> = parts
             .iter()

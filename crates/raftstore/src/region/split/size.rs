@@ -1,13 +1,14 @@
 //! Measures a region, and finds split keys if it is too large.
 //!
 //! Sizes are engine estimates, which require no data reads but include deleted data until it is
-//! compacted. A region that looks too large is therefore measured again using its [`live_spans`].
-//! Only their sizes determine whether and where it is split.
+//! compacted. A region that looks too large is therefore measured again, counting only the key
+//! ranges that still hold data ([`live_spans`]). That second measurement determines whether and
+//! where the region is split.
 //!
-//! A split key is an encoded key whenever one exists between two adjacent keys, because
-//! transactional clients decode boundaries. No encoded key exists between two raw keys that share
-//! their first eight bytes, so the key itself is used. The versions of a transactional key are
-//! never separated.
+//! Split keys are memcomparable-encoded where possible, because transactional clients decode region
+//! boundaries. If two adjacent raw keys share their first eight bytes, no encoded key lies between
+//! them, so the second key is used as it is. The versions of a transactional key are never
+//! separated.
 
 use bytes::Bytes;
 use strata_proto::metapb::Region;
@@ -18,10 +19,10 @@ use super::region::MAX_SPLIT_KEYS;
 /// Target size of the parts as a percentage of the limit, so that they do not need another split
 /// soon.
 const PART_PERCENT: u64 = 75;
-/// No part is smaller than the target size divided by this number, because regions are never
-/// merged.
+/// No part is smaller than the target size divided by this number. Tiny regions must be avoided,
+/// because regions are never merged.
 const SMALLEST_PART: u64 = 4;
-/// Number of live spans per part, which determines the precision of a split.
+/// Number of key spans that are measured for each part. More spans make the parts more even.
 const SPANS_PER_PART: u64 = 16;
 
 /// Size of a region.

@@ -137,8 +137,8 @@ fn bad_input_snapshot_with_an_older_epoch_or_index_is_refused() {
     assert!(is_abandoned(&unwanted(error)));
     let error = check_install(snapshot.meta(), Some((&region(), 17)), []).unwrap_err();
     assert!(matches!(error, SnapshotError::Stale { .. }), "{error}");
-    // Found by seed 149 of the default swarm: a leader that does not know that the follower has
-    // caught up would offer the snapshot forever.
+    // A snapshot with an old index must be acknowledged as done. Otherwise a leader that does not
+    // know that the follower has caught up would offer it forever (found by simulator seed 149).
     assert!(offer_unwanted(error).is_ok());
 }
 
@@ -155,7 +155,7 @@ fn bad_input_snapshot_that_overlaps_another_region_is_refused() {
 }
 
 #[test]
-fn too_many_concurrent_snapshots_are_refused_and_retried() {
+fn snapshot_refused_for_lack_of_a_slot_can_be_retried() {
     let mut slots = ReceiveSlots::new(1);
     let other = slots.enter(8, LEADER, TERM).unwrap();
     let refused = slots.enter(REGION, LEADER, TERM).unwrap_err();
@@ -314,7 +314,7 @@ fn bad_input_unexpected_responses_end_the_stream() {
 }
 
 #[test]
-fn bad_input_full_disk_ends_the_stream_and_keeps_synced_data() {
+fn bad_input_transfer_resumes_after_the_receivers_disk_was_full() {
     let (snapshot, files) = (snapshot(), MemFiles::new());
     let manager = manager(&files);
     let mut seen = 0;

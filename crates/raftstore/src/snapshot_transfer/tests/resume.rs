@@ -18,7 +18,7 @@ fn broken_stream_resumes_after_the_synced_data() {
 
 #[test]
 fn restarted_receiver_resumes_after_the_synced_data() {
-    // The snapshot is larger than the amount received between two syncs.
+    // Use a snapshot that is large enough for the receiver to sync during the transfer.
     let snapshot = snapshot_of(17, 20, 1 << 20);
     let files = MemFiles::new();
     let options = TransferOptions::default();
@@ -58,7 +58,7 @@ fn new_snapshot_discards_the_partial_files_of_the_previous_one() {
 }
 
 #[test]
-fn restarted_sender_offers_the_same_snapshot_and_resumes() {
+fn restarted_sender_resumes_the_transfer_of_the_same_snapshot() {
     // A snapshot that is regenerated from the same state in another directory has the same ID.
     let (first, second) = (snapshot(), snapshot());
     let manager = manager(&MemFiles::new());
@@ -70,7 +70,7 @@ fn restarted_sender_offers_the_same_snapshot_and_resumes() {
 }
 
 #[test]
-fn corrupt_file_is_detected_at_the_end_and_only_it_is_resent() {
+fn only_the_corrupt_file_is_resent_after_a_checksum_mismatch() {
     let (snapshot, files) = (snapshot(), MemFiles::new());
     let manager = manager(&files);
     let flip = |frame: &mut SnapshotFrame| {
@@ -100,7 +100,7 @@ fn corrupt_file_is_detected_at_the_end_and_only_it_is_resent() {
 }
 
 #[test]
-fn silent_receiver_times_out_after_the_stall_time() {
+fn sender_times_out_when_the_receiver_is_silent() {
     let (snapshot, manager) = (snapshot(), manager(&MemFiles::new()));
     let (mut sender, mut receiver) = (new_sender(&snapshot), new_receiver(&manager));
     let stall = options().stall_time;
@@ -122,7 +122,7 @@ fn silent_receiver_times_out_after_the_stall_time() {
 }
 
 #[test]
-fn silent_sender_times_out_and_its_partial_files_are_kept() {
+fn receiver_keeps_partial_files_when_the_sender_goes_silent() {
     let (snapshot, manager) = (snapshot(), manager(&MemFiles::new()));
     let mut receiver = new_receiver(&manager);
     let end = run(&mut new_sender(&snapshot), &mut receiver, break_at(4));

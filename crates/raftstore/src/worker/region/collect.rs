@@ -29,9 +29,9 @@ impl Collector {
     }
 
     /// Removes snapshot files that are no longer needed. A generated snapshot is removed after
-    /// twice the time for which a leader sends it, or sooner if a newer one exists. A received
-    /// snapshot is removed once its region has applied up to its index, or once it is old and not
-    /// being installed.
+    /// twice `snapshot_keep_time`, or sooner if the region has a newer snapshot. A received
+    /// snapshot is removed once its region has applied up to its index, or after
+    /// `snapshot_keep_time` if it is not being installed.
     pub(super) fn step<E: SnapshotEngine>(
         &mut self,
         now: Duration,

@@ -2,7 +2,7 @@
 //!
 //! Jobs start in arrival order. A job that is much smaller than all running jobs starts immediately
 //! and is interleaved with them. Jobs of similar size are not interleaved, because each would
-//! finish later and retain its log for longer.
+//! finish later, and its region would have to retain its Raft log for longer.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -39,7 +39,7 @@ pub(super) struct Generators<E: SnapshotEngine> {
     waiting: VecDeque<Waiting>,
     /// The running jobs in round-robin order. The first job runs next.
     running: VecDeque<Running<E>>,
-    /// Size of the keys and values that were read but not yet counted by the driver.
+    /// Bytes of keys and values read since the last `take_read_bytes`, for the snapshot rate limit.
     pub(super) read_bytes: u64,
 }
 
@@ -92,8 +92,8 @@ impl<E: SnapshotEngine> Generators<E> {
         let size = |job: &Running<E>| job.bytes.max(job.generator.read_bytes());
         let smallest = self.running.iter().map(size).min();
         let may_start = |job: &Waiting| {
-            // Without a minimum size, empty regions could overtake each other and starve a large
-            // region.
+            // Count every job as at least one step's worth of bytes. Otherwise any number of empty
+            // regions could start alongside a large region and starve it.
             let bytes = job.bytes.unwrap_or_default().max(budget_bytes as u64);
             let bytes = bytes.saturating_mul(SIZE_RATIO);
             smallest.is_none_or(|smallest| bytes < smallest) && !is_blocked(job.region_id)

@@ -77,7 +77,8 @@ pub struct RegionWorker<E: SnapshotEngine> {
     writer: Writer<E>,
     generators: Generators<E>,
     collector: Collector,
-    /// Whether the writer had the last turn.
+    /// Whether the last step went to an install or clear. Such steps alternate with snapshot
+    /// generation.
     has_written: bool,
     /// Responses that the next steps return.
     done: VecDeque<JobDone>,

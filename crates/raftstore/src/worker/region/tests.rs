@@ -198,7 +198,7 @@ fn queued_installs_share_their_syncs() {
 }
 
 #[test]
-fn install_does_not_overtake_an_earlier_clear() {
+fn snapshot_install_does_not_overtake_an_earlier_clear_job() {
     let mut worker = worker(&[]);
     receive(&mut worker, 2);
     for id in [13, 14] {
@@ -212,7 +212,7 @@ fn install_does_not_overtake_an_earlier_clear() {
 }
 
 #[test]
-fn install_cancels_running_generation_and_delays_the_next_one() {
+fn install_preempts_snapshot_generation_for_its_region() {
     let mut worker = worker(&[(2, 200)]);
     start(&mut worker, 2);
     receive(&mut worker, 2);
@@ -229,7 +229,7 @@ fn install_cancels_running_generation_and_delays_the_next_one() {
 }
 
 #[test]
-fn clear_cancels_snapshot_generation_for_its_region() {
+fn clear_job_cancels_snapshot_generation_for_its_region() {
     let mut worker = worker(&[(2, 200)]);
     start(&mut worker, 2);
     worker.push(RegionJob::Clear { region: region(2) });

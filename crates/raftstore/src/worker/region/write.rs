@@ -2,15 +2,16 @@
 //! clear never overlaps an install (rule `clears-in-turn`). Consecutive jobs of the same kind share
 //! their syncs.
 //!
-//! * An install verifies the files, unless they are unchanged since this process read them back. It
-//!   then clears the range, ingests the tables, and syncs the state Normal.
+//! * An install verifies the snapshot's files, unless this process has already verified them and
+//!   they are unchanged. It then clears the range, ingests the tables, and sets the region's state
+//!   to Normal with a sync.
 //! * A clear deletes a destroyed peer's data, except for ranges that live regions cover when the
 //!   job runs. The apply state is deleted last, with a sync. If it still exists at startup, the
 //!   destruction was interrupted.
 //!
-//! If the disk is full or a file operation fails during an install, it is retried after a delay. A
-//! corrupt or missing file or a failed write stops the process, because the region's old data is
-//! gone by then.
+//! If the disk is full or a file operation fails during an install, the install is retried after a
+//! delay. A corrupt or missing file or a failed write stops the process, because the region's old
+//! data is gone by then.
 //!
 //! Invariant: from the start of its install, a region counts as live for every later clear, even
 //! before it appears in `LocalRegions`.
@@ -33,8 +34,8 @@ use crate::message::job::{JobDone, RegionJob};
 const RETRY_WAIT: Duration = Duration::from_secs(1);
 /// Maximum number of jobs that share their syncs.
 const GROUP_MAX: usize = 32;
-/// Maximum total size of the snapshots that are installed together, because they all wait for the
-/// slowest. A single snapshot may be larger.
+/// Maximum total size of the snapshots that are installed together. It is limited because no
+/// install in a group finishes before the others. A single snapshot may be larger.
 const GROUP_BYTES_MAX: u64 = 64 << 20;
 
 pub(super) struct Writer<E: SnapshotEngine> {

@@ -16,8 +16,8 @@ fn session_is_expired_by_the_region_clock_in_the_log() {
         replica.one(10_999, append(&idle, 1, "b")),
         CommandOutcome::Done
     );
-    // An entry without commands also advances the clock past the expiry, but does not remove the
-    // session.
+    // An entry without commands advances the clock past the expiry of `used`. The session's record
+    // remains, because only session commands remove expired sessions.
     replica.index += 1;
     let task = EntriesTask {
         region_id: REGION,
@@ -84,7 +84,8 @@ fn least_recently_used_session_is_evicted_at_the_limit() {
     assert_eq!(replica.sessions(), 1);
 }
 
-/// The region clock does not advance while the leader's clock is behind it.
+/// The region clock stands still while the leader's clock is behind it, so all sessions get the
+/// same expiry time. Eviction must still pick the least recently used session.
 #[test]
 fn active_session_is_not_evicted_while_the_clock_is_stopped() {
     let mut replica = Replica::new();

@@ -123,7 +123,7 @@ fn bad_input_sequence_that_goes_back_or_skips_is_refused() {
 }
 
 #[test]
-fn refused_operation_may_be_sent_again() {
+fn refused_operation_does_not_consume_its_sequence_number() {
     let mut replica = Replica::new();
     let session = replica.open(1);
     let outside = within(&session, 1, append_body("y", "a"));
