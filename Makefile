@@ -56,7 +56,7 @@ run: build ## build and run a three-node cluster until Ctrl-C
 	$(STRATA_BIN) up $(UP)
 
 test: setup ## unit, golden and fixed-seed tests, and the core process tests
-	cd scripts && python3 -B -m unittest -q test_hot_paths bench_test
+	cd scripts/bench && python3 -B -m unittest -q test_hot_paths bench_test
 	scripts/nextest.sh core
 	scripts/nextest.sh default $(PLANTED)
 	cargo test $(WORKSPACE) --doc -q
@@ -117,23 +117,23 @@ test-package: build ## install the package into a temporary root, run it and rem
 	scripts/test-package.sh
 
 test-containers: build ## run the commands of the Docker and Kubernetes files as local processes
-	STRATA_BIN=$(STRATA_BIN) scripts/test-containers.sh
+	STRATA_BIN=$(STRATA_BIN) scripts/containers/test-containers.sh
 
 bench: build ## measure StrataKV and etcd side by side; SECONDS=10 per run, QUICK=1 writes nothing
 	$(if $(ONLY),,@$(MAKE) --no-print-directory bench-data)
-	scripts/bench.py --seconds $(SECONDS) $(if $(QUICK),--quick) $(if $(ONLY),--only $(ONLY))
+	scripts/bench/bench.py --seconds $(SECONDS) $(if $(QUICK),--quick) $(if $(ONLY),--only $(ONLY))
 
 bench-data: build ## measure large data, slow disks, queues, expiry, scheduling and transactions; options as for bench
 	@cargo build $(ALL) -q --example count --example queue --example versions
-	scripts/bench_data.py --seconds $(SECONDS) $(if $(QUICK),--quick) $(if $(ONLY),--only $(ONLY))
+	scripts/bench/bench_data.py --seconds $(SECONDS) $(if $(QUICK),--quick) $(if $(ONLY),--only $(ONLY))
 
 bench-quick: build ## measure the key ratios and run hot-paths; UPDATE=1 writes docs/benchmarks.json
 	@cargo build $(ALL) -q --bin hot-paths
-	@scripts/bench_quick.py $(if $(UPDATE),--update)
+	@scripts/bench/bench_quick.py $(if $(UPDATE),--update)
 
 hot-paths: build ## count instructions of the hot paths; fails at 10 % above docs/benchmarks.json
 	@cargo build $(ALL) -q --bin hot-paths
-	@scripts/hot_paths.py $(if $(UPDATE),--update)
+	@scripts/bench/hot_paths.py $(if $(UPDATE),--update)
 
 sim: build ## simulate clusters under faults, for example: make sim SEEDS=0..10000
 	$(STRATA_BIN) sim --seeds $(SEEDS)

@@ -9,7 +9,7 @@ import sys
 
 from bench_clusters import TARGET, say
 
-MODULE = pathlib.Path(__file__).resolve().parent.parent / "tests/clients/ycsb"
+MODULE = pathlib.Path(__file__).resolve().parents[2] / "tests/clients/ycsb"
 PACKAGE = "github.com/pingcap/go-ycsb"
 WORKLOADS = "abcdef"
 # Rows of which each has ten fields of 100 bytes, and threads that each have one request under way.

@@ -4,10 +4,10 @@
     make hot-paths              counts, compares with docs/benchmarks.json; exit code 1 if a
                                 path takes more than 10 % more
     make hot-paths UPDATE=1     counts, and writes docs/benchmarks.json
-    scripts/hot_paths.py --twice
+    scripts/bench/hot_paths.py --twice
                                 counts everything twice; exit code 1 if two counts of one
                                 build differ by 1 % or more
-    scripts/hot_paths.py --only NAME
+    scripts/bench/hot_paths.py --only NAME
                                 one path; may stand several times
 
 Each path of `hot-paths` (crates/hot-paths) runs under callgrind, which counts the

@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Makes the tables of docs/benchmarks.md, and the plots, from docs/benchmarks/comparison.json.
 
-    scripts/bench_table.py [FILE]
+    scripts/bench/bench_table.py [FILE]
 
 It replaces the text between the markers in docs/benchmarks.md.
 """
@@ -16,11 +16,11 @@ import bench_counts
 from bench_bounds import (
     MIB, aims, bounds, gaps, layouts, median_of, puts_kept, snapshot_speed)
 
-TOP = pathlib.Path(__file__).resolve().parent.parent
+TOP = pathlib.Path(__file__).resolve().parents[2]
 PAGE = TOP / "docs" / "benchmarks.md"
 RESULTS = TOP / "docs" / "benchmarks" / "comparison.json"
-BEGIN = "<!-- made by scripts/bench_table.py: begin -->"
-END = "<!-- made by scripts/bench_table.py: end -->"
+BEGIN = "<!-- made by scripts/bench/bench_table.py: begin -->"
+END = "<!-- made by scripts/bench/bench_table.py: end -->"
 NAMES = {"strata": "StrataKV", "etcd": "etcd", "noop": "no-op server", "rocksdb": "RocksDB iterator"}
 
 

@@ -91,7 +91,7 @@ def check_compose(stage: Stage, services: dict[str, Any], host: Container) -> No
 
 def main() -> None:
     if os.getpid() != 1:
-        sys.exit("run scripts/test-containers.sh instead")
+        sys.exit("run scripts/containers/test-containers.sh instead")
     # PID 1 ignores signals that have no handler.
     for number in (signal.SIGTERM, signal.SIGHUP):
         signal.signal(number, signal.default_int_handler)

@@ -17,7 +17,7 @@ import tempfile
 import time
 import urllib.request
 
-TOP = pathlib.Path(__file__).resolve().parent.parent
+TOP = pathlib.Path(__file__).resolve().parents[2]
 CACHE = pathlib.Path(os.environ.get("STRATA_CACHE", pathlib.Path.home() / ".cache/strata"))
 TARGET = os.environ.get("CARGO_TARGET_DIR", str(CACHE / "target"))
 STRATA = os.environ.get("STRATA_BIN", f"{TARGET}/release/strata")

@@ -3,7 +3,7 @@
 # Needs root or passwordless sudo. If a requirement is missing, it skips, or fails if CI is set.
 set -euo pipefail
 binary=$(realpath -e "${STRATA_BIN:?set it to the path of the strata binary}")
-cd "$(dirname "$0")/.."
+cd "$(dirname "$0")/../.."
 # The system's Python is the one that sees python3-yaml.
 export PATH=/usr/sbin:/usr/bin:/sbin:/bin
 
@@ -36,4 +36,4 @@ fi
 isolated=("${as_root[@]}" unshare --mount --net --pid --mount-proc --kill-child env -i "PATH=$PATH")
 "${isolated[@]}" sh -c 'ip link add type bridge && ip link add type veth' ||
     unavailable "namespaces with bridge and veth interfaces are required"
-exec "${isolated[@]}" python3 -B scripts/containers_check.py "$binary" </dev/null
+exec "${isolated[@]}" python3 -B scripts/containers/containers_check.py "$binary" </dev/null

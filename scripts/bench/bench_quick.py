@@ -9,7 +9,7 @@
 Ratios: StrataKV over all its regions, etcd (the faster of asking all its nodes and its leader
 alone) and the no-op server, with 256 clients and short runs. Short runs on a shared machine
 differ by 10 % and more, so ratios are printed and not judged; `make bench` judges its own.
-Instructions: scripts/hot_paths.py.
+Instructions: scripts/bench/hot_paths.py.
 """
 import argparse
 import subprocess
@@ -64,7 +64,7 @@ def main():
     wrong = sum(row["errors"] + row["wrong_answers"] for row in part["rows"])
     if wrong:
         print(f"{wrong} errors and incorrect responses", file=sys.stderr)
-    words = [str(TOP / "scripts" / "hot_paths.py"), *(["--update"] * options.update)]
+    words = [str(TOP / "scripts" / "bench" / "hot_paths.py"), *(["--update"] * options.update)]
     counted = subprocess.run(words, check=False).returncode
     return 1 if wrong else counted
 

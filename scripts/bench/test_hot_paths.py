@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Tests of scripts/hot_paths.py, with given counts in place of valgrind's. `make test` runs them."""
+"""Tests of scripts/bench/hot_paths.py, with given counts in place of valgrind's. `make test` runs them."""
 import io
 import json
 import os

@@ -6,7 +6,7 @@
     make bench ONLY=batch,scan     these parts alone; they are put into the last results
     make bench QUICK=1             short runs, small data; prints the tables only
 
-The parts are in scripts/bench_parts.py. Each starts its own clusters, one after the other:
+The parts are in scripts/bench/bench_parts.py. Each starts its own clusters, one after the other:
 three processes with default settings, so that every write is synced before it is answered.
 `strata bench` loads both systems, verifies their answers, and reads CPU time, memory and bytes
 written of the servers' processes before and after each run.

@@ -1,4 +1,4 @@
-"""The bounds and aims that the project sets itself, judged from the results of `scripts/bench.py`.
+"""The bounds and aims that the project sets itself, judged from the results of `scripts/bench/bench.py`.
 
 Ratios compare figures of one part of one run, so a machine's good or bad day is on both sides.
 A part that was not measured is not judged.

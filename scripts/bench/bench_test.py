@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Tests of the benchmark's own logic: bounds, tables, plots, which parts run. No servers.
 
-    scripts/bench_test.py
+    scripts/bench/bench_test.py
 """
 import argparse
 import contextlib
