@@ -14,8 +14,8 @@ SHELL := /bin/bash
 # Arguments for `strata up`, for example: make run UP="--nodes 1 --port 4000"
 UP ?=
 
-# Length of each run of `make bench`, QUICK=1 for a short one that writes nothing, and which parts
-# to measure, for example: make bench ONLY=batch,scan
+# For `make bench` and `make bench-data`: the length of each run, QUICK=1 for short runs that write
+# nothing, and which parts to measure, for example: make bench ONLY=batch,scan
 SECONDS ?= 10
 QUICK ?=
 ONLY ?=
@@ -119,12 +119,11 @@ test-package: build ## install the package into a temporary root, run it and rem
 test-containers: build ## run the commands of the Docker and Kubernetes files as local processes
 	STRATA_BIN=$(STRATA_BIN) scripts/containers/test-containers.sh
 
-bench: build ## measure StrataKV and etcd side by side; SECONDS=10 per run, QUICK=1 writes nothing
-	$(if $(ONLY),,@$(MAKE) --no-print-directory bench-data)
+bench: build ## measure StrataKV beside etcd and rewrite docs/benchmarks.md; takes under an hour
 	scripts/bench/bench.py --seconds $(SECONDS) $(if $(QUICK),--quick) $(if $(ONLY),--only $(ONLY))
 
-bench-data: build ## measure large data, slow disks, queues, expiry, scheduling and transactions; options as for bench
-	@cargo build $(ALL) -q --example count --example queue --example versions
+bench-data: build ## print the results of the long scenarios: large data, limits, growth and backups
+	@cargo build $(ALL) -q --example count --example queue
 	scripts/bench/bench_data.py --seconds $(SECONDS) $(if $(QUICK),--quick) $(if $(ONLY),--only $(ONLY))
 
 bench-quick: build ## measure the key ratios and run hot-paths; UPDATE=1 writes docs/benchmarks.json

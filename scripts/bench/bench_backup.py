@@ -10,7 +10,6 @@ from typing import Any
 from bench_clusters import ONE_REGION, STRATA, TARGET, Strata, strata
 from bench_parts import Run
 from bench_table import mib, table
-from bench_txn import rate
 
 VALUE_BYTES = 1024
 RATE_LIMIT = "20MiB"
@@ -64,13 +63,13 @@ def restore(run: Run, name: str, file: pathlib.Path, puts: float) -> list[str]:
 def puts_beside_backup(run: Run, cluster: Strata) -> list[str]:
     def puts() -> float:
         cluster.wait_until_quiet()
-        return rate(cluster, "put", 64, run.seconds)
+        return cluster.bench_median("put", 64, run.seconds)["ops_per_second"]
 
     before = puts()
     cluster.wait_until_quiet()
     words = backup_words(cluster, "create", os.devnull, "--rate-limit", RATE_LIMIT)
     with subprocess.Popen(words, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL) as process:
-        beside = rate(cluster, "put", 64, run.seconds)
+        beside = cluster.bench_median("put", 64, run.seconds)["ops_per_second"]
         if process.poll() is not None:
             sys.exit("the backup ended before the puts")
         process.terminate()
@@ -87,7 +86,8 @@ def backup(run: Run) -> Table:
         cluster.bench("scan", 1, 1, **sizes)
         strata("--endpoints", cluster.endpoints(), "cluster", "set", "api-v1", "raw")
         cluster.wait_until_quiet()
-        scans = rate(cluster, "scan", 1, run.seconds, "--loaded", "--limit", "1000", **sizes)
+        scans = cluster.bench_median("scan", 1, run.seconds, "--loaded", "--limit", "1000",
+                                     **sizes)["ops_per_second"]
         rows = [create(cluster, "backup, raw", file, scans), puts_beside_backup(run, cluster)]
     rows.append(restore(run, "restore, raw", file, puts))
     with run.strata() as cluster:

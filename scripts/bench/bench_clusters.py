@@ -31,6 +31,7 @@ ETCD_PORT = 24890
 ETCD_PEER_PORT = 24990
 KEYS = 100_000
 VALUE_BYTES = 256
+SMALL_VALUE_BYTES = 64
 # Longest wait for a server to serve, in seconds.
 READY = 60
 # A cluster is quiet when its processes together use less of a core than this for a second.
@@ -186,6 +187,22 @@ class Cluster:
         pids = ",".join(str(pid) for pid in self.pids())
         words = self.bench_words(kind, clients, seconds, "--server-pids", pids, *more, **sizes)
         return run_bench(words)[-1]
+
+    def bench_median(self, *words, **more):
+        """Runs `bench` three times and returns the row with the median rate. An error ends the script."""
+        rows = [self.bench(*words, **more) for _ in range(3)]
+        for row in rows:
+            if row["failures"]:
+                sys.exit(f"{row['failures']} calls of {row['kind']} failed: {row['first_error']}")
+        return sorted(rows, key=lambda row: row["ops_per_second"])[1]
+
+    def load_small_values(self, keys):
+        self.bench("get", 1, 1, keys=keys, value_bytes=SMALL_VALUE_BYTES)
+        self.wait_until_quiet()
+
+    def get_small_values(self, keys, seconds, endpoints=None):
+        return self.bench_median("get", 256, seconds, "--loaded", endpoints=endpoints, keys=keys,
+                                 value_bytes=SMALL_VALUE_BYTES)
 
 
 def bench_words(kind, seconds, *more, keys=KEYS, value_bytes=VALUE_BYTES):

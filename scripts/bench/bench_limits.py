@@ -1,6 +1,7 @@
 """The parts of `make bench-data` that measure nodes at their limits of memory, write rate and data size."""
 import os
 import re
+import shutil
 import subprocess
 import sys
 import tempfile
@@ -64,6 +65,8 @@ def rebuild_last_node(cluster: Strata) -> float:
 
 
 def memory(run: Run) -> Table:
+    if shutil.which("go") is None:
+        return ["skipped: Go is missing"]
     program = f"{TARGET}/clients/go/bench"
     subprocess.run(["go", "build", "-buildvcs=false", "-o", program, "."], check=True,
                    cwd=TOP / "tests/clients/go", env=os.environ | {"GOCACHE": f"{TARGET}/clients/go/cache"})
@@ -115,7 +118,7 @@ def ycsb(run: Run) -> Table:
     count, operations = run.pick((10_000_000, 200_000), (100_000, 10_000))
     built = bench_ycsb.program_and_folder()
     if built is None:
-        sys.exit("go-ycsb needs Go")
+        return ["skipped: Go is missing"]
     rows = []
     with run.strata() as cluster:
         for workload in ("load", *bench_ycsb.WORKLOADS):

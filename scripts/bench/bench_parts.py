@@ -1,30 +1,27 @@
 """The parts of the benchmark: each measures one thing on clusters of its own.
 
 A part takes the settings of the run and returns its results, ready for JSON. Rows are results of
-`strata bench`. `PARTS` at the end lists the parts in the order of a whole run.
+`strata bench`. `PARTS` at the end lists the parts of `make bench` in the order of a whole run.
 """
 import contextlib
 import dataclasses
-import os
 import pathlib
 import shutil
 import signal
 import subprocess
 import sys
 import tempfile
-import threading
 import time
 
 import bench_counts
 import bench_profile
-import bench_splits
+import bench_txn
 from bench_bounds import median_of
 from bench_clusters import (
-    CACHE, KEYS, NODES, ONE_REGION, STRATA, STRATA_PORT, TOP, VALUE_BYTES, Etcd, Strata, bench_words,
+    CACHE, KEYS, NODES, ONE_REGION, STRATA, STRATA_PORT, TOP, Etcd, Strata, bench_words,
     cpu_seconds, end_bench, end_with_parent, first_line, fresh, resident_bytes, run_bench, say,
     start_bench, strata, wait_for)
-from bench_snapshots import (
-    SNAPSHOT_KEYS, SNAPSHOT_VALUE_BYTES, come_back, dead_follower, recovery, snapshot)
+from bench_snapshots import recovery, snapshot
 from bench_ycsb import ycsb
 
 CLIENTS = (1, 64, 256)
@@ -32,10 +29,8 @@ CLIENTS = (1, 64, 256)
 MANY_CLIENTS = 16
 BATCH = 64
 SCAN = 1000
-# Connections to the no-op server: as many as the load has to one node, and to a whole cluster.
-NOOP_CONNECTIONS = (1, NODES)
 # Rounds with a killed leader, for each system; writers, seconds until the kill, seconds of a round.
-KILLS = 20
+KILLS = 10
 WRITERS = 16
 KILL_AFTER = 2
 KILL_ROUND = 8
@@ -45,15 +40,9 @@ RAFT_ENGINES = ("rocksdb", "log")
 THROUGHPUT_TURNS = 3
 # Numbers of regions that are compared. None: all keys in one region of a default cluster.
 LAYOUTS = (None, 8, 64, 512)
-# Bytes of a value whose log entry is just below `raft.max-entry-size`.
-LARGE_VALUE_BYTES = 8_000_000
-# Profiled loads: kind, clients, regions (None: the default), bytes of a value.
-PROFILES = (("put", 1, None, VALUE_BYTES), ("put", 64, None, VALUE_BYTES),
-            ("put", 256, None, VALUE_BYTES), ("put", 256, 512, VALUE_BYTES),
-            ("put", 1, None, LARGE_VALUE_BYTES), ("get", 64, None, VALUE_BYTES),
-            ("get", 256, None, VALUE_BYTES), ("get", 256, 1, VALUE_BYTES),
-            ("get", 256, 512, VALUE_BYTES), ("scan", MANY_CLIENTS, None, VALUE_BYTES),
-            ("idle", 0, 2000, VALUE_BYTES))
+# Profiled loads: kind, clients, regions (None: the default).
+PROFILES = (("put", 1, None), ("put", 256, None), ("put", 256, 512), ("get", 256, None),
+            ("scan", MANY_CLIENTS, None), ("idle", 0, 2000))
 # Regions of the clusters that idle or restart, and values before a restart: 2 GiB.
 MANY_REGIONS = 2000
 RESTART_KEYS = 1 << 19
@@ -80,10 +69,13 @@ class Run:
     def strata(self, **settings):
         return fresh(self.folder, lambda folder: Strata(folder, **settings))
 
+    def etcd_cluster(self):
+        return fresh(self.folder, lambda folder: Etcd(folder, self.etcd))
+
     def both(self):
         """A cluster of each system, one after the other."""
         yield self.strata()
-        yield fresh(self.folder, lambda folder: Etcd(folder, self.etcd))
+        yield self.etcd_cluster()
 
 
 @contextlib.contextmanager
@@ -159,15 +151,13 @@ def throughput_turn(run, seconds):
     rows = []
     for made in run.both():
         with made as cluster:
-            rows += throughput_of(cluster, seconds)
-    for connections in NOOP_CONNECTIONS:
-        rows += noop(seconds, "--connections", str(connections))
-    return rows
+            rows += puts_and_gets(cluster, seconds)
+    return rows + noop(seconds)
 
 
-def noop(seconds, *more, **sizes):
+def noop(seconds, **sizes):
     """Puts and gets on the no-op server, which answers from constants."""
-    words = bench_words("noop", seconds, "--clients", str(CLIENTS[-1]), *more, **sizes)
+    words = bench_words("noop", seconds, "--clients", str(CLIENTS[-1]), **sizes)
     return [row | {"asked": "all"} for row in run_bench(words)]
 
 
@@ -190,16 +180,6 @@ def puts_and_gets(cluster, seconds, numbers=CLIENTS, **sizes):
     return rows
 
 
-def throughput_of(cluster, seconds):
-    """Puts and gets over all regions, for StrataKV also in one region."""
-    rows = puts_and_gets(cluster, seconds)
-    if cluster.name == "strata":
-        for kind in ("put", "get"):
-            row = cluster.bench(kind, CLIENTS[-1], seconds, "--single-region")
-            rows.append(row | {"asked": "all"})
-    return rows
-
-
 def counted(cluster, kind, *words, **more):
     """A run; for puts into StrataKV with the counters of `bench_counts`."""
     if kind != "put" or cluster.name != "strata":
@@ -207,6 +187,18 @@ def counted(cluster, kind, *words, **more):
     before = bench_counts.scrape(cluster)
     row = cluster.bench(kind, *words, **more)
     return row | {"counts": bench_counts.between(before, bench_counts.scrape(cluster))}
+
+
+def large_gets(run):
+    """Gets over millions of keys on both systems. Requests to etcd go to its leader."""
+    keys = run.pick(3_000_000, 100_000)
+    rows = []
+    for made in run.both():
+        with made as cluster:
+            cluster.load_small_values(keys)
+            leader = cluster.endpoint(cluster.leader()) if cluster.name == "etcd" else None
+            rows.append(cluster.get_small_values(keys, run.seconds, leader))
+    return {"rows": rows}
 
 
 def engines(run):
@@ -316,32 +308,6 @@ def answers(cluster, node, probe):
     return printed.strip() == "01"
 
 
-def device_written_bytes(folder):
-    """Bytes written since the system's start to the disk that holds a folder; None where the system has
-    no such counter."""
-    number = os.stat(folder).st_dev
-    counters = pathlib.Path(f"/sys/dev/block/{os.major(number)}:{os.minor(number)}/stat")
-    # The seventh field, always in sectors of 512 bytes.
-    return int(counters.read_text(encoding="ascii").split()[6]) * 512 if counters.exists() else None
-
-
-def written(run):
-    """Bytes that sustained puts cause to be written to disk, on both systems. The disk's counter includes
-    all other writes of the machine; the kernel's counters of the processes count whole pages of its
-    cache, which may be large."""
-    rows = []
-    for made in run.both():
-        with made as cluster:
-            os.sync()
-            before = device_written_bytes(run.folder)
-            row = cluster.bench("put", CLIENTS[-1], run.pick(max(60, run.seconds), 5))
-            os.sync()
-            after = device_written_bytes(run.folder)
-            rows.append(row | {"device_written_bytes":
-                               None if before is None else after - before})
-    return {"rows": rows}
-
-
 def leader_kills(run):
     """The longest time without an acknowledgement to steady writers in one region whose leader is killed,
     in each round; both systems."""
@@ -366,69 +332,40 @@ def leader_kills(run):
     return {"rounds": found}
 
 
-def splits(run):
-    """Writers during splits, speed afterwards, growth, and a recovery with splits."""
-    return bench_splits.many(run) | {"growth": bench_splits.growth(run),
-                                     "recovery": recovery(run, environment={})}
-
-
 def profile(run):
-    """Where the CPU time of the nodes goes, under the loads of `PROFILES` and during a snapshot. No rows
-    without `perf`."""
+    """Where the CPU time of the nodes goes, under the loads of `PROFILES`. No rows without `perf`."""
     if shutil.which("perf") is None:
         say("  no perf: nothing is sampled")
         return {"rows": []}
     seconds = run.pick(5, 2)
     rows = []
-    for kind, clients, regions, value_bytes in PROFILES:
-        # No cluster has a single region: all keys go into one of them.
-        more = ["--single-region"] if regions == 1 else []
-        with run.strata(environment=ONE_REGION, regions=None if more else regions) as cluster:
+    for kind, clients, regions in PROFILES:
+        with run.strata(environment=ONE_REGION, regions=regions) as cluster:
             load = None
             if kind != "idle":
-                load = start_bench(cluster.bench_words(kind, clients, seconds + 6, *more,
-                                                       keys=KEYS // 5, value_bytes=value_bytes))
+                load = start_bench(cluster.bench_words(kind, clients, seconds + 6, keys=KEYS // 5))
             # Gets and scans first write their keys, and a new cluster needs time to become idle.
             time.sleep(4 if load else run.pick(15, 5))
             found = bench_profile.sample(run.folder, cluster.pids(), seconds)
             if load:
                 end_bench(load)
-        rows.append({"kind": kind, "clients": clients, "regions": regions,
-                     "value_bytes": value_bytes} | found)
-    rows.append(profile_of_snapshot(run))
+        rows.append({"kind": kind, "clients": clients, "regions": regions} | found)
     return {"rows": rows}
-
-
-def profile_of_snapshot(run):
-    """Of both nodes while one makes a snapshot and sends it to the other, without a rate limit."""
-    samples = []
-    with run.strata(environment=ONE_REGION | {"STRATA_SNAPSHOT_RATE_LIMIT": "0B"}) as cluster:
-        place = dead_follower(cluster, run.pick(SNAPSHOT_KEYS, SNAPSHOT_KEYS // 4))
-
-        def sample():
-            pids = [cluster.processes[place[node]].pid for node in ("leader", "follower")]
-            samples.append(bench_profile.sample(run.folder, pids, run.pick(3, 1)))
-        sampling = threading.Thread(target=sample)
-        come_back(cluster, place, sampling.start)
-        sampling.join()
-    return {"kind": "snapshot", "clients": 0, "regions": None,
-            "value_bytes": SNAPSHOT_VALUE_BYTES} | samples[0]
 
 
 PARTS = {
     "startup": startup,
     "throughput": throughput,
+    "txn-rates": bench_txn.rates,
+    "etcd": large_gets,
     "engines": engines,
     "ycsb": ycsb,
     "batch": batch,
     "scan": scan,
     "regions": regions,
     "idle": idle,
-    "restart": restart,
-    "written": written,
     "kills": leader_kills,
     "snapshot": snapshot,
     "recovery": recovery,
-    "splits": splits,
     "profile": profile,
 }

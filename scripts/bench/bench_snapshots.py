@@ -1,5 +1,4 @@
-"""Snapshots: their speed, their cost for puts at the same time, and the recovery of a follower whose
-region is written to all the time."""
+"""The speed of snapshots, and the recovery of a follower whose region is written to all the time."""
 import os
 import subprocess
 import time
@@ -7,7 +6,6 @@ import time
 from bench_bounds import RECOVERY_MOST
 from bench_clusters import (
     NODES, ONE_REGION, end_bench, forget_peak, resident_bytes, run_bench, say, start_bench, wait_for)
-from bench_splits import wait_until_regions_split
 
 # Keys of a region with 1 GiB of values.
 SNAPSHOT_KEYS = 1 << 18
@@ -15,11 +13,11 @@ SNAPSHOT_VALUE_BYTES = 4096
 # The first part of the keys, one of so many, is rewritten before a further snapshot: that compacts the log
 # that the dead follower lacks.
 SNAPSHOT_KEYS_AGAIN = 4
-# Snapshots with and without a rate limit; the median counts.
+# Snapshots of one run; the median counts.
 SNAPSHOT_ROUNDS = 3
 # Longest wait for a snapshot, in seconds.
 SNAPSHOT_WAIT = 600
-# Clients that put during a snapshot.
+# Clients that put during a recovery.
 SNAPSHOT_CLIENTS = 64
 # A recovery: a region of 3 GB, to which 10 MB/s are written from `RECOVERY_BEFORE` seconds before the
 # follower starts until as long after the latest time at which it must have caught up.
@@ -30,17 +28,13 @@ RECOVERY_SECONDS = int(RECOVERY_MOST) + 2 * RECOVERY_BEFORE
 
 
 def snapshot(run):
-    """Snapshots of a region without a rate limit, compared with a copy of as many bytes on the same disk;
-    and with the default rate limit, during puts."""
+    """Snapshots of a region without a rate limit, compared with a copy of as many bytes on the same disk."""
     keys = run.pick(SNAPSHOT_KEYS, SNAPSHOT_KEYS // 2)
     rounds = run.pick(SNAPSHOT_ROUNDS, 1)
     with run.strata(environment=ONE_REGION | {"STRATA_SNAPSHOT_RATE_LIMIT": "0B"}) as cluster:
         unlimited = [beside_copy(cluster, run.folder, keys, first=number == 0)
                      for number in range(rounds)]
-    with run.strata(environment=ONE_REGION) as cluster:
-        limited = beside_puts(cluster, keys, run.pick(12, 5), rounds)
-    return {"value_bytes": keys * SNAPSHOT_VALUE_BYTES,
-            "unlimited": unlimited, "limited": limited}
+    return {"value_bytes": keys * SNAPSHOT_VALUE_BYTES, "unlimited": unlimited}
 
 
 def beside_copy(cluster, folder, keys, first):
@@ -77,7 +71,7 @@ def dead_follower(cluster, keys):
             "idle_resident_bytes": idle_bytes}
 
 
-def come_back(cluster, place, meanwhile=lambda: None):
+def come_back(cluster, place):
     """Starts the dead follower, which gets a snapshot. Returns the seconds of each step and how much
     memory grew: the sender's since the follower's start, the receiver's since it was killed."""
     region_id, leader, follower = place["region_id"], place["leader"], place["follower"]
@@ -87,7 +81,6 @@ def come_back(cluster, place, meanwhile=lambda: None):
     wanted = cluster.page(leader, region_id)["applied_index"]
     began = time.monotonic()
     cluster.start(follower)
-    meanwhile()
     pids = {"sender": sender, "receiver": cluster.processes[follower].pid}
 
     def caught_up():
@@ -111,46 +104,12 @@ def snapshot_steps(cluster, place):
             "install_seconds": cluster.logged_seconds(place["follower"], "installed a snapshot")}
 
 
-def beside_puts(cluster, keys, seconds, rounds):
-    """Puts into all regions before, during and after a snapshot with the default rate limit. The run after
-    one snapshot is the run before the next, which shows a machine that becomes slower. First the region
-    is filled and the follower restarted, so that it leads no region: all runs then differ in the snapshot
-    alone."""
-    fill_region(cluster, keys)
-    region = cluster.regions()[0]
-    follower = region["leader_store_id"] % NODES + 1
-    cluster.kill(follower)
-    cluster.start(follower)
-    cluster.wait(follower)
-    cluster.wait_until_quiet()
-    found = []
-    before = cluster.bench("put", SNAPSHOT_CLIENTS, seconds)
-    for _ in range(rounds):
-        place = dead_follower(cluster, keys // SNAPSHOT_KEYS_AGAIN)
-        words = cluster.bench_words("put", SNAPSHOT_CLIENTS, seconds)
-        loads = []
-        began = time.monotonic()
-        steps = come_back(cluster, place, lambda: loads.append(start_bench(words)))
-        installed = time.monotonic() - began
-        during = end_bench(loads[0])[-1]
-        # The share of the run in which the snapshot was under way.
-        share = min(1.0, installed / during["seconds"])
-        cluster.wait_until_quiet()
-        after = cluster.bench("put", SNAPSHOT_CLIENTS, seconds)
-        found.append(place | steps | {"before": before, "during": during, "after": after,
-                                      "share_of_run": share})
-        say(f"  limited: {found[-1]}")
-        before = after
-    return found
-
-
-def recovery(run, environment=ONE_REGION):
+def recovery(run):
     """A follower whose log is compacted comes back to a large region that is written to all the time:
-    snapshots and seconds until it has caught up. The region splits where `environment` allows it."""
+    snapshots and seconds until it has caught up."""
     keys = run.pick(RECOVERY_KEYS, RECOVERY_KEYS // 20)
     seconds = run.pick(RECOVERY_SECONDS, RECOVERY_SECONDS // 4)
-    with run.strata(environment=environment) as cluster:
-        wait_until_regions_split(cluster)
+    with run.strata(environment=ONE_REGION) as cluster:
         place = dead_follower(cluster, keys)
         follower = place["follower"]
         load = start_bench(cluster.bench_words(

@@ -3,10 +3,12 @@
 
     scripts/bench/bench_table.py [FILE]
 
-It replaces the text between the markers in docs/benchmarks.md.
+It replaces the text between each `<!--PART-->` and the next `<!--end-->` in docs/benchmarks.md. The
+page itself describes the methods.
 """
 import json
 import pathlib
+import re
 import statistics
 import sys
 
@@ -14,13 +16,12 @@ import bench_plots
 import bench_profile
 import bench_counts
 from bench_bounds import (
-    MIB, aims, bounds, gaps, layouts, median_of, puts_kept, snapshot_speed)
+    MIB, compared, gaps, is_worse, layouts, median_of, rates, snapshot_speed, transaction_rates)
 
 TOP = pathlib.Path(__file__).resolve().parents[2]
 PAGE = TOP / "docs" / "benchmarks.md"
 RESULTS = TOP / "docs" / "benchmarks" / "comparison.json"
-BEGIN = "<!-- made by scripts/bench/bench_table.py: begin -->"
-END = "<!-- made by scripts/bench/bench_table.py: end -->"
+BLOCK = re.compile(r"<!--([a-z-]+)-->\n.*?<!--end-->", re.DOTALL)
 NAMES = {"strata": "StrataKV", "etcd": "etcd", "noop": "no-op server", "rocksdb": "RocksDB iterator"}
 
 
@@ -43,39 +44,36 @@ def counted(number, noun):
     return f"{number:,} {noun}{'s' if number > 1 else ''}"
 
 
-LOAD_HEAD = ["p50 ms", "p99 ms", "p99.9 ms", "server CPU us/op", "resident MiB", "errors"]
+LOAD_HEAD = ["p99 ms", "server CPU us/op", "memory MiB"]
 
 
 def load_columns(row):
     """The figures that each row of a load has: its speed, and what `LOAD_HEAD` names."""
-    servers = row.get("servers") or {}
-    return [f"{row['ops_per_second']:,.0f}", f"{row['p50_us'] / 1000:.2f}",
-            f"{row['p99_us'] / 1000:.2f}", f"{row['p999_us'] / 1000:.2f}",
-            f"{servers['cpu_us_per_op']:.0f}" if servers else "",
-            mib(max(servers["resident_bytes"])) if servers else "",
-            row["errors"] + row["wrong_answers"]]
+    return [f"{row['ops_per_second']:,.0f}", f"{row['p99_us'] / 1000:.1f}",
+            f"{row['servers']['cpu_us_per_op']:.0f}", mib(max(row["servers"]["resident_bytes"]))]
 
 
 def throughput_table(part):
-    def work(row):
-        return row["kind"].replace("noop-", "")
-    order = ["put", "get", "strata", "etcd", "noop"]
-    rows = sorted(part["rows"], key=lambda row: (
-        order.index(work(row)), row["clients"], row["single_region"], order.index(row["target"]),
-        row["asked"], row["connections"]))
-    lines = []
-    for row in rows:
-        name = NAMES[row["target"]]
-        if row["asked"] == "leader":
-            name += ", leader only"
-        if row["target"] == "noop" and row["connections"] > 1:
-            name += f", {row['connections']} connections"
-        lines.append([work(row) + (", one region" if row["single_region"] else ""), row["clients"], name,
-                      *load_columns(row)])
-    title = f"One key per request. Each row is {runs_of(part)}"
-    return [*section(title, ["workload", "clients", "server", "ops/s", *LOAD_HEAD], lines),
-            "", "![Operations per second by number of clients](benchmarks/throughput.svg)",
-            "", "![Latency percentiles](benchmarks/latency.svg)"]
+    """The no-op server is only plotted."""
+    rows = sorted((row for row in part["rows"] if row["target"] != "noop"), key=lambda row: (
+        row["kind"] != "put", row["clients"], row["target"] != "strata", row["asked"]))
+    lines = [[row["kind"], row["clients"],
+              NAMES[row["target"]] + (" leader" if row["asked"] == "leader" else ""), *load_columns(row)]
+             for row in rows]
+    return section(f"Each row is {runs_of(part)}", ["workload", "clients", "server", "ops/s", *LOAD_HEAD],
+                   lines)
+
+
+def transactions_table(part):
+    lines = [[name, f"{ours:,.0f}", other, f"{theirs:,.0f}", f"{ours / theirs:.2f}"]
+             for name, ours, other, theirs in transaction_rates(part)]
+    return table(["workload", "per second", "compared with", "per second", "ratio"],
+                 [*lines, ["timestamp", f"{rates(part)['strata', 'timestamp']:,.0f}", "", "", ""]])
+
+
+def large_gets_table(part):
+    return table(["server", "gets/s", *LOAD_HEAD],
+                 [[NAMES[row["target"]], *load_columns(row)] for row in part["rows"]])
 
 
 def runs_of(part):
@@ -101,29 +99,27 @@ def engines_table(part):
     figures = (lambda row: row["ops_per_second"], lambda row: row["p99_us"],
                lambda row: row["p999_us"], lambda row: row["servers"]["cpu_us_per_op"],
                lambda row: max(row["servers"]["resident_bytes"]))
-    return section("Puts with the `log` [Raft engine](raft-engines.md), as ratios to the default `rocksdb`",
-                   ["clients", "puts/s", "p99", "p99.9", "server CPU", "memory"],
-                   [[clients, *(f"{of(rows['log']) / of(rows['rocksdb']):.2f}" for of in figures)]
-                    for clients, rows in found.items()])
+    return table(["clients", "puts/s", "p99", "p99.9", "server CPU", "memory"],
+                 [[clients, *(f"{of(rows['log']) / of(rows['rocksdb']):.2f}" for of in figures)]
+                  for clients, rows in found.items()])
 
 
 def ycsb_table(part):
     """Both systems beside each other."""
     def cells(row):
-        return [f"{row['ops_per_second']:,.0f}", f"{row['p99_us'] / 1000:.2f}"]
+        return [f"{row['ops_per_second']:,.0f}", f"{row['p99_us'] / 1000:.1f}"]
     found = {}
     for row in part["rows"]:
         found.setdefault(row["workload"], {})[row["target"]] = row
     lines = []
     for workload, rows in found.items():
-        compared = ["not comparable", "", ""]
+        theirs = ["not comparable", "", ""]
         if "etcd" in rows:
             ratio = rows["strata"]["ops_per_second"] / rows["etcd"]["ops_per_second"]
-            compared = [*cells(rows["etcd"]), f"{ratio:.1f}"]
+            theirs = [*cells(rows["etcd"]), f"{ratio:.1f}"]
         lines.append([workload if workload == "load" else workload.upper(),
-                      *cells(rows["strata"]), *compared])
-    return section("go-ycsb with the official Go clients and 64 threads",
-                   ["workload", "StrataKV ops/s", "p99 ms", "etcd ops/s", "p99 ms", "ratio"], lines)
+                      *cells(rows["strata"]), *theirs])
+    return table(["workload", "StrataKV ops/s", "p99 ms", "etcd ops/s", "p99 ms", "ratio"], lines)
 
 
 def batch_table(part):
@@ -131,21 +127,15 @@ def batch_table(part):
     lines = []
     for kind in ("put", "get"):
         row = rows[f"batch-{kind}"]
-        lines.append([row["kind"], row["keys_per_call"], *load_columns(row),
+        lines.append([row["kind"], *load_columns(row),
                       f"{row['ops_per_second'] / rows[kind]['ops_per_second']:.1f}"])
-    return section(f"The ratio compares keys per second with single-key requests from "
-                   f"{rows['put']['clients']} clients",
-                   ["workload", "keys per request", "keys/s", *LOAD_HEAD, "ratio"], lines)
+    return table(["workload", "keys/s", *LOAD_HEAD, "ratio"], lines)
 
 
 def scan_table(part):
-    lines = []
-    for row in part["rows"]:
-        cells = load_columns(row) if "p99_us" in row else [
-            f"{row['ops_per_second']:,.0f}", *[""] * 5, row["wrong_answers"]]
-        lines.append([NAMES[row["target"]], row.get("clients", "one thread"), *cells])
-    return section(f"Reads of {part['rows'][0]['keys_per_call']:,} consecutive keys",
-                   ["source", "clients", "keys/s", *LOAD_HEAD], lines)
+    scans, iterator = part["rows"]
+    return [f"Scans return {scans['ops_per_second']:,.0f} keys per second with a p99 of "
+            f"{scans['p99_us'] / 1000:.1f} ms. The iterator reads {iterator['ops_per_second']:,.0f}."]
 
 
 def regions_table(part):
@@ -153,20 +143,7 @@ def regions_table(part):
     names = [counted(count, "region") for count in sorted(found["put"])]
     lines = [[kind, *(f"{speeds[count] / speeds[1]:.2f}" for count in sorted(speeds))]
              for kind, speeds in found.items()]
-    return section("Throughput of 256 clients, as a ratio to one region", ["workload", *names], lines)
-
-
-def written_table(part):
-    lines = []
-    for row in part["rows"]:
-        user = row["written_user_bytes"] * part["nodes"]
-        written = (row.get("device_written_bytes"), row["servers"]["written_bytes"])
-        lines.append([NAMES[row["target"]], *("not available" if size is None else f"{size / max(user, 1):.1f}"
-                                              for size in written)])
-    first = part["rows"][0]
-    return section(f"Bytes written per replica for each byte of keys and values, while "
-                   f"{first['clients']} clients put for {first['seconds']:.0f} s",
-                   ["server", "counted at the device", "counted for the processes"], lines)
+    return table(["workload", *names], lines)
 
 
 def idle_table(part):
@@ -188,61 +165,30 @@ def kills_table(part):
         found = gaps(rounds)
         lines.append([NAMES[name], len(found),
                       *(f"{find(found):.2f}" for find in (statistics.median, min, max))])
-    return section("The longest time without an acknowledged write when the leader of 16 writers' region "
-                   "is killed with `kill -9`",
-                   ["server", "kills", "median s", "minimum s", "maximum s"], lines)
+    return table(["server", "kills", "median s", "minimum s", "maximum s"], lines)
 
 
-# Steps of a snapshot: what a table calls them, and their figure.
-SNAPSHOT_STEPS = (("generate, s", "generate_seconds"), ("send, s", "send_seconds"),
-                  ("install, s", "install_seconds"),
-                  ("from the follower's start until it has caught up, s", "whole_seconds"))
+def snapshot_steps(one):
+    """Omits a step that the nodes did not log."""
+    steps = ("generate", "send", "install")
+    return ", ".join(f"{step} {one[f'{step}_seconds']:.1f} s" for step in steps
+                     if one[f"{step}_seconds"] is not None)
 
 
 def snapshot_table(part):
-    unlimited = median_of(part["unlimited"], snapshot_speed)
-    limited = median_of(part["limited"], puts_kept)
-    ways = (unlimited, limited)
-    lines = [[what, *(f"{one[name]:.1f}" for one in ways)] for what, name in SNAPSHOT_STEPS]
-    lines += [[f"memory growth of the {name}, MiB", *(mib(one["grew_bytes"][name]) for one in ways)]
-              for name in ("sender", "receiver")]
-    kept = ", ".join(f"{puts_kept(one) * 100:.0f} %" for one in part["limited"])
-    return [*section(f"A follower recovers a region of {part['value_bytes'] / (1 << 30):g} GiB from a "
-                     "snapshot", ["step", "no rate limit, idle", "default limit, during puts"], lines), "",
-            f"Copying as many bytes with `cp` and `sync` takes {unlimited['copy_seconds']:.1f} s. During the "
-            f"rate-limited snapshots, {limited['before']['clients']} writers kept {kept} of their throughput."]
+    one = median_of(part["unlimited"], snapshot_speed)
+    return [f"The follower catches up in {one['whole_seconds']:.1f} s ({snapshot_steps(one)}).",
+            f"The sender's memory grows by {mib(one['grew_bytes']['sender'])} MiB and the receiver's by "
+            f"{mib(one['grew_bytes']['receiver'])} MiB. The copy takes {one['copy_seconds']:.1f} s."]
 
 
 def recovery_table(part):
     row = part["rows"][0]
-    lines = [[what, f"{part[name]:.1f}"] for what, name in SNAPSHOT_STEPS if part[name] is not None]
-    return section(f"A follower recovers a region of {part['value_bytes'] / 1e9:.0f} GB while "
-                   f"{row['clients']} clients offer it {row['rate']:,} puts of 4 KiB per second",
-                   ["step", "result"],
-                   [*lines, ["snapshots needed", part["snapshots"]],
-                    ["peak log size on the leader, MiB", mib(part["log_bytes"])],
-                    ["puts completed per second", f"{row['ops_per_second']:,.0f}"],
-                    ["longest time without a completed put, s", f"{row['longest_gap_us'] / 1e6:.1f}"],
-                    ["p99 of the puts from their scheduled time, s", f"{row['p99_us'] / 1e6:.1f}"]])
-
-
-def splits_table(part):
-    waits = [[what, *(f"{find([one[kind]['max_us'] for one in part['gaps']]) / 1000:.0f}"
-                      for find in (statistics.median, max))]
-             for what, kind in (("with a split", "split"), ("without", "quiet"))]
-    one, many = part["rows"]
-    back, growth = part["recovery"], part["growth"]
-    lines = [*section(f"The slowest write of 16 writers in each of {len(part['gaps'])} rounds of three seconds",
-                      ["round", "median ms", "maximum ms"], waits), "",
-             f"- After one region is split into 64, {one['clients']} writers reach "
-             f"{many['ops_per_second'] / one['ops_per_second']:.2f} times their earlier throughput."]
-    if growth:
-        lines += [f"- While go-ycsb loads {growth['bytes'] / 1e9:.1f} GB, {growth['regions_before']} regions "
-                  f"become {growth['regions']}, of up to {mib(growth['largest_bytes'])} MiB. The last tenth "
-                  f"loads at {growth['speeds'][-1] / growth['speeds'][0]:.2f} times the rate of the first."]
-    return lines + [f"- If the region of {back['value_bytes'] / 1e9:.0f} GB may split, the follower catches up "
-                    f"in {back['whole_seconds']:.0f} s, with {back['snapshots']} snapshots for "
-                    f"{back['regions']} regions."]
+    return [f"The follower catches up in {part['whole_seconds']:.0f} s with "
+            f"{counted(part['snapshots'], 'snapshot')} ({snapshot_steps(part)}).",
+            f"The leader's log peaks at {mib(part['log_bytes'])} MiB. Of {row['rate']:,} puts offered per "
+            f"second, {row['ops_per_second']:,.0f} complete, with a p99 of {row['p99_us'] / 1e6:.1f} s.",
+            f"The longest time without a completed put is {row['longest_gap_us'] / 1e6:.1f} s."]
 
 
 def profile_table(part):
@@ -253,13 +199,9 @@ def profile_table(part):
     def name(row):
         if row["kind"] == "idle":
             return f"idle, {row['regions']:,} regions"
-        if row["kind"] == "snapshot":
-            return "snapshot, both nodes"
         words = [row["kind"], counted(row["clients"], "client")]
         if row["regions"]:
-            words.append("one region" if row["regions"] == 1 else f"{row['regions']} regions")
-        if row.get("value_bytes", 0) >= 1e6:
-            words.append(f"values of {row['value_bytes'] / 1e6:.0f} MB")
+            words.append(f"{row['regions']} regions")
         return ", ".join(words)
 
     def lines(figure, names):
@@ -277,49 +219,53 @@ def startup_table(part):
             f"{part['idle_cpu_cores'] * 100:.1f} % of a core and {mib(part['idle_resident_bytes'])} MiB."]
 
 
-# The parts on the page: heading and text.
+# The parts on the page.
 TABLES = {
-    "throughput": ("Puts and gets", throughput_table),
-    "engines": ("Raft engines", engines_table),
-    "ycsb": ("YCSB", ycsb_table),
-    "batch": ("Batches", batch_table),
-    "scan": ("Scans", scan_table),
-    "regions": ("Many regions", regions_table),
-    "written": ("Write amplification", written_table),
-    "startup": ("Startup", startup_table),
-    "idle": ("Idle regions", idle_table),
-    "restart": ("Restart", restart_table),
-    "kills": ("Failover", kills_table),
-    "snapshot": ("Snapshots", snapshot_table),
-    "recovery": ("Recovery under load", recovery_table),
-    "splits": ("Splits", splits_table),
+    "startup": startup_table,
+    "throughput": throughput_table,
+    "txn-rates": transactions_table,
+    "etcd": large_gets_table,
+    "engines": engines_table,
+    "ycsb": ycsb_table,
+    "batch": batch_table,
+    "scan": scan_table,
+    "regions": regions_table,
+    "idle": idle_table,
+    "kills": kills_table,
+    "snapshot": snapshot_table,
+    "recovery": recovery_table,
 }
 
 
-def measured(part):
-    return f"Measured on {part['date']} at commit `{part['commit']}`"
-
-
-def tables(results):
-    """The text between the markers. A part names its date and commit only if they differ from the first."""
+def blocks(results):
+    """The generated lines of the page, by the name in their marker."""
     parts = results["parts"]
     first = next(iter(parts.values()))
     machine = first["machine"]
-    lines = [
-        f"{measured(first)} with `SECONDS={first['seconds']}`, against "
-        f"{first['versions']['etcd'].lower().replace(' version:', '')}, on {machine['cores']} cores "
-        f"({machine['cpu'] or machine['architecture']}) with {machine['memory_bytes'] / (1 << 30):.0f} GiB "
-        f"of memory, Linux {machine['kernel'].split('-')[0]} and {machine['filesystem']}."]
-    for name, (heading, make) in TABLES.items():
-        if name in parts:
-            lines += ["", f"### {heading} (`{name}`)", "", *make(parts[name])]
-            if measured(parts[name]) != measured(first):
-                lines += ["", f"{measured(parts[name])}."]
-    return "\n".join(lines)
+    stamp = [
+        f"All figures were measured on {first['date']} at commit `{first['commit']}` with "
+        f"`SECONDS={first['seconds']}`, against {first['versions']['etcd'].lower().replace(' version:', '')},",
+        f"on {machine['cores']} cores ({machine['cpu'] or machine['architecture']}) with "
+        f"{machine['memory_bytes'] / (1 << 30):.0f} GiB of memory, Linux {machine['kernel'].split('-')[0]} "
+        f"and {machine['filesystem']}."]
+    return {"stamp": stamp} | {name: make(parts[name]) for name, make in TABLES.items()
+                               if name in parts and parts[name].get("rows") != []}
 
 
-def diagnostics(results):
-    """What a run prints for developers after the tables: counters, profiles, bounds and aims."""
+def tables(results):
+    """The results as a run prints them."""
+    return "\n\n".join("\n".join(lines if name == "stamp" else [f"{name}:", "", *lines])
+                       for name, lines in blocks(results).items())
+
+
+def figure_cells(figure, recorded):
+    target = "" if figure.target is None else (
+        f"{figure.target:.2f}, {'missed' if is_worse(figure, figure.target) else 'met'}")
+    return [figure.name, f"{figure.value:.2f}", "" if recorded is None else f"{recorded:.2f}", target]
+
+
+def diagnostics(results, recorded):
+    """What a run prints for developers after the tables: counters, profiles and key figures."""
     parts = results["parts"]
     lines = []
     if "throughput" in parts:
@@ -332,23 +278,27 @@ def diagnostics(results):
         lines += counts_table([row for _, row in puts], [counted(count, "region") for count, _ in puts])
     if "profile" in parts:
         lines += ["", *profile_table(parts["profile"])]
-    lines += ["", *section("Bounds, each within one run", ["bound", "holds"],
-                           [[line.text, "yes" if line.holds else "**no**"] for line in bounds(results)])]
-    wanted = aims(results)
-    if wanted:
-        lines += ["", *section("Further aims", ["aim", "reached"],
-                               [[line.text, "yes" if line.holds else "no"] for line in wanted])]
+    figures = [figure_cells(*pair) for pair in compared(results, recorded)]
+    if figures:
+        lines += ["", *section("Key figures", ["figure", "now", "recorded", "target"], figures)]
     return "\n".join(lines)
+
+
+def filled(page, results):
+    """The page with the text between its markers replaced."""
+    if sorted(BLOCK.findall(page)) != sorted(["stamp", *TABLES]):
+        sys.exit(f"{PAGE} needs one marker for each of: stamp, {', '.join(TABLES)}")
+    found = blocks(results)
+
+    def block(match):
+        lines = found.get(match[1], ["This part was not measured at the named commit."])
+        return "\n".join([f"<!--{match[1]}-->", *lines, "", "<!--end-->"])
+    return BLOCK.sub(block, page)
 
 
 def write(results):
     """Replaces the text between the markers, and draws the plots."""
-    page = PAGE.read_text(encoding="utf-8")
-    if page.count(BEGIN) != 1 or page.count(END) != 1 or page.index(BEGIN) > page.index(END):
-        sys.exit(f"{PAGE}: the markers {BEGIN} and {END} must stand there once each, in order")
-    head, rest = page.split(BEGIN)
-    tail = rest.split(END)[1]
-    PAGE.write_text(f"{head}{BEGIN}\n{tables(results)}\n{END}{tail}", encoding="utf-8")
+    PAGE.write_text(filled(PAGE.read_text(encoding="utf-8"), results), encoding="utf-8")
     if "throughput" in results["parts"]:
         for name, text in bench_plots.plots(results["parts"]["throughput"]).items():
             (RESULTS.parent / name).write_text(text, encoding="utf-8")

@@ -1,13 +1,14 @@
 #!/usr/bin/env python3
-"""Tests of the benchmark's own logic: bounds, tables, plots, which parts run. No servers.
+"""Tests of the benchmark's own logic: regressions, tables, plots, which parts run. No servers.
 
     scripts/bench/bench_test.py
 """
 import argparse
 import contextlib
 import io
-import json
+import pathlib
 import re
+import tempfile
 import unittest
 import xml.etree.ElementTree
 from unittest import mock
@@ -34,32 +35,29 @@ def row(target, kind, clients, speed, **more):
             "seconds": 10.0, "p50_us": 900, "p99_us": 5_000 if target == "strata" else 9_000,
             "p999_us": 9_900, "errors": 0, "wrong_answers": 0, "failures": 0,
             "latency_us": [[50.0, 900], [90.0, 3_000], [99.0, 9_000], [99.9, 9_900]],
-            "written_user_bytes": 1_000_000,
             "servers": {"cpu_us_per_op": 40 if target == "strata" else 100,
-                        "resident_bytes": [90_000_000, 80_000_000, 70_000_000],
-                        "written_bytes": 9_000_000}} | more
+                        "resident_bytes": [90_000_000, 80_000_000, 70_000_000]}} | more
 
 
 def good():
-    """Results in which every bound holds with nothing to spare, and every aim is missed."""
-    least = {(kind, clients): factor for kind, clients, factor, _ in bench_bounds.AGAINST_ETCD}
+    """Results with every part."""
     rows = []
     for kind in ("put", "get"):
         for clients in bench_parts.CLIENTS:
-            factor = least.get((kind, clients), 1)
-            rows.append(row("strata", kind, clients, 1000 * factor))
+            rows.append(row("strata", kind, clients, 2000))
             rows.append(row("etcd", kind, clients, 1000))
             rows.append(row("etcd", kind, clients, 900, asked="leader"))
         rows.append(row("noop", f"noop-{kind}", 256, 10_000))
-        rows.append(row("noop", f"noop-{kind}", 256, 8_000, connections=3))
-    puts = row("strata", "put", 64, 1000)
-    limited = {"generate_seconds": 1.0, "send_seconds": 8.0, "install_seconds": 1.0,
-               "whole_seconds": 12.0, "grew_bytes": {"sender": 5, "receiver": 64_000_000}}
+    steps = {"generate_seconds": 1.0, "send_seconds": 8.0, "install_seconds": 1.0,
+             "whole_seconds": 12.0, "grew_bytes": {"sender": 5, "receiver": 64_000_000}}
     layouts = [row("strata", kind, 256, speed, layout=layout) for kind in ("put", "get")
                for layout, speed in ((1, 90), (8, 100), (8, 70), (64, 95), (512, 90))]
     kill = {"longest_gap_us": 1_400_000, "errors": 0, "wrong_answers": 0, "operations": 9}
     parts = {
         "throughput": {"rows": rows, "turns": [[]]},
+        "txn-rates": {"rows": [row("etcd", kind, 64, 100) for kind in ("put", "transfer")] + [
+            row("strata", kind, 64, 200) for kind in ("get", "txn-get", "timestamp", "txn-put", "transfer")]},
+        "etcd": {"rows": [row("strata", "get", 256, 200), row("etcd", "get", 256, 100)]},
         "engines": {"rows": [row("strata", "put", 256, speed) | {"raft_engine": engine}
                              for engine, speed in (("rocksdb", 90), ("log", 100))]},
         "ycsb": {"rows": [{"target": target, "workload": "a", "ops_per_second": 100.0,
@@ -71,35 +69,16 @@ def good():
                            "ops_per_second": 300, "wrong_answers": 0}]},
         "regions": {"rows": layouts},
         "idle": {"regions": 2000, "cpu_cores": [0.01, 0.099], "resident_bytes": [1, 2]},
-        "restart": {"regions": 2000, "value_bytes": 2 << 30, "rounds": [
-            {"killed": "one node", "healthy_seconds": 1.0, "answered_seconds": 4.9,
-             "all_led_seconds": 8.0}]},
-        "written": {"rows": [row("strata", "put", 256, 100),
-                             row("etcd", "put", 256, 50, device_written_bytes=18_000_000)]},
         "kills": {"rounds": {"strata": [kill, kill, kill | {"longest_gap_us": 2_900_000}],
                              "etcd": [kill]}},
-        "snapshot": {"value_bytes": 1 << 30, "unlimited": [limited | {"copy_seconds": 3.0}],
-                     "limited": [limited | {"before": puts, "after": puts, "share_of_run": 0.9,
-                                            "during": puts | {"ops_per_second": 700}}]},
-        "recovery": limited | {"value_bytes": 3_000_000_000, "log_bytes": 1 << 30, "snapshots": 1,
-                               "whole_seconds": 120.0,
-                               "rows": [row("strata", "put", 64, 2441, rate=2441, longest_gap_us=400_000,
-                                            written_user_bytes=95_000_000)]},
-        "splits": {"rows": [row("strata", "put", 256, speed) for speed in (100, 90)],
-                   "gaps": [{"split": {"max_us": 50_000}, "quiet": {"max_us": 1}}] * 3,
-                   "growth": {"bytes": 2 * 10**9, "speeds": [100, 50, 90], "regions_before": 6,
-                              "regions": 12, "largest_bytes": 400 << 20},
-                   "recovery": {"value_bytes": 3 * 10**9, "regions": 12, "snapshots": 10,
-                                "most_snapshots": 1, "whole_seconds": 120.0}},
+        "snapshot": {"value_bytes": 1 << 30, "unlimited": [steps | {"copy_seconds": 3.0}]},
+        "recovery": steps | {"log_bytes": 1 << 30, "snapshots": 1, "most_snapshots": 1,
+                             "rows": [row("strata", "put", 64, 2441, rate=2441, longest_gap_us=400_000)]},
         "profile": {"rows": [{"kind": "get", "clients": 64, "regions": None,
                               "areas": {"StrataKV": 1.0}, "threads": {"network, raft shards": 1.0}}]},
         "startup": {"ready_ms": 100, "idle_resident_bytes": 1 << 20, "idle_cpu_cores": 0.01},
     }
     return {"parts": {name: STAMP | part for name, part in parts.items()}}
-
-
-def missed(results):
-    return [line.text for line in bench_bounds.bounds(results) if not line.holds]
 
 
 class Clusters(unittest.TestCase):
@@ -115,124 +94,88 @@ class Clusters(unittest.TestCase):
         self.assertEqual(cluster.pids(), [101, 103])
 
 
-class Bounds(unittest.TestCase):
-    def test_figures_at_their_bounds_hold(self):
-        self.assertEqual(missed(good()), [])
+def with_slower_transfers(factor):
+    results = good()
+    results["parts"]["txn-rates"]["rows"][-1]["ops_per_second"] /= factor
+    return results
 
-    def test_every_part_with_a_bound_is_one_that_is_measured(self):
-        self.assertLessEqual(set(bench_bounds.JUDGES), set(bench_parts.PARTS))
-        self.assertEqual({*bench_table.TABLES, "profile"}, set(bench_parts.PARTS))
+
+class Regressions(unittest.TestCase):
+    def test_every_part_with_figures_or_a_table_is_measured(self):
+        self.assertLessEqual(set(bench_bounds.FIGURES), set(bench_parts.PARTS))
+        self.assertEqual([*bench_table.TABLES, "profile"], list(bench_parts.PARTS))
         self.assertEqual(set(good()["parts"]), set(bench_parts.PARTS))
 
-    def test_each_bound_is_missed_by_a_figure_just_beyond_it(self):
-        def speed(part, kind, factor):
-            def change(parts):
-                for one in parts[part]["rows"]:
-                    if one["kind"] == kind and one["target"] in ("strata", "rocksdb"):
-                        one["ops_per_second"] *= factor
-            return change
+    def test_a_ratio_regresses_only_beyond_the_tolerance(self):
+        self.assertEqual(bench_bounds.regressions(with_slower_transfers(1.49), good()), [])
+        self.assertEqual(bench_bounds.regressions(good(), with_slower_transfers(9)), [])
+        self.assertEqual(bench_bounds.regressions(with_slower_transfers(1.51), good()),
+                         ["transfer, ratio to etcd's transfers: 1.32, recorded 2.00"])
 
-        def at(*path):
-            """Multiplies one figure by 1.03."""
-            def change(parts):
-                place = parts
-                for step in path[:-1]:
-                    place = place[step]
-                place[path[-1]] *= 1.03
-            return change
+    def test_more_memory_is_a_regression_and_a_slower_machine_is_not(self):
+        results = good()
+        results["parts"]["startup"]["idle_resident_bytes"] *= 2
+        results["parts"]["recovery"]["whole_seconds"] *= 3
+        for one in results["parts"]["throughput"]["rows"]:
+            one["ops_per_second"] /= 3
+        self.assertEqual(bench_bounds.regressions(results, good()),
+                         ["MiB of an idle node: 2.00, recorded 1.00"])
 
-        def first_row(name, value):
-            def change(parts):
-                parts["throughput"]["rows"][0][name] = value
-            return change
+    def test_missing_results_and_those_against_another_etcd_are_not_compared(self):
+        recorded = good()
+        recorded["parts"]["txn-rates"]["versions"] = {"etcd": "etcd Version: 2"}
+        for other in (recorded, {"parts": {}}):
+            self.assertEqual(bench_bounds.regressions(with_slower_transfers(9), other), [])
 
-        def most_clients(parts):
-            return next(one for one in parts["throughput"]["rows"] if one["target"] == "strata"
-                        and one["kind"] == "get" and one["clients"] == 256)
-        cases = {
-            "puts, 256 clients, all regions": speed("throughput", "put", 0.99),
-            "gets, 64 clients, all regions": speed("throughput", "get", 0.99),
-            "p99 below etcd's": first_row("p99_us", 9_000),
-            "CPU time": lambda parts: most_clients(parts)["servers"].update(cpu_us_per_op=51),
-            "resident memory": lambda parts: most_clients(parts)["servers"].update(
-                resident_bytes=[1, 150_000_000]),
-            "batch puts": speed("batch", "batch-put", 0.99),
-            "batch gets": speed("batch", "batch-get", 0.99),
-            "scans": speed("scan", "scan", 0.99),
-            "puts in 1, 8, 64, 512 regions": at("regions", "rows", 1, "ops_per_second"),
-            "idle node": at("idle", "cpu_cores", 1),
-            "one node killed": at("restart", "rounds", 0, "answered_seconds"),
-            "the worst of them": lambda parts: parts["kills"]["rounds"]["strata"][2].update(
-                longest_gap_us=3_000_000),
-            "longest gap when": lambda parts: parts["kills"]["rounds"]["strata"][0].update(
-                longest_gap_us=1_600_000) or parts["kills"]["rounds"]["strata"][1].update(
-                longest_gap_us=1_600_000),
-            "speed of a copy": at("snapshot", "unlimited", 0, "send_seconds"),
-            "memory of neither node": lambda parts: parts["snapshot"]["unlimited"][0].update(
-                grew_bytes={"sender": 64_000_001}),
-            "puts keep": at("snapshot", "limited", 0, "before", "ops_per_second"),
-            "of their speed": at("snapshot", "limited", 0, "after", "ops_per_second"),
-            "it travelled in 70%": lambda parts: parts["snapshot"]["limited"][0].update(
-                share_of_run=0.7),
-            "has caught up": at("recovery", "whole_seconds"),
-            "after one snapshot": lambda parts: parts["recovery"].update(snapshots=2),
-            "beside 9 MB/s of puts": lambda parts: parts["recovery"]["rows"][0].update(
-                written_user_bytes=94_000_000),
-            "while its region is split": lambda parts: parts["splits"]["gaps"][1]["split"].update(
-                max_us=50_001),
-            "into 64 regions": at("splits", "rows", 0, "ops_per_second"),
-            "no region is above": at("splits", "growth", "largest_bytes"),
-            "the last tenth": at("splits", "growth", "speeds", 0),
-            "one snapshot for each region": lambda parts: parts["splits"]["recovery"].update(
-                most_snapshots=2),
-            "region of 3 GB was split": at("splits", "recovery", "whole_seconds"),
-            "no error": first_row("wrong_answers", 1),
-        }
-        for words, change in cases.items():
-            with self.subTest(words):
-                # A copy, as parts of `good()` share rows.
-                results = json.loads(json.dumps(good()))
-                change(results["parts"])
-                self.assertTrue(any(words in text for text in missed(results)), missed(results))
 
-    def test_of_several_snapshots_the_median_counts(self):
-        words = ("speed of a copy", "puts keep")
-        for slow, holds in ((1, True), (2, False)):
-            results = json.loads(json.dumps(good()))
-            part = results["parts"]["snapshot"]
-            for kind, change in (("unlimited", {"copy_seconds": 0.1}),
-                                 ("limited", {"during": part["limited"][0]["during"] | {
-                                     "ops_per_second": 1}})):
-                one = part[kind][0]
-                part[kind] = [one | change] * slow + [one] * (3 - slow)
-            found = [word for word in words if any(word in text for text in missed(results))]
-            self.assertEqual(found, [] if holds else list(words))
+class WholeRun(unittest.TestCase):
+    """`make bench` with given results in place of measurements, and a copy of the page."""
 
-    def test_errors_are_counted_in_every_part_that_asks(self):
-        for path in (("batch", "rows", 0), ("snapshot", "limited", 0, "during"),
-                     ("snapshot", "limited", 0, "after"), ("kills", "rounds", "etcd", 0)):
-            results = json.loads(json.dumps(good()))
-            place = results["parts"]
-            for step in path:
-                place = place[step]
-            place["errors"] = 2
-            self.assertEqual(missed(results), ["no error and no wrong answer in any row (2)"])
+    def setUp(self):
+        directory = pathlib.Path(self.enterContext(tempfile.TemporaryDirectory()))
+        self.page, self.file = directory / "page.md", directory / "results.json"
+        self.page.write_bytes(bench_table.PAGE.read_bytes())
+        self.printed = self.enterContext(contextlib.redirect_stdout(io.StringIO()))
+        self.enterContext(mock.patch.multiple(bench_table, PAGE=self.page, RESULTS=self.file))
+        self.enterContext(mock.patch.multiple(
+            bench, RESULTS=self.file, TOP=directory, committed_results=good, say=lambda _: None,
+            prepared=lambda *_: contextlib.nullcontext()))
 
-    def test_the_aims_are_judged_by_the_faster_etcd_and_no_op_server(self):
-        found = bench_bounds.aims(good())
-        self.assertEqual([line.text.split("(")[1] for line in found],
-                         ["2.00 times)", "2.00 times)", "20%)", "20%)", "0.56 times at most)",
-                          "0.40 times)", "0.40 times)", "9.9%)", "3.0 and 6.0)", "2.90 s)",
-                          "30%)"])
-        held = [line.text.split(" (")[0] for line in found if line.holds]
-        self.assertEqual(held, ["bytes written for each byte of user data and replica below "
-                                "etcd's"])
+    def run_main(self, results, *words, commit="abc1234"):
+        parts = {name: lambda _, part=part: part | {"commit": commit}
+                 for name, part in results["parts"].items()}
+        with mock.patch.dict(bench.PARTS, parts), mock.patch("sys.argv", ["bench.py", *words]), \
+                mock.patch.object(bench, "stamp", lambda _: STAMP | {"commit": commit}):
+            bench.main()
+        return self.page.read_text(encoding="utf-8")
 
-    def test_a_part_that_was_not_measured_is_not_judged(self):
-        results = {"parts": {"idle": good()["parts"]["idle"]}}
-        self.assertEqual(len(bench_bounds.bounds(results)), 2)
-        self.assertEqual(len(bench_bounds.aims(results)), 1)
-        self.assertEqual(bench_bounds.aims({"parts": {}}), [])
+    def test_a_run_that_misses_targets_succeeds_and_fills_the_page(self):
+        page = self.run_main(good())
+        self.assertIn("| 2.00 | 2.00 | 3.00, missed |", self.printed.getvalue())
+        self.assertIn("at commit `abc1234`", page)
+        self.assertIn("| transfer | 200 | etcd's transfers | 100 | 2.00 |", page)
+        self.assertNotIn("not measured", page)
+
+    def test_a_regression_fails_after_the_page_is_written(self):
+        with self.assertRaisesRegex(SystemExit, "regressed: transfer"):
+            self.run_main(with_slower_transfers(2))
+        self.assertIn("| transfer | 100 |", self.page.read_text(encoding="utf-8"))
+
+    def test_an_error_in_a_row_or_a_round_fails_and_only_that_part_is_not_published(self):
+        for name, rows in (("ycsb", lambda part: part["rows"]), ("kills", lambda part: part["rounds"]["etcd"])):
+            results = good()
+            rows(results["parts"][name])[0]["errors"] = 1
+            with self.assertRaisesRegex(SystemExit, f"{name}: . errors"):
+                self.run_main(results)
+            self.assertEqual(self.page.read_text(encoding="utf-8").count("not measured"), 1)
+
+    def test_single_parts_change_the_page_only_at_its_commit(self):
+        page, slower = self.run_main(good()), with_slower_transfers(1.25)
+        self.assertEqual(self.run_main(slower, "--only", "txn-rates", commit="def5678"), page)
+        self.assertEqual(self.run_main(slower, "--quick"), page)
+        page = self.run_main(slower, "--only", "txn-rates")
+        self.assertIn("| transfer | 160 |", page)
+        self.assertNotIn("not measured", page)
 
 
 class Turns(unittest.TestCase):
@@ -277,7 +220,7 @@ class Counts(unittest.TestCase):
         for one in results["parts"]["regions"]["rows"]:
             if one["kind"] == "put":
                 one["counts"] = dict.fromkeys(bench_counts.COUNTED, one["layout"] / 100)
-        text = bench_table.diagnostics(results)
+        text = bench_table.diagnostics(results, good())
         self.assertIn("| counter | 1 region | 8 regions | 64 regions | 512 regions |", text)
         self.assertIn("| entries | 0.01 | 0.08 | 0.64 | 5.12 |", text)
 
@@ -288,7 +231,7 @@ class Counts(unittest.TestCase):
         counts = ({bench_counts.WRITES: 10 * page} | dict.fromkeys(bench_counts.COUNTED, 20 * page)
                   for page in range(1000))
         with mock.patch.object(bench_counts, "scrape", lambda _: [next(counts)]):
-            rows = bench_parts.throughput_of(cluster, 1)
+            rows = bench_parts.puts_and_gets(cluster, 1)
         self.assertEqual([one["counts"] for one in rows if "counts" in one], [
             dict.fromkeys(bench_counts.COUNTED, 2.0)] * 3)
         self.assertFalse([one for one in rows if "counts" in one and one["kind"] != "put"])
@@ -327,18 +270,12 @@ class Profile(unittest.TestCase):
 
     def test_the_table_has_a_column_for_each_load_and_no_row_of_nothing(self):
         rows = [{"kind": "put", "clients": 1, "regions": 512} | bench_profile.shares(PERF),
-                {"kind": "put", "clients": 1, "regions": None, "value_bytes": 8_000_000, "areas": {},
-                 "threads": {}},
-                {"kind": "get", "clients": 64, "regions": 1, "areas": {}, "threads": {}},
-                {"kind": "snapshot", "clients": 0, "regions": None, "areas": {}, "threads": {}},
                 {"kind": "idle", "clients": 0, "regions": 2000, "areas": {"StrataKV": 1.0},
                  "threads": {"apply": 1.0}}]
         text = "\n".join(bench_table.profile_table(STAMP | {"rows": rows}))
-        self.assertIn("| area | put, 1 client, 512 regions | put, 1 client, values of 8 MB "
-                      "| get, 64 clients, one region | snapshot, both nodes | idle, 2,000 regions |",
-                      text)
-        self.assertIn("| StrataKV | 8% | 0% | 0% | 0% | 100% |", text)
-        self.assertIn("| log writers | 25% | 0% | 0% | 0% | 0% |", text)
+        self.assertIn("| area | put, 1 client, 512 regions | idle, 2,000 regions |", text)
+        self.assertIn("| StrataKV | 8% | 100% |", text)
+        self.assertIn("| log writers | 25% | 0% |", text)
         self.assertNotIn("readers", text)
         self.assertEqual(bench_table.profile_table(STAMP | {"rows": []}), [])
 
@@ -407,34 +344,22 @@ class Quick(unittest.TestCase):
 
 class Page(unittest.TestCase):
     def test_every_table_has_as_many_cells_in_each_row(self):
-        blocks = f"{bench_table.tables(good())}\n{bench_table.diagnostics(good())}".split("\n\n")
+        blocks = f"{bench_table.tables(good())}\n{bench_table.diagnostics(good(), good())}".split("\n\n")
         found = [block.splitlines() for block in blocks if block.startswith("|")]
-        self.assertGreater(len(found), len(bench_parts.PARTS))
+        self.assertTrue(found)
         for lines in found:
             self.assertEqual({line.count("|") for line in lines}, {lines[0].count("|")}, lines)
-
-    def test_a_bound_that_does_not_hold_is_printed_with_its_figure(self):
-        results = good()
-        results["parts"]["idle"]["cpu_cores"] = [0.2]
-        self.assertIn("under 10% of a core (20.0%) | **no** |", bench_table.diagnostics(results))
-        self.assertNotIn("**no**", bench_table.tables(results))
-
-    def test_only_a_part_from_another_commit_names_its_own(self):
-        results = good()
-        self.assertEqual(bench_table.tables(results).count("Measured on"), 1)
-        results["parts"]["idle"]["commit"] = "def5678"
-        self.assertIn("MiB.\n\nMeasured on 2026-01-02 at commit `def5678`.", bench_table.tables(results))
 
     def test_a_workload_without_etcd_has_no_ratio(self):
         part = good()["parts"]["ycsb"]
         part["rows"].append(part["rows"][0] | {"workload": "e"})
-        self.assertEqual(bench_table.ycsb_table(part)[-1], "| E | 100 | 0.00 | not comparable |  |  |")
+        self.assertEqual(bench_table.ycsb_table(part)[-1], "| E | 100 | 0.0 | not comparable |  |  |")
 
     def test_some_parts_alone_make_a_page(self):
         for name, part in good()["parts"].items():
             with self.subTest(name):
                 text = bench_table.tables({"parts": {name: part}})
-                self.assertIn("Measured on 2026-01-02 at commit `abc1234`", text)
+                self.assertIn("measured on 2026-01-02 at commit `abc1234`", text)
 
 
 class Plots(unittest.TestCase):
@@ -465,7 +390,7 @@ class Plots(unittest.TestCase):
 
 class CommandLine(unittest.TestCase):
     def test_parts_run_in_the_order_of_a_whole_run(self):
-        self.assertEqual(bench.parse([]).only, list(bench_parts.PARTS))
+        self.assertEqual(bench.parse([]).only, list(bench_table.TABLES))
         self.assertEqual(bench.parse(["--only", "scan, batch"]).only, ["batch", "scan"])
 
     def test_an_unknown_part_is_refused_with_those_there_are(self):

@@ -58,13 +58,6 @@ def ycsb(run):
     return {"rows": rows}
 
 
-def load_rows(program, folder, cluster, first, count):
-    """Loads `count` rows from number `first` on; returns rows a second."""
-    row = measure(program, folder, cluster, "load", f"insertstart={first}", f"insertcount={count}",
-                  f"recordcount={first + count}")
-    return row["ops_per_second"]
-
-
 def measure(program, folder, cluster, workload, *properties):
     """Runs one workload; the rows are loaded as workload A has them."""
     driver, endpoints = DRIVERS[cluster.name]
