@@ -16,7 +16,8 @@
 //!   earlier writes durable.
 //! * A corrupt record, log or identity causes a typed error, never a wrong result.
 //! * This crate reads no clock, uses no randomness and starts no thread. The exceptions are RocksDB
-//!   itself (in `rocks`) and the Raft log directory, which draws a random number for each file.
+//!   and its thread pools (in `rocks`), and the Raft log directory, which draws a random number for
+//!   each file.
 
 mod batch;
 pub mod bootstrap;

@@ -172,11 +172,11 @@ impl Overview {
         // Export the findings only once the state is ready; zeros would wrongly say that nothing is
         // wrong.
         for kind in Kind::ALL.into_iter().filter(|_| state.is_ready) {
-            let is_responsive = state.findings.iter().any(|finding| finding.kind == kind);
+            let is_present = state.findings.iter().any(|finding| finding.kind == kind);
             builder
                 .sources
                 .metrics
-                .set_finding(kind.name(), is_responsive);
+                .set_finding(kind.name(), is_present);
         }
         let page = render(&state, now, at_ms);
         drop(state);

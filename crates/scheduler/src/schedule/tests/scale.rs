@@ -1,4 +1,4 @@
-//! 100 stores with 100,000 regions. `make bench-data ONLY=policies` records what these tests print.
+//! Runs the scheduling policies on 100 stores with 100,000 regions.
 
 use super::super::policy::{leaders, replicas};
 use super::super::view::{RegionView, View};
@@ -91,10 +91,8 @@ fn policies_balance_a_hundred_stores_and_then_make_no_move() {
             };
             (region, peers[0].store_id)
         }));
-        let mut all_moves = 0;
         let converged = (0..PASSES_MAX).find_map(|_| {
             let (stores, moves, transfers) = pass(&model, &mut regions);
-            all_moves += moves;
             (moves + transfers == 0).then_some(stores)
         });
         let stores = converged.unwrap_or_else(|| panic!("{name}: scheduling does not converge"));
@@ -103,13 +101,11 @@ fn policies_balance_a_hundred_stores_and_then_make_no_move() {
             let (least, most) = (values.first().unwrap(), values.last().unwrap());
             (most - least) * 100 / most
         });
-        println!("layout | {name} | {all_moves} | {size_gap} | {leader_gap}");
         assert!(size_gap <= 10 && leader_gap <= 10, "{name}: {stores:?}");
     }
 }
 
 #[test]
-#[expect(clippy::disallowed_methods, reason = "the time is only printed")]
 fn round_over_a_hundred_stores_respects_the_operator_limits() {
     let mut model = Model::new(STORES, REGIONS, |id| {
         let replicas = if id == SYSTEM_REGION_ID { 5 } else { 3 };
@@ -117,15 +113,10 @@ fn round_over_a_hundred_stores_respects_the_operator_limits() {
     });
     model.settings.balance_delay = Duration::ZERO;
     model.run(6);
-    let round = |_| {
+    for _ in 0..5 {
         model.leader_state.schedule.next_round = Duration::ZERO;
-        let started = std::time::Instant::now();
         model.leader_state.run_round(model.now, &model.settings);
-        started.elapsed()
-    };
-    let mut times = Vec::from_iter((0..5).map(round));
-    times.sort();
-    println!("round | {}", times[2].as_millis());
+    }
     let operators = model.status().operators;
     let moves = operators
         .iter()

@@ -1,4 +1,4 @@
-//! Sends arbitrary bytes to every RPC and HTTP endpoint of a running node.
+//! Sends arbitrary bytes to the RPCs and HTTP endpoints of a running node.
 //!
 //! The node runs in the test process, and the calls use a real socket and a pass-through codec.
 //! Each call must succeed or fail in time, no handler may panic, and the node must still serve at
