@@ -22,7 +22,7 @@ fn commit() -> Option<String> {
     if git(&["rev-parse", "--show-prefix"])? != "crates/strata/" {
         return None;
     }
-    // The reflog grows with every commit and checkout.
+    // Rebuild when HEAD moves. Its reflog changes with every commit and checkout.
     println!(
         "cargo::rerun-if-changed={}",
         git(&["rev-parse", "--git-path", "logs/HEAD"])?

@@ -21,7 +21,7 @@ const KEY: &[u8] = b"example/counter";
 const WORKERS: usize = 4;
 const INCREMENTS_PER_WORKER: usize = 25;
 
-/// The counter is stored as decimal text. A missing key counts as 0.
+/// Parses the counter, which is stored as decimal text. A missing key counts as 0.
 fn parse(value: Option<&Bytes>) -> Result<u64, Box<dyn Error>> {
     match value {
         Some(value) => Ok(std::str::from_utf8(value)?.parse()?),
@@ -44,7 +44,8 @@ async fn increment(clerk: &mut Clerk) -> Result<(), Box<dyn Error>> {
     }
 }
 
-/// A clerk runs one operation at a time, so each worker has its own. They share the client's connections.
+/// Increments the counter repeatedly. Each worker has its own clerk, because a clerk runs one
+/// operation at a time. The clerks share the client's connections.
 async fn worker(client: RawClient) -> Result<(), Box<dyn Error>> {
     let mut clerk = Clerk::new(client);
     for _ in 0..INCREMENTS_PER_WORKER {

@@ -9,7 +9,7 @@
 use bytes::Bytes;
 use strata_client::{Options, TxnClient};
 
-/// A balance is stored as decimal text. A new account starts with 100.
+/// Parses a balance, which is stored as decimal text. A new account starts with 100.
 fn balance(value: Option<Bytes>) -> i64 {
     let parse = |value: Bytes| std::str::from_utf8(&value).ok()?.parse().ok();
     value.and_then(parse).unwrap_or(100)

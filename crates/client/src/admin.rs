@@ -36,13 +36,13 @@ impl Admin {
         Ok(StrataClient::new(channel).max_decoding_message_size(channels::MESSAGE_BYTES_MAX))
     }
 
-    /// Returns the addresses of all nodes, starting with the leader of region 1.
+    /// Returns the addresses of all nodes, starting with the scheduler's leader.
     async fn nodes(&self) -> Result<Vec<String>> {
         let mut nodes = Vec::new();
         match self.scheduler.members().await {
             Ok(members) => nodes.extend(leader_address(&members)),
-            // Administrative calls carry no cluster ID, so only `members` can detect a wrong
-            // cluster.
+            // Report the refusal, which may mean that this is the wrong cluster. Later
+            // administrative calls could not detect that, because they carry no cluster ID.
             Err(refused @ Error::Scheduler { .. }) => return Err(refused),
             Err(_) => {}
         }
@@ -65,7 +65,8 @@ impl Admin {
                 let time = budget.next_attempt(self.scheduler.options().attempt_timeout)?;
                 let mut client = self.client(&address)?;
                 let request = timed(stratapb::StatusRequest {}, time);
-                // The node may hang without closing its connection.
+                // Enforce the timeout here too, because the node may hang without closing its
+                // connection.
                 match tokio::time::timeout(time, client.status(request)).await {
                     Ok(Ok(response)) => return Ok(response.into_inner()),
                     Ok(Err(status)) => {
@@ -134,8 +135,8 @@ impl Admin {
         }
     }
 
-    /// Splits a region so that each of `keys` starts a new region. The keys must be encoded as
-    /// region boundaries. Returns the resulting regions in key order; the last one keeps the
+    /// Splits a region so that each of `keys` starts a new region. The keys must be encoded like
+    /// region boundaries. Returns the resulting regions in key order; the last region keeps the
     /// original ID.
     ///
     /// # Errors
@@ -187,7 +188,8 @@ impl Admin {
         }
     }
 
-    /// Returns the regions on both sides of these keys, or `None` unless each key starts a region.
+    /// Returns the regions that a split at `keys` has produced, or `None` if one of the keys does
+    /// not start a region.
     async fn parts_at(&self, keys: &[Bytes]) -> Result<Option<Vec<metapb::Region>>> {
         let mut keys = keys.to_vec();
         keys.sort();
@@ -206,7 +208,7 @@ impl Admin {
     }
 
     /// Removes a permanently lost store from the cluster. The store no longer blocks upgrades, and
-    /// is refused if it returns.
+    /// the cluster refuses it if it comes back.
     ///
     /// # Errors
     /// [`Error::NotFound`] if the store is unknown, [`Error::Refused`] if it is alive or still
@@ -252,8 +254,8 @@ impl Admin {
         let call =
             |mut client: Client, time| async move { client.set_api_v1(timed(request, time)).await };
         self.call_any_node(call).await?;
-        // Notify every node. Otherwise a node learns the decision only with its next report, which
-        // may take seconds.
+        // Repeat the call on every node, so that each learns the decision now. Otherwise a node
+        // learns it only when it next reports to the scheduler, which may take seconds.
         let time = self.scheduler.options().attempt_timeout;
         let nodes = self.nodes().await?;
         let clients = nodes.iter().filter_map(|address| self.client(address).ok());
@@ -333,7 +335,7 @@ impl Admin {
         Ok((records.info.unwrap_or_default(), waiters))
     }
 
-    /// Returns the stores, the running operators, and the moves that remain.
+    /// Returns the scheduling state: the stores, the running operators, and the remaining moves.
     ///
     /// # Errors
     /// [`Error::Refused`] if the node runs an older version, and [`Error::Exhausted`] if no node
@@ -415,9 +417,9 @@ impl Admin {
         }
     }
 
-    /// Streams region heartbeats as they reach the scheduler's leader, starting with those it
-    /// already has. The stream ends when that leader changes or stops. Call this method again to
-    /// continue.
+    /// Streams region heartbeats as they reach the scheduler's leader, starting with the heartbeats
+    /// that it has already received. The stream ends when that leader changes or stops. Call this
+    /// method again to continue.
     ///
     /// # Errors
     /// [`Error::Exhausted`] if no node serves the stream in time.
@@ -447,8 +449,8 @@ fn older_version(address: &str) -> Error {
     }
 }
 
-/// Returns whether retrying the call is pointless. `FailedPrecondition` is retried, because a node
-/// returns it just after losing leadership.
+/// Returns whether the node refused the call, so that retrying is pointless. `FailedPrecondition`
+/// does not count as a refusal, because a node returns it just after losing leadership.
 fn is_refusal(status: &tonic::Status) -> bool {
     is_final(status)
         && status.code() != tonic::Code::FailedPrecondition

@@ -32,7 +32,7 @@ const HINTS_WITHOUT_BACKOFF: u32 = 2;
 /// Whether a request may be retried after its response was lost.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Kind {
-    /// Changes nothing, so it is always retried.
+    /// A request that changes nothing, so it is always retried.
     Read,
     /// A write that may be retried even if it was already executed.
     RepeatableWrite,
@@ -95,8 +95,9 @@ impl_store_response_without_refusal!(RawBatchGetResponse, RawScanResponse);
 pub(crate) struct Core {
     pub(crate) scheduler: Scheduler,
     pub(crate) cache: Cache,
-    /// Average row size in bytes, plus one, of the last scan with values and of the last keys-only
-    /// scan. Zero means that there was no such scan.
+    /// Used to size the first page of the next scan: the average row size of the last scan with
+    /// values (index 0) and of the last keys-only scan (index 1). Each is stored as bytes plus one,
+    /// so that zero means "no scan yet".
     row_bytes: [AtomicUsize; 2],
 }
 
@@ -198,17 +199,20 @@ impl Core {
             if let Some(route) = self.cache_region(info, fits, budget) {
                 return Ok(route);
             }
-            // The start key of the region above may have changed.
+            // Drop the cached region above `upper` before retrying, because its start key may be
+            // stale.
             self.cache.forget(&above);
             budget.next_attempt(Duration::ZERO)?;
             budget.pause(Duration::ZERO).await;
         }
     }
 
-    /// Caches a region that the scheduler returned. Returns `None`, and records the reason in
-    /// `budget`, if the region has no leader or does not cover the requested key. The scheduler may
-    /// also return an older range than a store has reported. The cache rejects that range, because
-    /// it would make a multi-region scan repeat or skip keys.
+    /// Caches a region that the scheduler returned, and returns its route. Returns `None`, and
+    /// records the reason in `budget`, if the region has no leader or does not cover the requested
+    /// key.
+    ///
+    /// If a store has already reported a newer range for the region, the cache keeps the newer
+    /// range. Using the older range would make a multi-region scan repeat or skip keys.
     fn cache_region(
         &self,
         info: RegionInfo,
@@ -316,7 +320,7 @@ impl Core {
             Ok(Err(status)) => Failed::Status(status),
             Err(_) => Failed::Timeout(time),
         };
-        // Box this future too, because few calls fail.
+        // Box the failure handler's future too, so that successful calls do not pay for its size.
         let target = format!("region {} on {address}", route.region.id);
         Box::pin(self.on_failure(route, kind, budget, &target, failure)).await?;
         Ok(None)
@@ -380,7 +384,8 @@ impl Core {
                 }
             }
             Verdict::Wait(at_least) => pause = Some(at_least),
-            // The protocol uses the same error for oversized commands and oversized responses.
+            // A store reports an oversized response with the same error as an oversized command.
+            // For a read, the error can only refer to the response.
             Verdict::Fail(Error::EntryTooLarge { size }) if kind == Kind::Read => {
                 return Err(Error::AnswerTooLarge { limit: size });
             }
@@ -402,8 +407,8 @@ impl Core {
         Ok(())
     }
 
-    /// Caches a region from a store's region error. That store's peer is assumed to be the leader,
-    /// because it led the range when it responded.
+    /// Caches a region that the store `store_id` listed in a region error. The peer on that store
+    /// is assumed to be the leader, because the store led the key range when it responded.
     fn adopt(&self, region: metapb::Region, store_id: u64) {
         let leader = region.peers.iter().find(|peer| peer.store_id == store_id);
         if let Some(leader) = leader.copied() {

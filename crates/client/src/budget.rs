@@ -28,7 +28,8 @@ pub(crate) struct Budget {
     unknown: Option<String>,
     seed: u64,
     stream: u64,
-    /// Created on the first pause, because most operations never pause.
+    /// Random generator for the backoff jitter. It is created on the first pause, because most
+    /// operations never pause.
     jitter: Option<Box<ChaCha8Rng>>,
 }
 
@@ -98,7 +99,7 @@ impl Budget {
         self.skipped_backoffs <= max
     }
 
-    /// Merges in the attempts and failures of one part of this operation.
+    /// Adds the attempts and failures of `other`, the budget of one part of this operation.
     pub(crate) fn absorb(&mut self, other: Budget) {
         self.attempts += other.attempts;
         if other.attempts > 0 {

@@ -16,7 +16,7 @@ use strata_proto::stratapb::{
     DumpPage, DumpRequest, LoadCommand, LoadRequest, LoadResponse, RawSpace, StoredPair,
 };
 
-/// A pair with its routing key, which is encoded as a region boundary.
+/// A pair with its routing key, which is encoded like a region boundary.
 type Routed = (Bytes, StoredPair);
 
 fn client(connection: Connection) -> BulkClient<Connection> {
@@ -25,7 +25,7 @@ fn client(connection: Connection) -> BulkClient<Connection> {
 
 impl RawClient {
     /// Returns the first pairs of a range: about 1 MiB, read from one snapshot of one region. The
-    /// bounds must be encoded as region boundaries. An empty `end` means no upper bound.
+    /// bounds must be encoded like region boundaries. An empty `end` means no upper bound.
     ///
     /// # Errors
     /// Same as [`Self::scan`], plus [`Error::Refused`] if the node runs an older version.
@@ -91,7 +91,8 @@ impl RawClient {
                 .await
             {
                 Ok(_) => rest = &rest[count..],
-                // The batch exceeds the cluster's maximum entry size.
+                // The batch exceeds the cluster's maximum entry size, so retry with half as many
+                // pairs.
                 Err(Error::EntryTooLarge { .. }) if count > 1 => count /= 2,
                 Err(error) => return Err(error),
             }

@@ -233,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn forgetting_a_replaced_route_has_no_effect() {
+    fn removing_an_already_replaced_route_has_no_effect() {
         let cache = Cache::default();
         let old = cache.insert(route(2, "", "h", 1));
         let leader = metapb::Peer {

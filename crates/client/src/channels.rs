@@ -1,7 +1,7 @@
 //! Connections to nodes, by address.
 //!
-//! A [`Connection`] connects on its first call and reconnects after a failure, so entries are never
-//! replaced. Multiple connections to one address are used round-robin.
+//! A [`Connection`] connects on its first call and reconnects after a failure, so a cached
+//! connection never needs to be replaced. Multiple connections to one address are used round-robin.
 
 use crate::scheduler::first_line;
 use crate::{Connection, Error, Options, Result};

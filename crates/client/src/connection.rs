@@ -16,9 +16,9 @@
 //! Invariants
 //! * [`tonic::ConnectError`] means that the node did not process the call: either it was not sent,
 //!   or the node refused the stream.
-//! * A failed connection is never used for a new call, and all calls in flight on it fail. An
-//!   unreachable machine is detected by a ping timeout. Otherwise the kernel would retransmit for
-//!   15 minutes, and a call that is only receiving would wait forever.
+//! * A failed connection is never used for a new call, and all calls in flight on it fail. A ping
+//!   timeout detects an unreachable machine. Without pings, the kernel would retransmit for 15
+//!   minutes, and a call that is only receiving would wait forever.
 
 use bytes::Bytes;
 use h2::client::{ResponseFuture, SendRequest};
@@ -79,8 +79,8 @@ struct Shared {
 enum State {
     #[default]
     Closed,
-    /// A separate task connects, so that cancelling one call does not abort the attempt for the
-    /// others.
+    /// A connection attempt is in progress. It runs in a separate task, so that cancelling one call
+    /// does not abort the attempt for the other calls.
     Connecting(watch::Receiver<Option<Attempt>>),
     Open(Open),
 }
@@ -91,19 +91,20 @@ type Attempt = Result<Open, Arc<io::Error>>;
 /// An established connection, which may have failed since it was last used.
 type Open = Arc<Streams>;
 
-/// Opens the streams of all calls through one sender. Calls beyond the node's limit wait before
-/// sending anything.
+/// Opens a stream for each call, through one shared sender. Calls beyond the node's stream limit
+/// wait before sending anything.
 struct Streams {
     sender: Mutex<Sender>,
-    /// Held by the call that is waiting for a free stream, while other calls queue behind it. A
-    /// call that finds a free stream never takes this lock. The lock is handed to the next call in
-    /// the queue, so one call that is not polled would block all others.
+    /// The queue of calls that wait for a free stream; the call at the front holds the lock. A call
+    /// that finds a free stream skips this lock, because a queued call that is no longer polled
+    /// would otherwise block every call on the connection.
     turn: tokio::sync::Mutex<()>,
 }
 
 struct Sender {
     streams: SendRequest<Bytes>,
-    /// Whether the last call found no free stream. The sender wakes only the call that polled last.
+    /// Whether the last call found no free stream. New calls must then queue instead of polling
+    /// `streams`, which wakes only the call that polled it last.
     full: bool,
 }
 
@@ -308,8 +309,9 @@ impl Shared {
             .initial_connection_window_size(CONNECTION_WINDOW)
             .initial_max_send_streams(STREAMS_BEFORE_SETTINGS)
             .max_concurrent_reset_streams(CANCELLED_CALLS_MAX)
-            // By default, h2 closes a connection after 1,000 late responses in total. A node that
-            // hung for a while, or callers that cancel early, would reach that limit.
+            // Disable h2's limit on late responses, which closes a connection after 1,000 of them
+            // in total. A node that hung for a while, or callers that cancel early, would reach
+            // that limit.
             .max_local_error_reset_streams(None)
             .enable_push(false)
             .handshake(socket.clone());
@@ -322,7 +324,8 @@ impl Shared {
         tokio::spawn(async move {
             let mut connection = pin!(connection);
             tokio::select! {
-                // Poll the socket first, so that a pong counts even if this task runs late.
+                // Poll the socket first, so that a ping response that has already arrived prevents
+                // the timeout even if this task runs late.
                 biased;
                 _ = socket.drive(connection.as_mut()) => {}
                 () = keepalive_timeout(pings) => {}
@@ -393,7 +396,7 @@ impl Outgoing {
     }
 
     /// Sends the ready chunks, and ends the stream if the body is complete. Otherwise spawns a task
-    /// that sends the rest, and that is cancelled when the returned sender is dropped.
+    /// that sends the rest. Dropping the returned sender cancels that task.
     fn send(self, mut stream: SendStream<Bytes>) -> Result<Option<oneshot::Sender<()>>, h2::Error> {
         let Self { chunks, rest } = self;
         let mut chunks = chunks.into_iter().flatten().peekable();
@@ -449,7 +452,7 @@ async fn send_rest(stream: &mut SendStream<Bytes>, mut body: Body) {
                 return;
             }
             Some(None) => {
-                // If this fails, the reader of the response gets the error.
+                // Ignore a failure here: whoever reads the response gets the error.
                 let _ = stream.send_data(Bytes::new(), true);
                 return;
             }
@@ -476,8 +479,8 @@ async fn send_chunk(stream: &mut SendStream<Bytes>, mut chunk: Bytes) -> Result<
     Ok(())
 }
 
-/// The body of a response on a `Connection`. Data releases its flow-control window as soon as it is
-/// read.
+/// The body of a response on a `Connection`. Reading data immediately releases its share of the
+/// flow-control window.
 pub struct ResponseBody {
     stream: RecvStream,
     /// Cancels the rest of the request when the response is dropped.
@@ -507,7 +510,8 @@ impl HttpBody for ResponseBody {
         if !self.data_ended {
             match ready!(self.stream.poll_data(context)) {
                 Some(Ok(data)) => {
-                    // Fails only if the stream has ended with an error, which the next read returns.
+                    // Ignore a failure here: it means that the stream has ended with an error,
+                    // which the next read returns.
                     let _ = self.stream.flow_control().release_capacity(data.len());
                     return Poll::Ready(Some(Ok(Frame::data(data))));
                 }

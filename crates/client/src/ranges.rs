@@ -19,7 +19,8 @@ use strata_proto::kvrpcpb;
 
 /// Row limit for the first page of a client's first scan.
 const PAGE_ROWS_FIRST: usize = 64;
-/// Maximum row limit for the first page of later scans, which is estimated from the previous scan.
+/// Maximum row limit for the first page of later scans. That page's limit is estimated from the row
+/// size of the previous scan.
 const PAGE_ROWS_ESTIMATED_MAX: usize = 1024;
 /// Maximum number of rows in a page.
 const PAGE_ROWS_MAX: usize = 4096;
@@ -321,9 +322,9 @@ fn page_request(
     }
 }
 
-/// Returns whether all pairs are in order and within the requested range. For a reverse page,
-/// `start` is the upper bound; an empty upper bound is unbounded. A scan continues after the last
-/// pair, so a misplaced pair could make it loop forever.
+/// Returns whether all pairs are in order and within the requested range. This check matters
+/// because a scan continues after the last pair, so a misplaced pair could make it loop forever.
+/// For a reverse page, `start` is the upper bound. An empty upper bound means no bound.
 fn is_page(pairs: &[kvrpcpb::KvPair], reverse: bool, (start, end): &(Bytes, Bytes)) -> bool {
     let (low, high) = if reverse { (end, start) } else { (start, end) };
     let mut before: Option<&Bytes> = None;

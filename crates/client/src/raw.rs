@@ -1,8 +1,8 @@
 //! Raw calls on single keys and on batches.
 //!
 //! A single-key call is routed and retried until it gets a response. A batch is split into parts by
-//! region and size, and the parts are sent in parallel. A part that was not executed is split
-//! again, because its region may have split in the meantime.
+//! region and size, and the parts are sent in parallel. Before a part is retried, its keys are
+//! regrouped by region, because the region may have split in the meantime.
 
 use crate::attempt::{Call, Core, Kind, StoreResponse};
 use crate::budget::Budget;
@@ -422,7 +422,7 @@ impl RawClient {
             }
             parts.push((route, part));
         }
-        // An item that is in no part would be reported as written.
+        // Check that no item was dropped, because the batch would report it as written.
         let in_parts: usize = parts.iter().map(|(_, part)| part.len()).sum();
         assert!(
             in_parts == count,

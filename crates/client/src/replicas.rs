@@ -63,7 +63,7 @@ impl Admin {
                 end_key: range.end.clone(),
             }],
         };
-        // The store may hang without closing its connection.
+        // Enforce the timeout here too, because the store may hang without closing its connection.
         let call = tokio::time::timeout(time, store.raw_checksum(timed(request, time))).await;
         let response = call
             .map_err(|_| exhausted(format!("{address}: no response within {time:?}")))?

@@ -435,7 +435,8 @@ impl Scheduler {
                 }
                 Ok(Err(status)) => {
                     budget.note(format!("{address}: {}", channels::describe(&status)));
-                    // A removed node still knows the addresses of the remaining nodes.
+                    // If this node was removed from the cluster, ask it for the addresses of the
+                    // remaining nodes, and then stop using it.
                     if status.message().ends_with("its store was removed") {
                         let time = budget.next_attempt(ATTEMPT_TIMEOUT)?;
                         let request = timed(
@@ -480,8 +481,8 @@ impl Scheduler {
         }
     }
 
-    /// Adds an endpoint. Every store serves scheduler calls, and may outlive all nodes known so
-    /// far.
+    /// Adds an endpoint for scheduler calls. Any store's address is worth adding, because every
+    /// store serves these calls and may outlive the nodes known so far.
     pub(crate) fn learn_endpoint(&self, url: &str) {
         let addresses = &mut self.shared.endpoints.write().addresses;
         if let Ok(address) = channels::normalize(url)
@@ -516,7 +517,8 @@ pub(crate) fn timed<T>(message: T, time: Duration) -> tonic::Request<T> {
     request
 }
 
-/// Builds a region lookup whose response names a leader only if one is known.
+/// Builds a region lookup that asks the scheduler to omit the leader unless it actually knows the
+/// leader.
 fn lookup<T>(message: T, time: Duration) -> tonic::Request<T> {
     let mut request = timed(message, time);
     let set = tonic::metadata::MetadataValue::from_static("1");
@@ -550,8 +552,8 @@ fn is_transient(error: &pdpb::Error) -> bool {
     error.r#type == pdpb::ErrorType::NotBootstrapped as i32
 }
 
-/// Returns whether every node would return the same status. An HTTP/2 error is never final, because
-/// its status does not come from a node.
+/// Returns whether the status is final: every node would return it, so retrying is pointless. An
+/// HTTP/2 error is never final, because its status does not come from a node.
 pub(crate) fn is_final(status: &tonic::Status) -> bool {
     use tonic::Code;
     let final_code = matches!(

@@ -1,8 +1,8 @@
 //! Fetches timestamps over one stream to the scheduler's leader.
 //!
-//! Only the leader of region 1 serves this call, and it closes its streams when it loses its lease.
-//! The client then looks up the leader and opens a new stream. Responses are matched to requests by
-//! order, so only one request is in flight at a time.
+//! Only the scheduler's leader (the leader of region 1) allocates timestamps, and it closes its
+//! streams when it loses its lease. The client then looks up the new leader and opens a new stream.
+//! Responses are matched to requests by order, so only one request is in flight at a time.
 
 use crate::budget::Budget;
 use crate::channels;

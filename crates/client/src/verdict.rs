@@ -51,7 +51,8 @@ pub(crate) fn judge(error: &errorpb::Error) -> Verdict {
         .as_ref()
         .and_then(|not_leader| not_leader.leader)
         .filter(|leader| leader.id != 0 && leader.store_id != 0);
-    // Check this first: a leader that stepped down also sets `not_leader` to name its successor.
+    // Check for an undetermined result first. A leader that stepped down sets `not_leader` as well,
+    // to name its successor.
     if let Some(unknown) = &error.undetermined_result {
         return Verdict::Unknown {
             message: first_line(&unknown.message),

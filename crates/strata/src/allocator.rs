@@ -8,9 +8,9 @@ const SMALL_LIMIT_BYTES: u64 = 1 << 30;
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
-/// jemalloc reads its settings from this symbol before `main`. A background thread returns free
-/// pages to the system after two seconds instead of ten, which saves 15 MB on a loaded node at no
-/// measurable cost. The environment variable `_RJEM_MALLOC_CONF` overrides these settings.
+/// jemalloc's settings, which it reads from this symbol before `main`. They make a background
+/// thread return free pages to the system after two seconds instead of ten, which saves 15 MB on a
+/// loaded node at no measurable cost. The environment variable `_RJEM_MALLOC_CONF` overrides them.
 #[unsafe(export_name = "_rjem_malloc_conf")]
 static ALLOCATOR_SETTINGS: Option<&'static std::ffi::c_char> = Some(
     // SAFETY: the literal is static and read-only.
@@ -27,13 +27,14 @@ pub fn fit(memory_limit_bytes: u64) {
     if memory_limit_bytes >= SMALL_LIMIT_BYTES {
         return;
     }
-    // Unless this threshold is set explicitly, glibc raises it whenever a larger block is freed.
+    // Fix glibc's mmap threshold, so that large blocks are unmapped when they are freed. By
+    // default, glibc raises the threshold whenever a larger block is freed.
     #[cfg(target_env = "gnu")]
     // SAFETY: the call takes no pointer.
     unsafe {
         nix::libc::mallopt(nix::libc::M_MMAP_THRESHOLD, 128 << 10);
     }
-    // Set the default for new arenas, and the value for this thread's arena.
+    // Make jemalloc purge free pages immediately, both in new arenas and in this thread's arena.
     for name in [c"arenas.dirty_decay_ms", c"arena.0.dirty_decay_ms"] {
         let mut milliseconds: isize = 0;
         let value = (&raw mut milliseconds).cast();

@@ -8,8 +8,8 @@ use strata_client::txn::ApiVersion;
 use strata_client::{CertificateFiles, Options, RawClient, Scheduler, Security, TxnClient};
 use tokio::task::JoinSet;
 
-/// The first response must arrive within `--timeout` divided by this, so that a wrong endpoint is
-/// noticed quickly.
+/// `--timeout` is divided by this number to get the timeout for the first response, so that a wrong
+/// endpoint is noticed quickly.
 const CONNECT_SHARE: u32 = 5;
 /// Minimum timeout for the first response, unless `--timeout` is shorter.
 const CONNECT_TIMEOUT_MIN: Duration = Duration::from_secs(2);
@@ -116,9 +116,9 @@ pub fn advice(security: Option<&Security>, without_tls: &'static str) -> String 
     }
 }
 
-/// Returns why nodes with the same CA file would reject the client's certificate. The nodes
-/// themselves send only an alert code, which may be lost to a connection reset. The client still
-/// tries to connect, because the nodes may trust other CAs.
+/// Returns why nodes that use the same CA file would reject the client's certificate, or `None` if
+/// it looks valid. The check is local, because a node sends only a TLS alert code, which a
+/// connection reset may discard. The result is only advice, because the nodes may trust other CAs.
 pub fn certificate_defect(security: &Security) -> Option<String> {
     let now = UNIX_EPOCH.elapsed().unwrap_or_default();
     security.credentials.check(now).defect

@@ -1,5 +1,5 @@
-//! Reads settings from environment variables. Shells and Compose files may create variables that
-//! are empty or not valid UTF-8. Flags override variables.
+//! Reads settings from environment variables, which flags override. It handles variables that are
+//! empty or not valid UTF-8, because shells and Compose files may create them.
 
 use crate::args::{DEFAULT_ENDPOINTS, Global};
 use crate::exit::{Failure, Outcome};

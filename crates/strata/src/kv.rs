@@ -99,7 +99,8 @@ async fn delete_range(global: &Global, start: &[u8], end: &[u8]) -> Outcome {
     let client = connect(global).await?;
     client.delete_range(start, end).await?;
     done(global)?;
-    // The deletion has succeeded even if the status is unavailable.
+    // Warn if the range may also hold transactional keys. Ignore a failed status query, because the
+    // deletion has already succeeded.
     let status = client.admin().status().await;
     if status.is_ok_and(|status| status.api_v1() == Version1Use::Transactional) {
         output::note(
@@ -120,7 +121,8 @@ pub fn value_json(key: &[u8], value: Option<&Bytes>, hex: bool) -> serde_json::V
     json!({ "key": text::to_json(key, hex), "found": value.is_some(), "value": value })
 }
 
-/// Prints the result of a get. `exact_flags` are the command's flags that print a value unchanged.
+/// Prints the result of a get. `exact_flags` names the command's flags for printing the exact
+/// bytes, and is used in a hint if the value is binary.
 pub fn print_value(
     global: &Global,
     key: &[u8],

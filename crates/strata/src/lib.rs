@@ -76,7 +76,7 @@ fn run(cli: Cli) -> Outcome {
     }
 }
 
-/// Runs a command that only talks to a cluster, for which one thread is enough.
+/// Runs a client command on a single-threaded runtime, which is enough for talking to a cluster.
 fn block_on(command: impl Future<Output = Outcome>) -> Outcome {
     tokio::runtime::Builder::new_current_thread()
         .enable_all()

@@ -48,7 +48,8 @@ fn options(global: &Global, args: NodeArgs) -> Result<NodeOptions, Failure> {
         }
     }
     let count = |value: Option<u64>| value.map(|value| u32::try_from(value).unwrap_or(u32::MAX));
-    // Convert the flags to variables, so that they are validated together with the other settings.
+    // Convert the TLS flags to their environment variables, so that they are validated together
+    // with the other settings.
     let flags = certificates(global)?.map(|files| {
         let named = [
             ("CA_PATH", files.ca),

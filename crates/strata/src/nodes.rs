@@ -12,18 +12,18 @@ use strata_proto::stratapb::NodeSummary;
 use strata_server::findings::{Finding, NodeView, ReplicaReport, groups};
 use tokio::task::JoinSet;
 
-/// Timeouts of the two rounds: first the user's endpoints, then the other nodes that they list.
+/// Timeouts of the two query rounds. The first round queries the user's endpoints, and the second
+/// queries the other nodes that those endpoints report.
 const ROUND_TIMEOUTS: [Duration; 2] = [Duration::from_millis(1000), Duration::from_millis(700)];
 
 /// The nodes of a cluster.
 pub struct Nodes {
-    /// Sorted by store ID.
+    /// The state of each node, sorted by store ID.
     pub reports: Vec<NodeView>,
-    /// The worst finding of each node, by store ID. Each node derives it from its own local
-    /// metrics.
+    /// The most severe problem that each node has found in its own metrics, by store ID.
     worst: BTreeMap<u64, Finding>,
-    /// Whether some node runs an older version that does not list its replicas, which would make
-    /// findings wrong.
+    /// Whether some node runs an older version that does not list its replicas. If so, no diagnosis
+    /// can be derived from `reports`.
     pub is_partial: bool,
 }
 
@@ -76,8 +76,8 @@ pub async fn query(global: &Global) -> Result<Nodes, Failure> {
             .cloned()
             .collect();
     }
-    // A removed store may still be running. The other stores refuse it, so it would report them as
-    // lost.
+    // Exclude removed stores. Such a store may still be running, and would report the other stores
+    // as lost because they refuse its connections.
     let is_removed = |store_id: u64| {
         let id = store_id.to_string();
         let mut statuses = pages_by_address
@@ -87,7 +87,8 @@ pub async fn query(global: &Global) -> Result<Nodes, Failure> {
             if let Some(removed) = status["removed"].as_array() {
                 return removed.contains(&store_id.into());
             }
-            // Older versions do not list removed stores, but their member list only ever shrinks.
+            // Older versions do not list removed stores. Their member list never grows, so a store
+            // that is missing from it has been removed.
             let members = status["members"].as_object();
             let lacks =
                 members.is_some_and(|members| !members.is_empty() && !members.contains_key(&id));

@@ -7,7 +7,7 @@ use serde_json::Value;
 use std::io::Write;
 
 /// Prints `json` on one line, or the result of `text`, depending on the format. Uses stderr if
-/// stdout is carrying file data.
+/// stdout is reserved for data, such as an export or an archive.
 ///
 /// # Errors
 /// If stdout cannot be written. A closed pipe is not an error.
@@ -41,15 +41,16 @@ pub fn write_out(bytes: &[u8]) -> Outcome {
     }
 }
 
-/// Prints a line on stderr, unless stderr is carrying file data. A closed terminal is ignored.
+/// Prints a line on stderr, unless stderr is reserved for data, such as an export or an archive. A
+/// closed terminal is ignored.
 pub fn note(line: &str) {
     if !has_data(Stream::Stderr) {
         alert(line);
     }
 }
 
-/// Prints a line on stderr even if it is carrying file data, which is useless after an error
-/// anyway.
+/// Prints an error line on stderr, even if stderr is reserved for data. Corrupting that data does
+/// no harm, because the command has failed.
 pub fn alert(line: &str) {
     let _ = writeln!(std::io::stderr().lock(), "{line}");
 }

@@ -3,7 +3,7 @@
 //! their output.
 //!
 //! A path such as `/dev/stdout` may also refer to stdout or stderr. The data is then written to
-//! that stream, and `output` keeps summaries and notes off it.
+//! that stream, and the `output` module prints no summaries or notes there.
 
 use std::fs::{self, File, Metadata, Permissions};
 use std::io::{self, ErrorKind};
@@ -23,7 +23,7 @@ const PRIVATE_MODE: u32 = 0o600;
 /// The mode of a new file, before the umask.
 const DEFAULT_MODE: u32 = 0o666;
 
-/// Whether each [`Stream`] carries data.
+/// Whether each [`Stream`] is reserved for data, so that messages must not be printed to it.
 static HAS_DATA: [AtomicBool; 2] = [const { AtomicBool::new(false) }; 2];
 
 /// An output stream of the process.
@@ -87,7 +87,7 @@ pub fn create_in_place(path: &Path) -> io::Result<File> {
 pub enum Access {
     /// Only its owner.
     Private,
-    /// The same users as for the file that it replaces.
+    /// The same users who could read the file that is being replaced.
     Kept,
 }
 
@@ -108,7 +108,7 @@ impl OutputFile {
         }
         let existing = fs::metadata(path).ok();
         if existing.as_ref().is_some_and(|found| !found.is_file()) {
-            // This fails for a directory.
+            // Write directly to a device or pipe. For a directory, opening fails.
             let file = File::options().write(true).open(path)?;
             return Ok(OutputFile { file, rename: None });
         }
@@ -205,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn concurrent_outputs_do_not_mix_and_abandoned_output_is_removed() {
+    fn concurrent_outputs_to_one_path_do_not_interfere() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("rows");
         let [long, short, abandoned] =
@@ -220,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn links_are_followed_and_the_mode_is_kept_or_private() {
+    fn output_through_a_symlink_gets_the_requested_permissions() {
         let directory = tempfile::tempdir().unwrap();
         let [link, target, circle] =
             ["link", "target", "circle"].map(|name| directory.path().join(name));

@@ -44,7 +44,7 @@ pub async fn run(global: &Global, command: RegionCommand) -> Outcome {
                 }
                 parts => parts?,
             };
-            // The new regions have not elected leaders yet.
+            // Show no leaders, because the new regions have not elected any yet.
             let parts = parts.into_iter().map(|region| RegionInfo {
                 region,
                 leader: None,

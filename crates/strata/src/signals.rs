@@ -1,8 +1,8 @@
 //! Handles the signals that stop a foreground process, and makes child processes exit with their
 //! parent.
 //!
-//! SIGHUP can mean that the terminal was closed, or that a daemon should reload its settings.
-//! `nohup` starts a process with SIGHUP ignored, and then it stays ignored.
+//! SIGHUP can mean that the terminal was closed, or that a daemon should reload its settings. If
+//! the process starts with SIGHUP ignored, as under `nohup`, the signal stays ignored.
 
 use crate::exit::{Failure, Outcome};
 use nix::sys::signal::Signal as SignalNumber;

@@ -1,11 +1,11 @@
-//! `strata sim`: simulates whole clusters with injected faults, each on one thread and determined
-//! by a seed ([`strata_sim::swarm`]).
+//! `strata sim`: simulates whole clusters with injected faults ([`strata_sim::swarm`]). Each run
+//! uses one thread and is fully determined by its seed.
 //!
 //! * With many seeds, each thread claims the next seed in turn. Each failing seed prints the
 //!   command that reproduces it, and a table of counters over all seeds is printed at the end.
 //! * A single run that fails prints its violations, its last events, and the plan shrunk to the
 //!   fewest faults that still make it fail.
-//! * A run's events can be written to a trace file, or compared with one.
+//! * A run's events can be written to a trace file, or compared with an existing trace.
 
 use crate::args::{Format, Global, SimArgs};
 use crate::exit::{Failure, Outcome};

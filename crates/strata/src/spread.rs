@@ -8,11 +8,12 @@ use strata_storage::memcomparable;
 /// The API v2 prefix of transactional keys in the default keyspace.
 const TXN_V2_PREFIX: &[u8] = b"x\0\0\0";
 
-/// Returns a key in the region that ends with `name`, or `None` if the range is too narrow.
+/// Returns a key that is in the region and ends with `name`, or `None` if the region's range is too
+/// narrow.
 ///
-/// The key starts with the region's start key, so it cannot precede the region. It also precedes
-/// the end key, unless the start key is a prefix of that too. In that case, zero bytes are inserted
-/// after the start key to make the key smaller.
+/// The key is the region's start key followed by `name`, so it cannot sort before the region. It
+/// can sort past the region's end only if the end key also begins with the start key. In that case,
+/// zero bytes are inserted before `name` to make the key smaller.
 pub fn key_in(region: &Region, name: &str) -> Option<Bytes> {
     let with_prefix = |zeros: usize| {
         let mut key = region.start_key.to_vec();

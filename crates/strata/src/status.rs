@@ -24,7 +24,8 @@ use tokio::time::Instant;
 /// A store counts as silent after this long without a report, which is two report intervals.
 const SILENT_AFTER_MS: u64 = 11_000;
 
-/// A report is recent if it is younger than this. By default, a store reports every 5 s.
+/// A store's report to the scheduler is recent if it is younger than this. By default, a store
+/// reports every 5 s.
 const REPORT_MS: u64 = 6_000;
 /// Timeout of the whole command while the scheduler is down.
 const OUTAGE_TIMEOUT: Duration = Duration::from_millis(1900);
@@ -37,7 +38,7 @@ async fn query_scheduler(
     let status = client.admin().status().await?;
     let regions = client.scheduler().all_regions().await?;
     let scheduling = match client.admin().scheduling().await {
-        // An older version, which does no scheduling.
+        // The node runs an older version, which has no scheduling state.
         Err(strata_client::Error::Refused { .. }) => SchedulingResponse::default(),
         scheduling => scheduling?,
     };
@@ -48,7 +49,7 @@ async fn query_scheduler(
 pub async fn run(global: &Global) -> Outcome {
     let end = Instant::now() + OUTAGE_TIMEOUT;
     let mut scheduler_query = pin!(query_scheduler(global));
-    // The scheduler's response, if it arrives before those of the nodes.
+    // Holds the scheduler's response if it arrives before the nodes have responded.
     let mut early = None;
     let mut nodes = {
         let mut nodes_query = pin!(nodes::query(global));

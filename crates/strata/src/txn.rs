@@ -77,7 +77,8 @@ pub async fn run(global: &Global, args: TxnArgs) -> Outcome {
     let client = &connection.client;
     let rows = client.run(async |txn| execute(txn, &operations).await);
     let rows = rows.await;
-    // Locks that this process left behind would block other clients until they expire.
+    // Wait until the transaction's locks are released. Locks left behind at exit would block other
+    // clients until they expire.
     client.flush().await;
     for row in connection.explain(rows).await? {
         print_row(global, &row, hex)?;

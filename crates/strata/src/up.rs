@@ -139,7 +139,8 @@ mod tests {
 
     #[test]
     fn port_in_use_is_reported_clearly() {
-        // Keeps the kernel from assigning the port to another process, but permits a listener on it.
+        // Reserve a port: this socket keeps the kernel from assigning it to another process, but
+        // still permits a listener on it.
         let reserved = tokio::net::TcpSocket::new_v4().unwrap();
         reserved.set_reuseaddr(true).unwrap();
         reserved.bind("127.0.0.1:0".parse().unwrap()).unwrap();

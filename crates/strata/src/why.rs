@@ -93,7 +93,8 @@ fn print(global: &Global, mut why: Value, moves: Option<SchedulingResponse>) -> 
     }
     let is_stuck = moves.as_ref().is_some_and(|moves| !moves.stuck.is_empty());
     let found = why["findings"].as_array().map_or(&[][..], Vec::as_slice);
-    // False until the node has received enough information from the other nodes.
+    // `known` is false until the node has enough information from the other nodes to diagnose the
+    // cluster.
     let is_known = why["known"].as_bool().unwrap_or(true);
     let text = match found.is_empty() {
         true if is_stuck => "a repair or drain is stuck".to_owned(),
@@ -114,8 +115,8 @@ fn print(global: &Global, mut why: Value, moves: Option<SchedulingResponse>) -> 
     })
 }
 
-/// Formats a finding. It is not parsed into a `Finding`, because a newer node may report unknown
-/// kinds.
+/// Formats a finding directly from its JSON. Parsing it into a `Finding` would fail if a newer node
+/// reports an unknown kind.
 fn shown(finding: &Value) -> String {
     let text = |name: &str| finding[name].as_str().unwrap_or_default();
     let since = finding["since_ms"].as_u64();
@@ -275,7 +276,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn calls_report_median_and_maximum_latency() {
+    fn call_samples_are_summarized_by_median_and_maximum_latency() {
         let sample = |call: &str, us: u64| json!({ "call": call, "us": us });
         let samples = [
             sample("b", 9000),
@@ -291,7 +292,7 @@ mod tests {
     }
 
     #[test]
-    fn stages_report_median_latency() {
+    fn write_samples_are_summarized_by_median_latency_per_stage() {
         let sample = |us: u64| json!({ "commit": us, "inbox": 10 });
         let found = stages(&[sample(9000), sample(1000), sample(2000)]);
         assert_eq!(found[0], ("inbox".to_owned(), json!(0.01)));

@@ -31,7 +31,7 @@ fn sim_runs_seeds_and_prints_coverage_counters() {
 }
 
 #[test]
-fn sim_txn_runs_transactions_and_replays_their_trace() {
+fn transaction_simulation_can_be_traced_and_replayed() {
     let done = sim(&["--txn", "--seeds", "0..3", "--format", "json"]);
     assert_eq!(done.status.code(), Some(0), "{}", text(&done.stdout));
     let line: serde_json::Value = serde_json::from_slice(&done.stdout).expect("one JSON value");
@@ -54,7 +54,7 @@ fn sim_txn_runs_transactions_and_replays_their_trace() {
     assert_eq!(sim(&["--txn", "--replay", file]).status.code(), Some(2));
 }
 
-/// Both threads ask for another seed after the last one, which must not wrap around.
+/// Both threads ask for another seed after the last one, and the seed counter must not wrap around.
 #[test]
 fn sim_accepts_seeds_up_to_u64_max() {
     let seeds = format!("{}..{}", u64::MAX - 3, u64::MAX);
@@ -65,7 +65,7 @@ fn sim_accepts_seeds_up_to_u64_max() {
 }
 
 #[test]
-fn bad_input_sim_seed_range_is_a_one_line_usage_error() {
+fn bad_input_sim_invalid_seed_range_gives_a_one_line_error() {
     for word in ["9..5", "5..5", "five", "0..", "-3..5"] {
         let done = sim(&["--seeds", word]);
         let line = text(&done.stderr);
@@ -78,7 +78,7 @@ fn bad_input_sim_seed_range_is_a_one_line_usage_error() {
 }
 
 #[test]
-fn sim_replays_a_trace_and_rejects_altered_ones() {
+fn sim_replay_accepts_only_an_unaltered_trace() {
     let dir = tempfile::tempdir().expect("a directory");
     let path = dir.path().join("run.txt");
     let file = path.to_str().expect("a UTF-8 path");

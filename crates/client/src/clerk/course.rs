@@ -14,10 +14,11 @@
 //! Invariants
 //! * Once an operation may have been executed, it keeps its session and sequence number across
 //!   splits and leader changes.
-//! * A sequence number is never used for two operations. If an operation is abandoned while in
-//!   doubt, its session is dropped too.
-//! * A session's next sequence number is used only in the region that executed the previous one.
-//!   After a split both regions have a copy of the session, but only one copy has advanced.
+//! * A sequence number is never used for two operations. If the clerk abandons an operation that
+//!   may have been executed, it drops the session too.
+//! * A session is reused only if its last operation was executed in the region that opened it.
+//!   After a split both regions have a copy of the session, but an operation advances only one of
+//!   the copies.
 //!
 //! This code uses no clock or network, so [`super::Clerk`] and the simulator can share it.
 
@@ -76,7 +77,8 @@ struct Session {
     id: Bytes,
     /// Sequence number of the last executed operation.
     last_sequence: u64,
-    /// The clerk's operation count when the session was last used.
+    /// The clerk's operation count when the session was last used. It determines which session is
+    /// evicted first.
     used: u64,
 }
 
@@ -97,8 +99,8 @@ pub struct Sessions {
     bound: Option<Bound>,
     /// Whether the operation may have been executed.
     in_doubt: bool,
-    /// The region to which a request is in flight. The operation is in doubt until the response
-    /// arrives.
+    /// The region to which a request is in flight. Until the response arrives, the operation counts
+    /// as possibly executed.
     sent_to: Option<u64>,
 }
 
@@ -157,7 +159,9 @@ impl Sessions {
         let Some(sent_to) = self.sent_to.take() else {
             panic!("{met:?} is a response to an operation that was not sent");
         };
-        // Otherwise the next operation would reuse the sequence number and get this response.
+        // The operation must be bound to a session. Otherwise its sequence number would not be
+        // recorded as used, and the next operation would reuse it and get this operation's
+        // response.
         assert!(
             self.bound.is_some(),
             "{met:?} is a response to an operation without a session"
@@ -283,7 +287,7 @@ mod tests {
     }
 
     #[test]
-    fn operation_in_doubt_keeps_session_and_number_in_any_region() {
+    fn operation_in_doubt_keeps_its_session_after_a_split() {
         let mut sessions = opened();
         for met in [Met::Refused, Met::Lost, Met::Refused] {
             assert_eq!(sessions.next(2), execute(1, 1));
@@ -294,8 +298,8 @@ mod tests {
         assert_eq!(sessions.on_met(Met::Executed), Course::Done);
     }
 
-    /// The first attempt never reached region 2. Its copy of the session still expects sequence
-    /// number 1, and would refuse number 2 forever.
+    /// After a split, region 7 executes the operation. Region 2's copy of the session still expects
+    /// sequence number 1 and would refuse number 2 forever, so the clerk must drop the session.
     #[test]
     fn session_is_dropped_if_another_region_executed_its_operation() {
         let mut sessions = opened();
@@ -308,8 +312,8 @@ mod tests {
         assert_eq!(sessions.next(7), Step::Open);
     }
 
-    /// For example, the disk is full. The caller gets the error, and its next operation reuses the
-    /// sequence number.
+    /// A store may refuse an operation permanently, for example because its disk is full. The
+    /// caller gets the error, and the next operation reuses the sequence number.
     #[test]
     fn permanently_refused_operation_keeps_the_session_open() {
         let mut sessions = opened();

@@ -6,10 +6,10 @@
 //! instead of executing it twice. A clerk can therefore retry where a plain raw call has to report
 //! an unknown outcome.
 //!
-//! An idle session expires after `session.ttl`, and the clerk then opens a new one. If an earlier
-//! attempt of the current operation may have been executed, the operation returns
-//! [`Error::Unknown`] instead. It also returns that error if it times out while its outcome is in
-//! doubt.
+//! An idle session expires after `session.ttl`, and the clerk then retries in a new session. If an
+//! earlier attempt of the current operation may have been executed, that retry is unsafe, so the
+//! operation returns [`Error::Unknown`]. The same error is returned if the operation times out
+//! after an attempt that may have been executed.
 //!
 //! The retry logic is in [`course`], and the server's session table is in `strata_raftstore`.
 
@@ -267,8 +267,9 @@ impl Clerk {
         match self.sessions.on_met(met) {
             Course::Again => {
                 budget.note(reason);
-                // Back off: with more clerks than the region has session slots, each new session
-                // evicts another.
+                // Back off before opening a new session. If there are more clerks than the region
+                // has session slots, they would otherwise evict each other's sessions in a busy
+                // loop.
                 budget.pause(Duration::ZERO).await;
                 Ok(None)
             }

@@ -1,4 +1,4 @@
-//! Tests of `Connection` against an HTTP/2 server that each test scripts.
+//! Tests of `Connection` against an HTTP/2 server whose behaviour each test controls.
 
 use std::pin::pin;
 
@@ -97,11 +97,11 @@ fn is_never_sent(error: &StdError) -> bool {
 }
 
 #[tokio::test]
-async fn calls_share_a_connection_and_set_uri_and_user_agent() {
+async fn concurrent_calls_share_one_connection() {
     let (listener, address) = listen().await;
     let connection = Connection::new(&address, TIMEOUT).unwrap();
     let calls = (0..50).map(|number| round_trip(&connection, body(format!("call {number}"))));
-    // The server accepts only one connection.
+    // The server accepts only one connection, so all calls must share it.
     let (responses, heads) = tokio::join!(join_all(calls), serve(&listener, 50));
     for (number, response) in responses.into_iter().enumerate() {
         let (bytes, trailers) = response.unwrap();
@@ -261,7 +261,7 @@ async fn calls_beyond_the_stream_limit_wait() {
             tokio::spawn(echo(asked, response));
         }
     });
-    // After the first response, the client has received the node's settings.
+    // Make one call first, so that the client has received the node's stream limit.
     round_trip(&connection, body("first")).await.unwrap();
     let calls = (0..CALLS).map(|number| round_trip(&connection, body(format!("call {number}"))));
     for (number, response) in join_all(calls).await.into_iter().enumerate() {
@@ -317,7 +317,7 @@ async fn cancelled_call_resets_its_stream() {
 
 #[tokio::test]
 async fn streamed_body_larger_than_the_window_arrives_intact() {
-    // Much larger than the server's default window of 64 KiB.
+    // Size of each chunk, which exceeds the server's default flow-control window of 64 KiB.
     const CHUNK: usize = 100_000;
     let (listener, address) = listen().await;
     let connection = Connection::new(&address, TIMEOUT).unwrap();

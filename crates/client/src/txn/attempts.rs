@@ -17,8 +17,8 @@ use strata_proto::kvrpcpb;
 const BATCH_BYTES: usize = 16 << 10;
 /// Maximum number of batches of one operation that are in flight at a time.
 const BATCHES_IN_FLIGHT: usize = 16;
-/// Number of failed attempts that are retried without backoff. Most fail only because of a stale
-/// route.
+/// Number of failed attempts that are retried without backoff. Most failures are caused by a stale
+/// route, which the failure itself corrects.
 const IMMEDIATE_RETRIES: u32 = 2;
 
 /// A key or mutation, which is routed to the region that contains its key.
@@ -57,9 +57,10 @@ pub(super) struct Attempts<'a> {
     failures: u32,
     /// Maximum number of items in a request. Halved whenever a request is too large.
     items_max: usize,
-    /// Set to the reason once the outcome of a request is unknown, and never cleared.
+    /// Why a request's response was lost, if that has happened. Once set, it is never cleared.
     pub(super) lost: Option<String>,
-    /// Transactions that cannot commit at or before the timestamp of this read.
+    /// Start timestamps of transactions whose locks this read can ignore, because they cannot
+    /// commit at or before the read's timestamp.
     pub(super) ignored_locks: Vec<u64>,
 }
 
@@ -126,7 +127,8 @@ impl<'a> Attempts<'a> {
         let (backend, options) = (self.client.backend(), self.client.options());
         let pause = self.client.next_pause(&mut self.backoff);
         backend.sleep(pause.min(left)).await;
-        // Reset the deadline. Otherwise the last request could time out and hide the lock error.
+        // Extend the operation deadline. Otherwise the next request could time out, and the caller
+        // would get a timeout instead of the lock error.
         self.deadline = backend.now().saturating_add(options.operation_timeout);
         Ok(())
     }

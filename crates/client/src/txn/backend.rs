@@ -49,8 +49,9 @@ pub trait Backend: Send + Sync {
     /// Completes after `duration`.
     fn sleep(&self, duration: Duration) -> BoxFuture<'_, ()>;
 
-    /// Runs a task in the background. Dropping a pessimistic transaction calls this too, so a backend
-    /// that simulates a crash must accept the call while it drops futures, and discard the task.
+    /// Runs a task in the background. This is also called when a pessimistic transaction is
+    /// dropped. A backend that simulates a crash by dropping futures must therefore accept the call
+    /// during the crash, and discard the task.
     fn spawn(&self, task: BoxFuture<'static, ()>);
 }
 

@@ -19,7 +19,8 @@ pub(super) struct Background(Mutex<State>);
 #[derive(Default)]
 struct State {
     running: usize,
-    /// Dropped to wake up `flush` when the last cleanup ends.
+    /// One sender for each waiting `flush` call. They are dropped when the last cleanup ends, which
+    /// wakes up those calls.
     waiters: Vec<oneshot::Sender<()>>,
 }
 

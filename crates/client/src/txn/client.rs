@@ -88,10 +88,10 @@ impl TxnClient {
     /// Sets how long to wait for other transactions' locks. By default, the operation timeout
     /// applies.
     ///
-    /// A call that is still blocked after `timeout` fails with [`TxnError::Locked`]. A commit that
-    /// must yield to a lock fails with the same error immediately. [`Self::run_with`] retries after
-    /// that error until `timeout` has elapsed since it was called, regardless of
-    /// [`TxnOptions::attempts`].
+    /// A call that is still blocked after `timeout` fails with [`TxnError::Locked`]. A commit fails
+    /// with the same error immediately if it meets a lock that it cannot wait for without risking a
+    /// deadlock. [`Self::run_with`] retries after that error until `timeout` has elapsed in total,
+    /// regardless of [`TxnOptions::attempts`].
     #[must_use]
     pub fn with_lock_timeout(mut self, timeout: Duration) -> Self {
         self.lock_timeout = Some(timeout);
@@ -111,9 +111,9 @@ impl TxnClient {
     /// Returns a read-only view of the data at a timestamp. Reads are refused if the timestamp has
     /// been garbage collected, or is more than a second in the future.
     ///
-    /// Pass a timestamp from [`Self::timestamp`] or an earlier one, rather than one from the local
-    /// clock. Reading ahead of the cluster's time pushes later commits into the future, and other
-    /// readers do not see them until the cluster's time catches up.
+    /// Pass a timestamp from [`Self::timestamp`] or an earlier timestamp, rather than one from the
+    /// local clock. A read ahead of the cluster's time forces later commits to use future
+    /// timestamps, so other readers do not see those commits until the cluster's time catches up.
     pub fn snapshot(&self, timestamp: Timestamp) -> Snapshot {
         Snapshot::new(self.clone(), timestamp.version())
     }

@@ -7,10 +7,11 @@
 //!                                                   done; commit the other keys in the background
 //! ```
 //!
-//! The *deciding* requests are the commit of the primary or, in an async or one-phase commit, all
-//! prewrites. Once the response to a deciding request is lost, no later error proves that the
-//! transaction failed, because garbage collection may have removed the evidence of its success. The
-//! outcome is then unknown, and the locks are left for other transactions to resolve.
+//! The *deciding* requests are those whose success commits the transaction: the commit of the
+//! primary or, in an async or one-phase commit, all prewrites. Once the response to a deciding
+//! request is lost, no later error proves that the transaction failed, because garbage collection
+//! may have removed the evidence of its success. The outcome is then unknown, and the locks are
+//! left for other transactions to resolve.
 
 use super::attempts::{Attempts, concurrently};
 use super::heartbeat::{Heartbeat, Start};
@@ -63,7 +64,7 @@ struct Prewritten<'a> {
 impl<'a> Commit<'a> {
     /// Commits the transaction and returns the commit timestamp.
     pub(super) async fn run(&self) -> TxnResult<u64> {
-        // A pessimistic transaction is already sending heartbeats.
+        // Start heartbeats, unless the transaction is pessimistic and is already sending them.
         let _heartbeat = (self.pessimistic.is_none())
             .then(|| Heartbeat::start(self.client, self.start, self.primary().clone()));
         let mut batches = Vec::new();
@@ -118,9 +119,9 @@ impl<'a> Commit<'a> {
     }
 
     async fn plan(&self) -> TxnResult<Plan> {
-        // 1PC has the same limits as async commit, because it falls back to async commit if its
-        // region splits. Also, a store reports the timestamp of an earlier attempt that committed
-        // only if async commit is enabled.
+        // 1PC requests also enable async commit and obey its limits, for two reasons. 1PC falls
+        // back to async commit if the region splits. And if a retried prewrite has already
+        // committed, the store reports its commit timestamp only when async commit is enabled.
         let key_bytes = self.mutations.iter().map(|mutation| mutation.key.len());
         let use_async_commit = self.options.commit_mode != CommitMode::TwoPhase
             && self.mutations.len() <= ASYNC_KEYS_MAX
@@ -212,9 +213,10 @@ impl<'a> Commit<'a> {
         Ok(())
     }
 
-    /// Handles the locks that a prewrite encountered. Waits only for the commits of older
-    /// transactions, which may have taken effect before this one began. Any other live lock is
-    /// about to become a conflict, and waiting for it could deadlock.
+    /// Handles the locks that a prewrite encountered. Waits only for older transactions that are
+    /// committing, because their commit timestamp may precede this transaction's start. Any other
+    /// live lock fails the commit: it would most likely cause a conflict anyway, and waiting for it
+    /// could deadlock.
     async fn on_locks(&self, attempts: &mut Attempts<'_>, locks: Vec<LockInfo>) -> TxnResult<()> {
         let api = self.client.api;
         attempts.or_fail(api.locked(&locks[0]))?;
@@ -257,8 +259,8 @@ impl<'a> Commit<'a> {
                 keys.drain(first..end);
                 return Ok(version);
             };
-            // A reader pushed the lock's `min_commit_ts`, so this timestamp can never commit. Retry
-            // with a new one.
+            // `commit_ts_expired` means that a reader pushed the lock's `min_commit_ts` above this
+            // commit timestamp. In that case, retry with a new timestamp.
             let Some(expired) = &error.commit_ts_expired else {
                 return Err(self.client.api.error(&error));
             };

@@ -2,7 +2,8 @@
 //! as raw calls.
 //!
 //! One task owns the timestamp stream. While a request is in flight, callers queue up, and the next
-//! request serves them all. A caller never gets a timestamp that was requested before its call.
+//! request serves them all. A caller therefore never gets a timestamp that was requested before the
+//! caller asked.
 
 use super::backend::{
     Backend, BoxFuture, Failure, Position, Request, Response, take_region_error, with_commands,
@@ -57,7 +58,8 @@ impl Grpc {
         target: Call,
         request: Request,
     ) -> BoxFuture<'static, tonic::Result<tonic::Response<Response>>> {
-        // The stream outlives this request, and may outlive the caller's runtime.
+        // Open the stream on the client's own runtime, because the stream outlives this request and
+        // may outlive the caller's runtime.
         let _runtime = self.runtime.enter();
         let open = |outgoing| {
             let mut client = target.client.clone();

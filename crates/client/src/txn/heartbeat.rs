@@ -15,8 +15,8 @@ use strata_proto::kvrpcpb;
 const BEATS_PER_TTL: u32 = 3;
 /// Minimum interval between heartbeats.
 const INTERVAL_MIN: Duration = Duration::from_millis(10);
-/// Age after which a transaction is no longer kept alive. Garbage collection waits at most this
-/// long too.
+/// Age after which a transaction is no longer kept alive. This is also the longest that garbage
+/// collection waits for a transaction.
 const AGE_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// The start timestamp and start time of a transaction, from which lock TTLs are computed.
@@ -38,7 +38,7 @@ impl Start {
 
     /// Returns the TTL for a lock that is written now.
     pub(super) fn ttl(&self, client: &TxnClient) -> u64 {
-        // The protocol reserves 0 for transactions that have ended.
+        // Never return 0, which the protocol reserves for transactions that have ended.
         self.millis_until(client, self.lock_ttl).max(1)
     }
 }

@@ -1,8 +1,8 @@
 //! The three forms of a key.
 //!
 //! The caller passes a *user key*. Adding the API v2 prefix, if any, yields the *key* that stores
-//! receive and return. Region boundaries are keys in the memcomparable *encoding*. The storage
-//! crate implements that encoding too, but a client must not link RocksDB.
+//! receive and return. Region boundaries are keys in the memcomparable *encoding*. That encoding is
+//! duplicated here from the storage crate, because a client must not link RocksDB.
 
 use super::{ApiVersion, TxnError, TxnResult};
 use crate::scheduler::first_line;
@@ -20,7 +20,7 @@ const GROUP_BYTES: usize = 8;
 /// Prefix of a store's `abort` message if a prewrite finds that its pessimistic lock is gone. The
 /// protocol has no field for this error.
 const LOST_PESSIMISTIC_LOCK: &str = "PessimisticLockNotFound";
-/// The suffix of `abort` if a lock request finds the transaction's rollback record.
+/// Suffix of a store's `abort` message if a lock request finds the transaction's rollback record.
 const ROLLED_BACK: &str = "it is already rolled back";
 
 /// The keys from `start` (inclusive) to `end` (exclusive). An `end` of `None` means no upper bound.

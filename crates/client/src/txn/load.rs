@@ -64,8 +64,9 @@ impl TxnClient {
             let start_version = attempts.timestamp().await?;
             let request = PrewriteRequest {
                 mutations: mutations[..count].to_vec(),
-                // Other clients can commit the empty key, but it cannot be a primary. The
-                // substitute is harmless, because 1PC writes no locks.
+                // The data may contain the empty key, which other clients can write, but that key
+                // cannot be a primary. Naming another key instead is harmless, because 1PC writes
+                // no locks.
                 primary_lock: if first.is_empty() {
                     Bytes::from_static(b"\0")
                 } else {
@@ -87,7 +88,8 @@ impl TxnClient {
                 Err(error) => return Err(error),
             };
             if response.errors.is_empty() {
-                // Without a `max_commit_ts`, a store has no reason to fall back to locks.
+                // The request sets no `max_commit_ts`, so the store has no reason to fall back to
+                // two phases.
                 return match response.one_pc_commit_ts {
                     0 => Err(TxnError::Malformed("the commit had two phases".into())),
                     _ => Ok(count),
@@ -95,7 +97,8 @@ impl TxnClient {
             }
             match self.api.locks(response.errors) {
                 Ok(locks) => attempts.wait_for(locks, None).await?,
-                // An earlier attempt committed after this one began.
+                // An earlier attempt, whose response was lost, committed after this attempt began.
+                // Retry with a new timestamp.
                 Err(error) if error.is_conflict() => attempts.back_off(error).await?,
                 Err(error) => return Err(error),
             }

@@ -49,8 +49,8 @@ pub struct TxnOptions {
     /// commits one extra timestamp request.
     ///
     /// Regardless of this setting, a transaction sees, and is ordered after, all transactions that
-    /// committed before it *began*. A store picks a commit timestamp that is at most one above an
-    /// already allocated timestamp, so no later start timestamp is below it.
+    /// committed before it *began*. This holds because a store picks a commit timestamp that is at
+    /// most one above an already allocated timestamp, so no later start timestamp can be lower.
     pub strict_commit_order: bool,
     /// An async or one-phase commit falls back to two phases if its commit timestamp would be more
     /// than this long after the call to `commit`.

@@ -20,12 +20,12 @@ pub(super) struct Locks {
     client: TxnClient,
     start: Start,
     for_update_version: u64,
-    /// The first key that was locked.
+    /// The primary, which is the first key that was locked, and the heartbeat that keeps it alive.
     primary: Option<(Bytes, Heartbeat)>,
     /// Each locked key with the timestamp of its lock.
     held: BTreeMap<Bytes, u64>,
-    /// Keys to release at the end, including those of failed requests, which may have been
-    /// executed.
+    /// Keys to unlock when the transaction ends. This includes the keys of failed lock requests,
+    /// because such a request may still have been executed.
     requested: BTreeSet<Bytes>,
 }
 
@@ -67,8 +67,8 @@ impl Locks {
 
     /// Locks a key and returns its latest value.
     pub(super) async fn acquire_and_read(&mut self, key: &Bytes) -> TxnResult<Option<Bytes>> {
-        // Do not lock the key again: if the first lock was lost, the commit must be able to detect
-        // that.
+        // If the key is already locked, read it without locking it again. A second lock would hide
+        // the loss of the first lock, which the commit must detect.
         if let Some(version) = self.version(key) {
             return Snapshot::new(self.client.clone(), version).read(key).await;
         }
@@ -83,11 +83,12 @@ impl Locks {
         }
     }
 
-    /// Records keys before they are sent, because the caller may be dropped while a request is in flight.
+    /// Records keys before their lock request is sent, so that they are released even if the
+    /// caller's future is dropped while the request is in flight.
     async fn prepare(&mut self, keys: &[Bytes]) -> TxnResult<()> {
         if self.primary.is_none() && !self.requested.is_empty() {
-            // A failed request may have left locks that name another primary. Only a request with a later
-            // timestamp replaces them.
+            // Get a new timestamp. A failed request may have left locks that name another primary,
+            // and only a request with a later timestamp replaces them.
             self.for_update_version = Attempts::new(&self.client).timestamp().await?;
         }
         self.requested.extend(keys.iter().cloned());
@@ -103,7 +104,7 @@ impl Locks {
         let client = self.client.clone();
         let mut attempts = Attempts::new(&client);
         loop {
-            // The wait must end before the request times out.
+            // The store's wait for the lock must end before the request times out.
             let wait = client.options().attempt_timeout / 2;
             let wait = wait.min(attempts.lock_time_left().unwrap_or(wait));
             let request = |keys: &[Bytes]| self.request(keys, return_values, wait);
@@ -160,8 +161,9 @@ impl Locks {
     /// Makes the commit responsible for the locks of its mutations. Heartbeats continue.
     pub(super) fn hand_over(&mut self, mutations: &mut Vec<Mutation>) -> Option<Held> {
         let primary = self.primary.as_ref()?.0.clone();
-        // A `lock_keys` that failed halfway may have locked the primary without buffering it. The
-        // commit must always include the primary.
+        // Add the primary to the mutations if it is missing, because a commit must always include
+        // it. A `lock_keys` call that failed halfway may have locked the primary without buffering
+        // it.
         if let Err(index) = mutations.binary_search_by(|mutation| mutation.key.cmp(&primary)) {
             let lock = Mutation {
                 op: Op::Lock.into(),
@@ -189,7 +191,7 @@ impl Locks {
         let client = self.client.clone();
         let (start, for_update) = (self.start.version, self.for_update_version);
         Some(async move {
-            // Locks that are not released expire.
+            // Ignore errors, because locks that are not released expire.
             let _ = client.release_pessimistic(&keys, start, for_update).await;
         })
     }

@@ -5,8 +5,9 @@
 //! transaction is committed if and only if all its keys were locked, so after it expires, its
 //! secondary keys are checked.
 //!
-//! Locks are always resolved by key. A pessimistic lock may be left over from a failed request and name a
-//! key that never became the primary, so its status says nothing about the transaction's other locks.
+//! Locks are always resolved key by key, never for a whole transaction at once. The reason is that
+//! a pessimistic lock left over from a failed request may name a key that never became the primary.
+//! That key's status says nothing about the transaction's other locks.
 
 use super::attempts::Attempts;
 use super::{TxnClient, TxnError, TxnResult};
@@ -33,9 +34,10 @@ enum Status {
         /// Whether the transaction can only commit after the reader's timestamp.
         pushed: bool,
     },
-    /// The key has no record of the transaction.
+    /// The primary key has no record of the transaction.
     NotFound,
-    /// The transaction has locked the key, but the lock names a different primary.
+    /// The transaction has locked the supposed primary key, but that lock names a different
+    /// primary.
     NotPrimary(LockInfo),
 }
 
@@ -130,7 +132,8 @@ impl Resolver<'_> {
             Status::Locked { pushed: true, .. } => Ok(Resolution::Ignorable),
             // If the primary has no record, its prewrite may still be in flight.
             Status::Locked { .. } | Status::NotFound => Ok(Resolution::Alive),
-            // A leftover pessimistic lock hides the primary's status until it is released.
+            // The primary key holds a leftover pessimistic lock, which hides the transaction's
+            // status until it is released.
             Status::NotPrimary(other) if is_pessimistic(&other) => {
                 if self.is_expired(lock) {
                     self.release(&[other]).await?;
@@ -216,8 +219,9 @@ impl Resolver<'_> {
         for (keys, response) in self.client.send_all(&secondaries, request).await? {
             self.client.api.check(response.error.as_ref())?;
             if response.locks.len() < keys {
-                // A commit record takes precedence over a missing record, which GC may have deleted
-                // since the primary was read.
+                // A secondary is not locked, so the transaction has ended. If one response reports
+                // a commit and another finds no record, trust the commit: GC may have deleted that
+                // record since the primary was read.
                 let known = decided.unwrap_or(0);
                 if known != 0 && ![0, known].contains(&response.commit_ts) {
                     return Err(TxnError::Malformed(format!(

@@ -19,8 +19,8 @@ const PAGE_ROWS_FIRST: usize = 256;
 const PAGE_ROWS_MAX: usize = 4096;
 /// Target size of later pages, in bytes.
 const PAGE_BYTES: usize = 1 << 20;
-/// Maximum size of a page with several rows. Without it, large rows that follow small ones could
-/// produce a page of hundreds of megabytes.
+/// Maximum size of a page with several rows. Without this limit, large rows that follow small ones
+/// could produce a page of hundreds of megabytes.
 const PAGE_BYTES_MAX: u32 = 4 << 20;
 
 impl KeyRange {
@@ -201,8 +201,8 @@ impl Pages<'_> {
             version: self.snapshot.version,
             key_only: self.scan.keys_only,
             reverse: self.scan.reverse,
-            // A store counts both a lock and the value under it, so even one row could exceed the
-            // limit.
+            // Set no size limit for a single row. A store counts both a row's lock and its value,
+            // so even one row could exceed the limit.
             strata_max_response_bytes: if limit > 1 { PAGE_BYTES_MAX } else { 0 },
             ..Default::default()
         }
@@ -231,8 +231,8 @@ fn check_page(
     ))
 }
 
-/// Returns the next page's row limit. It grows gradually, because a few small rows are a poor
-/// predictor.
+/// Returns the next page's row limit. The limit grows gradually, because a few small rows say
+/// little about the size of later rows.
 fn next_page_rows(page_rows: usize, pairs: &[kvrpcpb::KvPair]) -> usize {
     let sizes = pairs.iter().map(|pair| pair.key.len() + pair.value.len());
     let row_bytes = sizes.sum::<usize>() / pairs.len();

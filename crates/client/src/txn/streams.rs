@@ -15,23 +15,25 @@ use tokio::sync::{mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
-/// Maximum number of pending requests on one stream. The store responds to each by its deadline.
+/// Maximum number of pending requests on one stream. None stays pending forever, because the store
+/// responds to each request by its deadline.
 const IN_FLIGHT_MAX: usize = 1024;
 /// Maximum number of requests in one message.
 const MESSAGE_REQUESTS_MAX: usize = 128;
-/// Limits for a request on the stream. A larger request, or a read of more keys, would delay the
-/// others.
+/// Maximum size of a request on the stream, and maximum number of keys that it reads. A larger
+/// request would delay the other requests on the stream.
 const REQUEST_BYTES_MAX: usize = 16 << 10;
 const READ_KEYS_MAX: usize = 16;
 
 type Numbered = (u64, Request);
-/// Not boxed: the compiler cannot prove that a call with a boxed stream is `Send`.
+/// The stream of messages to a store. It has a concrete type, because with a boxed stream the
+/// compiler cannot prove that the call is `Send`.
 pub(super) type Outgoing =
     Map<ReadyChunks<ReceiverStream<Numbered>>, fn(Vec<Numbered>) -> BatchCommandsRequest>;
 pub(super) type Incoming = BoxStream<'static, Result<BatchCommandsResponse, Status>>;
 
-/// The streams of one client. They are keyed by address, because a store's address may change.
-/// Dropping this value closes them.
+/// The streams of one client, which are closed when this value is dropped. They are keyed by
+/// address rather than store ID, because a store's address may change.
 #[derive(Default)]
 pub(super) struct Streams(Mutex<BTreeMap<String, Stream>>);
 
@@ -123,7 +125,7 @@ fn prepare(request: &mut Request, time: Duration) -> bool {
         Request::Commit(commit) => &mut commit.context,
         _ => return false,
     };
-    // Zero would select the store's default.
+    // Send at least 1 ms, because zero would select the store's default timeout.
     context.get_or_insert_default().max_execution_duration_ms = (time.as_millis() as u64).max(1);
     true
 }
@@ -149,7 +151,8 @@ async fn receive(open: impl Future<Output = Result<Incoming, Status>>, state: Ar
                 break;
             };
             for (id, response) in message.request_ids.iter().zip(message.responses) {
-                // An empty response means that the store does not know the outcome.
+                // An empty response means that the store does not know the outcome. Dropping
+                // `reply` reports that to the caller.
                 if let (Some(reply), Some(response)) = (waiting.remove(id), response.cmd) {
                     drop(reply.send(response));
                 }
@@ -190,7 +193,7 @@ mod tests {
         assert!(!was_never_sent(&status) && !is_final(&status), "{status:?}");
     }
 
-    /// Opens a stream, and asserts that none existed.
+    /// Opens a stream and returns the store's side of it. Panics if a stream already exists.
     async fn open(streams: &Streams) -> Store {
         let ((responses, incoming), mut requests) = (mpsc::channel(1), None);
         let sent = streams.send(ADDRESS, get(1), TIME, |outgoing| {
@@ -257,7 +260,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn large_and_excess_requests_stay_off_the_stream() {
+    async fn stream_declines_large_requests_and_requests_beyond_its_limit() {
         let streams = Streams::default();
         let mut store = open(&streams).await;
         assert!(send(&streams, get(REQUEST_BYTES_MAX)).is_none());

@@ -17,7 +17,8 @@ use tokio::time::Instant;
 
 type Reply = Result<Response, Failure>;
 
-/// The first timestamp. Locks of transaction 1 with a short TTL have expired by then.
+/// The first timestamp that the backend allocates. By then, the short-lived locks of transaction 1
+/// have expired.
 const START: u64 = 1 << 40;
 
 /// A backend with two regions, split at the key `m`. Each request gets the next scripted reply.
@@ -133,7 +134,8 @@ fn committed() -> Reply {
     reply!(Commit CommitResponse)
 }
 
-/// Writes `a` and `z`, which are in different regions. Returns the result relative to `START`.
+/// Commits a write to `a` and `z`, which are in different regions. Returns the commit timestamp
+/// relative to `START`, and the requests that were sent.
 async fn commit(mode: CommitMode, replies: Vec<Reply>) -> (TxnResult<u64>, Vec<String>) {
     let (client, script) = scripted(replies);
     let options = TxnOptions::optimistic().with_commit_mode(mode);
@@ -146,7 +148,7 @@ async fn commit(mode: CommitMode, replies: Vec<Reply>) -> (TxnResult<u64>, Vec<S
 }
 
 #[tokio::test(start_paused = true)]
-async fn error_after_lost_commit_response_is_unknown_without_rollback() {
+async fn commit_outcome_stays_unknown_after_a_lost_response() {
     let unknown = Err(TxnError::Unknown("lost".into()));
     let aborted = reply!(Commit CommitResponse, error: Some(key_error!(abort: "collected".into())));
     let replies = vec![prewritten(0), prewritten(0), lost(), aborted];
@@ -247,7 +249,7 @@ async fn reader_ignores_a_lock_after_pushing_its_min_commit_ts() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn leftover_pessimistic_lock_is_released_and_new_lock_kept_alive() {
+async fn pessimistic_transaction_replaces_a_leftover_lock() {
     let mut leftover = lock("z", false, 0);
     leftover.set_lock_type(Op::PessimisticLock);
     let lock_info = Some(lock("a", false, 0));

@@ -24,7 +24,7 @@ pub struct Transaction {
     start: Start,
     options: TxnOptions,
     buffer: BTreeMap<Bytes, Entry>,
-    /// `None` for an optimistic transaction.
+    /// The locks of a pessimistic transaction, or `None` for an optimistic transaction.
     locks: Option<Locks>,
 }
 
@@ -32,7 +32,8 @@ pub struct Transaction {
 #[derive(Default)]
 struct Entry {
     change: Change,
-    /// The commit must check that the key had no value before.
+    /// Whether the key was written with `insert`, so that the commit must check that it had no
+    /// value before.
     inserted: bool,
 }
 
@@ -123,7 +124,7 @@ impl Transaction {
         let end = range.end.map_or(Bound::Unbounded, Bound::Excluded);
         let own = self.buffer.range((Bound::Included(range.start), end));
         let is_deleted = |(_, entry): &(_, &Entry)| matches!(entry.change, Change::Delete);
-        // Each buffered deletion may hide one stored row.
+        // Read one extra row for each buffered deletion, because each may hide a stored row.
         let deleted = own.clone().filter(is_deleted).count();
         let stored = self.snapshot.scan(Scan {
             limit: scan.limit.map(|limit| limit.saturating_add(deleted)),
@@ -146,9 +147,10 @@ impl Transaction {
         })
     }
 
-    /// Reads a key and makes sure that no other transaction writes it before this one commits, which
-    /// prevents write skew. A pessimistic transaction locks the key and gets its latest value. An optimistic
-    /// one gets the snapshot's value, and fails to commit if that has changed.
+    /// Reads a key and makes sure that no other transaction writes it before this transaction
+    /// commits, which prevents write skew. A pessimistic transaction locks the key and gets its
+    /// latest value. An optimistic transaction gets the snapshot's value, and fails to commit if
+    /// the key has been written since.
     ///
     /// # Errors
     /// Same as [`Self::get`] and [`Self::put`].
@@ -252,10 +254,11 @@ impl Transaction {
         commit.run().await.map(Timestamp::from_version)
     }
 
-    /// Checks that keys that were inserted and then deleted do not exist in the snapshot. A value
-    /// written after the snapshot causes a conflict at commit. The protocol's `CheckNotExists` is
-    /// not used because it leaves no lock, so an async commit could be recovered as committed even
-    /// though the check failed.
+    /// Fails if a key that this transaction inserted and then deleted already exists in the
+    /// snapshot. If the key was written after the snapshot, the commit detects that as a conflict.
+    ///
+    /// The protocol's `CheckNotExists` mutation is not used, because it leaves no lock: an async
+    /// commit could be recovered as committed even though the check failed.
     async fn check_deleted_inserts(&self) -> TxnResult<()> {
         let mut keys = Vec::new();
         for (key, entry) in &self.buffer {

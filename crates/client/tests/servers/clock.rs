@@ -3,8 +3,9 @@
 use std::time::Duration;
 
 const STEP: Duration = Duration::from_millis(1);
-/// Task polls per clock step. This allows many round trips, so a client that retries without
-/// backoff exceeds the test's request limit.
+/// Number of times that tasks are polled before the clock advances by one step. This leaves time
+/// for many round trips, so that a client that retries without backoff is caught by the test's
+/// request limit.
 const POLLS_PER_STEP: usize = 64;
 
 /// Advances Tokio's paused clock in small steps until the test ends, so a stalled thread causes no timeout.
@@ -17,7 +18,8 @@ pub fn drive() {
             for _ in 0..POLLS_PER_STEP {
                 tokio::task::yield_now().await;
             }
-            // The kernel's TCP timers use real time, so the clock must not run faster than that.
+            // Sleep in real time too, so that the simulated clock does not outrun the kernel's TCP
+            // timers.
             std::thread::sleep(STEP);
             tokio::time::advance(STEP).await;
         }

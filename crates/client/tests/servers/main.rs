@@ -1,5 +1,5 @@
-//! Tests the client against mock servers. All tests share one binary, because most of its code is
-//! the gRPC calls that they have in common.
+//! Tests the client against mock servers. All tests share one binary, so that their common gRPC
+//! code is compiled and linked only once.
 
 mod clock;
 mod lying;

@@ -214,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn batch_size_limit_and_rate_are_range_checked() {
+    fn out_of_range_batch_limit_or_rate_flag_is_rejected() {
         let BenchCommand::BatchPut(args) = parse(&["batch-put", "--clients", "16"]).unwrap() else {
             panic!("not a batch");
         };

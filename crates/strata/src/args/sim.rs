@@ -64,7 +64,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn bad_input_seed_ranges_are_refused() {
+    fn bad_input_invalid_seed_range_is_refused() {
         assert_eq!(seeds("3..5"), Ok(3..5));
         for word in ["", "3", "3..", "..3", "a..b", "3..=5", "-1..5", "3,5"] {
             assert!(

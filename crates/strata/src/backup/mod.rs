@@ -78,7 +78,7 @@ pub fn run(global: &Global, command: BackupCommand) -> Outcome {
         }
     }));
     bar.clear();
-    // Do not wait for threads, because one may be blocked on a pipe.
+    // Do not wait for the runtime's threads, because one of them may be blocked on a pipe.
     runtime.shutdown_background();
     outcome
 }
@@ -119,7 +119,7 @@ async fn on_thread<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static)
 /// Where an archive is written.
 struct Destination<'a> {
     path: &'a Path,
-    /// `None` for stdout.
+    /// The output file, or `None` for stdout.
     file: Option<OutputFile>,
 }
 

@@ -177,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn scans_return_the_written_data_and_detect_a_missing_key() {
+    fn iterator_benchmark_detects_a_missing_key() {
         let dir = tempfile::tempdir().unwrap();
         let engine = open(dir.path());
         let plan = Plan::without_regions(50, 16);

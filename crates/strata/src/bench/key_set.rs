@@ -43,7 +43,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn set_returns_inserted_numbers_once_in_ascending_order() {
+    fn key_set_lists_distinct_numbers_in_ascending_order() {
         let set = KeySet::new(130);
         assert!(set.to_vec().is_empty());
         for index in [129, 0, 64, 63, 0, 5_000] {

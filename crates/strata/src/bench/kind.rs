@@ -152,7 +152,8 @@ impl Kind {
             }
             Kind::BatchPut { .. } => {
                 let pairs = chosen.iter().map(pair).collect();
-                // Boxed, because otherwise the future of every call would be as large as this one.
+                // Box this future, because otherwise it would enlarge the future of every kind of
+                // call.
                 Box::pin(server.batch_put(pairs)).await.map(|()| true)
             }
             Kind::BatchGet { .. } => {

@@ -1,4 +1,5 @@
-//! `strata bench`: a load generator, and a no-op server that shows its upper bound.
+//! `strata bench`: a load generator, and a no-op server that shows the highest throughput that the
+//! generator can reach.
 //!
 //! 1. `plan` spreads keys over all regions, and derives values from a seed.
 //! 2. `load` runs one task per client, each with one request in flight. `kind` defines the calls,

@@ -1,7 +1,7 @@
 //! A server that returns constant responses to PD lookups, RawPut and RawGet.
 //!
-//! It shows the upper bound set by the client, gRPC and this machine. It uses the same network code
-//! and settings as a node, but has no store. It runs as a child process.
+//! It shows the highest throughput that the client, gRPC and this machine allow. It uses the same
+//! network code and settings as a node, but has no store. It runs as a child process.
 
 use crate::args::NoopServerArgs;
 use crate::exit::{Failure, Outcome};

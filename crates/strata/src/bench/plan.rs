@@ -1,8 +1,9 @@
 //! The keys and values of a benchmark.
 //!
-//! The keys are divided into R partitions, one per region, or a single one if the server has no
-//! regions. Key i is in partition i mod R. Its value is a slice of a seeded pool, at an offset
-//! derived from i, so values need no extra memory and every reader knows what to expect.
+//! The keys are divided into R partitions: one per region, or a single partition if the server has
+//! no regions. Key i is in partition i mod R. Its value is a slice of a pool of seeded random
+//! bytes, at an offset derived from i, so values need no extra memory and every reader knows what
+//! to expect.
 //!
 //! Keys for scans have their own names, which include the number of regions, so that keys from
 //! other runs never sort between them.
@@ -18,8 +19,9 @@ use rand_chacha::ChaCha8Rng;
 use std::ops::Range;
 use strata_client::RegionInfo;
 
-/// Size of the pool, in addition to one value. It is large enough that the values in one SST block
-/// rarely overlap, and therefore do not compress.
+/// Size of the pool of random bytes from which values are sliced, not counting one extra value at
+/// its end. The pool is large enough that the values in one SST block rarely overlap, and therefore
+/// do not compress.
 const POOL_BYTES: usize = 256 << 10;
 /// An odd multiplier that spreads bits: 2^64 divided by the golden ratio.
 const SPREAD: u64 = 0x9E37_79B9_7F4A_7C15;
@@ -106,7 +108,7 @@ impl Plan {
             ));
         }
         let keys_per_call = kind.keys_per_call();
-        // The last partition has the fewest keys.
+        // Check the last partition, because it has the fewest keys.
         if self.keys_of(self.partitions() - 1) < keys_per_call && keys_per_call > 1 {
             return Err(Failure::CommandLine(format!(
                 "{} keys over {} regions are too few for requests of {keys_per_call} keys in one \
@@ -185,7 +187,8 @@ impl Plan {
         let from = if self.constant {
             0
         } else {
-            // With a fixed stride, values would overlap for some numbers of regions.
+            // Hash the index to get the offset. With a fixed stride, the values within a region
+            // would overlap for some numbers of regions.
             let spread = index.wrapping_mul(SPREAD);
             ((spread ^ spread >> 32).wrapping_mul(SPREAD) >> 32) as usize % POOL_BYTES
         };
@@ -219,8 +222,8 @@ fn name(index: u64) -> String {
     format!("strata-bench-{index:020}")
 }
 
-/// Returns a key name. Accounts have separate names, because their values do not come from the
-/// plan.
+/// Returns the name of the key with this index. Accounts are named differently from other keys,
+/// because they hold balances instead of the plan's values.
 fn name_for(kind: Kind, index: u64) -> String {
     match kind {
         Kind::Transfer(_) => format!("strata-bench-account-{index:020}"),

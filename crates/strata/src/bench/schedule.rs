@@ -3,8 +3,8 @@
 //!
 //! With a rate, call i is due i/rate seconds after the start. Each idle client claims the next
 //! call, and sends it immediately if it is overdue. Latency is measured from the due time, so a
-//! stalled server is charged for all calls that it delays, not only those in flight. Calls that no
-//! client has claimed by the end remain unsent.
+//! server stall shows up in the latency of all calls that it delays, not only those in flight.
+//! Calls that no client has claimed by the end remain unsent.
 //!
 //! The runtime's timer has a resolution of a millisecond, so shorter latencies are not exact.
 
@@ -89,7 +89,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn calls_are_evenly_spaced_and_none_is_lost_to_rounding() {
+    fn calls_are_evenly_spaced_without_rounding_drift() {
         let length = Duration::from_secs(10);
         assert_eq!(calls(3, length), 30);
         assert_eq!(due_after(3, 0), Duration::ZERO);
@@ -102,7 +102,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn late_calls_keep_their_due_time_and_missed_calls_count_as_unsent() {
+    async fn late_calls_keep_their_original_due_time() {
         // Thirty calls were due in the past 7.5 seconds, and none was sent.
         let started = Instant::now() - Duration::from_millis(7_500);
         let schedule = Schedule::new(started, Duration::from_secs(86_400), Some(4));

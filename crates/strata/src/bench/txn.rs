@@ -22,7 +22,7 @@ pub struct Transactions {
     pub scheduler: Scheduler,
     pub api: Api,
     client: TxnClient,
-    /// The snapshot that gets read from.
+    /// The snapshot from which `get` reads.
     snapshot: Snapshot,
     /// The highest timestamp that a client has received.
     highest: Arc<AtomicU64>,
@@ -40,7 +40,8 @@ impl Transactions {
         })
     }
 
-    /// Waits until earlier commits have released their locks, and makes them visible to gets.
+    /// Waits until earlier commits have released their locks, and takes a new snapshot so that
+    /// `get` sees those commits.
     pub async fn settle(&mut self) -> TxnResult<()> {
         self.client.flush().await;
         self.snapshot = self.client.snapshot(self.client.timestamp().await?);

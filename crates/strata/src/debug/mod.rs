@@ -1,7 +1,7 @@
 //! `strata debug`: inspects the data directory of a stopped node.
 //!
-//! The directory is opened read-only, except by `convert`, and not at all if a running node has
-//! locked it. Records are decoded and printed as they are stored on disk.
+//! The directory is opened read-only, except by `convert`. A directory that a running node has
+//! locked is refused. Records are decoded and printed as they are stored on disk.
 
 mod checksum;
 mod data_dir;
@@ -23,8 +23,8 @@ pub fn run(global: &Global, args: DebugArgs) -> Outcome {
             "--data-dir is required: specify the data directory of a stopped node".into(),
         ));
     };
-    // A long log has many files, and all of them are opened. Ignore errors here: if the limit stays
-    // too low, opening the directory reports that.
+    // Raise the open-file limit, because all files of a long Raft log are opened at once. Ignore
+    // errors here: if the limit stays too low, opening the directory reports that.
     let _ = strata_server::raise_file_limit();
     if let DebugCommand::Convert { raft_engine } = args.command {
         return data_dir::convert(global, &data_dir, raft_engine);
@@ -103,8 +103,8 @@ fn no_region(region_id: u64) -> Failure {
     ))
 }
 
-/// Returns the region in a record. The record is corrupt if it has no region, or not the requested
-/// one.
+/// Returns the region in a `RegionLocalState` record. Fails if the record is corrupt, that is, if
+/// it has no region or a different region than `requested`.
 fn checked_region(requested: Option<u64>, state: &RegionLocalState) -> Result<&Region, Failure> {
     let found = state.region.as_ref().filter(|region| region.id != 0);
     match (found, requested) {

@@ -123,14 +123,15 @@ fn records(engine: &impl ReadView, families: &[Cf]) -> Vec<(Cf, Vec<u8>, Vec<u8>
     found
 }
 
-/// Corrupts a stored record. Sometimes recomputes its checksum, so that later checks are reached
-/// too.
+/// Corrupts a stored record. Sometimes recomputes its checksum, so that the corruption gets past
+/// the checksum check and reaches the decoder.
 fn damaged(mutator: &mut Mutator, key: &[u8], stored: &[u8]) -> Vec<u8> {
     let bytes = mutator.message(stored);
     if mutator.one_in(3) {
         return bytes;
     }
-    // A state record ends with its checksum.
+    // A state record ends with a four-byte checksum. Corrupt the rest, and append a matching
+    // checksum.
     match stored.split_last_chunk::<4>() {
         Some((body, _)) => with_checksum(key, &mutator.message(body)),
         None => bytes,
@@ -252,7 +253,8 @@ fn fuzz_debug_commands_on_damaged_engines() {
     }
 }
 
-/// The same test on a real data directory, including the code that opens it.
+/// Like `fuzz_debug_commands_on_damaged_engines`, but on a real data directory, so that the code
+/// that opens it is covered too.
 #[test]
 fn fuzz_debug_commands_on_damaged_data_dirs() {
     run("looks at damaged folders", 8, |mutator| {
@@ -280,7 +282,8 @@ fn fuzz_debug_commands_on_damaged_data_dirs() {
     });
 }
 
-/// These records can be decoded, but their content is impossible.
+/// Such a record has a valid checksum and can be decoded, so only its content shows that it is
+/// corrupt.
 #[test]
 fn debug_reports_a_record_with_a_wrong_or_missing_region() {
     let engines = MemEngine::new_pair();

@@ -1,8 +1,9 @@
 //! `strata kv export`: scans a range page by page, and writes each pair with its TTL as a row.
 //!
-//! Scans do not return TTLs, so they are read separately for each key, several at a time. Keys that
-//! expire or are deleted in between are omitted. A page is consistent within each region, but the
-//! export as a whole is not. The output file appears only when it is complete (`output_file`).
+//! Scans do not return TTLs, so each key's TTL is read separately, several at a time. A key that
+//! expires or is deleted between the scan and that read is omitted. A page is consistent within
+//! each region, but the export as a whole is not. The output file appears only when it is complete
+//! (`output_file`).
 
 use super::check_range;
 use super::rows::{self, Row};
@@ -266,7 +267,8 @@ mod tests {
         assert_eq!(files(), 1);
     }
 
-    /// Goes through a symlink, so that a failing test replaces only the link and not `/dev/null`.
+    /// The test writes through a symlink, so that a bug would replace only the link and not
+    /// `/dev/null`.
     #[test]
     fn export_to_a_device_does_not_replace_it() {
         let dir = tempfile::tempdir().unwrap();

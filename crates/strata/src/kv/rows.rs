@@ -32,8 +32,9 @@ pub fn format_by_extension(file: &str) -> Option<Rows> {
     }
 }
 
-/// Returns whether a TSV line has no row, such as the tabs of an empty spreadsheet row. Spaces
-/// before a tab count as a key.
+/// Returns whether a TSV line is blank. A line of only tabs, which a spreadsheet writes for an
+/// empty row, is blank. A line with spaces before its first tab is not, because the spaces are a
+/// key.
 pub fn is_blank(line: &[u8]) -> bool {
     line.trim_ascii().is_empty() && (line.starts_with(b"\t") || !line.contains(&b'\t'))
 }
@@ -137,7 +138,8 @@ pub fn ttl_from_cell(cell: &[u8]) -> Result<u64, String> {
         return Ok(0);
     }
     let text = std::str::from_utf8(word).unwrap_or_default();
-    // Some programs store a column with empty cells as floating point and write 3600.0.
+    // Accept a number such as `3600.0`, because some programs write a column as floating point if
+    // it has empty cells.
     let whole = |number: &f64| number.fract() == 0.0 && (0.0..9e15).contains(number);
     let rounded = || text.parse().ok().filter(whole).map(|number| number as u64);
     let seconds: Option<u64> = text.parse().ok().or_else(rounded);
@@ -242,7 +244,8 @@ pub fn write(row: &Row, row_format: Rows, hex: bool) -> Result<String, String> {
         }
         Rows::Tsv => {
             let (mut key, value) = (text::show(&row.key, hex), text::show(&row.value, hex));
-            // At the start of a file, this character would be mistaken for a byte-order mark.
+            // Escape a leading U+FEFF, which would be mistaken for a byte-order mark at the start
+            // of a file.
             if let Some(rest) = key.strip_prefix('\u{feff}') {
                 key = format!("\\xef\\xbb\\xbf{rest}");
             }

@@ -41,7 +41,7 @@ pub struct ClusterDir {
     root: PathBuf,
     /// The cluster that the directory holds.
     pub cluster: Record,
-    /// Whether the record still has to be written.
+    /// Whether the record is new or has changed, and must be written to `cluster.json`.
     is_new: bool,
 }
 
@@ -159,8 +159,8 @@ fn parse(text: &[u8]) -> Result<Record, String> {
     Ok(record)
 }
 
-/// Rejects a directory that has nodes but no record, because a new record's token would not match
-/// the nodes.
+/// Rejects a directory that has nodes but no `cluster.json`. Creating that file again would
+/// generate a new cluster token, which the existing nodes would not match.
 fn check_no_nodes(dir: &Path) -> Result<(), Failure> {
     let first = dir.join("node-1");
     if !first.join("FORMAT").exists() {

@@ -1,7 +1,8 @@
 //! Waits until a local cluster is ready, which means:
 //! * Every node responds, and every region has a leader.
 //! * A put and a get, routed through the scheduler, succeed in the first and the last region. These
-//!   probes are raw, so they do not decide the API v1 mode.
+//!   probes use raw keys, because a transactional write would permanently set the cluster's API v1
+//!   mode.
 //! * Every node uses the highest cluster level, which splits and transactions need.
 
 use crate::http_get::{http_get, json_page};
@@ -92,8 +93,9 @@ async fn await_level(addresses: &[String], security: Option<&Security>) -> Resul
     Ok(())
 }
 
-/// Returns whether a node's `/status` shows that its level will still rise. It may never rise on a
-/// removed node, or if some members run a different binary.
+/// Returns whether a node's `/status` shows that its cluster level will still rise. Returns false
+/// for a removed node, and for a cluster with members that `up` did not start, which may run an
+/// older version.
 fn is_level_rising(status: &Value, addresses: &[String]) -> bool {
     let is_removed = status["removed"]
         .as_array()

@@ -24,8 +24,8 @@ const APIS: [(ApiVersion, &str, &[u8]); 2] = [
     (ApiVersion::V2, "v2", b"x\0\0\0"),
 ];
 
-/// The key's records, or the lookup error, for each API version. Versions without records are
-/// omitted.
+/// The key's records, or the lookup error, for each API version. API versions in which the key has
+/// no records are omitted.
 pub struct Inspected(Vec<(&'static str, Result<Records, String>)>);
 
 struct Records {
@@ -34,12 +34,12 @@ struct Records {
     lock: Option<MvccLock>,
     /// Age of the lock according to the cluster's clock, which is also used for the TTL.
     lock_age_ms: u64,
-    /// Sorted by wait time, longest first.
+    /// The requests that are waiting for the lock, sorted by wait time, longest first.
     waiters: Vec<WaitForEntry>,
 }
 
-/// Inspects a key in both API versions. Never fails, because the rest of the diagnosis does not
-/// depend on it.
+/// Inspects a key in both API versions. Errors are recorded in the result instead of returned, so
+/// that the rest of the diagnosis can still be printed.
 pub async fn inspect(client: &RawClient, key: &[u8]) -> Inspected {
     let one = async |(api, name, prefix): (ApiVersion, &'static str, &[u8])| {
         let found =
@@ -75,7 +75,8 @@ pub async fn describe_holder(
     };
     let describe = async {
         let (primary, own_ms) = lock_of(key).await?;
-        // Heartbeats extend only the primary lock, which may not be written yet.
+        // Report the primary lock's TTL, because heartbeats extend only that lock. If it is not
+        // written yet, use this key's TTL.
         let left_ms = lock_of(&primary).await.map_or(own_ms, |(_, ms)| ms);
         let (primary, left) = (text::show(&primary, hex), seconds(left_ms));
         Some(format!("primary key \"{primary}\", remaining TTL {left}"))

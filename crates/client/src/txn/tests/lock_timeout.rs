@@ -8,8 +8,8 @@ use crate::Scan;
 const TIMEOUT: Duration = Duration::from_millis(2500);
 /// Latency of each request, excluding its wait for the lock.
 const LATENCY: Duration = Duration::from_millis(20);
-/// Allowed overrun: the attempt in flight at the deadline and one more, each with a status check,
-/// plus a rollback.
+/// How long after the timeout a call may return. This covers the attempt in flight at the deadline,
+/// one more attempt, a status check for each, and a rollback.
 const LATE_MAX: Duration = LATENCY.saturating_mul(5);
 
 struct Store {
@@ -82,8 +82,9 @@ impl Backend for Store {
 /// Runs each kind of call against each kind of lock. `check` gets the result, the lock holder and
 /// the elapsed time.
 async fn each_wait(until: Duration, check: impl Fn(TxnResult<()>, u64, Duration)) {
-    // The last holder is newer than the first attempt but older than the second, so the second
-    // attempt waits in its commit.
+    // The last lock holder started after the caller's first attempt but before its second. The
+    // first attempt's commit therefore fails at once, and the second attempt's commit waits for the
+    // lock.
     let holders = [
         (Op::PessimisticLock, START - 1),
         (Op::Put, START - 1),

@@ -59,8 +59,8 @@ async fn stale_range_from_the_scheduler_does_not_rewind_a_scan() {
     assert_eq!(seen.len(), 7, "the first region's keys, once");
 }
 
-/// The next page starts after the last key of a full page, so a misplaced key would derail the
-/// scan.
+/// The next page starts after the last key of a full page, so accepting a misplaced key could make
+/// the scan skip keys or loop forever.
 #[tokio::test(start_paused = true)]
 async fn scan_rejects_pairs_that_are_out_of_range_or_out_of_order() {
     crate::clock::drive();
@@ -266,7 +266,8 @@ async fn missing_or_non_increasing_timestamps_are_rejected() {
     assert_eq!(finishes(timestamps.take(1)).await.unwrap().physical, 6);
 }
 
-/// A server's message is printed as one line on the user's terminal.
+/// The client sanitizes a server's message, because the command line prints it on the user's
+/// terminal.
 #[tokio::test(start_paused = true)]
 async fn server_message_is_cut_to_one_line_without_control_characters() {
     crate::clock::drive();

@@ -95,7 +95,7 @@ fn check_scan(scan: &Scan, response: &Result<Vec<(Bytes, Bytes)>>) {
     assert!(pairs.iter().all(|(key, _)| within(key)), "{pairs:?}");
 }
 
-/// Runs one randomly chosen operation. Any result is acceptable, as long as there is one.
+/// Runs one randomly chosen operation. It may succeed or fail, but it must finish.
 async fn operate(mutator: &mut Mutator, client: &RawClient, clerk: &mut Clerk) -> Result<()> {
     let key = vec![b'a' + (mutator.number() % 26) as u8];
     let keys: Vec<Bytes> = (b'a'..=b'z').map(|letter| vec![letter].into()).collect();
@@ -133,7 +133,7 @@ async fn operate(mutator: &mut Mutator, client: &RawClient, clerk: &mut Clerk) -
         16 => client.admin().transfer_leader(2, honest::STORE).await,
         _ => match client.admin().watch_regions().await {
             Ok(mut stream) => {
-                // A stream may stay silent indefinitely.
+                // Wait only briefly for a message, because a stream may stay silent indefinitely.
                 let first = tokio::time::timeout(Duration::from_millis(20), stream.message());
                 let _ = first.await;
                 Ok(())
@@ -158,8 +158,8 @@ fn damage(mutator: &mut Mutator, honest: Vec<u8>) -> Reply {
     }
 }
 
-/// Returns whether a response names a foreign address. The client would dial it, and a corrupted
-/// address could belong to anyone.
+/// Returns whether a response names an address other than the mock server's own. Such a response
+/// must not be sent, because the client would dial the address, which could belong to anyone.
 fn names_another_server(own: &str, path: &str, bytes: &[u8]) -> bool {
     let addresses: Vec<String> = match path {
         GET_MEMBERS => {
@@ -183,8 +183,8 @@ fn names_another_server(own: &str, path: &str, bytes: &[u8]) -> bool {
         .any(|address| !address.is_empty() && !is_own(address))
 }
 
-/// Builds a response with a random region error. All raw responses use the same field number for
-/// it.
+/// Builds a response with a random region error. It is valid for any raw call, because all raw
+/// responses use the same field number for the region error.
 fn region_error(mutator: &mut Mutator) -> Vec<u8> {
     let some = |mutator: &mut Mutator| mutator.one_in(4);
     let index = (mutator.number() % 3) as usize;
@@ -272,7 +272,8 @@ async fn case(seed: u64) -> (u64, u64) {
     (succeeded, failed)
 }
 
-/// Cases run concurrently, because they spend most of their time backing off.
+/// Checks that operations always finish when responses are randomly corrupted. Cases run
+/// concurrently, because they spend most of their time backing off.
 #[tokio::test(start_paused = true)]
 async fn fuzz_server_responses() {
     const CONCURRENCY: usize = 16;

@@ -70,7 +70,7 @@ async fn circular_leader_hints_do_not_cause_a_busy_loop() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn lost_write_response_is_unknown_and_cas_is_never_retried() {
+async fn write_with_a_lost_response_is_retried_only_if_allowed() {
     crate::clock::drive();
     let server = Scripted::start().await;
     let client = server.client(|_| {}).await;
@@ -89,7 +89,7 @@ async fn lost_write_response_is_unknown_and_cas_is_never_retried() {
     let error = careful.put(b"a", "3").await.unwrap_err();
     assert!(matches!(error, Error::Unknown { .. }), "{error:?}");
     assert_eq!(server.requests(), 4);
-    // A later refusal does not make the outcome known.
+    // After a lost response, the outcome stays unknown even if all retries are refused.
     server.plant([Fault::Hang]);
     server.plant((0..10_000).map(|_| not_leader(None)));
     let error = client.put(b"a", "4").await.unwrap_err();
@@ -97,7 +97,7 @@ async fn lost_write_response_is_unknown_and_cas_is_never_retried() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn undetermined_result_is_unknown_even_with_a_leader_hint() {
+async fn undetermined_write_is_not_retried_despite_a_leader_hint() {
     crate::clock::drive();
     let server = Scripted::start().await;
     let client = server.client(|_| {}).await;
@@ -132,7 +132,7 @@ async fn new_epoch_is_learned_from_the_region_error() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn call_to_an_unresponsive_server_times_out_as_exhausted() {
+async fn read_from_an_unresponsive_server_times_out() {
     crate::clock::drive();
     let server = Scripted::start().await;
     let client = server

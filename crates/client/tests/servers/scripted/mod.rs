@@ -229,7 +229,8 @@ impl Pd for Scripted {
     }
 }
 
-/// The regions are already split, as if by an earlier request whose response was lost.
+/// Refuses every split, as if an earlier request whose response was lost had already split the
+/// region.
 #[tonic::async_trait]
 impl Strata for Scripted {
     async fn split_region(

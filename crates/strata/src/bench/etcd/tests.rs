@@ -171,7 +171,8 @@ fn messages_use_the_field_numbers_of_etcd() {
         key: Bytes::from_static(b"k"),
     };
     assert_eq!(range.encode_to_vec(), b"\x0a\x01k");
-    // A header with a revision, one pair with its revisions, version and value, and a count.
+    // An encoded `RangeResponse`: a header, one key-value pair with its revisions and version, and
+    // a count.
     let response = b"\x0a\x02\x18\x07\x12\x0c\x0a\x01k\x10\x02\x18\x03\x20\x01\x2a\x01v\x20\x01";
     let response = RangeResponse::decode(&response[..]).unwrap();
     assert_eq!(response.kvs.len(), 1);

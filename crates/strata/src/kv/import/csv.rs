@@ -27,13 +27,14 @@ pub struct Layout {
     key: usize,
     value: usize,
     ttl: Option<usize>,
-    /// Number of columns in the first row. Later rows must not have non-empty cells beyond it.
+    /// Number of columns in the first row. In later rows, any further cells must be empty.
     width: usize,
     /// Whether each separator is followed by a space.
     is_spaced: bool,
 }
 
-/// Detects the layout of a file from its beginning, `head`.
+/// Detects the layout of a file from its beginning, `head`. `is_all` is true if `head` is the whole
+/// file.
 ///
 /// # Errors
 /// If no layout fits, or more than one does. The message names the flag that resolves it.
@@ -116,7 +117,8 @@ fn find(head: &[u8], is_all: bool, separator: u8, columns: &CsvColumns) -> Optio
             ttl,
             ttl_optional,
         } => {
-            // A title row has at most one non-empty cell.
+            // Skip title rows above the header, which are recognized by having at most one
+            // non-empty cell.
             let titles = rows
                 .iter()
                 .take_while(|row| row.iter().filter(is_filled).count() < 2)
@@ -125,7 +127,7 @@ fn find(head: &[u8], is_all: bool, separator: u8, columns: &CsvColumns) -> Optio
             let column = |name: &str| {
                 let same = |cell: &[u8]| cell.trim_ascii().eq_ignore_ascii_case(name.as_bytes());
                 let mut columns_found = (0..header.len()).filter(|column| same(&header[*column]));
-                // A name that occurs twice is ambiguous.
+                // Treat a name that occurs twice as not found, because it is ambiguous.
                 columns_found
                     .next()
                     .filter(|_| columns_found.next().is_none())
@@ -155,7 +157,7 @@ fn first_rows(head: &[u8], is_all: bool, separator: u8) -> Vec<ByteRecord> {
         .delimiter(separator)
         .from_reader(head);
     let rows = reader.into_byte_records().take(FIRST_ROWS + 1);
-    // Reading from memory does not fail.
+    // No errors are lost here, because reading from memory cannot fail.
     let mut rows: Vec<ByteRecord> = rows.filter_map(Result::ok).collect();
     if rows.len() > FIRST_ROWS || !is_all && rows.len() > 1 {
         rows.pop();
@@ -291,7 +293,8 @@ impl CsvRows {
                     ));
                 }
                 ReadRecordResult::Record => {
-                    // The reader stops between `\r` and `\n`.
+                    // The CSV reader ends a row at `\r`, so consume the `\n` that follows it, if
+                    // any.
                     if input.fill()?.first() == Some(&b'\n') {
                         input.take(1)?;
                     }
@@ -303,8 +306,8 @@ impl CsvRows {
     }
 }
 
-/// Validates the quotes in a row. The CSV reader accepts any quoting, and would swallow the
-/// following rows if a closing quote were missing.
+/// Validates the quotes in a row. The CSV reader does not do that, and would silently merge the
+/// following rows into one cell if a closing quote were missing.
 struct Quotes {
     separator: u8,
     state: QuoteState,

@@ -6,8 +6,8 @@
 use crate::args::{CsvColumns, Rows};
 use serde_json::Value;
 
-/// Detects the format from the file extension or the first row in `head`. Also returns a warning
-/// for the user, if any.
+/// Detects the format from the file extension or the first row in `head`, which is the beginning of
+/// the file. Also returns a warning for the user, if any.
 ///
 /// # Errors
 /// If the format is ambiguous. The message names the flag that resolves it.
@@ -53,8 +53,8 @@ pub fn guess(
     Ok((row_format, None))
 }
 
-/// Rejects a head that is not UTF-8. If `may_be_bytes` is set, the error also suggests
-/// `--rows tsv`, which accepts any bytes.
+/// Rejects a file whose beginning, `head`, is not UTF-8. If `may_be_bytes` is set, the error also
+/// suggests `--rows tsv`, which accepts any bytes.
 ///
 /// # Errors
 /// The message names the likely encoding and the flag that selects it.
@@ -75,7 +75,7 @@ pub fn check_text(head: &[u8], may_be_bytes: bool) -> Result<(), String> {
         return Err(format!("it is UTF-16 text; use --encoding utf-16be{tsv}"));
     }
     match std::str::from_utf8(head) {
-        // An incomplete character at the end of the head is not an error.
+        // `head` may end in the middle of a character, which is not an error.
         Err(error) if error.error_len().is_some() => {
             let line = head[..error.valid_up_to()]
                 .split(|byte| *byte == b'\n')
@@ -106,8 +106,8 @@ fn is_json(head: &[u8]) -> bool {
         || inner(b'{').is_some_and(is_field)
 }
 
-/// Returns whether `inner` can follow the opening brace of a JSON object. A TSV key may also start
-/// with a brace.
+/// Returns whether `inner` can follow the opening brace of a JSON object. The brace alone does not
+/// prove that the file is JSON, because a TSV key may start with a brace too.
 fn is_field(inner: &[u8]) -> bool {
     let Some((first, rest)) = inner.split_first() else {
         return true;
@@ -125,7 +125,7 @@ fn is_field(inner: &[u8]) -> bool {
     }
 }
 
-/// Returns the complete, non-blank lines of the head, with their line numbers.
+/// Returns the complete, non-blank lines of `head`, with their line numbers.
 fn whole_lines(head: &[u8], is_all: bool) -> Vec<(usize, &[u8])> {
     let mut lines: Vec<_> = (1..).zip(head.split(|byte| *byte == b'\n')).collect();
     if !is_all {
@@ -146,7 +146,8 @@ fn cells(line: &[u8]) -> impl Iterator<Item = &[u8]> {
 enum Header {
     None,
     Likely,
-    /// The line looks like a header, but is also in the right key order to be an exported row.
+    /// The line looks like a header, but may be an exported row, because its key sorts before the
+    /// next row's key.
     Unlikely,
 }
 
@@ -214,8 +215,8 @@ fn quotes_of(cell: &[u8]) -> Quotes {
     Quotes::Open
 }
 
-/// Detects cells that are quoted as in CSV. Values may also be JSON strings, whose quotes are part
-/// of the value.
+/// Returns a message if the cells appear to be quoted as in CSV. Values that look like JSON strings
+/// do not count, because their quotes are part of the value.
 fn quotes(lines: &[(usize, &[u8])]) -> Option<String> {
     let found = |line: &usize| Some(format!("line {line} appears to contain a quoted field"));
     let closes = |cell: &[u8]| cell.ends_with(b"\"") && !cell.starts_with(b"\"");
@@ -236,7 +237,8 @@ fn quotes(lines: &[(usize, &[u8])]) -> Option<String> {
                 Quotes::Bare if column == 1 && cell.iter().any(|byte| b",\"".contains(byte)) => {
                     bare = usize::MAX;
                 }
-                // Other JSON values commonly appear alongside JSON strings.
+                // A JSON number or object is no evidence of CSV, because such values commonly
+                // appear alongside JSON strings.
                 Quotes::Bare if column == 1 && serde_json::from_slice::<Value>(cell).is_ok() => {}
                 Quotes::Bare if column == 1 => bare = bare.saturating_add(1),
                 Quotes::Bare => {}
@@ -252,7 +254,8 @@ fn quotes(lines: &[(usize, &[u8])]) -> Option<String> {
         .and_then(found)
 }
 
-/// Finds a Windows path, whose backslashes would be read as escapes.
+/// Returns a message if a line contains a Windows path, whose backslashes TSV would read as
+/// escapes.
 fn paths(lines: &[(usize, &[u8])]) -> Option<String> {
     let found = lines.iter().find(|(_, line)| has_path(line));
     found.map(|(number, _)| format!("line {number} {PATH}"))
@@ -268,7 +271,7 @@ pub fn has_path(line: &[u8]) -> bool {
 
 fn is_path(cell: &[u8]) -> bool {
     match cell {
-        // This is a hexadecimal escape, as `export` writes it.
+        // `\xNN` after a colon is not a path, but a hexadecimal escape as `export` writes it.
         [_, b':', b'\\', b'x', high, low, ..]
             if high.is_ascii_hexdigit() && low.is_ascii_hexdigit() =>
         {
@@ -383,9 +386,10 @@ mod tests {
         }
     }
 
-    /// Version 0.1.0 could import these files, which it had exported itself.
+    /// Version 0.1.0 exported and imported such files without extra flags, so they must still be
+    /// accepted.
     #[test]
-    fn exports_of_the_first_release_are_accepted() {
+    fn files_exported_by_version_0_1_0_are_accepted() {
         for (name, text, row_format) in [
             ("rows.csv", "{\"key\":\"a\",\"value\":\"1\"}\n", Rows::Json),
             ("a.tsv", "key\tvalue\n", Rows::Tsv),

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, Cursor, Read};
 
-/// Size of the head, which can be inspected before rows are read.
+/// Number of bytes at the start of the input that can be inspected before rows are read.
 const HEAD_BYTES: u64 = 64 << 10;
 /// Size of the read buffer.
 const READ_BYTES: usize = 1 << 20;
@@ -31,7 +31,7 @@ pub struct Input {
     name: String,
     from: Box<dyn BufRead>,
     head: Vec<u8>,
-    /// Whether the head is the whole input.
+    /// Whether `head` holds the whole input.
     is_short: bool,
     bar: ProgressBar,
     lines: u64,
@@ -184,8 +184,8 @@ impl Input {
     }
 }
 
-/// The first bytes of a gzip file (RFC 1952). An export never starts with them, because it escapes
-/// such bytes.
+/// The first bytes of a gzip file (RFC 1952). An exported file cannot be mistaken for gzip, because
+/// it escapes such bytes.
 const GZIP_MAGIC: &[u8] = b"\x1f\x8b\x08";
 /// The byte-order mark in UTF-8.
 const BOM: &[u8] = b"\xef\xbb\xbf";

@@ -101,7 +101,7 @@ fn open_records(
     let has_csv_flags = args.columns.is_some() || args.separator.is_some();
     let (head, is_all) = input.head();
     let row_format = match args.rows {
-        // Explicit TSV may contain any bytes.
+        // With `--rows tsv`, the file may contain any bytes, so its encoding is not checked.
         Some(Rows::Tsv) => Rows::Tsv,
         Some(row_format) => {
             detect::check_text(head, false).map_err(refused)?;
@@ -170,7 +170,7 @@ struct Import {
 
 impl Import {
     async fn all(&mut self, input: &mut Input, records: &mut Records, hex: bool) -> Outcome {
-        // The end of the last row in the batch.
+        // The input position just after the last row that was added to the batch.
         let mut before = input.position();
         while let Some((line, row)) = records.next(input, hex)? {
             let row = match row {
@@ -246,7 +246,8 @@ impl Import {
                     self.file
                 ));
             });
-            // A stale checkpoint would make `--resume` repeat rows.
+            // Remove the previous checkpoint, which is now stale and would make `--resume` repeat
+            // rows.
             let _ = checkpoint.remove();
             self.checkpoint = None;
         }

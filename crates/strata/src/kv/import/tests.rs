@@ -1,4 +1,4 @@
-//! Tests importing files as other programs save them, and corrupt files.
+//! Tests importing files that were saved by other programs, and files that are corrupt.
 
 use super::*;
 use crate::args::{Cli, Command, KvArgs, KvCommand};
@@ -15,7 +15,7 @@ fn row(key: &'static str, value: usize) -> Row {
 }
 
 #[test]
-fn batch_is_full_at_a_duplicate_key_or_the_size_limit() {
+fn duplicate_key_or_size_limit_ends_an_import_batch() {
     let mut batch = Batch::default();
     assert!(!batch.is_full_for(&row("a", 1)));
     batch.push(1, row("a", 1));
@@ -192,8 +192,9 @@ fn common_file_formats_and_encodings_are_imported() {
 }
 
 #[test]
-fn bad_input_import_reports_the_reason() {
-    // The first invalid UTF-8 byte comes after the inspected head.
+fn bad_input_malformed_import_file_is_rejected_with_a_reason() {
+    // In `late`, the first invalid UTF-8 byte comes after the 64 KiB that format detection
+    // inspects.
     let long = [b"a\t", &[b'1'; 8000][..], b"\n"].concat();
     let late = [&long.repeat(10)[..], b"gr\xfcn\t1\n"].concat();
     for (name, content, args, words) in [
