@@ -31,13 +31,14 @@ fn main() {
         .bytes(".")
         .btree_map(".stratapb")
         .codec_path("crate::codec::BoundedCodec")
-        // Servers in tests and benchmarks implement only a few calls.
+        // Generate default stubs, because servers in tests and benchmarks implement only a few
+        // calls.
         .generate_default_stubs(true)
-        // These fields are large and rarely set. Unboxed, they would inflate every heartbeat and
-        // append, which are constantly moved between queues.
+        // Box these fields, because they are large and rarely set. Unboxed, they would inflate
+        // every heartbeat and append, and those messages are constantly moved between queues.
         .boxed("eraftpb.Message.snapshot")
         .boxed("raft_serverpb.RaftMessage.merge_target")
-        // The same applies to key-value pairs, of which a scan response has thousands.
+        // Box the error of a key-value pair too, because a scan response has thousands of pairs.
         .boxed("kvrpcpb.KvPair.error")
         .compile_fds(descriptors)
         .expect("the messages generate Rust code");

@@ -27,7 +27,7 @@ pub const ELEMENTS_MAX: usize = 1 << 21;
 const UNCOUNTED_BYTES: usize = 64 << 10;
 /// Messages up to this size are copied out of the receive buffer.
 const COPIED_BYTES: usize = 4 << 10;
-/// Maximum encoded size of a request ID.
+/// Maximum encoded size of a request ID in a `BatchCommands` message, which is a varint.
 const ID_BYTES: usize = 10;
 
 /// The codec that all services in this crate use.
@@ -119,12 +119,14 @@ impl Counts {
             complete = fields.len() - rest.0.len();
             if number == 1 {
                 self.commands += 1;
-                // A command is a message whose only field is the call.
+                // A command wraps exactly one request, such as a `RawPut`. Count that request and
+                // its fields.
                 self.elements += Fields(content)
                     .map(|(_, call)| 1 + Fields(call).count())
                     .sum::<usize>();
             } else {
-                // The IDs are either packed into one field or have one field each.
+                // Count the request IDs by their bytes, because they may be packed into one field
+                // or have one field each.
                 self.id_bytes += content.len().max(1);
             }
             // Check after every field, to avoid scanning the rest of an oversized message.
@@ -138,7 +140,8 @@ impl Counts {
     }
 }
 
-/// Decodes a `BatchCommands` message command by command as it arrives, so that it is never in memory twice.
+/// Decodes a `BatchCommands` message incrementally as its bytes arrive, so that the whole message
+/// is never in memory both encoded and decoded.
 #[derive(Default)]
 pub struct BatchDecoder {
     message: BatchCommandsRequest,
@@ -257,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn elements_within_commands_are_counted_together() {
+    fn element_limit_applies_to_all_commands_of_a_batch_together() {
         let put = |pairs| {
             Cmd::RawBatchPut(RawBatchPutRequest {
                 pairs: vec![KvPair::default(); pairs],

@@ -9,8 +9,9 @@
 
 pub mod codec;
 
-/// A gRPC header for region lookups. If it is set, the response names a leader only if one is
-/// known. Otherwise a live peer is returned in place of an unknown leader.
+/// A gRPC header for region lookups. If it is set, the response names a leader only if the
+/// scheduler knows one. Without the header, the scheduler names any live peer when the leader is
+/// unknown.
 pub const KNOWN_LEADER_ONLY: &str = "strata-known-leader-only";
 
 macro_rules! package {

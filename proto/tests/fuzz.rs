@@ -56,8 +56,8 @@ fn knows<M: Message + Default>(path: &[u32], field: &Field) -> bool {
 fn example<M: Message + Default>(path: &mut Vec<u32>, depth: u32) -> Vec<Field> {
     let mut fields = Vec::new();
     for number in 1..=FIELD_MAX {
-        // The bytes value matches string and bytes fields, but not message fields, because "a" is a
-        // key without a value.
+        // Try each scalar type. The value "a" is accepted by string and bytes fields but not by
+        // message fields, because it is not a valid encoded message.
         let plain = [
             Value::Varint(1),
             Value::Fixed64(f64::to_bits(1.5)),
@@ -151,7 +151,7 @@ fn fuzz<M: Message + Default + PartialEq>(name: &str) {
 
 /// The generated examples include deeply nested fields.
 #[test]
-fn examples_have_all_fields() {
+fn generated_examples_include_deeply_nested_fields() {
     let encoded = wire::write(&example::<raft_serverpb::RaftMessage>(
         &mut Vec::new(),
         DEPTH,

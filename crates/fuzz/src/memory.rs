@@ -6,7 +6,7 @@ use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;
 
 thread_local! {
-    /// Bytes that this thread has allocated and not freed, and their peak.
+    /// The bytes that this thread has allocated and not yet freed, and the peak of that number.
     static HELD: Cell<isize> = const { Cell::new(0) };
     static PEAK: Cell<isize> = const { Cell::new(0) };
 }
@@ -16,7 +16,8 @@ thread_local! {
 pub struct CountingAllocator;
 
 fn count(bytes: isize) {
-    // An exiting thread may have destroyed its cells already. Its count is no longer needed.
+    // If the thread is exiting, its thread-locals may be destroyed already. Ignore that error,
+    // because nobody will read the count.
     let _ = HELD.try_with(|held| {
         held.set(held.get() + bytes);
         let _ = PEAK.try_with(|peak| peak.set(peak.get().max(held.get())));

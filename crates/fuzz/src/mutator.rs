@@ -267,7 +267,7 @@ mod tests {
 
     /// Messages change, shrink and grow, and most of them stay well-formed.
     #[test]
-    fn mutated_messages_differ_and_mostly_stay_well_formed() {
+    fn most_mutated_messages_stay_well_formed() {
         let inner = wire::write(&[Field {
             number: 2,
             value: Value::Varint(300),

@@ -4,11 +4,11 @@ use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 
 use crate::Mutator;
 
-/// Overrides the number of cases per test, for longer runs.
+/// Environment variable that overrides the number of cases per test, for longer runs.
 const CASES_VARIABLE: &str = "FUZZ_CASES";
-/// The only seed to run, as printed by a failed run.
+/// Environment variable that runs a single seed, such as the one that a failed run printed.
 const SEED_VARIABLE: &str = "FUZZ_SEED";
-/// A number that selects a different set of seeds for every test.
+/// Environment variable with a number that selects a different set of seeds for every test.
 const SALT_VARIABLE: &str = "FUZZ_SALT";
 
 /// Runs `case` with `cases` seeds that depend only on `name`. `FUZZ_CASES` changes the number of
@@ -46,8 +46,8 @@ pub fn seeds(name: &str, cases: u64) -> Vec<u64> {
     (0..cases).map(|case| first.wrapping_add(case)).collect()
 }
 
-/// Returns whether all `FUZZ_*` variables are unset. Only then may a test assert how often it
-/// reached certain code.
+/// Returns whether all `FUZZ_*` variables are unset, so that the default seeds are used. Only then
+/// may a test assert how often its cases reached certain code.
 #[must_use]
 pub fn is_whole_run() -> bool {
     [SEED_VARIABLE, CASES_VARIABLE, SALT_VARIABLE]
@@ -61,7 +61,7 @@ fn number(variable: &str) -> Option<u64> {
     Some(number.unwrap_or_else(|_| panic!("{variable}={text} is not a number")))
 }
 
-/// FNV-1a, which is stable across machines and versions.
+/// Hashes `name` with FNV-1a, which is stable across machines and versions.
 fn hash(name: &str) -> u64 {
     name.bytes().fold(0xcbf2_9ce4_8422_2325, |hash, byte| {
         (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3)
@@ -73,7 +73,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn equal_names_run_the_same_cases() {
+    fn runs_with_the_same_name_use_the_same_seeds() {
         let cases = |name| {
             let mut seen = Vec::new();
             run(name, 20, |mutator| seen.push(mutator.bytes(b"some input")));
@@ -84,7 +84,7 @@ mod tests {
     }
 
     #[test]
-    fn a_failed_case_fails_the_test() {
+    fn failing_case_fails_the_whole_run() {
         let outcome = catch_unwind(|| run("fails", 3, |_| panic!("as it should")));
         assert!(outcome.is_err());
     }

@@ -34,7 +34,7 @@ const START_WALL_MS: u64 = 1_700_000_000_000;
 /// An interval longer than any run, which disables log compaction and store reports.
 const NEVER: Duration = Duration::from_secs(1_000_000);
 
-/// A state machine for region 1, which no path uses.
+/// A no-op state machine for the system region, which no benchmark uses.
 struct NoSystem;
 
 impl SystemStateMachine for NoSystem {
@@ -209,7 +209,8 @@ impl Cluster {
                 messages,
             } => self.send_messages(to_store_id, messages)?,
             StoreEffect::WriteLog { shard, batch } => {
-                // No sync: in memory, it would only move batches from one map to another.
+                // Skip the sync: the in-memory engine would only move batches from one map to
+                // another.
                 store
                     .engines
                     .raft
@@ -222,7 +223,8 @@ impl Cluster {
             }
             StoreEffect::Apply(work) => store.inbox.push(StoreEvent::Apply(work)),
             StoreEffect::WriteData(write) => {
-                // Leftover work would have to run before any events that are already in the inbox.
+                // If some apply tasks did not fit in this batch, they would have to run before the
+                // events that are already in the inbox. This driver does not support that.
                 ensure!(!write.has_rest(), "a batch of applied entries is full");
                 store
                     .engines

@@ -9,7 +9,8 @@ use strata_raftstore::StoreOptions;
 use crate::cluster::Cluster;
 use crate::paths::HotPath;
 
-/// Number of user regions. This plus the system region must divide every run's operation count.
+/// Number of user regions. Every run's operation count must be a multiple of this number plus one
+/// (the system region).
 const REGIONS: u32 = 31;
 /// Followers per region. Each receives a heartbeat and responds to it.
 const FOLLOWERS: u64 = 2;
@@ -59,7 +60,8 @@ impl HotPath for IdleTick {
         let ticks = self.ticks(operations)?;
         let round = StoreOptions::default().heartbeat_ticks as u64;
         let in_round = self.cluster.regions() as u64 * FOLLOWERS * 2;
-        // A region may be at any point between two rounds of heartbeats when the run begins.
+        // Allow a range, because a region may be anywhere in its heartbeat interval when the run
+        // begins.
         let least = ticks / round * in_round;
         let most = ticks.div_ceil(round) * in_round;
         let sent = self.cluster.messages_sent() - self.sent_before;

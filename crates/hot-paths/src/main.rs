@@ -9,10 +9,11 @@
 //! * Measure: [`strata_hot_path_measured`] runs the path again. Callgrind collects only inside that
 //!   function and only on the calling thread, which excludes the set-up and RocksDB's background
 //!   threads.
-//! * Check: the path must have done its work, because a path that fails early would look fast.
+//! * Check: verifies that the path did all its work, because a path that fails early would look
+//!   fast.
 //!
-//! The alternative is to subtract two runs of different length. That takes twice as long and
-//! includes RocksDB's background work, which varies between runs.
+//! The set-up could instead be excluded by subtracting the counts of two runs of different length.
+//! That would take twice as long and include RocksDB's background work, which varies between runs.
 //!
 //! Invariant: the same build always does the same work. No path uses a clock or random numbers,
 //! except those that run a whole node ([`server`]).

@@ -113,7 +113,7 @@ impl HotPath for PutMessages {
     }
 }
 
-/// Encodes an append.
+/// Benchmarks the encoding of a Raft append message.
 pub struct RaftMessageEncode {
     message: RaftMessage,
     length: usize,
@@ -148,7 +148,7 @@ impl HotPath for RaftMessageEncode {
     }
 }
 
-/// Decodes an append.
+/// Benchmarks the decoding of a Raft append message.
 pub struct RaftMessageDecode {
     encoded: Bytes,
     good: u64,

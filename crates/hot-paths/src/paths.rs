@@ -1,4 +1,4 @@
-//! The list of all paths.
+//! The list of hot paths, which are the benchmarks that this binary can run.
 
 use std::path::Path;
 
@@ -15,7 +15,7 @@ use crate::rocks::{RocksGet, RocksWrite};
 use crate::server::{Call, ServerCall};
 use crate::store::{LeaseGet, StorePut};
 
-/// A path that is ready to run.
+/// A benchmark of one hot path, set up and ready to run.
 pub trait HotPath {
     /// Executes the operation `operations` times.
     ///
@@ -45,7 +45,7 @@ pub fn check_count(what: &str, found: u64, expected: u64) -> anyhow::Result<()> 
 /// Prepares a path. The directory is for paths that need a disk.
 type Prepare = fn(&Path) -> anyhow::Result<Box<dyn HotPath>>;
 
-/// A path in the list.
+/// The name, size and constructor of one benchmark.
 pub struct PathEntry {
     /// Name on the command line and in `docs/benchmarks.json`.
     pub name: &'static str,
@@ -181,7 +181,7 @@ pub fn find(name: &str) -> Option<&'static PathEntry> {
 /// # Errors
 /// A path fails. The error names the first such path.
 pub fn check_all(dir: &Path) -> anyhow::Result<()> {
-    // The checks do not depend on a path's usual operation count.
+    // A small count is enough, because the checks work with any number of operations.
     const OPERATIONS: u64 = 96;
     for path in &PATHS {
         let named = PATHS.iter().filter(|other| other.name == path.name);

@@ -1,5 +1,5 @@
-//! The log of one replica (`PeerStorage`). Writing its batches to an engine is a separate path
-//! (`raft_log`).
+//! Benchmarks of one replica's log (`PeerStorage`). They exclude writing its batches to an engine,
+//! which `raft_log` measures.
 
 use std::hint::black_box;
 
@@ -25,7 +25,7 @@ const TERM: u64 = 7;
 struct PeerLog {
     storage: PeerStorage<MemEngine>,
     data: Bytes,
-    /// Index of the first entry that is appended here.
+    /// Index of the first entry that the benchmark appends.
     first: u64,
     /// Number of the last Ready.
     number: u64,
@@ -79,7 +79,7 @@ impl PeerLog {
     }
 }
 
-/// Appends entries.
+/// Benchmarks appending entries to a replica's log.
 pub struct LogAppend {
     log: PeerLog,
     changes: usize,
@@ -113,7 +113,7 @@ impl HotPath for LogAppend {
     }
 }
 
-/// Reads entries.
+/// Benchmarks reading cached entries from a replica's log.
 pub struct LogRead {
     log: PeerLog,
     reads: u64,

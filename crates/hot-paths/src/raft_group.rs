@@ -11,9 +11,10 @@ use crate::raft_replica::{PEERS, Replica};
 
 /// Size of one proposal.
 const PAYLOAD_BYTES: usize = 256;
-/// Number of payloads that share one buffer, just as real requests are slices of a socket buffer.
+/// Number of payloads. They are slices of one buffer, just as real requests are slices of a socket
+/// buffer.
 const PAYLOADS: usize = 4096;
-/// Rounds within which an election must succeed, or the last entries must be applied.
+/// Maximum number of rounds to wait for an election, or for the last entries to be applied.
 const CLOSING_ROUNDS: u64 = 10;
 /// Index of the leader in `replicas`.
 const LEADER: usize = 0;
@@ -22,7 +23,8 @@ const LEADER: usize = 0;
 pub struct RaftCommit {
     replicas: Vec<Replica>,
     inboxes: [Vec<Message>; PEERS.len()],
-    /// Messages of the replica being stepped. Empty between steps, but keeps its allocation.
+    /// Scratch buffer for the messages of the replica being stepped. It is reused to avoid
+    /// allocations.
     taken: Vec<Message>,
     payloads: Bytes,
     /// Number of proposals per Ready of the leader.
@@ -84,7 +86,8 @@ impl HotPath for RaftCommit {
         }
         for _ in 0..CLOSING_ROUNDS {
             if self.replicas.iter().any(|one| one.applied.entries < end) {
-                // A follower learns the commit index from the next append.
+                // Propose an empty entry, because followers learn the commit index only from the
+                // next append.
                 self.round(0, true);
             }
         }

@@ -19,7 +19,7 @@ const ENTRY_BYTES: usize = 320;
 const KEPT: u64 = 4096;
 const REGION: u64 = 2;
 
-/// Writes batches of entries with the region's state.
+/// Benchmarks writing batches of entries, each with the region's Raft state.
 pub struct RaftLogWrite {
     engine: DiskEngine,
     entry: Bytes,

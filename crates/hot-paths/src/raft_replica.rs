@@ -10,10 +10,11 @@ use strata_raft::{Config, PeerId, RaftState, RawNode, Role, Storage, StorageErro
 
 /// The replicas' ids.
 pub const PEERS: [u64; 3] = [1, 2, 3];
-/// The time of every input. There are no ticks, so no timeouts either.
+/// The fixed time that is passed with every input. The replicas are never ticked, so nothing times
+/// out.
 const NOW: Duration = Duration::from_secs(1);
-/// The log retains between one and two times this many entries, which is more than are ever in
-/// flight or unapplied.
+/// Minimum number of entries that the log retains; it is compacted at twice this number. Fewer
+/// entries than this are ever in flight or unapplied.
 const KEPT_ENTRIES: usize = 1024;
 
 /// A summary of the applied entries, to compare replicas.

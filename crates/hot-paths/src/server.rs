@@ -110,7 +110,7 @@ impl Drop for ServerCall {
 fn config() -> Config {
     let mut config = Config::default();
     config.raft.tick_interval = Duration::from_millis(250);
-    // The start may take an election timeout.
+    // Keep the election timeout short, because startup may have to wait for it.
     config.raft.election_ticks = 3;
     config.raft.heartbeat_ticks = 1;
     config.server.park_time = Duration::from_secs(10);
@@ -132,7 +132,7 @@ async fn connect(address: &str) -> anyhow::Result<(TikvClient<Channel>, kvrpcpb:
     };
     let scheduler = Scheduler::connect(&[address], options).await?;
     let until = Instant::now() + START_MAX;
-    // A lookup waits only briefly for the first election.
+    // Retry, because a lookup waits only briefly for the first election to finish.
     let found = loop {
         let found = scheduler.region(&key(0)).await?;
         if found.leader.is_some() {

@@ -1,4 +1,4 @@
-//! Requests to complete stores, measured from the gate to the response.
+//! Benchmarks of requests to complete stores, measured from request validation to the response.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -111,7 +111,7 @@ fn is_value(result: &Result<RegionResponse, Error>) -> bool {
     matches!(result, Ok(RegionResponse::Value(Some(value))) if value.len() == VALUE_BYTES)
 }
 
-/// Puts values, several at a time.
+/// Benchmarks puts, sent in batches of `batch_size`.
 pub struct StorePut {
     cluster: Cluster,
     target: Target,
@@ -164,7 +164,7 @@ impl HotPath for StorePut {
     }
 }
 
-/// Gets existing values.
+/// Benchmarks gets of existing keys under the leader's lease.
 pub struct LeaseGet {
     cluster: Cluster,
     target: Target,

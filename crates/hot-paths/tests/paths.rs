@@ -7,7 +7,7 @@ fn hot_paths() -> Command {
 }
 
 #[test]
-fn every_path_does_its_work_and_detects_missing_work() {
+fn check_command_succeeds_for_every_path() {
     let dir = tempfile::tempdir().unwrap();
     let mut command = hot_paths();
     let command = command.arg("check").arg("--dir").arg(dir.path());
@@ -16,7 +16,7 @@ fn every_path_does_its_work_and_detects_missing_work() {
 }
 
 #[test]
-fn unknown_path_is_refused() {
+fn unknown_path_name_is_refused() {
     let command = &mut hot_paths();
     let output = command
         .args(["run", "raft-commit", "--dir", "none"])

@@ -1,8 +1,8 @@
 //! Settings of one replica.
 //!
 //! The election timeout is configured twice: in ticks, which drive elections and heartbeats, and as
-//! a duration on the driver's clock, which governs leases and vote withholding. Ticks may be late
-//! or dropped, and that must not extend the duration.
+//! a duration on the driver's clock, which governs leases and how long a replica withholds its
+//! vote. Ticks may be late or dropped, so a lease that was counted in ticks could last too long.
 
 use std::time::Duration;
 
@@ -31,16 +31,16 @@ pub struct Config {
     /// Whether a leader holds a lease, which lets it serve reads without a heartbeat round. Disable
     /// this if clocks can pause. Default true.
     pub leases: bool,
-    /// Highest index already applied to the state machine when the replica starts. 0 means the
-    /// truncation point.
+    /// Highest index already applied to the state machine when the replica starts. If it is 0, the
+    /// index of the last compacted entry is used.
     pub applied: Index,
     /// Maximum bytes of entries per append message. At least one entry is always sent. Default 1
     /// MiB.
     pub max_bytes_per_message: u64,
     /// Maximum number of append messages in flight to one follower. Default 256.
     pub max_inflight_messages: usize,
-    /// Maximum bytes of uncommitted proposals on a leader. Further proposals are refused, but the
-    /// first is always accepted. Default: no limit.
+    /// Maximum bytes of uncommitted proposals on a leader. Further proposals are refused, but a
+    /// proposal of any size is accepted if nothing else is uncommitted. Default: no limit.
     pub max_uncommitted_bytes: u64,
     /// Maximum bytes of committed entries per Ready. At least one entry is always returned.
     /// Default: no limit.
@@ -51,19 +51,19 @@ pub struct Config {
     /// Whether a replica runs a pre-vote before it increments its term. Default true.
     pub pre_vote: bool,
     /// Whether to piggyback the commit index on the next append or heartbeat instead of sending a
-    /// separate message, so that followers apply up to `heartbeat_ticks` later. It is still sent
-    /// immediately during a membership change or leader transfer, and to a follower with a pending
-    /// read, if that follower's log is known to match. Default false.
+    /// separate message. Followers then apply entries up to `heartbeat_ticks` later. The commit
+    /// index is still sent immediately during a membership change or leader transfer, and to a
+    /// follower with a pending read, if that follower's log is known to match. Default false.
     pub lazy_commit: bool,
-    /// Whether a change must wait until a commit index that covers it is synced locally, before the
-    /// change is applied or its commit is announced. This affects membership changes and entries
-    /// from [`RawNode::propose_change`](crate::RawNode::propose_change). It is for drivers that may
+    /// Whether a replica syncs its commit index before it applies a committed change or tells
+    /// followers that the change is committed. A change is a membership change or an entry from
+    /// [`RawNode::propose_change`](crate::RawNode::propose_change). Enable this if the driver may
     /// lose an applied change in a crash and replay it from the log. Default false.
     pub sync_changes: bool,
     /// Whether to refrain from voting and campaigning for one `election_timeout` after starting.
-    /// The time of the last heartbeat is not persisted, so the replica assumes that it acknowledged
-    /// one just before it started. Disable this only for a replica that cannot have acknowledged
-    /// any, such as one that still has its bootstrap hard state. Default true.
+    /// This protects a leader's lease: the replica may have acknowledged a heartbeat just before it
+    /// restarted, and cannot remember doing so. Disable this only for a replica that has never
+    /// acknowledged a heartbeat, such as one that still has its bootstrap hard state. Default true.
     pub quiet_after_start: bool,
     /// Seed for the randomized election timeouts. The ID is mixed in, because the replicas of a
     /// group need different timeouts.
@@ -134,7 +134,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn defaults_need_only_an_id() {
+    fn default_config_is_valid_once_it_has_an_id() {
         assert_eq!(
             Config::default().check(),
             Err(Error::InvalidConfig("the ID must not be 0"))

@@ -107,8 +107,8 @@ pub enum ConfChangeError {
     /// The replica has no membership yet, and is waiting for a snapshot.
     #[error("the membership is unknown")]
     UnknownMembership,
-    /// A snapshot that includes this change arrived after the driver received the entry, so there
-    /// is nothing to do. A change that follows the snapshot never gets this error, because a driver
+    /// The driver tried to apply a change that a newly received snapshot already includes, so there
+    /// is nothing to do. Changes after the snapshot never get this error, because the driver
     /// reports a snapshot as applied before it applies later entries.
     #[error("a snapshot has replaced the log")]
     CoveredBySnapshot,

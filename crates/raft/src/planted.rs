@@ -9,10 +9,10 @@
 //! `strata-sim` and `strata-txn` enable. Without the feature, the macro is the constant `false`, so
 //! release builds contain neither the faults nor the checks for them.
 //!
-//! The planted fault is thread-local state, an exception to the rule against globals. The faults
-//! are so deep in the call stack that passing a switch down would change the code under test. The
-//! exception is safe because it exists only in test builds, and because a simulated cluster runs on
-//! one thread, so a fault affects only the clusters of the thread that planted it.
+//! The planted fault is thread-local state, although the project otherwise avoids globals. The
+//! faults are so deep in the call stack that passing a switch down would change the code under
+//! test. This is safe because the state exists only in test builds, and because a simulated cluster
+//! runs on one thread, so a fault affects only the clusters of the thread that planted it.
 //!
 //! Faults outside the core, such as disks that ignore syncs, are in `planted` in `strata-sim`.
 
@@ -59,7 +59,8 @@ faults! {
     SnapshotWithoutSessions = "skip the session table in a snapshot",
     /// Compacted entries are deleted before the new truncated index is durable in the data engine.
     LogDeletedBeforeDurable = "delete the log before the data engine is durable",
-    /// A leader commits an entry of an earlier term because a quorum has it.
+    /// A leader commits an entry of an earlier term merely because a quorum has it (Raft paper,
+    /// figure 8).
     OldTermCommittedByCounting = "commit an old-term entry by counting",
     /// A snapshot at or below the commit index replaces the log.
     StaleSnapshotApplied = "apply a stale snapshot",
@@ -81,7 +82,7 @@ faults! {
     LateTimeoutNow = "TimeoutNow accepted late",
     /// A read is not validated again after it takes its engine snapshot.
     ReadWithoutSecondCheck = "read without the second generation check",
-    /// Requests stay parked, and are proposed, even after their deadline.
+    /// A request that is waiting for a leader is still proposed after its deadline has passed.
     ProposedPastDeadline = "propose a parked request past its deadline",
     /// A compare-and-swap does not see earlier writes in its batch.
     CasPastPendingBatch = "CAS ignores the pending batch",
@@ -109,22 +110,24 @@ faults! {
     WipedStoreVotes = "a wiped store votes",
     /// Entries that were truncated stay in the entry cache.
     TruncatedKeptInMemory = "truncated entries stay in memory",
-    /// A region that is split off starts without its parent's clock.
+    /// A region that is split off starts with its region clock at 0, instead of at its parent's.
     ClockLostBySplit = "clock lost by a split",
     /// A message creates a peer although another region covers its range.
     CoveredRangeIgnored = "peer created in a covered range",
-    /// The scheduler drops entire regions from its directory when a new range overlaps part of
-    /// them.
+    /// When a reported range overlaps part of a region in the scheduler's directory, the scheduler
+    /// drops that whole region instead of keeping the rest.
     UncoveredRangeDropped = "directory drops what a report does not cover",
     /// The scheduler promotes a learner without waiting for its snapshot.
     PromotedBeforeCatchUp = "promotion before catch-up",
-    /// A move removes the old voter before it adds the new one.
+    /// Moving a replica removes the old voter before it adds the new one.
     RemovedBeforeAdded = "removal before addition",
-    /// A leader changes its peers although the request was planned for another epoch.
+    /// A leader executes a membership change although the scheduler planned it for another region
+    /// epoch.
     StepWithoutEpochCheck = "step without its epoch check",
     /// The scheduler allocates timestamps without confirming that it is still the leader.
     TimestampWithoutLease = "timestamp without a lease",
-    /// Changes are proposed in a later term than that of their snapshot.
+    /// A transactional command's writes are proposed in a later term than the one in which it took
+    /// its snapshot.
     ChangesInAnotherTerm = "changes proposed in another term",
     /// Latches and in-flight locks are released at the caller's deadline, while the entry is still
     /// pending.
@@ -137,7 +140,7 @@ faults! {
     ReadIgnoresInFlight = "read ignores in-flight locks",
     /// A read takes its snapshot before it waits for in-flight locks.
     SnapshotBeforeInFlightWait = "snapshot before the wait for in-flight locks",
-    /// A prewrite reads `max_ts` when it arrives, before it enters its locks in the table.
+    /// A prewrite reads `max_ts` when it arrives, before it registers its locks as in flight.
     MaxTsBeforeInFlight = "max_ts read before the locks are in flight",
     /// A new leader serves transactions without fetching a timestamp and the safe points from
     /// region 1.
@@ -146,7 +149,8 @@ faults! {
     FutureTimestampAccepted = "future timestamp accepted",
     /// A transaction that started before the safe point acquires a lock.
     LockBelowSafePoint = "lock below the safe point",
-    /// A leader scans for old locks while earlier commands are still in flight.
+    /// A leader scans for old locks to resolve before GC, without waiting for earlier commands to
+    /// finish.
     RoundWithoutBarrier = "locks resolved before earlier commands finish",
     /// Versions are deleted up to the safe point of an incomplete GC round.
     CollectedBeforeRoundEnds = "versions deleted before the round is complete",
@@ -156,24 +160,28 @@ faults! {
     ReadBelowSafePoint = "read below the safe point",
     /// The rollback of a missing lock leaves no record.
     RollbackWithoutRecord = "rollback without a record",
-    /// KvBatchRollback and KvCleanup remove a prewritten lock without settling its transaction.
+    /// KvBatchRollback and KvCleanup remove a prewritten lock without checking whether its
+    /// transaction has committed.
     RollbackTrustsCaller = "rollback trusts its caller",
-    /// KvResolveLock rolls a prewritten lock back without settling its transaction.
+    /// KvResolveLock rolls a prewritten lock back without checking whether its transaction has
+    /// committed.
     ResolveTrustsCaller = "lock resolution trusts its caller",
     /// A lock request keeps waiting after its transaction has rolled it back.
     WaiterSurvivesRollback = "waiter survives its rollback",
     /// A client's status check with the maximum timestamp expires a live transaction.
     MaximumExpiresLiveLock = "a client's GC expires a live lock",
     ;
-    /// Changes are proposed even if the region's version has changed since their snapshot.
+    /// A transactional command's writes are proposed even if the region's version has changed since
+    /// it took its snapshot.
     ChangesInAnotherVersion = "changes proposed in another region version",
-    /// In-flight locks are removed when their changes are proposed, not when they are applied.
+    /// In-flight locks are removed when the writes that store them are proposed, instead of when
+    /// those writes are applied.
     InFlightRemovedBeforeApply = "in-flight locks removed before apply",
     /// Status checks, existence checks and pessimistic locks do not raise `max_ts`.
     ObservedWithoutMaxTs = "timestamp observed without raising max_ts",
     /// A request that waits for a lock releases its latch first, and enqueues afterwards.
     EnqueuedAfterLatch = "waiter enqueued after releasing its latch",
-    /// A read is checked against the GC safe point that was known before its snapshot.
+    /// A read is checked against the GC safe point as it was before the read took its snapshot.
     SafePointBeforeSnapshot = "safe point read before the snapshot",
     /// A rollback at or below the transaction safe point leaves a record.
     RollbackBelowSafePoint = "rollback recorded below the safe point",
@@ -245,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn simulator_faults_are_all_listed_with_unique_names() {
+    fn simulator_faults_have_unique_names() {
         assert_eq!(Fault::ALL.len(), 56);
         let mut names: Vec<_> = Fault::ALL.iter().map(|fault| fault.name()).collect();
         names.sort_unstable();

@@ -25,8 +25,8 @@ use crate::status::{Counts, Status};
 use crate::storage::Storage;
 use crate::types::{Index, NO_PEER, PeerId, SnapshotStatus, SoftState};
 
-/// Capacity that a message queue keeps between Readys. A message takes about 300 bytes, and a store
-/// has many groups.
+/// Maximum capacity that a message queue keeps between Readys. It is small because a message takes
+/// about 300 bytes, and a store has many groups.
 const KEPT_MESSAGES: usize = 8;
 
 /// One replica of one group.
@@ -96,9 +96,9 @@ impl<S: Storage> RawNode<S> {
         self.replica.campaign()
     }
 
-    /// Appends a command to the leader's log and returns its index. It is sent with the next Ready, and
-    /// committed or lost later: the caller tracks it by term and index. A command with a context counts
-    /// as a change: see [`RawNode::propose_change`].
+    /// Appends a command to the leader's log and returns its index. The entry is sent with the next
+    /// Ready. It may later be committed or overwritten, so the caller must track it by term and
+    /// index. A non-empty `context` marks the command as a change: see [`RawNode::propose_change`].
     ///
     /// # Errors
     /// `NotLeader`, `ProposalDropped`.
@@ -129,8 +129,8 @@ impl<S: Storage> RawNode<S> {
         })
     }
 
-    /// Appends a membership change to the leader's log and returns its index. The empty
-    /// change leaves a joint membership.
+    /// Appends a membership change to the leader's log and returns its index. An empty change makes
+    /// the group leave its joint membership.
     ///
     /// # Errors
     /// `NotLeader`, `ProposalDropped`, `ConfChangePending`, `ConfChange`.
@@ -153,7 +153,7 @@ impl<S: Storage> RawNode<S> {
         self.replica.apply_conf_change(change)
     }
 
-    /// Processes a message from a peer. No message can make it panic.
+    /// Processes a message from a peer. This never panics, whatever the message contains.
     ///
     /// # Errors
     /// `LocalMessage`, `UnknownPeer`, `Malformed`: the message was dropped.
@@ -184,9 +184,9 @@ impl<S: Storage> RawNode<S> {
         !replica.messages.is_empty() || !replica.messages_after_sync.is_empty()
     }
 
-    /// Takes the queued messages, if `ready` would return nothing else and no message has to wait
-    /// for a sync. Most heartbeats and heartbeat responses are sent this way. Do not call
-    /// `advance*` afterwards.
+    /// Takes the queued messages without building a Ready, which is how most heartbeats and
+    /// heartbeat responses are sent. Returns `None` if a Ready would contain other work, or if a
+    /// message has to wait for a sync. Do not call `advance*` afterwards.
     pub fn take_unsynced_messages(&mut self) -> Option<Vec<Message>> {
         let replica = &self.replica;
         let only_messages = !self.taken
@@ -231,7 +231,7 @@ impl<S: Storage> RawNode<S> {
             self.replica.log.on_commit_written(self.number);
         }
         let (messages, persisted_messages) = self.take_messages();
-        // `Ready` is large, so it is built last, in one expression.
+        // `Ready` is large, so build it last and in one expression to avoid moving it.
         Ready {
             number: self.number,
             soft_state: (soft_state != known).then_some(soft_state),
@@ -260,7 +260,7 @@ impl<S: Storage> RawNode<S> {
             let messages = self.take_sendable_messages(&mut persisted);
             return (messages, persisted);
         }
-        // The state that these messages depend on is already synced.
+        // All writes are synced, so no message has to wait.
         let mut persisted = Vec::new();
         let mut messages = self.take_sendable_messages(&mut persisted);
         messages.append(&mut self.replica.messages_after_sync);
@@ -268,9 +268,9 @@ impl<S: Storage> RawNode<S> {
     }
 
     /// Takes the messages that can be sent now. While the term or vote is unsynced, messages that
-    /// depend on it are moved to `held`. Otherwise a sole voter could crash, lose its term, and
-    /// lead that term again with different entries. Also, a heartbeat response extends the leader's
-    /// lease, which a follower honours after a crash only if its term is on disk
+    /// depend on it are moved to `held`, for two reasons. A sole voter could otherwise crash, lose
+    /// its term, and lead that term again with different entries. And a heartbeat response extends
+    /// the leader's lease, which a follower honours after a crash only if its term is on disk
     /// ([`Config::quiet_after_start`]).
     fn take_sendable_messages(&mut self, held: &mut Vec<Message>) -> Vec<Message> {
         let messages = take_if_nonempty(&mut self.replica.messages);
@@ -305,8 +305,8 @@ impl<S: Storage> RawNode<S> {
         };
         let now = self.replica.hard_state();
         if (now.term, now.vote) == (self.hard_state.term, self.hard_state.vote) {
-            // If an input since `ready` changed the term or vote, messages instead wait for the
-            // Ready that saves the change.
+            // Return messages only if the term and vote have not changed since `ready`. Otherwise
+            // they must wait for the next Ready, which saves the change.
             self.replica.send_appends();
             light.messages = take_if_nonempty(&mut self.replica.messages);
         }
@@ -394,7 +394,8 @@ impl<S: Storage> RawNode<S> {
         self.replica.transfer_leader(to);
     }
 
-    /// Reports that a fetch that [`Storage::prefetch`] started for `reader` has finished or failed.
+    /// Reports that the fetch of entries for the peer `reader`, started by [`Storage::prefetch`],
+    /// has finished or failed.
     pub fn on_entries_fetched(&mut self, reader: PeerId) {
         self.replica.set_fetching(reader, false);
     }

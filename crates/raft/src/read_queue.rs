@@ -23,7 +23,7 @@ const WAITING_MAX: usize = 1 << 16;
 pub(crate) struct WaitingRead {
     /// The follower that forwarded the read, or `None` for a local read.
     pub from: Option<PeerId>,
-    /// Returned with the response.
+    /// The caller's context, which is returned with the read index.
     pub context: Bytes,
     /// Commit index when the read arrived.
     pub index: Index,
@@ -34,7 +34,7 @@ pub(crate) struct WaitingRead {
 #[derive(Debug, Default)]
 pub(crate) struct ReadQueue {
     waiting: VecDeque<WaitingRead>,
-    /// Number of reads at the end that have no round yet.
+    /// Number of reads at the end of the queue that have not been assigned a heartbeat round yet.
     without_round: usize,
 }
 
@@ -73,7 +73,8 @@ impl ReadQueue {
         self.without_round = 0;
     }
 
-    /// Takes the next read that is confirmed now that a quorum has acknowledged `round`.
+    /// Takes the oldest read if it is confirmed, given that a quorum has acknowledged heartbeat
+    /// round `round`.
     pub fn take_confirmed(&mut self, round: u64) -> Option<WaitingRead> {
         let confirmed = self.waiting.front()?.round? <= round;
         if confirmed {
@@ -105,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn reads_are_confirmed_by_the_next_round() {
+    fn reads_are_confirmed_by_the_next_heartbeat_round() {
         let mut queue = ReadQueue::default();
         push(&mut queue, "a", 1);
         push(&mut queue, "b", 2);

@@ -1,7 +1,7 @@
 //! The effects of all inputs since the last Ready, for the driver to execute.
 //!
 //! Order of work for a [`Ready`]:
-//! 1. send `messages`, which make no claim about this replica's disk;
+//! 1. send `messages`, which do not depend on anything being synced;
 //! 2. write `snapshot`, `entries` and `hard_state` in one atomic batch, and sync it if `must_sync`
 //!    is set;
 //! 3. call `advance*`, after which the storage must return what was written;
@@ -26,8 +26,8 @@ pub struct Ready {
     pub hard_state: Option<HardState>,
     /// Reads that may be served once their index is applied.
     pub read_states: Vec<ReadState>,
-    /// Entries to append to the saved log. They replace all saved entries from the first one's
-    /// index onwards, including any after the last one.
+    /// Entries to append to the saved log. Any saved entries at or after the first new entry's
+    /// index must be deleted first.
     pub entries: Vec<Entry>,
     /// A snapshot that replaces the whole saved log. Install it before writing `entries`.
     pub snapshot: Option<Snapshot>,

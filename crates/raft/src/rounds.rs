@@ -43,8 +43,8 @@ impl Rounds {
         self.current
     }
 
-    /// Records that a quorum has acknowledged `round` or later rounds. Returns the send time of the
-    /// latest round up to `round`, if it is still known.
+    /// Records that a quorum has acknowledged `round`, and forgets earlier rounds. Returns the send
+    /// time of that round, or `None` if it is no longer known.
     pub fn confirmed(&mut self, round: u64) -> Option<Duration> {
         while self.sent.get(1).is_some_and(|next| next.0 <= round) {
             self.sent.pop_front();
@@ -53,8 +53,8 @@ impl Rounds {
         (oldest <= round).then_some(at)
     }
 
-    /// Overwrites the send time of the latest confirmed round. Only for the planted fault that
-    /// measures the lease from the response.
+    /// Overwrites the send time of the latest confirmed round. Used only by the planted fault that
+    /// starts the lease when the response arrives.
     pub fn count_from(&mut self, at: Duration) {
         if let Some(confirmed) = self.sent.front_mut() {
             confirmed.1 = at;
@@ -76,7 +76,7 @@ mod tests {
     }
 
     #[test]
-    fn confirmed_returns_the_send_time_of_the_round() {
+    fn confirming_a_round_returns_its_send_time() {
         let mut rounds = Rounds::default();
         assert_eq!(rounds.confirmed(0), None);
         for at in [10, 20, 30] {

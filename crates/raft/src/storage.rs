@@ -32,8 +32,8 @@ pub trait Storage {
     fn entries(&self, low: Index, high: Index, max_bytes: u64) -> Result<Vec<Entry>, StorageError>;
 
     /// Returns whether `entries` can read from `low` without waiting for the disk. If not, the
-    /// storage starts fetching enough entries for about `calls` calls on behalf of the peer
-    /// `reader`, and the driver reports completion with
+    /// storage starts a background fetch for the peer `reader`, large enough to serve about `calls`
+    /// calls of `entries`. The driver reports its completion with
     /// [`RawNode::on_entries_fetched`](crate::RawNode::on_entries_fetched).
     fn prefetch(&self, reader: PeerId, low: Index, calls: usize) -> bool {
         let _ = (reader, low, calls);
@@ -50,9 +50,9 @@ pub trait Storage {
     /// Returns the index of the last entry, or the truncation point if the log is empty.
     fn last_index(&self) -> Result<Index, StorageError>;
 
-    /// Returns a snapshot of the state machine for the follower `to`, which cannot use one below
-    /// `request_index`. While the snapshot is being generated, fails with
-    /// `SnapshotTemporarilyUnavailable`, and the leader retries later.
+    /// Returns a snapshot of the state machine at or after `request_index`, for the follower `to`.
+    /// While the snapshot is being generated, fails with `SnapshotTemporarilyUnavailable`, and the
+    /// leader retries later.
     fn snapshot(&self, request_index: Index, to: PeerId) -> Result<Snapshot, StorageError>;
 }
 

@@ -10,11 +10,12 @@ use crate::progress::Progress;
 use crate::quorum::VoteResult;
 use crate::types::{Index, PeerId};
 
-/// Members, votes and progress.
+/// Tracks a group's members, their votes in an election, and their replication progress.
 #[derive(Debug)]
 pub(crate) struct Tracker {
     membership: Membership,
-    /// Sorted by ID. Groups are small, so searching a vector is cheaper than a map lookup.
+    /// Each member's progress, sorted by ID. Groups are small, so searching a vector is cheaper
+    /// than a map lookup.
     progress: Vec<(PeerId, Progress)>,
     votes: BTreeMap<PeerId, bool>,
     max_inflight_messages: usize,

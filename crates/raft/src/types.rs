@@ -1,6 +1,6 @@
 //! Basic types of the protocol: index, term, peer, entry id, role.
 //!
-//! Numbers that messages carry are plain aliases, and related pairs are structs. Index 0 and term 0
+//! Indexes, terms and peer IDs are plain integer aliases, as in messages. Index 0 and term 0
 //! precede a group's first entry. Peer ID 0 appears only in messages and hard states, where it
 //! means "no leader" or "no vote".
 
@@ -139,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn limit_keeps_the_first_entry_whatever_its_size() {
+    fn size_limit_always_keeps_the_first_entry() {
         let mut entries = vec![entry(1, 1000), entry(2, 1)];
         limit_entries(&mut entries, 0);
         assert_eq!(entries.len(), 1);
@@ -151,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn limit_counts_encoded_bytes() {
+    fn size_limit_counts_encoded_bytes() {
         let all = vec![entry(1, 10), entry(2, 10), entry(3, 10)];
         let one = entry_bytes(&all[0]);
         assert_eq!(count_within(&all, 2 * one), 2);
@@ -178,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn ids_sort_by_term_first() {
+    fn entry_ids_sort_by_term_first() {
         let old = EntryId { term: 1, index: 9 };
         let new = EntryId { term: 2, index: 3 };
         assert!(new > old);

@@ -192,7 +192,7 @@ impl Group {
 }
 
 #[test]
-fn a_group_elects_replicates_and_catches_up() {
+fn reconnected_follower_applies_the_entries_that_it_missed() {
     let mut group = Group::new(&[1, 2, 3]);
     group.campaign(1);
     group.propose(1, "a");
@@ -246,7 +246,7 @@ fn follower_that_needs_compacted_entries_gets_a_snapshot() {
 }
 
 #[test]
-fn leases_and_read_rounds_confirm_the_leader() {
+fn heartbeat_round_confirms_reads_and_starts_the_lease() {
     let mut group = Group::new(&[1, 2, 3]);
     group.campaign(1);
     assert_eq!(
@@ -275,7 +275,7 @@ fn leases_and_read_rounds_confirm_the_leader() {
 }
 
 #[test]
-fn membership_changes_work_singly_and_jointly() {
+fn simple_and_joint_membership_changes_take_effect() {
     use ConfChangeType::{AddNode, RemoveNode};
     let mut group = Group::new(&[1]);
     group.campaign(1);

@@ -98,7 +98,8 @@ fn run(
     let mut skipping = Node::new(voters, pre_vote, seed);
     let (mut waiting, mut skipped) = (0, 0);
     for round in 0..400 {
-        // Decide as a driver would: idle ticks stay idle until an input arrives.
+        // Skip ticks as a driver would: a tick that was reported as idle stays idle until a message
+        // arrives.
         let expected = every.tick();
         if waiting < skipping.raft.idle_ticks() {
             waiting += 1;

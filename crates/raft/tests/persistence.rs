@@ -119,7 +119,7 @@ fn granted_vote_waits_for_its_sync() {
 }
 
 #[test]
-fn leader_sends_before_its_sync_but_counts_itself_only_after() {
+fn leader_counts_towards_the_quorum_only_after_its_own_sync() {
     let (mut node, storage) = leader();
     let ready = write(&mut node, &storage);
     assert_eq!(types(&ready.messages), [MessageType::MsgAppend; 2]);
@@ -152,8 +152,9 @@ fn announced_commit(messages: &[Message]) -> Index {
     appends.map(|append| append.commit).max().unwrap_or(0)
 }
 
-/// A crash may lose an applied change. The replica must then know from its own disk that the change
-/// is committed, because the change may have removed the peers that could tell it.
+/// A membership change is applied only after its commit index is synced. If a crash loses the
+/// applied change, the replica must know from its own disk that it is committed, because the change
+/// may have removed the peers that could tell it so.
 #[test]
 fn membership_change_waits_for_its_commit_index_to_be_synced() {
     let (mut node, storage) = leader();
@@ -207,7 +208,8 @@ fn membership_change_waits_for_its_commit_index_to_be_synced() {
     assert!(last > following && announced_commit(&ready.messages) == following);
 }
 
-/// State that is loaded at startup may exist only in the page cache.
+/// A commit index that is loaded at startup must be synced again, because it may exist only in the
+/// page cache.
 #[test]
 fn membership_change_loaded_at_startup_waits_for_a_sync() {
     let (_, storage) = node(&[1, 2, 3], &[]);
@@ -269,7 +271,8 @@ fn append_responses_wait_until_their_entries_are_synced() {
     assert!(first.messages.is_empty());
     assert_eq!(types(&first.persisted_messages), response);
     assert!(first.committed_entries.is_empty(), "not synced yet");
-    // A duplicate append has nothing to write, but the entries that it covers are still unsynced.
+    // A duplicate append has nothing to write, but its response still waits, because the entries
+    // are not synced yet.
     node.step(NOW, append(1, 0, 0, &[1, 1], 2)).unwrap();
     let second = write(&mut node, &storage);
     assert!(!second.must_sync && second.messages.is_empty());
@@ -300,9 +303,9 @@ fn heartbeat_responses_do_not_wait_for_unsynced_entries() {
     assert_eq!(ready.messages[0].index, 7, "the round is echoed");
 }
 
-/// A heartbeat response grants the leader a lease. After a crash, a replica withholds its vote for
-/// as long as that lease may last, unless it still has its bootstrap hard state. So the term must
-/// be on disk before the first response is sent.
+/// The term must be on disk before the first heartbeat response is sent. That response grants the
+/// leader a lease, and after a crash, the replica honours the lease only if its hard state differs
+/// from the bootstrap state.
 #[test]
 fn first_heartbeat_response_waits_for_the_term_to_be_synced() {
     let (mut node, storage) = node(&[1, 2, 3], &[]);
@@ -317,11 +320,12 @@ fn first_heartbeat_response_waits_for_the_term_to_be_synced() {
     assert_eq!(types(&ready.persisted_messages), response);
 }
 
-/// A membership takes effect when it is applied, so a replica that missed the commit of the last
-/// change still asks the old voters. They can no longer lead, but reject it if their logs are
-/// longer. Their rejections must therefore carry their commit index.
+/// Vote responses carry the commit index. A membership takes effect when it is applied, so a
+/// replica that missed the commit of the last change still asks the removed voters. Those voters
+/// can no longer lead, but reject the candidate if their logs are longer, so it can make progress
+/// only by learning the commit index from them.
 #[test]
-fn commit_index_is_learned_from_vote_responses() {
+fn candidate_learns_the_commit_index_from_vote_responses() {
     let (mut node, storage) = node(&[1, 2, 3], &[]);
     node.step(NOW, append(1, 0, 0, &[1, 1, 1], 1)).unwrap();
     let ready = write(&mut node, &storage);
@@ -411,7 +415,7 @@ fn entries_replaced_during_their_sync_do_not_count_as_persisted() {
 
 #[test]
 #[should_panic(expected = "ready 2 is synced, ready 1 was advanced")]
-fn reporting_a_sync_of_an_unwritten_ready_panics() {
+fn reporting_an_unwritten_ready_as_synced_panics() {
     let (mut node, storage) = node(&[1, 2, 3], &[]);
     node.campaign(NOW).unwrap();
     write(&mut node, &storage);
@@ -449,7 +453,7 @@ fn messages_bypass_ready_only_if_there_is_no_other_work() {
     assert_eq!(types(&lone), [MessageType::MsgHeartbeatResponse]);
     assert!(!node.has_ready() && node.take_unsynced_messages().is_none());
 
-    // An entry must be written, and its acknowledgement waits for that.
+    // An append needs a Ready, because its entry must be written before it is acknowledged.
     node.step(NOW, heartbeat(3)).unwrap();
     node.step(NOW, append(3, 0, 0, &[3], 0)).unwrap();
     assert_eq!(

@@ -211,7 +211,7 @@ fn run(seed: u64) -> (u64, u64) {
 }
 
 #[test]
-fn random_messages_break_nothing() {
+fn replica_keeps_its_invariants_under_random_messages() {
     let (mut accepted, mut led) = (0, 0);
     for seed in 0..400 {
         let outcome = std::panic::catch_unwind(|| run(seed));

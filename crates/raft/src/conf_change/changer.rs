@@ -38,7 +38,8 @@ pub(crate) fn change_membership(
     change: &ConfChangeV2,
 ) -> Result<Membership, ConfChangeError> {
     if membership.voters.incoming.is_empty() {
-        // Applying a change to an empty membership would create a separate group.
+        // Refuse if the membership is still unknown: applying a change to an empty membership would
+        // create a separate group.
         return Err(ConfChangeError::UnknownMembership);
     }
     let joint = membership.voters.is_joint();

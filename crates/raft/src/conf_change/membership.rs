@@ -2,8 +2,8 @@
 //!
 //! Invariants (`check`)
 //! * A membership that is not joint has only `incoming` voters and `learners`.
-//! * A learner is not a voter in either half. `learners_next` are voters of the outgoing half that
-//!   become learners when the group leaves the joint membership.
+//! * A learner is neither an incoming nor an outgoing voter. `learners_next` are outgoing voters
+//!   that become learners when the group leaves the joint membership.
 
 use std::collections::BTreeSet;
 
@@ -16,7 +16,7 @@ use crate::types::{NO_PEER, PeerId};
 /// The members of a group.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Membership {
-    /// Voters of both halves.
+    /// The incoming voters and, in a joint membership, the outgoing voters.
     pub voters: Joint,
     /// Members that receive the log but do not vote.
     pub learners: BTreeSet<PeerId>,

@@ -17,8 +17,9 @@
 //!   before that snapshot is synced;
 //! * `first - 1 <= committed`; `committed` never decreases, and committed entries never change.
 //!
-//! When the log is truncated, a write in flight counts only up to the new end. A later Ready
-//! rewrites the entries after that point, even if their index and term are the same.
+//! If the log is truncated while a write is in flight, that write persists entries only up to the
+//! log's new end. A later Ready writes the entries after that point again, even if their index and
+//! term are the same.
 
 mod synced_commit;
 mod unstable;
@@ -33,7 +34,7 @@ use unstable::Unstable;
 pub(crate) use unstable::snapshot_id;
 use writes::Writes;
 
-/// Maximum bytes of entries to read at a time when scanning for changes.
+/// Maximum bytes of entries to read at a time when scanning the log for changes (see `is_change`).
 const SCAN_BYTES: u64 = 1 << 20;
 
 /// Why a leader's entries cannot be appended.
@@ -59,13 +60,14 @@ pub(crate) struct RaftLog<S> {
     restored: Index,
     /// Number of times that a later leader overwrote entries.
     conflicts: u64,
-    /// `None` without [`Config::sync_changes`](crate::Config::sync_changes).
+    /// Delays committed changes until the commit index is synced. `None` unless
+    /// [`Config::sync_changes`](crate::Config::sync_changes) is set.
     synced_commit: Option<SyncedCommit>,
 }
 
-/// Returns whether the entry changes the group's membership or the range of data that it holds. The
-/// latter kind is marked by a context
-/// ([`RawNode::propose_change`](crate::RawNode::propose_change)).
+/// Returns whether the entry is a "change": either a membership change, or a command that changes
+/// the range of data that the group holds, such as a split. The latter is marked by a non-empty
+/// context ([`RawNode::propose_change`](crate::RawNode::propose_change)).
 pub(crate) fn is_change(entry: &Entry) -> bool {
     entry.entry_type != EntryType::EntryNormal as i32 || !entry.context.is_empty()
 }
@@ -233,7 +235,8 @@ impl<S: Storage> RaftLog<S> {
         Ok(entries)
     }
 
-    /// Like [`Storage::prefetch`], except that unstable entries are always available.
+    /// Returns whether the entries from `low` can be read without waiting for the disk, like
+    /// [`Storage::prefetch`]. Unstable entries are in memory, so they always can.
     pub fn prefetch(&self, reader: PeerId, low: Index, calls: usize) -> bool {
         low >= self.unstable.offset() || self.storage.prefetch(reader, low, calls)
     }
@@ -395,8 +398,8 @@ impl<S: Storage> RaftLog<S> {
         }
     }
 
-    /// Called when this leader's commit index has advanced from `before`. If the new index covers a
-    /// change, it is withheld from followers until it is synced.
+    /// Withholds the new commit index from followers until it is synced, if it commits a change
+    /// (see `is_change`). Called when this leader's commit index has advanced from `before`.
     pub fn withhold_changes(&mut self, before: Index) {
         if self.synced_commit.is_none() {
             return;
@@ -407,8 +410,8 @@ impl<S: Storage> RaftLog<S> {
         }
     }
 
-    /// Returns the index of the last change in `[low, high)`, or `high - 1` if the range cannot be
-    /// read.
+    /// Returns the index of the last change (see `is_change`) in `[low, high)`. If the range cannot
+    /// be read, assumes that its last entry is a change.
     fn last_change(&self, mut low: Index, high: Index) -> Option<Index> {
         let mut last = None;
         while low < high {

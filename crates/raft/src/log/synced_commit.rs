@@ -1,16 +1,18 @@
-//! Delays a committed change until a commit index that covers it is synced.
+//! Delays a committed change, such as a membership change or a split, until a commit index that
+//! covers it is synced.
 //!
 //! A driver may lose an applied change in a crash and replay it from the log. Until the replay, the
 //! replica must know from its own hard state that the change is committed, or it would act on the
 //! old membership ([`Config::sync_changes`](crate::Config::sync_changes)).
 //!
 //! * Apply: stops at the first committed change that no synced commit index covers.
-//! * Send: a leader continues to send the commit index from before the change.
+//! * Send: until the sync, a leader keeps sending followers the commit index from before the
+//!   change.
 //! * Sync: the next Ready contains the hard state and must be synced. One sync serves all waiting
 //!   changes.
 //!
-//! After a restart, nothing counts as synced, because the loaded state may exist only in the page
-//! cache.
+//! After a restart, no commit index counts as synced, because the hard state that was loaded may
+//! exist only in the page cache.
 
 use std::collections::VecDeque;
 
@@ -24,8 +26,8 @@ pub(super) struct SyncedCommit {
     unsynced: VecDeque<(u64, Index)>,
     /// Index of the change that is waiting to be applied, or 0.
     waiting: Index,
-    /// On a leader: the last change whose commit is being withheld, and the commit index to send
-    /// instead.
+    /// On a leader: the index of the last change that followers must not yet see as committed, and
+    /// the older commit index to send them instead.
     withheld: Option<(Index, Index)>,
 }
 
@@ -47,7 +49,8 @@ impl SyncedCommit {
         }
     }
 
-    /// Withholds a change that this leader just committed. `before` is the previous commit index.
+    /// Hides the commit of `change` from followers until the commit index is synced. `before` is
+    /// the previous commit index, which they are sent instead.
     pub fn withhold(&mut self, change: Index, before: Index) {
         if !self.covers(change) {
             let announced = self.withheld.filter(|(change, _)| !self.covers(*change));
@@ -70,7 +73,8 @@ impl SyncedCommit {
         }
     }
 
-    /// Returns whether a waiting change is not covered by any write in flight.
+    /// Returns whether another sync is needed: a change is waiting, and no synced or in-flight
+    /// commit index covers it.
     pub fn needs_sync(&self) -> bool {
         let written = self.unsynced.back().map_or(0, |(_, commit)| *commit);
         let covered = written.max(self.synced);

@@ -67,7 +67,7 @@ fn term_is_known_from_the_truncation_point_onwards() {
 }
 
 #[test]
-fn entries_span_storage_and_unstable_within_the_limit() {
+fn size_limit_applies_across_stored_and_unstable_entries() {
     let (_, mut log) = stored(&[1, 1], 0, 0);
     for entry in run(3, &[2, 2]) {
         log.push(entry);
@@ -126,13 +126,14 @@ fn only_committed_and_persisted_entries_are_applied() {
 }
 
 #[test]
-fn truncated_entries_of_a_pending_write_are_not_persisted() {
+fn entries_truncated_during_their_write_do_not_count_as_persisted() {
     let (storage, mut log) = stored(&[1], 1, 1);
     log.append_from_leader(id(1, 1), run(2, &[1, 1])).unwrap();
     write(&storage, &mut log, 1);
     log.append_from_leader(id(1, 1), run(2, &[2])).unwrap();
     write(&storage, &mut log, 2);
-    // The original entries return, but write 2 has overwritten them on disk in the meantime.
+    // Append the original entries again. Write 2 has overwritten them on disk, so they count as
+    // persisted only once write 3 is synced.
     log.append_from_leader(id(1, 1), run(2, &[1, 1])).unwrap();
     write(&storage, &mut log, 3);
     assert!(!log.on_persist(2));
@@ -160,7 +161,7 @@ fn entries_replaced_before_advance_are_written_again() {
 }
 
 #[test]
-fn snapshot_is_returned_once_and_before_later_entries() {
+fn restored_snapshot_is_applied_before_later_entries() {
     let (storage, mut log) = stored(&[1, 1, 1], 1, 1);
     log.push(run(4, &[1]).remove(0));
     write(&storage, &mut log, 1);
@@ -201,6 +202,6 @@ fn committing_past_the_last_index_panics() {
 
 #[test]
 #[should_panic(expected = "applied 0 -> 2, applying 0")]
-fn applying_entries_before_they_are_taken_panics() {
+fn applied_index_beyond_the_returned_entries_panics() {
     stored(&[1, 1], 2, 0).1.applied_to(2);
 }

@@ -11,7 +11,7 @@ use strata_proto::eraftpb::{Entry, Snapshot};
 
 use crate::types::{EntryId, Index, Term};
 
-/// Capacity that the buffer may keep once it is empty.
+/// Maximum capacity, in entries, that an emptied buffer keeps for reuse.
 const KEPT_CAPACITY: usize = 64;
 
 /// Entries and an optional snapshot that are not in the storage yet.
@@ -146,7 +146,8 @@ impl Unstable {
         copy
     }
 
-    /// Keeps the buffer of `used` as the spare, unless there already is one or it is too large.
+    /// Keeps the allocation of `used` for `copy_entries` to reuse, unless a spare buffer already
+    /// exists or `used` is too large.
     #[inline]
     pub fn recycle(&mut self, used: &mut Vec<Entry>) {
         if self.spare.capacity() == 0 && used.capacity() <= KEPT_CAPACITY {
@@ -264,7 +265,7 @@ mod tests {
 
     #[test]
     #[should_panic = "entry 7 of term 1 follows one of term 2"]
-    fn pushing_a_lower_term_panics() {
+    fn pushing_an_entry_of_a_lower_term_panics() {
         from_5(&[1, 2, 1]);
     }
 
@@ -280,7 +281,7 @@ mod tests {
     }
 
     #[test]
-    fn stable_entries_are_dropped() {
+    fn entries_leave_the_unstable_log_once_they_are_stored() {
         let mut unstable = from_5(&[1, 1, 2]);
         unstable.stable_to(3);
         assert_eq!(unstable.entries().len(), 3);

@@ -60,14 +60,16 @@ impl Writes {
             .copied()
     }
 
-    /// Stops counting entries after `index`, where the log was truncated.
+    /// Records that the log was truncated after `index`, so that no write in flight counts later
+    /// entries as persisted.
     pub fn truncate_after(&mut self, index: Index) {
         for record in &mut self.records {
             record.last = record.last.map(|last| last.min(index));
         }
     }
 
-    /// Stops counting all earlier writes, because a snapshot has replaced the log.
+    /// Records that a snapshot has replaced the log, so that no write in flight advances the
+    /// persisted index.
     pub fn forget_entries(&mut self) {
         for record in &mut self.records {
             record.last = None;
@@ -105,7 +107,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn synced_returns_the_highest_persisted_index() {
+    fn syncing_writes_returns_the_highest_persisted_index() {
         let mut writes = Writes::default();
         writes.add(1, None, Some(3), true);
         writes.add(2, None, None, true);

@@ -58,8 +58,9 @@ pub struct Progress {
     /// Whether to send an append even without new entries, because the follower is lagging and may
     /// have missed the last one.
     pub resend: bool,
-    /// In Replicate: the last index sent as of the follower's latest heartbeat response. If the
-    /// next heartbeat response arrives before this index is acknowledged, the append may be lost.
+    /// Used to detect lost appends in Replicate: the last index that had been sent when the
+    /// follower's latest heartbeat response arrived. If it is still unacknowledged at the next
+    /// heartbeat response, the leader sends another append.
     pub sent_before_heartbeat: Index,
     /// Highest heartbeat round in the leader's term that the follower has acknowledged.
     pub acked_round: u64,
@@ -161,13 +162,13 @@ impl Progress {
     /// suggests continuing after `hint`. Returns false if the rejection is stale.
     pub fn maybe_decrease(&mut self, rejected: Index, hint: Index) -> bool {
         if rejected <= self.matched {
-            // A matched entry stays matched for the whole term. A follower that claims otherwise
-            // has lost its log, and would be probed forever.
+            // Ignore the rejection, because a matched entry stays matched for the whole term. A
+            // follower that claims otherwise has lost its log, and would be probed forever.
             return false;
         }
         match self.state {
-            // The caller switches to Probe, which starts after `matched`. That is safe, and the
-            // hint would rarely be a better starting point.
+            // Ignore the hint. The caller switches to Probe, which starts after `matched`; that is
+            // safe, and the hint would rarely be a better starting point.
             ProgressState::Replicate => rejected < self.next,
             ProgressState::Probe => {
                 if self.next - 1 != rejected {
@@ -237,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn probe_sends_one_append_at_a_time() {
+    fn probe_state_sends_one_append_at_a_time() {
         let mut progress = probing(0, 5);
         assert!(!progress.is_paused());
         progress.on_sent(Some(9), 3);
@@ -249,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn replicate_pipelines_appends_until_the_window_is_full() {
+    fn replicate_state_pipelines_appends_until_the_window_is_full() {
         let mut progress = probing(4, 5);
         progress.become_replicate();
         progress.on_sent(Some(6), 0);
@@ -279,7 +280,7 @@ mod tests {
     }
 
     #[test]
-    fn hint_is_clamped_between_matched_and_rejected_index() {
+    fn reject_hint_is_clamped_between_the_matched_and_rejected_indexes() {
         let mut progress = probing(4, 20);
         assert!(progress.maybe_decrease(19, 1));
         assert_eq!(progress.next, 5);

@@ -18,7 +18,7 @@ impl Joint {
         !self.outgoing.is_empty()
     }
 
-    /// Returns whether `id` is a voter in either half.
+    /// Returns whether `id` is an incoming or an outgoing voter.
     pub fn contains(&self, id: PeerId) -> bool {
         self.incoming.contains(id) || self.outgoing.contains(id)
     }
@@ -34,8 +34,8 @@ impl Joint {
             .chain(leaving.filter(|&id| !self.incoming.contains(id)))
     }
 
-    /// Returns the highest number that a quorum of both halves has reached. See
-    /// [`Majority::agreed`].
+    /// Returns the highest number, such as a match index, that majorities of both the incoming and
+    /// the outgoing voters have reached. See [`Majority::agreed`].
     #[inline]
     pub fn agreed(&self, number_of: impl Fn(PeerId) -> u64) -> u64 {
         self.incoming
@@ -43,7 +43,8 @@ impl Joint {
             .min(self.outgoing.agreed(&number_of))
     }
 
-    /// Returns the result of a vote, which needs a majority in both halves.
+    /// Returns the result of a vote, which needs majorities of both the incoming and the outgoing
+    /// voters.
     pub fn vote_result(&self, vote_of: impl Fn(PeerId) -> Option<bool>) -> VoteResult {
         let incoming = self.incoming.vote_result(&vote_of);
         let outgoing = self.outgoing.vote_result(&vote_of);
@@ -67,14 +68,14 @@ mod tests {
     }
 
     #[test]
-    fn both_halves_must_agree() {
+    fn joint_quorum_index_is_the_lower_of_both_halves() {
         let reached = |id: PeerId| [0, 9, 9, 9, 2, 1][id as usize];
         assert_eq!(joint().agreed(reached), 2);
         assert_eq!(joint().voters().collect::<Vec<_>>(), [1, 2, 3, 4, 5]);
     }
 
     #[test]
-    fn one_half_alone_cannot_win_a_vote() {
+    fn joint_vote_needs_a_majority_in_both_halves() {
         let yes = |ids: &'static [PeerId]| move |id| ids.contains(&id).then_some(true);
         assert_eq!(joint().vote_result(yes(&[1, 2, 3])), VoteResult::Pending);
         assert_eq!(joint().vote_result(yes(&[1, 3, 4])), VoteResult::Won);
@@ -83,7 +84,7 @@ mod tests {
     }
 
     #[test]
-    fn an_empty_outgoing_half_changes_nothing() {
+    fn empty_outgoing_voter_set_does_not_affect_the_quorum() {
         let simple = Joint {
             incoming: Majority::new([1]),
             outgoing: Majority::default(),

@@ -55,8 +55,9 @@ impl Majority {
         self.voters.len() / 2 + 1
     }
 
-    /// Returns the highest number that a quorum has reached, given each voter's number. An empty
-    /// set returns `u64::MAX`, so that an empty outgoing half does not affect the result.
+    /// Returns the highest number, such as a match index, that a quorum has reached. `number_of`
+    /// returns each voter's number. An empty set returns `u64::MAX`, so that an empty set of
+    /// outgoing voters does not affect a joint quorum.
     #[inline]
     pub fn agreed(&self, number_of: impl Fn(PeerId) -> u64) -> u64 {
         if self.voters.is_empty() {
@@ -109,7 +110,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn agreed_handles_even_and_odd_voter_counts() {
+    fn quorum_index_is_correct_for_even_and_odd_voter_counts() {
         let reached = |id: PeerId| [0, 10, 20, 30, 40, 50][id as usize];
         assert_eq!(Majority::new([]).agreed(reached), u64::MAX);
         assert_eq!(Majority::new([3]).agreed(reached), 30);
@@ -148,7 +149,7 @@ mod tests {
         /// Compares `agreed` with a brute-force search for the highest number that a quorum has
         /// reached.
         #[test]
-        fn agreed_is_the_highest_number_a_quorum_reached(
+        fn quorum_index_matches_a_brute_force_search(
             numbers in proptest::collection::vec(0u64..20, 1..14)
         ) {
             let set = Majority::new((1..=numbers.len() as u64).collect::<Vec<_>>());

@@ -6,22 +6,24 @@
 //! * Vote: it increments its term, votes for itself and requests votes. A quorum makes it the
 //!   leader (section 5.2). A voter requires a log at least as up-to-date as its own (5.4.1).
 //!
-//! Leases depend on two rules, which are therefore measured by the clock and not in ticks:
+//! Leases depend on the following two rules, whose periods are therefore measured by the clock and
+//! not in ticks:
 //! * For one election timeout after a message from a leader, a replica neither votes nor campaigns,
 //!   unless that leader requested the election (`CAMPAIGN_TRANSFER`).
-//! * For one election timeout after it starts, a replica does neither, without exception, because
-//!   it no longer knows when it last heard from a leader.
+//! * For one election timeout after it starts, a replica neither votes nor campaigns, not even for
+//!   a transfer, because it no longer knows when it last heard from a leader.
 //!
-//! Each vote response carries the index and term of the last entry that the responder may announce
-//! as committed (`log::synced_commit`). A membership takes effect when it is applied, so a
-//! candidate may still ask voters that a committed change has removed. If their logs are longer,
-//! they reject it, and their responses are its only way to learn of that commit.
+//! Each vote response carries the responder's commit index and that entry's term (subject to
+//! `log::synced_commit`). This is needed because a membership takes effect only when it is applied.
+//! A candidate that missed the commit of a change may still ask voters that the change removed. If
+//! their logs are longer, they reject the candidate, and only their responses can tell it that the
+//! change is committed.
 //!
 //! A vote request implies the candidate's vote for itself, so it waits for a sync like any other
 //! vote. An election thus takes two syncs in sequence, which on a slow disk may exceed the election
-//! timeout. Without a leader, the next campaign therefore waits until the local vote is synced,
-//! then as long again for the voters' syncs, and longer if a response still arrived too late. Both
-//! rules above continue to apply.
+//! timeout. While there is no leader, the timeout is therefore extended by twice the time that the
+//! local vote took to sync, and by the latency of any vote response that still arrived too late.
+//! The two lease rules above still apply.
 
 use std::time::Duration;
 
@@ -34,8 +36,8 @@ use crate::quorum::VoteResult;
 use crate::storage::Storage;
 use crate::types::{EntryId, NO_PEER, Role, Term};
 
-/// Limit on each of the two slow-disk extensions of the election timeout, in multiples of
-/// `election_ticks_max`.
+/// Maximum by which a slow vote sync, or a late vote response, may extend the election timeout, in
+/// multiples of `election_ticks_max`.
 const SLOW_DISK_TIMEOUTS: usize = 16;
 
 impl<S: Storage> Replica<S> {
@@ -108,8 +110,8 @@ impl<S: Storage> Replica<S> {
         }
     }
 
-    /// Returns the time until which a possible lease forbids campaigning, or `None` if it is
-    /// allowed now.
+    /// Returns the time until which this replica must not campaign, because a leader may still hold
+    /// a lease. Returns `None` if it may campaign now.
     fn no_campaign_until(&self) -> Option<Duration> {
         let heard = self.heard_at.filter(|_| self.config.check_quorum);
         let mut heard = heard.map_or(Duration::ZERO, |at| {
@@ -124,9 +126,9 @@ impl<S: Storage> Replica<S> {
     }
 
     /// Returns whether this replica could become leader: it is a voter, no snapshot is pending, and
-    /// all committed membership changes are applied. The last condition stops an old membership
-    /// from electing a second leader. An append that carries a change also commits the previous
-    /// change, so a replica lags by at most one change.
+    /// all committed membership changes are applied. The last condition stops an outdated
+    /// membership from electing a second leader. An append that carries a change also commits the
+    /// previous change, so a candidate's membership is at most one change behind its log.
     pub(super) fn is_promotable(&self) -> bool {
         self.tracker.is_voter(self.id)
             && self.term < u64::MAX
@@ -198,8 +200,8 @@ impl<S: Storage> Replica<S> {
         if transfer || !self.config.check_quorum {
             return false;
         }
-        // A leader needs no vote request to depose it: it steps down by itself if it loses its
-        // quorum.
+        // A leader ignores vote requests for later terms. If it has lost its quorum, it steps down
+        // by itself.
         let leads = self.is_leader() && message.term > self.term;
         leads || self.no_campaign_until().is_some()
     }
@@ -290,7 +292,8 @@ impl<S: Storage> Replica<S> {
             return;
         }
         self.log.commit_to(id.index);
-        // As in `is_promotable`: the change has to be applied before an election.
+        // If a membership change is now committed, abandon the campaign: the change must be applied
+        // first (see `is_promotable`).
         if self.role != Role::Follower && self.log.has_unapplied_change() {
             self.become_follower(self.term, None);
         }

@@ -54,14 +54,15 @@ impl<S: Storage> Replica<S> {
                 self.send(message);
             }
         }
-        // A sole voter is its own quorum.
+        // A sole voter is its own quorum, so its round is confirmed without any response.
         self.on_round_acknowledged();
     }
 
     /// Handles a heartbeat from the leader.
     pub(super) fn on_heartbeat(&mut self, message: &Message) -> Result<(), Error> {
         if message.commit > self.log.last_index() {
-            // This replica acknowledged those entries earlier, so its log has lost data.
+            // The leader sends a commit index only up to what this replica has acknowledged, so
+            // this replica's log has lost data.
             return Err(self.malformed(message, "commit index beyond the end of this log"));
         }
         self.follow(message);
@@ -91,9 +92,10 @@ impl<S: Storage> Replica<S> {
         match progress.state {
             ProgressState::Probe => progress.paused = false,
             ProgressState::Replicate => {
-                // Appends may have been lost, so send another to learn the follower's match index.
-                // Entries sent since the previous heartbeat response get until the next one,
-                // because their acknowledgement may be waiting for the follower's disk.
+                // If entries that were sent before the previous heartbeat response are still
+                // unacknowledged, they may be lost, so send another append to learn the follower's
+                // match index. Newer entries get one more heartbeat interval, because their
+                // acknowledgement may be waiting for the follower's disk.
                 if progress.inflights.is_full() {
                     progress.inflights.free_first();
                 }

@@ -38,7 +38,8 @@ impl<S: Storage> Replica<S> {
         Ok(self.pending_conf_index)
     }
 
-    /// Appends a command that counts as a change.
+    /// Appends a command, such as a split, that is serialized with membership changes: only one of
+    /// them may be pending.
     pub fn propose_change(&mut self, entry: Entry) -> Result<Index, Error> {
         self.check_change()?;
         self.pending_conf_index = self.append_proposal(entry)?;
@@ -62,7 +63,8 @@ impl<S: Storage> Replica<S> {
         }
         let membership = change_membership(self.tracker.membership(), change)?;
         let state = membership.to_conf_state();
-        // Send first, so that a removed member learns that the change is committed.
+        // Send appends before switching the membership, so that a removed member learns that its
+        // removal is committed.
         self.send_appends();
         let next = self.log.last_index() + 1;
         let next = self.is_leader().then_some(next);

@@ -66,12 +66,14 @@ pub(crate) struct Replica<S> {
     election_elapsed: usize,
     heartbeat_elapsed: usize,
     election_timeout: usize,
-    /// Number of ticks that it took to sync this replica's vote.
+    /// Number of ticks that it took to sync this replica's vote. It extends the election timeout,
+    /// because the other voters' disks may be just as slow.
     vote_sync_ticks: usize,
     /// Latency in ticks of a vote response that arrived too late for its campaign. It extends the
     /// next election timeout.
     late_ticks: usize,
-    /// Term and start time of this replica's last two campaigns, latest first.
+    /// Term and start time of this replica's last two campaigns, latest first. They are used to
+    /// measure the latency of late vote responses.
     campaigns: [(Term, Duration); 2],
     random: ChaCha8Rng,
 
@@ -82,7 +84,8 @@ pub(crate) struct Replica<S> {
     /// Bytes that this leader has proposed in its term and not yet returned as committed.
     uncommitted_bytes: u64,
     rounds: Rounds,
-    /// Send time of the latest heartbeat round that a quorum has acknowledged.
+    /// Start of the lease: the send time of the latest heartbeat round that a quorum has
+    /// acknowledged.
     lease_from: Option<Duration>,
     reads: ReadQueue,
     transferee: Option<PeerId>,
@@ -106,8 +109,8 @@ impl<S: Storage> Replica<S> {
         let truncated = storage.first_index()?.saturating_sub(1);
         let last = storage.last_index()?;
         let applied = config.applied.max(truncated);
-        // The saved commit index may lag, because it is not synced on its own. Applied and
-        // truncated entries are always committed.
+        // Raise the commit index to the applied index. The saved commit index may lag, because it
+        // is not synced on its own, but applied and compacted entries are always committed.
         let committed = state.hard_state.commit.max(applied);
         if committed > last {
             return Err(Error::CorruptState(format!(
@@ -307,7 +310,8 @@ impl<S: Storage> Replica<S> {
             own.recent_active = true;
             own.maybe_update(persisted);
         }
-        // Any unapplied entry may be a membership change. Assume that one is, instead of scanning.
+        // Any unapplied entry may be a membership change. Instead of scanning for one, refuse new
+        // changes until all existing entries are applied.
         self.pending_conf_index = last;
         self.term_start = last + 1;
         self.append_own(Entry::default());
@@ -405,7 +409,7 @@ impl<S: Storage> Replica<S> {
         }
     }
 
-    /// Queues a message that makes no claim about this replica's disk.
+    /// Queues a message that can be sent immediately, because it does not depend on a sync.
     fn send(&mut self, message: Message) {
         self.messages.push(message);
     }
@@ -442,7 +446,8 @@ impl<S: Storage> Replica<S> {
         self.maybe_leave_joint();
     }
 
-    /// Returns the time on the driver's clock until which local reads are linearizable.
+    /// Returns the end of this leader's lease on the driver's clock, or `None` if it has no lease.
+    /// Until then, local reads are linearizable.
     pub fn lease_until(&self) -> Option<Duration> {
         let valid = self.is_leader()
             && self.config.check_quorum

@@ -81,7 +81,8 @@ impl<S: Storage> Replica<S> {
         message.index = index;
         message.context = context;
         self.send(message);
-        // The follower can serve the read only once it knows that this index is committed.
+        // Send the follower the commit index promptly if it lacks it, because it can serve the read
+        // only once it knows that the read index is committed.
         if let Some(progress) = self.tracker.progress_mut(to) {
             progress.needs_commit = progress.sent_commit < index;
         }

@@ -36,7 +36,8 @@ impl<S: Storage> Replica<S> {
         pending && !progress.is_paused() && !progress.fetching
     }
 
-    /// Returns whether a new commit index justifies a separate message.
+    /// Returns whether a new commit index must be sent to this follower now, instead of with the
+    /// next append or heartbeat.
     fn commit_is_due(&self, progress: &Progress) -> bool {
         !self.config.lazy_commit
             || progress.needs_commit
@@ -178,7 +179,8 @@ impl<S: Storage> Replica<S> {
 
     fn on_append_rejected(&mut self, message: &Message) {
         let hint = if message.log_term > 0 {
-            // Entries with a higher term than the follower's entry cannot match.
+            // Skip the leader's entries whose term is higher than that of the follower's hinted
+            // entry, because they cannot match.
             self.log
                 .find_conflict_by_term(message.reject_hint, message.log_term)
                 .0
@@ -210,8 +212,8 @@ impl<S: Storage> Replica<S> {
             ProgressState::Probe => {}
             ProgressState::Replicate => progress.inflights.free_to(message.index),
             ProgressState::Snapshot => {
-                // The follower may also have caught up another way, such as from an earlier
-                // snapshot.
+                // Resume replication if the follower has reached the pending snapshot, or has
+                // caught up with the retained log in another way, such as from an earlier snapshot.
                 let reached = progress.matched >= progress.pending_snapshot;
                 if advanced && (reached || progress.matched + 1 >= first_index) {
                     progress.become_replicate();
@@ -240,7 +242,8 @@ impl<S: Storage> Replica<S> {
         let moved = index > before
             && (self.log.term(index) == Ok(self.term) || planted!(OldTermCommittedByCounting))
             && self.log.commit_to(index);
-        // A leader's log has no change after `pending_conf_index`.
+        // Scan for newly committed changes only if there can be any: a leader's log has no change
+        // after `pending_conf_index`.
         if moved && self.pending_conf_index > before {
             self.log.withhold_changes(before);
         }

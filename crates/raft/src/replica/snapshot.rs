@@ -21,7 +21,8 @@ impl<S: Storage> Replica<S> {
     /// Sends a snapshot to a follower whose next entry is compacted.
     pub(super) fn send_snapshot(&mut self, to: PeerId) {
         let active = self.tracker.progress(to).is_some_and(|p| p.recent_active);
-        // After a snapshot below the truncation point, the follower would immediately need another.
+        // Request a snapshot that covers all compacted entries. With an older one, the follower
+        // would immediately need another.
         let useful = self.log.first_index() - 1;
         let snapshot = match active {
             true => self.log.storage().snapshot(useful, to).ok(),
@@ -95,8 +96,8 @@ impl<S: Storage> Replica<S> {
         }
         let meta = snapshot.metadata.clone().unwrap_or_default();
         let membership = Membership::from_conf_state(&meta.conf_state.unwrap_or_default());
-        // The snapshot may predate this replica's addition to the group. A later entry adds it, and
-        // until then it cannot campaign.
+        // Do not require this replica to be a member: the snapshot may predate its addition to the
+        // group. A later entry then adds it, and until then it cannot campaign.
         let known = |membership: &Membership| !membership.voters.incoming.is_empty();
         let Some(membership) = membership.ok().filter(known) else {
             return Err(Error::Malformed { from, reason });

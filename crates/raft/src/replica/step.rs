@@ -14,7 +14,8 @@ use crate::log::snapshot_id;
 use crate::storage::Storage;
 use crate::types::{Index, NO_PEER, Role};
 
-/// Highest index accepted in a message. No log grows that long, and the next index cannot overflow.
+/// Highest index accepted in a message. No real log grows that long, and the limit keeps index
+/// arithmetic from overflowing.
 const INDEX_MAX: Index = u64::MAX >> 1;
 
 impl<S: Storage> Replica<S> {
@@ -176,8 +177,8 @@ impl<S: Storage> Replica<S> {
             return self.check_one_leader(message, msg_type);
         }
         if message.term < self.term {
-            // Messages from earlier terms are ignored (section 5.1). The planted fault accepts this
-            // one.
+            // Messages from earlier terms are ignored (section 5.1). The planted fault accepts a
+            // stale `MsgTimeoutNow` anyway.
             if planted!(LateTimeoutNow) && msg_type == MessageType::MsgTimeoutNow {
                 return Ok(true);
             }
@@ -191,8 +192,8 @@ impl<S: Storage> Replica<S> {
             MessageType::MsgAppend | MessageType::MsgHeartbeat | MessageType::MsgSnapshot => {
                 Some(message.from)
             }
-            // Pre-vote requests and grants carry a future term, which must not raise the current
-            // one.
+            // Pre-vote requests and grants carry the term of a future election, so they must not
+            // raise this replica's term.
             MessageType::MsgRequestPreVote => return Ok(true),
             MessageType::MsgRequestPreVoteResponse if !message.reject => return Ok(true),
             _ => None,
@@ -213,11 +214,12 @@ impl<S: Storage> Replica<S> {
         Ok(true)
     }
 
-    /// Sends the current term to a peer with a lower term, for the message types where that helps.
+    /// Rejects a message from a lower term, so that its sender learns the current term. Only a
+    /// leader's messages and vote requests get such a response.
     fn respond_to_lower_term(&mut self, message: &Message, msg_type: MessageType) {
         let response = match msg_type {
-            // An old leader steps down when it sees the term. With pre-vote, this is the only way
-            // for a replica that returned with a higher term to rejoin.
+            // The old leader steps down when it sees the higher term. With pre-vote, this is the
+            // only way for a replica whose term is ahead of its leader's to rejoin the group.
             MessageType::MsgAppend | MessageType::MsgHeartbeat | MessageType::MsgSnapshot => {
                 MessageType::MsgAppendResponse
             }

@@ -10,8 +10,9 @@
 //! 4. The transferee's higher term deposes the leader. If that does not happen within an election
 //!    timeout, the leader continues, and serves reads with heartbeat rounds.
 //!
-//! Limitation: the final commit index is sent after `MsgTimeoutNow`. By then the transferee has a
-//! new term, so it drops the message and learns the index when its own first entry commits.
+//! Limitation: the old leader's final commit index is sent after `MsgTimeoutNow`. By then the
+//! transferee has a new term and drops that message, so its commit index advances only when its own
+//! first entry commits.
 
 use strata_proto::eraftpb::{Message, MessageType};
 
@@ -27,7 +28,8 @@ impl<S: Storage> Replica<S> {
             return self.forward_transfer(to);
         }
         if to == self.id {
-            // The lease stays invalid if the transferee was already told to campaign.
+            // Cancel the transfer. The lease stays invalid if the transferee was already told to
+            // campaign.
             self.transferee = None;
             return;
         }

@@ -117,7 +117,7 @@ fn transfer_scripts_match_their_output() {
 }
 
 #[test]
-fn changed_output_is_detected() {
+fn harness_detects_output_that_differs_from_the_script() {
     let text = "# Shows that the harness compares.\ncluster nodes=1\n---\nnonsense\n";
     let fresh = run_script(text, Path::new("inline"));
     assert_ne!(fresh, text);

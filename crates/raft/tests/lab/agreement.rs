@@ -5,7 +5,7 @@ use strata_raft::{Index, PeerId};
 
 /// Successive commands are committed at consecutive indexes.
 #[test]
-fn basic_agreement() {
+fn basic_agreement_commits_commands_at_consecutive_indexes() {
     let mut lab = Lab::begin("(2B): basic agreement", 3, Baseline::seconds(1.2));
     let first = lab.one(3, true);
     for step in 1..3 {
@@ -35,7 +35,7 @@ fn rpc_byte_count_shows_each_command_is_sent_once() {
 
 /// A disconnected follower catches up after it reconnects.
 #[test]
-fn agreement_after_follower_reconnects() {
+fn agreement_is_reached_after_a_follower_reconnects() {
     let title = "(2B): agreement after follower reconnects";
     let mut lab = Lab::begin(title, 3, Baseline::seconds(4.9));
     lab.one(3, true);
@@ -72,7 +72,8 @@ fn no_agreement_if_too_many_followers_disconnect() {
     disconnected.iter().for_each(|id| lab.connect(*id));
     let leader = lab.check_one_leader();
     let (index, ..) = lab.start(leader).expect("the new leader accepts commands");
-    // The bound is one higher than in 6.824, because of the new leader's empty entry.
+    // The upper bound is one higher than in MIT 6.824, because a new leader here appends an empty
+    // entry.
     assert!(
         (first + 1..=first + 3).contains(&index),
         "unexpected index {index}"
@@ -88,7 +89,7 @@ fn no_agreement_if_too_many_followers_disconnect() {
 
 /// Concurrent commands are all committed, at consecutive indexes.
 #[test]
-fn concurrent_starts_all_commit() {
+fn commands_from_concurrent_starts_are_all_committed() {
     let mut lab = Lab::begin(
         "(2B): concurrent Start()s",
         3,
@@ -120,7 +121,7 @@ fn concurrent_starts_all_commit() {
 
 /// Batches of five commands are committed over a network that drops and delays messages.
 #[test]
-fn unreliable_agreement() {
+fn agreement_is_reached_on_an_unreliable_network() {
     let mut lab = Lab::begin("(2C): unreliable agreement", 5, Baseline::seconds(3.5));
     lab.group.network.unreliable = true;
     for _ in 1..50 {
@@ -136,7 +137,7 @@ fn unreliable_agreement() {
 
 /// An isolated leader's proposals are discarded, and its successors' commits survive.
 #[test]
-fn rejoin_of_partitioned_leader() {
+fn rejoin_of_partitioned_leader_discards_its_uncommitted_entries() {
     let mut lab = Lab::begin(
         "(2B): rejoin of partitioned leader",
         3,
@@ -195,8 +196,8 @@ fn leader_backs_up_quickly_over_conflicting_logs() {
     lab.sleep(RAFT_ELECTION_TIMEOUT / 2);
     (1..=5).for_each(|id| lab.disconnect(id));
 
-    // Connect the first pair and the third server of the majority, which alone can win the
-    // election.
+    // Connect the first leader, its follower, and `other`. Only `other` has all committed entries,
+    // so it must win the election.
     pair.iter().for_each(|id| lab.connect(*id));
     lab.connect(other);
     back_up(&mut lab, 3);

@@ -37,12 +37,13 @@ pub struct History {
     votes: BTreeMap<(PeerId, Term), PeerId>,
     /// Maps (index, term) to the entry's digest and the term of the preceding entry.
     entries: BTreeMap<(Index, Term), (u64, Term)>,
-    /// Last index of the log that a leader has written in its term.
+    /// For each term, the last index that its leader has written. Used to check that leaders only
+    /// append.
     leader_log: BTreeMap<Term, Index>,
     /// The committed entries. Index `i` is at position `i - 1`.
     committed: Vec<Committed>,
-    /// Entry digest and state digest when each index was first applied. Index `i` is at position
-    /// `i - 1`.
+    /// For each index, the entry's digest and the state machine's digest on the first server that
+    /// applied it. Index `i` is at position `i - 1`.
     applied: Vec<(u64, u64)>,
     /// The index at which each command was applied.
     command_indexes: BTreeMap<CommandId, Index>,
@@ -147,8 +148,8 @@ impl History {
             disks[&id].current(|image| self.on_leader(id, new.term, image));
         }
         if new.commit > old.commit {
-            // A server that just stepped down, such as a leader that applied its own removal, made
-            // this commit as the leader of that term.
+            // If a leader advanced its commit index and stepped down in the same step, for example
+            // by applying its own removal, check the commit as a leader's.
             let led = old.role == Role::Leader && old.term == new.term;
             if leads || led {
                 self.on_leader_commit(id, new, disks, conf);

@@ -11,7 +11,7 @@ use crate::harness::service::CommandId;
 /// Figure 8 of the paper, repeated a thousand times: a leader crashes right after it accepts a
 /// command, usually before the command commits.
 #[test]
-fn figure_8_leader_crashes_lose_no_commits() {
+fn commits_survive_the_leader_crashes_of_figure_8() {
     let mut lab = Lab::begin("(2C): Figure 8", 5, Baseline::seconds(29.5));
     lab.one(1, true);
     for _ in 0..1_000 {
@@ -51,7 +51,7 @@ fn figure_8_pause(lab: &mut Lab) {
 
 /// Figure 8 with disconnected leaders, over a network that drops, delays and reorders messages.
 #[test]
-fn figure_8_on_an_unreliable_network_loses_no_commits() {
+fn commits_survive_figure_8_on_an_unreliable_network() {
     let mut lab = Lab::begin("(2C): Figure 8 (unreliable)", 5, Baseline::seconds(44.5));
     lab.group.network.unreliable = true;
     lab.one(1, true);
@@ -96,7 +96,8 @@ struct ChurnClient {
     next_at: Duration,
 }
 
-/// Delays between a client's polls, in milliseconds. After the last one, it abandons the command.
+/// Delays between a client's polls, in milliseconds. After the last delay, the client abandons the
+/// command.
 const POLL_DELAYS_MS: [u64; 5] = [10, 20, 50, 100, 200];
 
 impl ChurnClient {

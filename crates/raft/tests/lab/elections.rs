@@ -4,7 +4,7 @@ use crate::harness::lab::{Baseline, Lab, RAFT_ELECTION_TIMEOUT};
 
 /// A leader is elected, and stays the leader as long as nothing fails.
 #[test]
-fn initial_election() {
+fn initial_election_produces_one_stable_leader() {
     let mut lab = Lab::begin("(2A): initial election", 3, Baseline::seconds(3.5));
     let leader = lab.check_one_leader();
     lab.sleep_ms(50);
@@ -27,7 +27,7 @@ fn initial_election() {
 /// A disconnected leader is replaced. There is no leader without a quorum, and one is elected when
 /// the quorum returns.
 #[test]
-fn election_after_network_failure() {
+fn election_after_network_failure_replaces_the_leader() {
     let mut lab = Lab::begin(
         "(2A): election after network failure",
         3,
@@ -57,7 +57,7 @@ fn election_after_network_failure() {
 
 /// Three random servers out of seven are disconnected, ten times. The rest always elect a leader.
 #[test]
-fn multiple_elections() {
+fn multiple_elections_each_produce_one_leader() {
     let mut lab = Lab::begin("(2A): multiple elections", 7, Baseline::seconds(7.4));
     lab.check_one_leader();
     for _ in 0..10 {

@@ -8,7 +8,7 @@ use crate::harness::lab::{Baseline, Lab, RAFT_ELECTION_TIMEOUT};
 
 /// Restarts all servers, then a leader, then a follower.
 #[test]
-fn basic_persistence() {
+fn basic_persistence_keeps_commits_across_restarts() {
     let mut lab = Lab::begin("(2C): basic persistence", 3, Baseline::seconds(4.9));
     lab.one(3, true);
     (1..=3).for_each(|id| lab.restart_and_connect(id));
@@ -37,7 +37,7 @@ fn basic_persistence() {
 
 /// Majorities that overlap in one server take turns, with restarts in between.
 #[test]
-fn more_persistence_with_overlapping_majorities() {
+fn persistence_keeps_commits_when_more_servers_restart() {
     let mut lab = Lab::begin("(2C): more persistence", 5, Baseline::seconds(19.3));
     for _ in 0..5 {
         lab.one(5, true);
@@ -63,7 +63,7 @@ fn more_persistence_with_overlapping_majorities() {
 
 /// Both servers that committed a command crash. One restarts and must still have the command.
 #[test]
-fn partitioned_leader_and_one_follower_crash() {
+fn commit_survives_when_partitioned_leader_and_one_follower_crash() {
     let title = "(2C): partitioned leader and one follower crash, leader restarts";
     let mut lab = Lab::begin(title, 3, Baseline::seconds(2.3));
     lab.one(3, true);

@@ -56,7 +56,7 @@ fn planted_faults_fail_the_raft_group_harness() {
 
 /// A disk that loses synced writes causes committed entries to go missing.
 #[test]
-fn planted_fault_lost_sync_fails_the_harness() {
+fn planted_fault_lost_synced_entries_are_detected() {
     let lost = [
         Rule::Restart,
         Rule::CommitQuorum,
@@ -69,7 +69,7 @@ fn planted_fault_lost_sync_fails_the_harness() {
 /// Messages are dropped, or their entries, commit index or last log position are altered in
 /// transit.
 #[test]
-fn planted_fault_rewritten_messages_fail_the_harness() {
+fn planted_fault_altered_messages_are_detected() {
     expect(
         Fault::ChangeEntries,
         Schedule::NETWORK,
@@ -90,7 +90,7 @@ fn planted_fault_rewritten_messages_fail_the_harness() {
 
 /// Snapshots arrive empty, or logs are never compacted.
 #[test]
-fn planted_fault_snapshots_fail_the_harness() {
+fn planted_fault_empty_snapshots_and_unbounded_logs_are_detected() {
     expect(
         Fault::EmptySnapshot,
         Schedule::SNAPSHOTS,
@@ -101,7 +101,7 @@ fn planted_fault_snapshots_fail_the_harness() {
 
 /// Leaders serve reads without confirmation, or rely on leases under excessive clock drift.
 #[test]
-fn planted_fault_stale_reads_fail_the_harness() {
+fn planted_fault_stale_reads_are_detected() {
     expect(
         Fault::ReadWithoutQuorum,
         Schedule::READS,
@@ -119,7 +119,7 @@ fn planted_fault_stale_reads_fail_the_harness() {
 /// A service acknowledges a command as soon as it is proposed. Its leader is disconnected, so the
 /// command is lost.
 #[test]
-fn planted_fault_early_acknowledgement_fails_the_harness() {
+fn planted_fault_acknowledgement_before_commit_is_detected() {
     let mut group = Group::new(Options::new(3, 1));
     group.run(Duration::from_secs(3));
     let (leader, _) = *group

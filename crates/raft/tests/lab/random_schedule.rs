@@ -1,6 +1,6 @@
 //! Runs one random schedule: several seconds of faults, followed by healing and agreement.
 //!
-//! * Faults: after each short pause, an action is chosen by weight, either a proposal or one that
+//! * Faults: after each short pause, a weighted random action is taken: a proposal, or a fault that
 //!   the `Schedule` enables. The seed also determines the group's size and delays.
 //! * Healing: faults stop and all servers are started. The members of the newest leader's group
 //!   must agree on a new command within 30 s of simulated time.
@@ -196,7 +196,8 @@ impl<'a> Run<'a> {
     }
 
     fn change_partitions(&mut self) {
-        // The hardest case is an isolated leader that does not know it yet.
+        // Pick a leader half of the time, because an isolated leader that still believes it leads
+        // is the hardest case.
         let leads = self.group.rng.random_bool(0.5);
         let one = if leads { self.any_leader() } else { self.any() };
         let other = self.any();
@@ -349,8 +350,8 @@ impl<'a> Run<'a> {
             {
                 return self.final_checks();
             }
-            // A deposed leader's proposals are lost and their indexes reused, so wait for the
-            // lowest index.
+            // Keep proposing, and wait for the lowest index proposed so far. Even if a deposed
+            // leader's proposal is lost, a later entry reuses its index.
             let newer = self.propose_at_newest_leader();
             proposed = proposed.min(newer).or(proposed).or(newer);
         }
@@ -429,8 +430,9 @@ impl<'a> Run<'a> {
         let Some(interval) = self.group.options.snapshot_interval else {
             return Ok(());
         };
-        // Crashes may have lost checkpoints, so apply another interval of entries. This may take
-        // retries: a leader refuses commands during a transfer, and a deposed leader loses them.
+        // Before checking the log limits, apply another snapshot interval of entries, because
+        // crashes may have lost checkpoints. This may take retries: a leader refuses commands
+        // during a transfer, and a deposed leader loses them.
         let goal = self.applied_by_newest_leader() + interval;
         for _ in 0..100 {
             if self.applied_by_newest_leader() >= goal {

@@ -23,8 +23,8 @@ pub enum Rule {
     PromiseSynced,
     /// A running server's term and commit index never decrease.
     Monotonic,
-    /// A committed entry is synced on a quorum, and a leader commits by counting only in its own
-    /// term (5.4.2).
+    /// A committed entry is synced on a quorum, and a leader commits by counting replicas only for
+    /// entries of its own term (5.4.2).
     CommitQuorum,
     /// Entries are applied in order, exactly once, and only if they are synced and committed.
     ApplyOrder,

@@ -1,8 +1,8 @@
 //! Snapshots and log compaction. Ported from MIT 6.824, lab 2D. Every server takes a snapshot and
 //! compacts its log once per ten entries.
 //!
-//! These scenarios may not use more RPCs per committed command than the better of the two published
-//! runs.
+//! These scenarios may not use more RPCs per committed command than the better of two published
+//! runs of the original tests.
 
 use crate::harness::lab::{Baseline, Lab};
 use crate::harness::options::SNAPSHOT_INTERVAL;
@@ -68,7 +68,7 @@ fn basic_snapshots_keep_the_log_small() {
 
 /// A disconnected server receives a snapshot if the entries that it needs are compacted.
 #[test]
-fn install_snapshots_disconnect() {
+fn follower_installs_snapshots_after_a_disconnect() {
     let baseline = Baseline::limited(64.2, 878, 336);
     run_snapshot_rounds(
         "(2D): install snapshots (disconnect)",
@@ -80,7 +80,7 @@ fn install_snapshots_disconnect() {
 
 /// Disconnected servers catch up by snapshot over a network that drops and delays messages.
 #[test]
-fn install_snapshots_disconnect_unreliable() {
+fn disconnected_server_installs_snapshots_on_an_unreliable_network() {
     let title = "(2D): install snapshots (disconnect+unreliable)";
     run_snapshot_rounds(
         title,
@@ -92,7 +92,7 @@ fn install_snapshots_disconnect_unreliable() {
 
 /// A crashed server restarts from its own snapshot and log, and catches up.
 #[test]
-fn install_snapshots_crash() {
+fn follower_installs_snapshots_after_a_crash() {
     let baseline = Baseline::limited(53.5, 601, 339);
     run_snapshot_rounds(
         "(2D): install snapshots (crash)",
@@ -104,7 +104,7 @@ fn install_snapshots_crash() {
 
 /// Crashed servers catch up by snapshot over a network that drops and delays messages.
 #[test]
-fn install_snapshots_unreliable_crash() {
+fn crashed_server_installs_snapshots_on_an_unreliable_network() {
     let title = "(2D): install snapshots (unreliable+crash)";
     run_snapshot_rounds(
         title,
@@ -116,9 +116,10 @@ fn install_snapshots_unreliable_crash() {
 
 /// All servers crash at once and resume where they stopped, five times.
 #[test]
-fn crash_and_restart_all_servers() {
+fn snapshots_survive_a_crash_and_restart_of_all_servers() {
     let title = "(2D): crash and restart all servers";
-    // Of the two published runs, 255 calls for 59 commands is stricter than 268 for 58.
+    // Two runs were published, with 255 calls for 59 commands and 268 for 58. Use the stricter
+    // limit.
     let mut lab = Lab::begin_with_snapshots(title, 3, Baseline::limited(19.5, 255, 59));
     lab.one(3, true);
     for _ in 0..5 {

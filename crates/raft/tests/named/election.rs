@@ -43,7 +43,7 @@ fn leader_tracks_its_own_progress() {
 }
 
 #[test]
-fn leader_election() {
+fn leader_election_needs_a_majority_of_votes() {
     // `true` is a working node, and `false` a peer that never responds.
     let cases: [(&[bool], Role); 5] = [
         (&[true, true, true], Role::Leader),
@@ -75,7 +75,7 @@ fn leader_election() {
 }
 
 #[test]
-fn leader_election_with_pre_vote() {
+fn failed_pre_vote_does_not_raise_the_term() {
     let cases: [(&[bool], Role, Term); 4] = [
         (&[true, true, false], Role::Leader, 1),
         (&[true, false, false], Role::PreCandidate, 0),
@@ -164,7 +164,7 @@ fn leader_election_with_pre_vote_overwrites_newer_logs() {
 }
 
 #[test]
-fn dueling_candidates() {
+fn dueling_candidates_disrupt_the_leader_without_pre_vote() {
     let mut net = Network::of(3);
     net.cut(1, 3);
     net.start_campaign(1);
@@ -184,7 +184,7 @@ fn dueling_candidates() {
 }
 
 #[test]
-fn dueling_pre_candidates() {
+fn dueling_pre_candidates_do_not_disrupt_the_leader() {
     let mut net = Network::with(
         (1..=3)
             .map(|id| Config {
@@ -234,21 +234,21 @@ fn candidate_concedes_to_the_elected_leader() {
 }
 
 #[test]
-fn single_node_candidate() {
+fn single_node_candidate_becomes_leader() {
     let mut net = Network::of(1);
     net.campaign(1);
     assert_eq!(net.role(1), Role::Leader);
 }
 
 #[test]
-fn single_node_pre_candidate() {
+fn single_node_pre_candidate_becomes_leader() {
     let mut net = Network::with_production_config(1);
     net.campaign(1);
     assert_eq!(net.role(1), Role::Leader);
 }
 
 #[test]
-fn campaign_while_leader() {
+fn campaign_while_leader_has_no_effect() {
     for mut net in [
         Network::of(1),
         Network::with_production_config(1),
@@ -266,7 +266,7 @@ fn campaign_while_leader() {
 }
 
 #[test]
-fn split_vote() {
+fn split_vote_is_resolved_in_the_next_term() {
     let voters = [1, 2, 3];
     let nodes = voters
         .iter()

@@ -102,7 +102,7 @@ fn follower_with_a_pending_read_learns_of_the_commit_at_once() {
 }
 
 #[test]
-fn membership_changes_are_not_lazy() {
+fn commit_of_a_membership_change_is_sent_immediately() {
     let mut net = lazy();
     let at = net
         .node(1)
@@ -118,7 +118,7 @@ fn membership_changes_are_not_lazy() {
 }
 
 #[test]
-fn transferee_commits_entries_whose_commit_it_missed() {
+fn transferee_commits_the_old_leaders_last_entries() {
     let mut net = lazy();
     let last = net.propose(1, "before the transfer");
     assert!(net.commit(2) < last && net.commit(3) < last);

@@ -13,7 +13,7 @@ use crate::support::node::{Node, append_response, change, changes, config};
 use ConfChangeType::{AddLearnerNode, AddNode, RemoveNode};
 
 #[test]
-fn add_node() {
+fn add_node_makes_the_peer_a_voter() {
     let mut node = Node::of(1, &[1]);
     node.lead();
     let conf_state = node.raw.apply_conf_change(&change(AddNode, 2)).unwrap();
@@ -23,7 +23,7 @@ fn add_node() {
 }
 
 #[test]
-fn add_node_twice_keeps_its_progress() {
+fn adding_an_existing_node_keeps_its_progress() {
     let mut node = Node::of(1, &[1, 2]);
     node.lead();
     node.step(append_response(2, 1, 1, 1));
@@ -37,7 +37,7 @@ fn add_node_twice_keeps_its_progress() {
 }
 
 #[test]
-fn add_learner_then_promote() {
+fn promoted_learner_keeps_its_progress() {
     let mut node = Node::of(1, &[1]);
     node.lead();
     node.raw
@@ -70,7 +70,7 @@ fn learner_never_campaigns() {
 }
 
 #[test]
-fn remove_node() {
+fn remove_node_removes_any_voter_except_the_last() {
     let mut node = Node::of(1, &[1, 2]);
     node.lead();
     node.raw.apply_conf_change(&change(RemoveNode, 2)).unwrap();
@@ -98,7 +98,7 @@ fn leader_can_remove_itself() {
 }
 
 #[test]
-fn commit_after_remove_node() {
+fn pending_entry_commits_after_remove_node_shrinks_the_quorum() {
     let mut node = Node::of(1, &[1, 2]);
     node.lead();
     let at = node.propose_change(change(RemoveNode, 2)).unwrap();
@@ -127,14 +127,15 @@ fn second_change_is_refused_until_the_first_is_applied() {
 }
 
 #[test]
-fn new_leader_proposes_no_change_before_old_ones_are_applied() {
+fn new_leader_refuses_changes_until_earlier_ones_are_applied() {
     let mut net = Network::of(3);
     net.campaign(1);
     net.isolate(1);
     let lone = net.node(1);
     lone.propose_change(change(AddNode, 4)).unwrap();
     lone.sent();
-    // After restarting, node 1 has a change that may still commit. It wins again and must wait.
+    // After restarting, node 1 still has an uncommitted change in its log. It is re-elected, and
+    // must refuse another change until that one is applied.
     net.heal();
     net.node(1).restart();
     net.ignore(MessageType::MsgAppend);
@@ -150,7 +151,7 @@ fn new_leader_proposes_no_change_before_old_ones_are_applied() {
 /// Nodes 4 and 5 do not exist in this test, so messages to them are lost, as if their stores were
 /// down.
 #[test]
-fn auto_leave_entry_needs_both_majorities() {
+fn automatically_leaving_a_joint_membership_needs_both_majorities() {
     let mut node = Node::of(1, &[1, 2, 3]);
     node.lead();
     node.acknowledge_all();
@@ -163,7 +164,8 @@ fn auto_leave_entry_needs_both_majorities() {
         (vec![1, 4, 5], vec![1, 2, 3])
     );
     assert!(joint.auto_leave);
-    // The leader appends the leave entry by itself. The old majority is not enough to commit it.
+    // The leader automatically appends the entry that leaves the joint membership. The old majority
+    // is not enough to commit it.
     assert_eq!(node.last_index(), 3);
     node.step(append_response(2, 1, 1, 3));
     node.step(append_response(3, 1, 1, 3));
@@ -180,7 +182,7 @@ fn auto_leave_entry_needs_both_majorities() {
 
 /// Reads and leases need both majorities, because either could elect a leader.
 #[test]
-fn joint_membership_confirms_reads_by_both_majorities() {
+fn reads_in_a_joint_membership_need_both_majorities() {
     let confirmed = |voters: &[u64]| {
         // Leases require `check_quorum`.
         let config = Config {

@@ -15,7 +15,7 @@ use crate::support::node::{
 use ConfChangeType::{AddLearnerNode, AddNode, RemoveNode};
 
 #[test]
-fn raw_node_propose_and_conf_change() {
+fn raw_node_commits_a_proposed_command_and_conf_change() {
     let explicit = |list: &[_]| ConfChangeV2 {
         transition: ConfChangeTransition::Explicit.into(),
         ..changes(list)
@@ -112,7 +112,7 @@ fn propose_and_apply(change: &ConfChangeV2, entered: &ConfState, left: Option<&C
     assert_eq!(entry.entry_type(), EntryType::EntryConfChangeV2);
     let held = ConfChangeV2::decode(entry.data.clone()).unwrap();
     assert_eq!(held.changes, change.changes);
-    // With `auto_leave`, the leader has appended the leave entry by itself.
+    // With `auto_leave`, the leader has also appended the entry that leaves the joint membership.
     assert_eq!(
         node.status().last_index,
         at + u64::from(entered.auto_leave),
@@ -139,7 +139,7 @@ fn sorted(mut state: ConfState) -> ConfState {
 }
 
 #[test]
-fn raw_node_propose_add_duplicate_node() {
+fn raw_node_accepts_proposed_addition_of_a_duplicate_node() {
     let mut node = Node::of(1, &[1]);
     node.lead();
     let first = node.propose_change(change(AddNode, 1)).unwrap();
@@ -161,7 +161,7 @@ fn raw_node_propose_add_duplicate_node() {
 }
 
 #[test]
-fn raw_node_start() {
+fn raw_node_commits_a_proposal_after_a_fresh_start() {
     let disk = Disk::with_voters(&[1]);
     let mut raw = RawNode::new(&config(1), disk.clone(), START).unwrap();
     assert!(!raw.has_ready(), "an idle node has something to do");
@@ -213,7 +213,7 @@ fn raw_node_start() {
 }
 
 #[test]
-fn raw_node_restart() {
+fn raw_node_returns_committed_entries_after_a_restart() {
     let disk = disk_at(&[1], 1, 0, &[1, 1], 1);
     let mut raw = RawNode::new(&config(1), disk, START).unwrap();
     assert!(raw.has_ready());
@@ -248,7 +248,7 @@ fn raw_node_restart_does_not_return_applied_entries_again() {
 }
 
 #[test]
-fn raw_node_restart_from_snapshot() {
+fn raw_node_restarts_from_a_snapshot_without_reinstalling_it() {
     let disk = Disk::with_snapshot(snapshot(2, 1, &[1, 2]));
     disk.append(&entries_of(&[(3, 1)]));
     disk.set_hard_state(HardState {

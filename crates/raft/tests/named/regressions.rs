@@ -10,10 +10,10 @@ use crate::snapshot::{snapshot, snapshot_message};
 use crate::support::disk::Disk;
 use crate::support::node::{Node, START, append, append_response, change, config, message};
 
-/// The membership must be restored from the snapshot. The reported bug was `nodes = []` after a
-/// restart.
+/// The membership must be restored from the snapshot. In another implementation, the member list
+/// was empty after a restart.
 #[test]
-fn conf_state_restored_from_snapshot() {
+fn conf_state_is_restored_from_a_snapshot() {
     let mut node = Node::of(4, &[]);
     let mut received = snapshot(7, 3, &[1, 2, 4]);
     let wanted = ConfState {
@@ -247,10 +247,11 @@ fn pending_snapshot_appears_in_only_one_ready() {
 
 /// A newer snapshot discards every entry of the old log.
 #[test]
-fn old_entries_dropped_by_newer_snapshot() {
+fn old_entries_are_dropped_by_a_newer_snapshot() {
     let mut node = Node::at(2, &[1, 2], 1, 0, &[1, 1, 1], 1);
     node.step(snapshot_message(1, 2, 4, snapshot(2, 3, &[1, 2])));
-    // Local entry 2 had term 1 and the snapshot has term 3, so the later entries had diverged.
+    // Local entry 2 had term 1, but the snapshot's entry 2 has term 3. The logs have diverged, so
+    // entry 3 is dropped too.
     assert_eq!((node.last_index(), node.log()), (2, vec![]));
     assert_eq!(node.disk.term(2), Ok(3));
     assert_eq!(
@@ -260,7 +261,7 @@ fn old_entries_dropped_by_newer_snapshot() {
 }
 
 #[test]
-fn empty_snapshot_is_not_dereferenced() {
+fn empty_snapshot_is_ignored() {
     for empty in [None, Some(Snapshot::default())] {
         let mut node = Node::at(2, &[1, 2], 1, 0, &[1], 0);
         let empty_message = Message {
@@ -275,7 +276,7 @@ fn empty_snapshot_is_not_dereferenced() {
 /// Starting with `lastIndex < appliedIndex`, or with a commit index beyond the log, returns an
 /// error instead of panicking.
 #[test]
-fn start_from_inconsistent_state_is_an_error() {
+fn starting_from_an_inconsistent_state_returns_an_error() {
     let beyond = Node::at(1, &[1], 1, 0, &[1, 1], 2).disk;
     let config_beyond = Config {
         applied: 3,
@@ -289,7 +290,7 @@ fn start_from_inconsistent_state_is_an_error() {
 }
 
 #[test]
-fn failed_snapshot_goes_back_to_probing() {
+fn leader_probes_again_after_a_failed_snapshot() {
     let mut node = leader_with_compacted_log();
     node.step(rejection(&node));
     assert_eq!(node.progress(2).state, ProgressState::Snapshot);
@@ -336,7 +337,7 @@ fn peer_added_again_starts_with_unknown_progress() {
 
 /// A fully compacted log still knows its last index and term.
 #[test]
-fn log_compacted_to_its_end_remembers_index_and_term() {
+fn fully_compacted_log_remembers_its_last_index_and_term() {
     let mut node = Node::at(1, &[1, 2], 3, 0, &[1, 3], 2);
     node.settle();
     node.compact_at_applied();

@@ -7,7 +7,7 @@ use crate::network::Network;
 use crate::support::node::{Node, append, append_response, message};
 
 #[test]
-fn log_replication() {
+fn log_replication_delivers_proposals_to_all_nodes() {
     // Propose on the first leader and, in the second case, also on its successor.
     for (then, commit) in [(None, 2), (Some((2, "somedata2")), 4)] {
         let mut net = Network::of(3);
@@ -27,7 +27,7 @@ fn log_replication() {
 }
 
 #[test]
-fn single_node_commit() {
+fn single_node_commits_its_own_proposals() {
     let mut net = Network::of(1);
     net.campaign(1);
     net.propose(1, "some data");
@@ -78,7 +78,7 @@ fn new_term_entry_commits_old_entries_without_a_proposal() {
 }
 
 #[test]
-fn commit_with_heartbeat() {
+fn lagging_follower_catches_up_and_commits_with_the_next_heartbeat() {
     let mut net = Network::of(5);
     net.campaign(1);
     net.isolate(5);
@@ -222,7 +222,7 @@ fn proposal_to_follower_is_refused_and_names_the_leader() {
 #[test]
 fn handle_msg_append_updates_log_and_commit_index() {
     // Each case is an append, the follower's resulting last and commit index, and whether it
-    // rejects the append. The follower's log is 1@1 2@2.
+    // rejects the append. The follower's log, as index@term, is 1@1 2@2.
     type Case = (
         (Index, Term),
         &'static [(Index, Term)],
@@ -247,7 +247,8 @@ fn handle_msg_append_updates_log_and_commit_index() {
     ];
     for (before, entries, leader_commit, (last, commit, refused)) in cases {
         let mut node = Node::at(1, &[1, 2], 2, 0, &[1, 2], 0);
-        // No correct leader sends an entry of a later term than its own.
+        // Raise the message's term to that of the previous entry if needed, because a message with
+        // entries from a later term is refused as malformed.
         node.step(append(
             2,
             1,

@@ -31,7 +31,7 @@ pub fn snapshot_message(from: PeerId, to: PeerId, term: Term, snapshot: Snapshot
 }
 
 #[test]
-fn restore_snapshot() {
+fn follower_restores_its_log_and_membership_from_a_snapshot() {
     let mut node = Node::of(1, &[1, 2]);
     let wanted = snapshot(11, 11, &[1, 2, 3]);
     node.step(snapshot_message(2, 1, 11, wanted.clone()));
@@ -138,7 +138,7 @@ fn follower_gets_no_appends_while_its_snapshot_is_in_flight() {
 }
 
 #[test]
-fn restore_from_snap_msg() {
+fn follower_restores_its_state_from_a_snapshot_msg() {
     let mut node = Node::of(2, &[1, 2]);
     node.step(snapshot_message(1, 2, 2, snapshot(11, 1, &[1, 2])));
     assert_eq!(
@@ -153,7 +153,7 @@ fn restore_from_snap_msg() {
 }
 
 #[test]
-fn restore_from_snap_with_overlapping_peers() {
+fn restore_from_snapshot_with_overlapping_peers_replaces_the_voters() {
     // The node's membership is {1, 2, 3}, and the snapshot's is {2, 3, 4}.
     let mut node = Node::of(3, &[1, 2, 3]);
     node.step(snapshot_message(2, 3, 2, snapshot(11, 1, &[2, 3, 4])));

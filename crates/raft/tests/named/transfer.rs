@@ -19,7 +19,7 @@ fn transferee(net: &Network, id: PeerId) -> Option<PeerId> {
 }
 
 #[test]
-fn leader_transfer_to_up_to_date_node() {
+fn leader_transfer_to_an_up_to_date_node_completes_immediately() {
     for mut net in [Network::of(3), Network::with_production_config(3)] {
         net.campaign(1);
         net.assert_leader(1);
@@ -33,7 +33,7 @@ fn leader_transfer_to_up_to_date_node() {
 }
 
 #[test]
-fn leader_transfer_from_follower() {
+fn leader_transfer_from_a_follower_is_forwarded_to_the_leader() {
     // The request is made on a follower, which forwards it to the leader.
     let mut net = led_by_one();
     net.transfer(2, 2);
@@ -44,7 +44,7 @@ fn leader_transfer_from_follower() {
 }
 
 #[test]
-fn leader_transfer_to_up_to_date_node_from_follower() {
+fn leader_transfer_to_an_up_to_date_node_can_be_requested_from_a_follower() {
     for mut net in [Network::of(3), Network::with_production_config(3)] {
         net.campaign(1);
         // Node 3 forwards the request and must not be mistaken for its target.
@@ -57,8 +57,9 @@ fn leader_transfer_to_up_to_date_node_from_follower() {
 }
 
 #[test]
-fn leader_transfer_with_check_quorum() {
-    // The followers have just heard from the leader, but a transfer overrides vote withholding.
+fn leader_transfer_succeeds_with_check_quorum_enabled() {
+    // The followers have just heard from the leader, so they would normally withhold their votes.
+    // They vote for a transferee anyway.
     let mut net = Network::with_production_config(3);
     net.campaign(1);
     net.ticks(3);
@@ -67,7 +68,7 @@ fn leader_transfer_with_check_quorum() {
 }
 
 #[test]
-fn leader_transfer_to_slow_follower() {
+fn leader_transfer_to_a_slow_follower_waits_for_it_to_catch_up() {
     let mut net = led_by_one();
     net.isolate(3);
     net.propose(1, "some data");
@@ -81,7 +82,7 @@ fn leader_transfer_to_slow_follower() {
 }
 
 #[test]
-fn leader_transfer_after_snapshot() {
+fn leader_transfer_completes_after_the_target_installs_a_snapshot() {
     let mut net = led_by_one();
     net.isolate(3);
     net.propose(1, "some data");
@@ -95,7 +96,7 @@ fn leader_transfer_after_snapshot() {
 }
 
 #[test]
-fn leader_transfer_to_self() {
+fn leader_transfer_to_self_has_no_effect() {
     let mut net = led_by_one();
     net.transfer(1, 1);
     net.assert_leader(1);
@@ -103,7 +104,7 @@ fn leader_transfer_to_self() {
 }
 
 #[test]
-fn leader_transfer_to_non_existing_node() {
+fn leader_transfer_to_a_non_existing_node_is_ignored() {
     let mut net = led_by_one();
     net.transfer(1, 4);
     net.assert_leader(1);
@@ -168,7 +169,7 @@ fn leader_transfer_to_a_removed_node_is_cancelled() {
 }
 
 #[test]
-fn leader_transfer_back_to_the_leader_cancels_it() {
+fn leader_transfer_back_to_the_leader_cancels_the_pending_transfer() {
     let mut net = led_by_one();
     net.isolate(3);
     net.transfer(1, 3);
@@ -223,7 +224,7 @@ fn repeated_transfer_to_the_same_node_keeps_its_deadline() {
 }
 
 #[test]
-fn leader_transfer_timeout() {
+fn leader_transfer_is_cancelled_after_an_election_timeout() {
     let mut net = led_by_one();
     net.isolate(3);
     net.transfer(1, 3);
@@ -297,10 +298,11 @@ fn transfer_waits_while_the_target_is_sent_a_snapshot() {
     assert_eq!((net.role(1), transferee(&net, 1)), (Role::Leader, Some(3)));
 }
 
-/// Right after it starts, a node does not vote even for a transfer. The leader that requested the
-/// transfer may be older than the leader whose lease the node granted.
+/// Right after it starts, a node does not vote even for a transferee. The transfer may have been
+/// requested by a deposed leader, while a newer leader holds a lease that this node granted before
+/// it restarted.
 #[test]
-fn transfer_vote_is_withheld_after_a_start() {
+fn newly_started_node_withholds_its_vote_even_from_a_transferee() {
     let disk = disk_at(&[1, 2, 3], 1, 1, &[1], 1);
     let quiet = Config {
         check_quorum: true,

@@ -42,7 +42,7 @@ fn in_each_role() -> Vec<(Role, Node)> {
 }
 
 #[test]
-fn vote_from_any_state() {
+fn vote_is_granted_from_any_state() {
     for (role, mut node) in in_each_role() {
         node.sent();
         node.pass(ELECTION_TIMEOUT);
@@ -72,7 +72,7 @@ fn vote_from_any_state() {
 }
 
 #[test]
-fn pre_vote_from_any_state() {
+fn pre_vote_request_leaves_the_state_of_any_role_unchanged() {
     for (role, mut node) in in_each_role() {
         node.sent();
         node.pass(ELECTION_TIMEOUT);
@@ -99,8 +99,8 @@ fn pre_vote_from_any_state() {
     }
 }
 
-/// Each case is the request's index and log term, the voter's earlier vote, and whether it rejects
-/// the request. The voter's log is 1@2 2@2.
+/// Each case is the request's index and log term, the voter's earlier vote, and whether the voter
+/// rejects the request. The voter's log, as index@term, is 1@2 2@2.
 const REQUESTS: [(Index, Term, PeerId, bool); 18] = [
     (0, 0, 0, true),
     (0, 1, 0, true),
@@ -230,7 +230,7 @@ fn checked(id: PeerId, pre_vote: bool) -> Option<Node> {
 }
 
 #[test]
-fn disruptive_follower() {
+fn disruptive_follower_forces_the_leader_to_step_down() {
     let mut net = Network::with((1..=3).map(|id| checked(id, false)).collect());
     net.campaign(1);
     net.assert_leader(1);
@@ -254,7 +254,7 @@ fn disruptive_follower() {
 }
 
 #[test]
-fn disruptive_follower_with_pre_vote() {
+fn pre_vote_stops_a_follower_from_disrupting_the_leader() {
     let mut net = Network::with((1..=3).map(|id| checked(id, true)).collect());
     net.campaign(1);
     net.assert_leader(1);
@@ -291,9 +291,9 @@ fn recv_msg_beat_from_a_peer_is_refused() {
     }
 }
 
-/// Late votes from a paused process look like a slow disk, so they extend the next election
-/// timeout. But a replica that the others need, because only it has all entries, must not keep them
-/// waiting.
+/// Late vote responses normally extend the next election timeout, because they suggest a slow disk.
+/// They can also result from a paused process. If another candidate turns out to have a shorter
+/// log, this replica must drop the extension, because the group may need it as leader.
 #[test]
 fn replica_with_the_longest_log_campaigns_soon_after_a_pause() {
     let disk = disk_at(&[1, 2, 3], 1, 0, &[1, 1], 0);

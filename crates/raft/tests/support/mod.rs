@@ -5,7 +5,7 @@
 //!
 //! The helpers do not check protocol rules. The tests do.
 
-// Each of the two targets uses its own part of these helpers.
+// Each of the two test targets uses only some of these helpers.
 #![allow(dead_code)]
 
 pub mod disk;

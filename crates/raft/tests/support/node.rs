@@ -317,7 +317,7 @@ impl Node {
 
     fn apply(&mut self, entries: Vec<Entry>) {
         for entry in entries {
-            // An invalid change has no effect, on any replica.
+            // Ignore an invalid change. Every replica refuses it in the same way.
             if let Ok(Some(change)) = conf_change_of(&entry)
                 && let Ok(conf_state) = self.raw.apply_conf_change(&change)
             {

@@ -154,8 +154,8 @@ fn gc_raft_log_deletes_only_truncated_entries() {
     assert!(!worker.has_work());
 }
 
-/// When the worker runs an old job, the data engine already has a newer truncated index than the
-/// shard knows. Every entry that the shard may still read must remain.
+/// By the time the worker runs a delayed GC job, the data engine has a newer truncated index than
+/// the Raft shard knows about. The worker must keep every entry that the shard may still read.
 #[test]
 fn gc_raft_log_keeps_entries_that_the_shard_may_still_read() {
     let mut cluster = Cluster::new(1, short_logs());
@@ -242,7 +242,8 @@ fn crash_rule_log_deletion() {
         assert_eq!(storage.first_index().unwrap(), 21);
         assert_eq!(storage.term(20).unwrap(), 5);
     }
-    // The rule is necessary: if the data engine is not synced, startup finds a gap in the log.
+    // Show that the rule is necessary: if entries are deleted before the data engine is synced,
+    // startup finds a gap in the log.
     let engines = region_with_log(30);
     truncate(&engines, 30, 20);
     let mut batch = WriteBatch::new();
@@ -303,7 +304,8 @@ fn crash_rule_atomic_flush_precedes_log_deletion() {
     for file in std::fs::read_dir(dir.path()).unwrap() {
         let file = file.unwrap();
         match std::fs::copy(file.path(), crashed.path().join(file.file_name())) {
-            // RocksDB deletes obsolete WAL files in the background.
+            // Ignore a file that has disappeared: RocksDB deletes obsolete WAL files in the
+            // background.
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
             copied => assert!(copied.is_ok(), "{copied:?}"),
         }
@@ -356,7 +358,7 @@ fn short_logs() -> StoreOptions {
 /// The leader and followers truncate at the same index, remove the entries from the cache and the
 /// Raft engine, and continue from that index after a restart.
 #[test]
-fn truncated_log_reports_an_index_out_of_range() {
+fn truncated_log_returns_an_error_for_an_index_out_of_range() {
     let mut cluster = Cluster::new(3, short_logs());
     cluster.elect_all();
     let region = cluster.region_of(b"b");

@@ -21,7 +21,7 @@ use strata_storage::snapshot::{MemFiles, SnapshotManager};
 use strata_storage::{Fault, MemEngine};
 
 const CHILD: &str = "STRATA_TEST_CHILD_OF_FAILED_SYNC";
-/// Makes the next report panic on its shard's task.
+/// When set, the next region report panics, which simulates a panic in a Raft shard.
 static PANICS: AtomicBool = AtomicBool::new(false);
 
 struct Nothing;
@@ -132,7 +132,8 @@ fn crash_rule_panic_of_a_shard_ends_the_process() {
         return child(|_, handle| {
             PANICS.store(true, Ordering::SeqCst);
             handle.report_all_regions();
-            // Wait much longer than exiting takes, so that the panic comes before the next request.
+            // Block until the panic has ended the process, so that no further request is sent. The
+            // timeout only prevents a hang.
             let (_open, never) = std::sync::mpsc::channel::<()>();
             assert!(never.recv_timeout(Duration::from_secs(60)).is_err());
         });

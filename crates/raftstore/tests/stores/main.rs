@@ -1,6 +1,6 @@
-//! Tests of complete stores in one process: their guarantees to clients, to the disk and to other
-//! stores. The tests share one binary, because compiling and linking one per file takes longer than
-//! running them.
+//! Tests of complete stores that run in one process, covering client requests, durability and the
+//! interaction between stores. The tests share one binary, because compiling and linking a binary
+//! per file takes longer than running them.
 
 mod common;
 mod compaction;

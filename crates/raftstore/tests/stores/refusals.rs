@@ -62,7 +62,7 @@ fn system_region_is_hidden_from_clients() {
 }
 
 #[test]
-fn follower_names_the_leader() {
+fn follower_returns_not_leader_with_the_current_leader() {
     let mut cluster = elected(3);
     let region_id = cluster.region_of(b"a");
     let leader = cluster.leader(region_id).unwrap();
@@ -97,8 +97,8 @@ fn follower_names_the_leader() {
     ));
 }
 
-/// Clients find the first region's leader by reading its empty start key. They assume that any
-/// store that responds without a region error is the leader.
+/// Clients find the first region's leader by reading its empty start key, and assume that any store
+/// that responds without a region error is the leader. Followers must therefore refuse such reads.
 #[test]
 fn only_the_first_regions_leader_serves_reads_of_the_empty_key() {
     let mut cluster = elected(3);
@@ -213,8 +213,8 @@ fn key_outside_the_region_is_refused_with_the_region_bounds() {
     }
 }
 
-/// A scan that starts in another region would skip the keys up to this region's boundary, and
-/// silently return the wrong pairs.
+/// Serving a scan that starts in another region would skip the keys before this region's boundary,
+/// and silently return the wrong pairs.
 #[test]
 fn scan_that_starts_in_another_region_is_refused() {
     let mut cluster = elected(1);
@@ -280,7 +280,7 @@ fn scan_that_starts_in_another_region_is_refused() {
 }
 
 #[test]
-fn malformed_requests_are_refused_by_the_gate() {
+fn malformed_requests_are_refused_as_invalid() {
     let mut cluster = elected(1);
     let region_id = cluster.region_of(b"a");
     let mut refuse = |body: RequestBody| match refused(cluster.call(region_id, body)) {
@@ -355,7 +355,7 @@ fn malformed_requests_are_refused_by_the_gate() {
 }
 
 #[test]
-fn entry_over_the_limit_is_refused() {
+fn write_over_the_entry_size_limit_is_refused() {
     let options = StoreOptions {
         max_entry_bytes: 1000,
         ..StoreOptions::default()
@@ -383,8 +383,9 @@ fn entry_over_the_limit_is_refused() {
     assert_eq!(cluster.get("a"), Some(fits));
 }
 
-/// Three pairs of 11 bytes exceed a limit of 22. Scans, batch scans and batch gets are either
-/// complete or refused, whether the gate or a reader serves them.
+/// With a response limit of 22 bytes, two 11-byte pairs fit but three do not. Scans, batch scans
+/// and batch gets are either complete or refused, whether they are served inline or by a read
+/// thread.
 #[test]
 fn oversized_response_is_refused_instead_of_truncated() {
     let options = StoreOptions {
@@ -461,7 +462,7 @@ fn oversized_response_is_refused_instead_of_truncated() {
 
 /// The sum of the region clock and the TTL must not overflow.
 #[test]
-fn bad_input_ttl_overflow() {
+fn bad_input_ttl_that_would_overflow_is_refused() {
     let mut cluster = elected(1);
     let region_id = cluster.region_of(b"a");
     let longest = i64::MAX as u64 / 1000;
@@ -490,9 +491,10 @@ fn bad_input_ttl_overflow() {
     assert_eq!(cluster.get("a").as_deref(), Some("1"));
 }
 
-/// Stores of the first release refuse to apply the empty key, so their replicas would diverge.
+/// The empty key is writable only once all stores support it. Stores of the first release refuse to
+/// apply such a write, so their replicas would diverge.
 #[test]
-fn writing_the_empty_key_requires_its_cluster_level() {
+fn empty_key_is_writable_only_after_the_cluster_level_is_raised() {
     let level = ClusterLevel::default();
     let options = StoreOptions {
         cluster_level: level.clone(),

@@ -1,5 +1,5 @@
-//! Exactly-once operations on stepped stores, with lost responses, leader changes, restarts and
-//! session limits.
+//! Tests that operations in a client session are executed exactly once, despite lost responses,
+//! leader changes, restarts and session limits.
 
 use std::time::Duration;
 
@@ -131,7 +131,7 @@ fn single(cluster: &mut Cluster) -> (u64, Bytes) {
 }
 
 #[test]
-fn bad_input_unknown_session() {
+fn bad_input_unknown_session_is_refused_as_expired() {
     let mut cluster = Cluster::new(1, StoreOptions::default());
     let (region_id, session) = single(&mut cluster);
     let other = cluster.region_of(b"z");
@@ -151,7 +151,7 @@ fn bad_input_unknown_session() {
 }
 
 #[test]
-fn bad_input_expired_session() {
+fn bad_input_operation_in_an_expired_session_is_not_executed() {
     let options = StoreOptions {
         session_ttl: Duration::from_secs(2),
         ..StoreOptions::default()
@@ -168,7 +168,7 @@ fn bad_input_expired_session() {
 }
 
 #[test]
-fn bad_input_replayed_session() {
+fn bad_input_replayed_session_operation_is_executed_only_once() {
     let mut cluster = Cluster::new(1, StoreOptions::default());
     let (region_id, session) = single(&mut cluster);
     for value in ["x", "y", "z"] {

@@ -96,7 +96,8 @@ fn all_keys_are_still_served_after_a_split() {
         written(cluster.put(key, "new"));
         assert_eq!(cluster.get(key).as_deref(), Some("new"));
     }
-    // A request with the old epoch gets an error that lists all parts.
+    // A request with the old epoch gets an error that lists all regions that resulted from the
+    // split.
     let mut header = header;
     header.epoch = parts[2].region_epoch.map(|mut epoch| {
         epoch.version -= 2;
@@ -120,7 +121,7 @@ fn all_keys_are_still_served_after_a_split() {
 }
 
 #[test]
-fn bad_input_splits_are_refused_and_change_nothing() {
+fn bad_input_invalid_split_requests_are_refused() {
     let mut cluster = cluster_with(1, options());
     let region_id = cluster.region_of(b"d");
     let before = cluster.nodes[&1].core.local_regions().load();
@@ -173,7 +174,7 @@ fn bad_input_splits_are_refused_and_change_nothing() {
 }
 
 #[test]
-fn split_requires_its_cluster_level() {
+fn split_is_refused_while_the_cluster_level_is_too_low() {
     let mut cluster = elected(1);
     let region_id = cluster.region_of(b"d");
     let error = refused(cluster.call(region_id, at(&["d"], IDS)));
@@ -205,7 +206,8 @@ fn writes_wait_while_their_region_is_split() {
     assert_eq!(cluster.stored(leader, "a"), None);
 }
 
-/// Returns a store's engines after a power cut, with or without their unsynced writes.
+/// Restarts a store after a power cut. The data engine keeps its unsynced writes only if
+/// `kv_is_flushed` is set.
 fn restart(cluster: &mut Cluster, id: u64, kv_is_flushed: bool) {
     let node = cluster.nodes.remove(&id).unwrap();
     let kept = if kv_is_flushed { usize::MAX } else { 0 };
@@ -315,10 +317,11 @@ fn crash_rule_lost_split_is_reapplied_from_the_local_log() {
     });
 }
 
-/// The data engine is flushed, but the new peer has not written its Raft state. It starts like a
-/// bootstrap peer.
+/// Power is cut after the split is flushed to the data engine, but before the new peer has written
+/// its Raft state. The peer then starts from the initial state, like a peer of a newly bootstrapped
+/// region.
 #[test]
-fn crash_rule_split_region_without_raft_state_starts_at_the_initial_index() {
+fn crash_rule_new_region_starts_even_if_its_raft_state_was_lost() {
     let mut cluster = cluster_with(1, options());
     let region_id = cluster.region_of(b"d");
     // The new peer's vote for itself does not reach the disk.
@@ -416,7 +419,7 @@ fn follower_converges_after_a_late_snapshot_from_before_a_split() {
     cluster.event(away, StoreEvent::Message(late));
     cluster.run(Duration::from_secs(1));
     cluster.deliver_snapshots = true;
-    // The first transfer times out on the sender.
+    // Report the first transfer as failed, as the sender would after its timeout.
     let to_peer_id = parts[1]
         .peers
         .iter()
@@ -438,16 +441,17 @@ fn follower_converges_after_a_late_snapshot_from_before_a_split() {
     });
 }
 
-/// A follower that was partitioned during the split receives all parts as snapshots.
+/// A follower that was partitioned during the split receives a snapshot of each resulting region.
 #[test]
-fn follower_that_missed_the_split_gets_its_parts_by_snapshots() {
+fn follower_that_missed_a_split_catches_up_from_snapshots() {
     let mut cluster = cluster_with(3, short_logs());
     written(cluster.put("a", "1"));
     let region_id = cluster.region_of(b"d");
     let leader = cluster.leader(region_id).unwrap();
     let away = (1..=3).find(|id| *id != leader).unwrap();
     cluster.cut.insert(away);
-    // Wait until the follower counts as silent, so that the leader does not keep its log for it.
+    // Wait until the leader considers the follower down, so that it does not retain log entries for
+    // the follower.
     cluster.run(Duration::from_secs(3));
     let parts = split(&mut cluster, &["d"]);
     for n in 0..20 {
@@ -478,9 +482,10 @@ fn append(session: &Bytes, sequence: u64, key: &str) -> RequestBody {
     }])
 }
 
-/// An operation whose response was lost is retried after the split, in the part that owns its key.
+/// An operation whose response was lost is retried after the split, in the region that now owns its
+/// key. It is not executed again.
 #[test]
-fn session_continues_in_every_part_of_a_split() {
+fn sessions_stay_valid_in_both_regions_after_a_split() {
     let mut cluster = cluster_with(3, options());
     let old = cluster.region_of(b"d");
     let open = command(Body::OpenSession(OpenSessionCommand::default()));
@@ -504,7 +509,7 @@ fn session_continues_in_every_part_of_a_split() {
 
 /// A growing region requests splits until every part is small enough.
 #[test]
-fn region_that_grows_is_split_into_parts_that_are_small_enough() {
+fn growing_region_is_split_until_every_part_is_small_enough() {
     let limit = 10_000;
     let mut cluster = cluster_with(
         3,

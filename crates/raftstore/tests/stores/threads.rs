@@ -1,6 +1,6 @@
 //! Stores on real threads and RocksDB, connected by an in-process transport.
 
-// Real threads run on real time.
+// These tests run real threads, so they must use the real clock and sleep.
 #![allow(clippy::disallowed_methods)]
 
 use std::sync::Arc;
@@ -275,7 +275,7 @@ fn small_and_large_batches_of_a_region_are_applied_in_order() {
     let batches = |store: &Store| {
         let metrics = store.handle().metrics();
         let on_threads = metrics.apply_batches_on_threads.get();
-        // A thread counts its batch before the total includes it.
+        // Saturate, because an apply thread increments its own counter before the total.
         let inline = metrics.apply_batches.get().saturating_sub(on_threads);
         (inline, on_threads)
     };
@@ -299,15 +299,17 @@ fn small_and_large_batches_of_a_region_are_applied_in_order() {
         })
     };
     let mut writers = 4;
-    // A follower that was stalled catches up in a few large batches, and needs more writes.
+    // Repeat the writes as needed: a follower that was stalled catches up in a few large batches,
+    // and so may not have applied enough small ones.
     until("every store applies batches both ways", || {
         write_round(writers);
-        // Slow syncs keep the writers in step. With more than two, every batch may hold a large value.
+        // Use only two writers from now on. Slow syncs group the writers' puts into the same
+        // batches, so with more writers, every batch might contain a large value.
         writers = 2;
         cluster.stores.iter().zip(&before).all(|(store, before)| {
             let after = batches(store);
-            // The margin excludes the empty entries of new leaders, of which there is one per
-            // region.
+            // Require a margin of 20 batches, so that new leaders' empty entries (one per region)
+            // cannot satisfy the check.
             after.0 > before.0 + 20 && after.1 > before.1 + 20
         })
     });
@@ -322,7 +324,8 @@ fn region_clock_ignores_a_wall_clock_ahead_of_the_majority() {
     let cluster = Cluster::start(1);
     let region_id = cluster.region_of(b"k");
     let handle = cluster.stores[0].handle();
-    // The new region clock is published shortly after the response.
+    // Writes until the region clock reaches `least_ms`. This needs a loop, because the new clock is
+    // published shortly after the response.
     let clock_from = |least_ms: u64| {
         loop {
             cluster.call(region_id, &put("k", "v"));
@@ -393,7 +396,8 @@ fn stalled_engine_write_is_left_to_the_apply_thread() {
     }
     let on_threads = || metrics.apply_batches_on_threads.get() - before;
     assert!(on_threads() >= 25, "{} of 50", on_threads());
-    // A busy apply thread also takes the next batch, so a slow thread may have applied all of them.
+    // Retry until a batch is applied inline. While the apply thread is busy, it also gets the next
+    // batch, so a slow thread may have applied all batches so far.
     until("the shard applies a batch itself again", || {
         let earlier = on_threads();
         cluster.call(region_id, &put("k", "last"));

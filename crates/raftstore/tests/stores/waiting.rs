@@ -11,7 +11,7 @@ use crate::common::*;
 use strata_raftstore::{Error, Reply, Request, RequestBody, StoreEvent, StoreOptions};
 
 #[test]
-fn request_without_a_leader_parks_and_is_refused() {
+fn parked_request_is_refused_if_no_leader_is_elected() {
     let mut cluster = elected(3);
     let region_id = cluster.region_of(b"a");
     let old = cluster.leader(region_id).unwrap();
@@ -40,7 +40,7 @@ fn request_without_a_leader_parks_and_is_refused() {
 }
 
 #[test]
-fn parked_request_is_served_when_a_leader_comes_up() {
+fn parked_request_is_served_once_a_leader_is_elected() {
     let options = StoreOptions {
         park_time: Duration::from_secs(5),
         ..StoreOptions::default()
@@ -58,7 +58,8 @@ fn parked_request_is_served_when_a_leader_comes_up() {
     assert_eq!(cluster.get("a").as_deref(), Some("1"));
 }
 
-/// A proposed write that cannot be committed is not reported as failed.
+/// A proposed write that cannot reach a quorum is reported as undetermined, not as failed, because
+/// it may still be committed.
 #[test]
 fn proposed_write_without_a_quorum_is_undetermined() {
     let mut cluster = elected(3);
@@ -193,7 +194,7 @@ fn write_spike_during_a_short_disk_stall_is_not_refused() {
 }
 
 #[test]
-fn queued_write_is_refused_after_max_write_wait_and_never_executed() {
+fn queued_write_is_refused_after_max_write_wait() {
     let max_write_wait = Duration::from_secs(1);
     let options = StoreOptions {
         max_write_wait,
@@ -204,7 +205,7 @@ fn queued_write_is_refused_after_max_write_wait_and_never_executed() {
     for node in cluster.nodes.values_mut() {
         node.disk_works = false;
     }
-    // Fills the write window, so that the next write is queued instead of proposed.
+    // Reach the limit on proposals in flight, so that the next write is queued instead of proposed.
     let proposed: Vec<_> = (0..1000).map(|_| send_put(&mut cluster, "a")).collect();
     cluster.run(Duration::from_millis(600));
     let begin = cluster.now;
@@ -226,7 +227,7 @@ fn queued_write_is_refused_after_max_write_wait_and_never_executed() {
 }
 
 /// Every request gets exactly one response, even if its store is dropped. A proposed write may
-/// still be executed, so it is reported as undetermined; a read is not.
+/// still be executed, so it is reported as undetermined. A read simply fails with `Stopping`.
 #[test]
 fn dropped_store_responds_to_all_pending_requests() {
     let mut cluster = elected(3);
@@ -253,7 +254,7 @@ fn dropped_store_responds_to_all_pending_requests() {
 /// A leader whose earlier proposal was overwritten in its log cannot assume that the proposal is
 /// lost. A replica that kept it may still be elected and commit it.
 #[test]
-fn overwritten_proposal_is_undetermined_and_may_be_executed() {
+fn overwritten_proposal_is_reported_as_undetermined() {
     let options = StoreOptions {
         // Keep requests from timing out before the logs have changed.
         park_time: Duration::from_secs(10),

@@ -1,6 +1,7 @@
 //! An in-process transport for stores that run on real threads.
 
-// Real threads run on real time.
+// These stores run on real threads, so the ban on spawning threads and using the real clock does
+// not apply.
 #![allow(clippy::disallowed_methods)]
 
 use std::sync::atomic::{AtomicU64, Ordering};

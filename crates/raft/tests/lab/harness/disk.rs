@@ -17,8 +17,8 @@ use std::rc::Rc;
 use strata_proto::eraftpb::{ConfState, Entry, HardState, Snapshot, SnapshotMetadata};
 use strata_raft::{EntryId, Index, PeerId, RaftState, Storage, StorageError, Term};
 
-/// The truncation point of the initial members' logs. It is not 0, so that a server that joins
-/// later needs a snapshot, which gives it the membership.
+/// The last compacted entry in the initial members' logs. Its index is above 0 so that a server
+/// that joins later needs a snapshot, from which it learns the membership.
 pub const BOOTSTRAP: EntryId = EntryId { term: 5, index: 5 };
 
 /// The service's state at one applied index, as it is written to disk and sent to others.
@@ -129,7 +129,7 @@ struct State {
     unsynced: VecDeque<(u64, Batch)>,
     last_sequence: u64,
     snapshot_requests: u64,
-    /// A snapshot is available on every n-th request. 1 means always.
+    /// Only every n-th snapshot request succeeds. 1 means that all succeed.
     snapshot_every: u64,
 }
 
@@ -321,7 +321,7 @@ mod tests {
     }
 
     #[test]
-    fn compacted_log_keeps_only_the_truncation_points_term() {
+    fn compaction_keeps_only_the_term_of_the_last_compacted_entry() {
         let disk = Disk::new(ConfState::default(), 2);
         disk.write(entries(1..10, 3));
         let at = EntryId { term: 3, index: 6 };

@@ -1,8 +1,8 @@
 //! The simulation of one group: virtual time, events, crashes and restarts.
 //!
 //! Each step delivers the earliest event to its server, and then executes the server's Readys
-//! (`pump`). Proposals do not trigger `pump`, so all proposals between two events share one Ready,
-//! like commands that arrive while a batch is being collected.
+//! (`pump`). A proposal does not produce a Ready immediately, so all proposals between two events
+//! share one Ready, as they would on a busy store.
 //!
 //! `pump` executes Readys, syncs and applies. `checkers` verifies the invariants.
 
@@ -44,7 +44,8 @@ pub enum Event {
 #[derive(Debug)]
 struct Scheduled {
     server: PeerId,
-    /// `None` for external events, which any incarnation receives.
+    /// The run of the server, counted in restarts, that the event belongs to. `None` for events
+    /// such as messages, which are delivered even after a restart.
     incarnation: Option<u64>,
     event: Event,
 }
@@ -341,7 +342,8 @@ impl Group {
 
     fn report_failure(&mut self, message: &Message, after: Duration) {
         let snapshot = message.msg_type() == MessageType::MsgSnapshot;
-        // The transport always reports the outcome of a snapshot.
+        // A failed snapshot is always reported to its sender. Other failures are reported only with
+        // `reports_failures`.
         if !self.options.reports_failures && !snapshot {
             return;
         }
@@ -399,9 +401,9 @@ impl Group {
         }
     }
 
-    /// Reports a server's current state to the checkers. A follower's commit index may cover
-    /// entries that arrived in the same message and are not on its disk yet, so it is reported only
-    /// after the write (`written`).
+    /// Reports a server's current state to the checkers. A follower's commit index is reported only
+    /// if `written` is set, because until the Ready is written, that index may cover entries that
+    /// are not on its disk.
     pub fn observe(&mut self, id: PeerId, written: bool) {
         let server = self.servers.get_mut(&id).expect("the server exists");
         let Some(process) = server.process.as_mut() else {
@@ -428,12 +430,12 @@ impl Group {
         }
     }
 
-    /// Marks a server to be pumped before time advances.
+    /// Marks a server so that its Readys are processed before time advances.
     pub fn touch(&mut self, id: PeerId) {
         self.touched.insert(id);
     }
 
-    /// Cancels the pending pump of a server that has crashed.
+    /// Undoes `touch` for a server that has crashed.
     pub fn untouch(&mut self, id: PeerId) {
         self.touched.remove(&id);
     }

@@ -26,17 +26,18 @@ const LOG_BYTES_MAX: usize = 2_000;
 /// Maximum log length in the snapshot scenarios: one snapshot interval, a burst of up to 15
 /// commands, and empty entries.
 const LOG_ENTRIES_MAX: usize = 3 * SNAPSHOT_INTERVAL as usize;
-/// Timeout for agreeing on one command, and for all servers to converge. It is three times that of
-/// 6.824, because pre-vote doubles an election's round trips, and few elections succeed when two
-/// out of three responses are up to two seconds late (Figure 8, unreliable).
+/// Timeout for agreeing on one command, and for all servers to converge. It is three times the
+/// timeout in MIT 6.824, because pre-vote doubles an election's round trips, and few elections
+/// succeed in the unreliable Figure 8 scenario, where most responses are up to two seconds late.
 const AGREEMENT_TIMEOUT: Duration = Duration::from_secs(30);
 /// Polling interval of a waiting client.
 const POLL: Duration = Duration::from_millis(20);
 
-/// Published results of the original test, which a scenario must match.
+/// Limits for a scenario, taken from published runs of the original MIT 6.824 test.
 #[derive(Clone, Copy, Debug)]
 pub struct Baseline {
-    /// Minimum duration in seconds. If two were published, this is the longer one.
+    /// Minimum duration of the scenario in seconds. If two runs were published, this is the
+    /// duration of the longer run.
     pub seconds: f64,
     /// Limit on RPCs per command, as the (calls, commands) of the most efficient published run.
     pub limit: Option<(u64, u64)>,
@@ -479,7 +480,8 @@ impl Lab {
         let leader = processes
             .iter()
             .find(|process| process.view.role == Role::Leader);
-        // Equal digests are not enough: they are also equal if nothing was ever committed.
+        // Also require the leader to have applied its whole log, because the digests are equal even
+        // if nothing was ever committed.
         digests.len() == 1
             && leader.is_none_or(|process| {
                 process.node.storage().current(|log| log.last_index())

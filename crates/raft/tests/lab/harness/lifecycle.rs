@@ -3,7 +3,7 @@
 //! * Start: the service is restored from its checkpoint, and the replica from the disk. The commit
 //!   index is raised to the service's applied index.
 //! * Crash: memory is lost, and a random prefix of the unsynced writes survives. The service
-//!   reverts to its checkpoint, unless its latest state happened to be saved.
+//!   reverts to its checkpoint or, with `service_may_survive`, sometimes keeps its latest state.
 
 use std::collections::BTreeMap;
 

@@ -33,7 +33,8 @@ pub struct Network {
     pub long_delays: bool,
     /// Percent of messages that arrive twice.
     pub duplicate_percent: u32,
-    /// Minimum and maximum latency without faults. A range reorders messages.
+    /// Minimum and maximum latency without faults, in microseconds. If they differ, messages can be
+    /// reordered.
     pub latency_us: (u64, u64),
 }
 
@@ -137,8 +138,9 @@ impl Counters {
         self.calls += 1;
         let idle = match message.msg_type() {
             MessageType::MsgRequestPreVote => true,
-            // Heartbeats are sent on a timer, regardless of proposals. No scenario reads, so the
-            // extra rounds that reads trigger do not matter here.
+            // Heartbeats count as idle, because they are sent on a timer regardless of proposals.
+            // Reads would trigger extra heartbeats, but no scenario that limits RPCs performs
+            // reads.
             MessageType::MsgHeartbeat => true,
             MessageType::MsgAppend if message.entries.is_empty() => context.commit_is_no_op,
             MessageType::MsgAppend => message.entries.iter().all(|entry| entry.data.is_empty()),

@@ -13,7 +13,7 @@ pub const ELECTION_TIMEOUT: Duration = Duration::from_millis(400);
 /// Number of entries between snapshots in the snapshot scenarios, as in 6.824.
 pub const SNAPSHOT_INTERVAL: Index = 10;
 
-/// Settings of one simulated group. `new` returns those of 6.824.
+/// Settings of one simulated group. `new` returns the settings of the MIT 6.824 tests.
 #[derive(Clone, Debug)]
 pub struct Options {
     /// Seed for all randomness in the run.
@@ -22,7 +22,8 @@ pub struct Options {
     pub voters: Vec<PeerId>,
     /// The service takes a snapshot and compacts the log once per this many entries.
     pub snapshot_interval: Option<Index>,
-    /// Number of entries retained before a snapshot, for slightly lagging followers.
+    /// Number of entries that compaction retains below a snapshot's index, for slightly lagging
+    /// followers.
     pub kept_entries: Index,
     /// Only every n-th snapshot request succeeds. The others find it still being generated.
     pub snapshot_every: u64,

@@ -65,8 +65,9 @@ impl Group {
         self.log_entries_max = self.log_entries_max.max(entries);
         let process = self.process_mut(id).expect("a pumped server is up");
         if install.is_some() {
-            // The snapshot covers the pending entries. Applying them could overwrite it with a
-            // checkpoint of the service's older state.
+            // Drop the entries that are waiting to be applied, because the snapshot covers them.
+            // Applying them could trigger a checkpoint of older state, which would overwrite the
+            // snapshot.
             process.to_apply.clear();
         }
         process.node.advance_append_async(ready);

@@ -64,8 +64,8 @@ pub fn entry_digest(entry: &Entry) -> u64 {
 }
 
 impl Service {
-    /// Applies one entry. Only the checkers validate its index, so that a planted fault can apply
-    /// entries out of order.
+    /// Applies one entry without validating its index, so that a planted fault can apply entries
+    /// out of order. The checkers validate the index.
     pub fn apply(&mut self, entry: &Entry, is_command: bool) {
         self.applied = EntryId {
             term: entry.term,

@@ -22,17 +22,17 @@ fn updates_term_from_message(role: Role) {
 }
 
 #[test]
-fn follower_update_term_from_message() {
+fn follower_updates_its_term_from_a_message() {
     updates_term_from_message(Role::Follower);
 }
 
 #[test]
-fn candidate_update_term_from_message() {
+fn candidate_updates_its_term_from_a_message() {
     updates_term_from_message(Role::Candidate);
 }
 
 #[test]
-fn leader_update_term_from_message() {
+fn leader_updates_its_term_from_a_message() {
     updates_term_from_message(Role::Leader);
 }
 
@@ -49,7 +49,7 @@ fn message_of_old_term_is_rejected() {
 
 /// Section 5.2: a node starts as a follower.
 #[test]
-fn start_as_follower() {
+fn node_starts_as_a_follower() {
     let node = Node::of(1, &[1, 2, 3]);
     assert_eq!(
         (node.role(), node.term(), node.leader()),
@@ -114,18 +114,18 @@ fn starts_election(role: Role) {
 }
 
 #[test]
-fn follower_start_election() {
+fn follower_starts_an_election_after_its_timeout() {
     starts_election(Role::Follower);
 }
 
 #[test]
-fn candidate_start_new_election() {
+fn candidate_starts_a_new_election_after_its_timeout() {
     starts_election(Role::Candidate);
 }
 
 /// Section 5.2: a candidate wins with a majority of votes, and loses with a majority of rejections.
 #[test]
-fn leader_election_in_one_round() {
+fn leader_election_in_one_round_is_decided_by_a_majority() {
     use Role::{Candidate, Follower, Leader};
     type Votes = &'static [(PeerId, bool)];
     let cases: [(u64, Votes, Role); 13] = [
@@ -192,7 +192,7 @@ fn follower_votes_once_per_term() {
 
 /// Section 5.2: a candidate yields to the leader of its term or of a higher one.
 #[test]
-fn candidate_fallback_to_follower_on_append() {
+fn candidate_fallback_to_follower_is_triggered_by_an_append() {
     for term in [1, 2] {
         let mut node = Node::of(1, &[1, 2, 3]);
         node.campaign();
@@ -243,12 +243,12 @@ fn election_timeout_is_randomized(role: Role) {
 }
 
 #[test]
-fn follower_election_timeout_randomized() {
+fn follower_election_timeout_is_randomized() {
     election_timeout_is_randomized(Role::Follower);
 }
 
 #[test]
-fn candidate_election_timeout_randomized() {
+fn candidate_election_timeout_is_randomized() {
     election_timeout_is_randomized(Role::Candidate);
 }
 
@@ -335,7 +335,8 @@ fn voter_rejects_a_candidate_with_an_older_log() {
         (&[2, 1], 1, 1, true),
     ];
     for (terms, log_term, index, refused) in cases {
-        // Terms never decrease in a log, so the original test's log 2, 1 becomes 1, 2 here.
+        // Sort the terms, because they may never decrease in a log. The original test's log with
+        // terms 2, 1 becomes 1, 2 here.
         let mut terms = terms.to_vec();
         terms.sort_unstable();
         let mut node = Node::at(1, &[1, 2], 2, 0, &terms, 0);

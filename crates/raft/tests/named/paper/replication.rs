@@ -23,7 +23,7 @@ fn data(entry: &Entry) -> (Index, Term, &[u8]) {
 
 /// Section 5.3: the leader appends a command to its log and sends it to all followers in parallel.
 #[test]
-fn leader_start_replication() {
+fn leader_starts_replication_of_a_proposal_to_all_followers() {
     let mut node = settled_leader(&[1, 2, 3]);
     let index = node.propose("some data").unwrap();
     assert_eq!((index, node.last_index(), node.commit()), (2, 2, 1));
@@ -45,7 +45,7 @@ fn leader_start_replication() {
 
 /// Section 5.3: a safely replicated entry is applied, and followers learn that it is committed.
 #[test]
-fn leader_commit_entry() {
+fn leader_commits_a_replicated_entry() {
     let mut node = settled_leader(&[1, 2, 3]);
     node.propose("some data").unwrap();
     for m in node.sent() {
@@ -96,7 +96,7 @@ fn leader_commits_once_a_majority_acknowledges() {
 
 /// Section 5.3: a commit covers all entries before it, also those of earlier leaders.
 #[test]
-fn leader_commit_preceding_entries() {
+fn leader_commits_all_preceding_entries_with_its_own() {
     let cases: [&[Term]; 4] = [&[], &[2], &[1, 2], &[1]];
     for terms in cases {
         let mut net = Network::with(vec![
@@ -123,7 +123,7 @@ fn leader_commit_preceding_entries() {
 
 /// Section 5.3: a follower applies committed entries in order.
 #[test]
-fn follower_commit_entry() {
+fn follower_applies_each_committed_entry_in_order() {
     let cases: [(&[&'static str], Index); 4] = [
         (&["some data"], 1),
         (&["some data", "some data2"], 2),
@@ -155,8 +155,8 @@ fn follower_commit_entry() {
 /// Section 5.3: a follower rejects an append if it lacks the previous entry, and returns a hint.
 #[test]
 fn follower_checks_msg_append_against_its_log() {
-    // Each case is the previous entry and the response: index, reject, hint, hint term. The log is
-    // 1@1 2@2.
+    // Each case is an append's previous entry and the expected response: index, reject, hint, hint
+    // term. The follower's log, as index@term, is 1@1 2@2.
     let cases = [
         ((0, 0), (1, false, 0, 0)),
         ((1, 1), (1, false, 0, 0)),
@@ -189,10 +189,10 @@ fn follower_checks_msg_append_against_its_log() {
 /// Section 5.3: a follower deletes a conflicting entry and all later ones, then appends the new
 /// entries.
 #[test]
-fn follower_append_entries() {
+fn follower_replaces_conflicting_entries_on_append() {
     type Ids = &'static [(Index, Term)];
     // Each case is the previous entry, the entries sent, the resulting log and the entries written.
-    // The initial log is 1@1 2@2.
+    // The initial log, as index@term, is 1@1 2@2.
     let cases: [((Index, Term), Ids, Ids, Ids); 4] = [
         ((2, 2), &[(3, 3)], &[(1, 1), (2, 2), (3, 3)], &[(3, 3)]),
         (
@@ -221,7 +221,7 @@ fn follower_append_entries() {
 
 /// Section 5.3, figure 7: the leader makes every follower's log match its own.
 #[test]
-fn leader_sync_follower_log() {
+fn leader_syncs_each_follower_log_with_its_own() {
     let leader_terms: &[Term] = &[1, 1, 1, 4, 4, 5, 5, 6, 6, 6];
     let followers: [&[Term]; 6] = [
         &[1, 1, 1, 4, 4, 5, 5, 6, 6],

@@ -28,7 +28,8 @@ pub const TICK: Duration = Duration::from_millis(50);
 /// The wall clock at virtual time 0.
 pub const EPOCH_MS: u64 = 1_700_000_000_000;
 
-/// A state machine that appends each request to the record "log" and returns the new length.
+/// A state machine for the system region that appends each request to the value of the key "log",
+/// and returns the value's new length.
 pub struct Journal;
 
 impl SystemStateMachine for Journal {
@@ -51,17 +52,17 @@ pub type Outcome = std::result::Result<RegionResponse, Error>;
 pub struct Node {
     pub core: StoreCore<MemEngine>,
     pub engines: Engines<MemEngine>,
-    /// While false, log batches are held instead of written.
+    /// While false, Raft log writes are queued in `held` instead of being executed.
     pub disk_works: bool,
-    /// While false, apply work is held.
+    /// While false, apply work is queued in `held`.
     pub apply_works: bool,
-    /// While false, writes to the data engine are held.
+    /// While false, writes to the data engine are queued in `held`.
     pub data_works: bool,
-    /// While false, log fetches are held.
+    /// While false, log fetches are queued in `held`.
     pub fetches_work: bool,
     pub held: VecDeque<StoreEffect>,
     pub workers: Workers<MemEngine>,
-    /// While false, worker jobs are held.
+    /// While false, worker jobs are queued in `held`.
     pub jobs_work: bool,
     pub files: MemFiles,
 }

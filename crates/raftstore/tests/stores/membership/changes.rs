@@ -74,8 +74,9 @@ fn conf_change_with_a_stale_epoch_is_refused() {
     assert_eq!(written(cluster.wait(&response)), [CommandOutcome::Done]);
 }
 
-/// Regression test for seed 1138 of the default swarm. A change that was queued after a peer's
-/// removal added the peer again, but its store refuses to reuse the peer ID.
+/// Regression test for a bug that the simulator found (default swarm, seed 1138). A change that was
+/// queued behind a peer's removal added the peer back, although its store refuses to reuse a
+/// removed peer's ID.
 #[test]
 fn queued_conf_change_is_refused_if_the_epoch_has_changed() {
     let mut cluster = cluster(3);
@@ -122,8 +123,7 @@ fn invalid_conf_change_is_refused_by_the_leader() {
     assert_eq!(region.peers.len(), 3, "nothing has changed");
 }
 
-/// A joint configuration needs both majorities. The leader leaves it automatically, even if it was
-/// elected after the configuration was entered.
+/// A leader leaves a joint configuration automatically, even if an earlier leader entered it.
 #[test]
 fn next_leader_completes_a_joint_conf_change() {
     let mut cluster = cluster(5);
@@ -229,7 +229,7 @@ fn joint_conf_change_needs_both_majorities() {
 /// A leader that is demoted by a joint change leads until the joint configuration is left. It then
 /// steps down, and the next leader removes it.
 #[test]
-fn conf_change_removes_leader() {
+fn joint_conf_change_demotes_and_then_removes_the_leader() {
     let mut cluster = cluster(3);
     let (region_id, leader, [other, third]) = some_region(&cluster);
     written(cluster.put("a", "1"));
@@ -265,8 +265,9 @@ fn conf_change_removes_leader() {
     );
 }
 
-/// Rule `change-committed-for-good`: a region change is not flushed. If a power cut loses it, each
-/// store reapplies it from its own log before acting on the old region.
+/// Rule `change-committed-for-good`: the data engine is not flushed after a membership change. If a
+/// power cut loses the change, each store reapplies it from its own log before acting on the old
+/// region.
 #[test]
 fn crash_rule_lost_region_change_comes_again_from_the_log() {
     let mut cluster = cluster(3);
@@ -278,7 +279,8 @@ fn crash_rule_lost_region_change_comes_again_from_the_log() {
     let changes = vec![change(AddLearner, peer.id, other)];
     let response = cluster.send(leader, region_id, RequestBody::ChangePeers { changes });
     cluster.run(Duration::from_millis(100));
-    // The batch is built but not written, so this store must not expose the change yet.
+    // The change is applied in memory but not written to the data engine, so this store must not
+    // expose it yet.
     assert!(response.try_recv().is_err(), "responded before the write");
     let old = region_on(&cluster, leader, region_id).unwrap();
     assert!(old.peers.iter().all(|peer| peer.role() == Voter));
@@ -318,8 +320,8 @@ fn crash_rule_lost_region_change_comes_again_from_the_log() {
     assert_eq!(region_on(&cluster, next, region_id), Some(region));
 }
 
-/// After a crash before the batch is written, the entry is applied again, so the Raft core and the
-/// region agree on the membership.
+/// If a store crashes before it writes a membership change to the data engine, it applies the entry
+/// again, so that the Raft core and the region agree on the membership.
 #[test]
 fn crash_rule_unwritten_region_change_is_applied_again() {
     let mut cluster = cluster(3);

@@ -3,7 +3,8 @@
 
 use super::*;
 
-/// Follows a voter on a new store from the request that adds it until it leads the region.
+/// Adds a voter on a store that has no replica of the region, and checks each step until that voter
+/// becomes the leader.
 #[test]
 fn peer_created_by_message_is_initialized_by_a_snapshot() {
     let mut cluster = cluster(4);
@@ -46,7 +47,7 @@ fn peer_created_by_message_is_initialized_by_a_snapshot() {
 }
 
 #[test]
-fn peer_created_by_message_votes_and_waits_for_its_snapshot() {
+fn peer_created_by_message_serves_nothing_before_its_snapshot() {
     let mut cluster = cluster(4);
     let (region, spare) = region_and_spare_store(&cluster);
     assert!(!has_peer(&cluster, spare, region.id));
@@ -166,11 +167,11 @@ fn crash_rule_peer_created_by_message_keeps_vote() {
     );
 }
 
-/// Rule `covered-range-waits`: a message creates no peer while a live region covers its range, and
-/// the vote stored under its region ID in the Raft engine is kept. Once the range is free, the peer
-/// is created with that vote.
+/// Rule `covered-range-waits`: a message creates no peer while another region on the store covers
+/// its range, and any vote that is already stored for the new region is kept. Once the range is
+/// free, the peer is created with that vote.
 #[test]
-fn crash_rule_uncreated_child_is_held_and_keeps_its_vote() {
+fn crash_rule_uncreated_child_region_keeps_its_vote() {
     let mut cluster = cluster(3);
     let parent_id = cluster.region_of(b"a");
     let parent = cluster.regions.iter().find(|region| region.id == parent_id);
@@ -214,7 +215,8 @@ fn crash_rule_uncreated_child_is_held_and_keeps_its_vote() {
     let kept = metrics.messages_held.get() - metrics.messages_dropped_held.get();
     assert!(kept <= 16, "{kept} messages are held of one region");
 
-    // Once the parent is destroyed, the held messages create the child, which has already voted.
+    // Once the parent is destroyed, the buffered messages create the child peer, which must
+    // remember its earlier vote.
     let own = *find_peer_on(&parent, id).unwrap();
     cluster.event(id, StoreEvent::Message(tombstone_message(&parent, own, 99)));
     assert!(is_gone(&cluster, id, parent_id));
@@ -235,9 +237,10 @@ fn crash_rule_uncreated_child_is_held_and_keeps_its_vote() {
     );
 }
 
-/// A message that was held for too long creates no peer, because its sender has retried since.
+/// A message for a missing peer is buffered only for a limited time, because its sender will have
+/// retried. After that, it creates no peer.
 #[test]
-fn held_messages_for_an_uncreated_child_expire() {
+fn buffered_messages_for_a_split_child_expire() {
     let mut cluster = cluster(3);
     let parent_id = cluster.region_of(b"a");
     let parent = cluster.regions.iter().find(|region| region.id == parent_id);

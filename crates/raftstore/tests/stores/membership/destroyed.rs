@@ -23,8 +23,8 @@ fn destroyed_peer_leaves_a_tombstone() {
     written(cluster.put("b", "2"));
     assert_eq!(cluster.leader(region_id), Some(leader));
 
-    // No message to the old peer recreates it, regardless of its epoch. A message to a newer peer
-    // creates the newer peer.
+    // No message to the destroyed peer recreates it, regardless of the message's epoch. A message
+    // to a higher peer ID creates that peer, if its epoch is newer than the tombstone's.
     let beat = |to: metapb::Peer, conf_ver| heartbeat(&region, leader, to, conf_ver);
     for conf_ver in [1, conf_ver(&region), 99] {
         cluster.event(other, StoreEvent::Message(beat(peer, conf_ver)));
@@ -153,7 +153,8 @@ fn crash_rule_destroy_recovers_from_a_power_cut_at_any_step() {
         let found = (state.state(), log.is_some(), applied.is_some());
         assert_eq!(found, expected, "step {step}");
 
-        // Startup must keep the vote of a newer peer that a message has created since.
+        // Simulate the vote of a newer peer that was created after the destruction. Startup must
+        // not delete it.
         if step == 4 {
             let vote = HardState {
                 term: 30,

@@ -4,9 +4,10 @@
 use super::*;
 
 /// A learner that missed its removal asks the other peers after some time without a leader, and is
-/// told that it was removed. A peer that asks but is still a member keeps running.
+/// told that it was removed. Leaderless peers that are still members ask too, but are not
+/// destroyed.
 #[test]
-fn stale_peer_is_collected_after_asking_the_other_peers() {
+fn stale_peer_is_garbage_collected_after_querying_the_other_peers() {
     let mut cluster = cluster(3);
     let (region_id, _, [other, _]) = some_region(&cluster);
     let peer = peer_on(&cluster, region_id, other);
@@ -39,7 +40,7 @@ fn stale_peer_is_collected_after_asking_the_other_peers() {
 
 /// A removed voter is told of its removal as soon as it requests votes.
 #[test]
-fn stale_peer_is_collected_when_it_requests_votes() {
+fn stale_peer_is_garbage_collected_when_it_requests_votes() {
     let options = StoreOptions::default();
     let mut cluster = Cluster::new(3, options);
     cluster.elect_all();
@@ -56,7 +57,7 @@ fn stale_peer_is_collected_when_it_requests_votes() {
 
 /// The peer is created and then removed before it receives its snapshot.
 #[test]
-fn stale_peer_is_collected_before_it_has_a_snapshot() {
+fn uninitialized_stale_peer_is_garbage_collected() {
     let mut cluster = cluster(4);
     let (region, spare) = region_and_spare_store(&cluster);
     hold_jobs(&mut cluster);
@@ -85,8 +86,8 @@ fn stale_peer_is_collected_before_it_has_a_snapshot() {
     );
 }
 
-/// The tombstone of a peer that never received its snapshot has an epoch but no member list. Its
-/// store must not tell a lagging member that it was removed.
+/// The tombstone of a peer that never received its snapshot has an epoch but no member list. The
+/// store must not conclude from it that a lagging member was removed.
 #[test]
 fn tombstone_without_members_does_not_remove_a_lagging_peer() {
     let mut cluster = cluster(4);

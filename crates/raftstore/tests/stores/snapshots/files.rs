@@ -96,10 +96,10 @@ fn snapshot_is_resent_after_a_failed_transfer() {
     assert_eq!(metrics.snapshots_generated.get(), made + 1);
 }
 
-/// Received files are kept while they are being installed or may still be needed. Once the peer has
-/// applied their index, the next collection deletes them.
+/// Received snapshot files are kept while they are being installed or may still be needed. Once the
+/// peer has applied the snapshot's index, the next snapshot GC deletes them.
 #[test]
-fn received_files_are_deleted_once_no_longer_needed() {
+fn received_snapshot_files_are_kept_only_while_needed() {
     let (mut cluster, region, away) = one_away();
     let options = cluster.options.clone();
     let received = |cluster: &Cluster| {
@@ -114,7 +114,8 @@ fn received_files_are_deleted_once_no_longer_needed() {
         let worker = &mut cluster.nodes.get_mut(&away).unwrap().workers.region;
         worker.step(now, 1).unwrap()
     };
-    // A snapshot that is ahead of this peer, and that its Raft core does not know about.
+    // Give the follower the files of a snapshot that is ahead of it, without notifying its Raft
+    // core.
     let leader = cluster.leader(region).unwrap();
     received_from(&cluster, leader, away, region);
     assert_eq!(collect(&mut cluster, Duration::ZERO), None);
@@ -141,10 +142,10 @@ fn received_files_are_deleted_once_no_longer_needed() {
     assert_eq!(received(&cluster), 0);
 }
 
-/// If a membership change reaches `LocalRegions` while a snapshot waits for the Raft core, the
-/// snapshot keeps its reservation.
+/// A received snapshot reserves its key range and keeps its files in use until the Raft core has
+/// handled it. A membership change in the meantime must not release that reservation.
 #[test]
-fn reservation_survives_a_membership_change() {
+fn snapshot_reservation_survives_a_membership_change() {
     let cluster = Cluster::new(3, short_logs());
     let (store, region_id) = (1, 2);
     let node = &cluster.nodes[&store];
@@ -178,10 +179,10 @@ fn reservation_survives_a_membership_change() {
     assert_eq!(uses(), 0);
 }
 
-/// The shard releases a reservation only after it has seen the snapshot. The new region of a split
-/// may change before then.
+/// A snapshot's range stays reserved until the Raft shard has handled the snapshot. If the region
+/// splits in the meantime, the reservation must not block updates to the new region.
 #[test]
-fn reservation_from_before_a_split_does_not_block_the_new_region() {
+fn snapshot_reservation_does_not_block_a_newly_split_region() {
     let cluster = Cluster::new(3, short_logs());
     let (store, region_id) = (1, 2);
     let (mut fsm, local_regions) = store_fsm(&cluster, store);
@@ -209,8 +210,8 @@ fn reservation_from_before_a_split_does_not_block_the_new_region() {
     assert_eq!(*local_regions.entry(77).unwrap().region, new);
 }
 
-/// Two leaders generated snapshots at the same log index. Their files differ, so their IDs differ
-/// too. The reservation must hold the snapshot that was offered.
+/// Two leaders generate snapshots at the same log index. Their files differ, so their IDs differ
+/// too. Each reservation must find the files of the snapshot that its message names.
 #[test]
 fn two_snapshots_at_the_same_index_can_both_be_reserved() {
     let cluster = Cluster::new(3, short_logs());
@@ -240,7 +241,7 @@ fn two_snapshots_at_the_same_index_can_both_be_reserved() {
     }
 }
 
-/// Loads a separate store FSM from the engines of one of the cluster's stores.
+/// Creates a second `StoreFsm` on the engines of store `id`, which a test can drive directly.
 fn store_fsm(cluster: &Cluster, id: u64) -> (StoreFsm<MemEngine>, Arc<LocalRegionsCell>) {
     let node = &cluster.nodes[&id];
     let mut fsm = StoreFsm::new(id, node.core.snapshots().clone());
@@ -317,7 +318,7 @@ fn message_with(meta: &SnapshotMeta, region_id: u64, from: Peer, to: Peer) -> Ra
 /// A snapshot message whose metadata names another region is refused. The peer still accepts the
 /// next snapshot.
 #[test]
-fn bad_input_snapshot_that_describes_another_region() {
+fn bad_input_snapshot_of_another_region_is_refused() {
     let (mut cluster, region_id, away) = one_away();
     let shard = |id| shard_of(id, cluster.options.raft_shards);
     let other = cluster.regions.iter();
@@ -339,7 +340,7 @@ fn bad_input_snapshot_that_describes_another_region() {
 /// A snapshot message is dropped and counted if its files are missing or its region is not on this
 /// store. An offer for such a region is refused before any data is sent.
 #[test]
-fn bad_input_snapshot_for_absent_region() {
+fn bad_input_snapshot_for_an_absent_region_is_dropped() {
     let mut cluster = Cluster::new(3, short_logs());
     cluster.elect_all();
     let entry = cluster.nodes[&1].core.local_regions().entry(2).unwrap();
@@ -380,10 +381,10 @@ fn bad_input_snapshot_for_absent_region() {
     cluster.put("b", "still served").unwrap();
 }
 
-/// Once a snapshot is installed, the next collection deletes its files, long before
+/// Once a snapshot is installed, the next snapshot GC deletes its files, long before
 /// `snapshot_keep_time` has passed.
 #[test]
-fn received_files_are_removed_once_they_are_installed() {
+fn received_snapshot_files_are_deleted_after_installation() {
     let (mut cluster, region, away) = one_away();
     cluster.cut.clear();
     cluster.run(3 * SECOND);

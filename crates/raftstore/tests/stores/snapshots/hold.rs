@@ -1,4 +1,5 @@
-//! When the leader retains the log after a snapshot for a follower, and when it releases it.
+//! Tests how long a leader delays log compaction for a follower that is receiving a snapshot or
+//! catching up after one.
 
 use super::*;
 
@@ -45,7 +46,7 @@ fn truncated(cluster: &Cluster, id: u64, region: u64) -> u64 {
 }
 
 #[test]
-fn log_is_held_while_the_snapshot_makes_progress() {
+fn leader_retains_its_log_while_a_snapshot_transfer_makes_progress() {
     let (mut cluster, region, leader, away, since) = start_stalled_snapshot(|_, _| {});
     let peer = hold_of(&cluster, leader, region).held_for[0].peer;
     for second in 1..=100 {
@@ -62,7 +63,7 @@ fn log_is_held_while_the_snapshot_makes_progress() {
     assert!(hold.held_for[0].bytes > 20_000, "{hold:?}");
     assert_eq!(truncated(&cluster, leader, region), since);
 
-    // The transfer stalls, so the log is released after a minute.
+    // The transfer stalls, so the leader compacts its log after a minute.
     cluster.run(Duration::from_secs(50));
     assert_eq!(truncated(&cluster, leader, region), since);
     cluster.run(Duration::from_secs(15));
@@ -71,10 +72,10 @@ fn log_is_held_while_the_snapshot_makes_progress() {
     assert_eq!(hold_of(&cluster, away, region), LogHold::default());
 }
 
-/// Stores of earlier versions do not report their free space, and a long log might prevent them
-/// from restarting.
+/// If a follower runs an earlier version, the retained log has a fixed cap. Such stores do not
+/// report their free space, and a long log might prevent them from restarting.
 #[test]
-fn older_follower_caps_the_held_log_at_four_times_the_limit() {
+fn legacy_follower_caps_log_retention_at_four_times_the_size_limit() {
     let (cluster, region, leader, _, since) = start_stalled_snapshot(|cluster, other| {
         cluster.earlier_versions.insert(other);
     });
@@ -84,7 +85,7 @@ fn older_follower_caps_the_held_log_at_four_times_the_limit() {
 }
 
 #[test]
-fn free_space_of_a_follower_caps_the_held_log() {
+fn log_retention_is_capped_by_a_followers_free_space() {
     let (cluster, region, leader, _, since) = start_stalled_snapshot(|cluster, other| {
         let held_logs = cluster.nodes[&other].core.held_logs();
         held_logs.set_free_space(12 << 10);
@@ -96,7 +97,7 @@ fn free_space_of_a_follower_caps_the_held_log() {
 
 /// The log is retained until the follower has caught up, not just until it has the snapshot.
 #[test]
-fn log_is_held_until_the_follower_catches_up_after_its_snapshot() {
+fn log_is_retained_until_the_follower_catches_up_after_its_snapshot() {
     let (mut cluster, region, leader, away, since) = start_stalled_snapshot(|_, _| {});
     // The next attempt delivers the snapshot, but none of the entries after it.
     cluster.no_entries_to.insert(away);
@@ -129,9 +130,10 @@ fn log_is_held_until_the_follower_catches_up_after_its_snapshot() {
     assert_eq!(snapshots, 1);
 }
 
-/// A follower that received a snapshot from the previous leader needs none from the new one.
+/// A follower caught up by snapshot under the previous leader, and then lags again. The new leader
+/// retains its log, so that the follower needs no second snapshot.
 #[test]
-fn a_new_leader_holds_the_log_for_a_follower_that_lags() {
+fn new_leader_retains_its_log_for_a_lagging_follower() {
     let (mut cluster, region, away) = one_away_with(StoreOptions {
         log_gc_size_limit: 1 << 10,
         ..short_logs()
@@ -163,7 +165,7 @@ fn a_new_leader_holds_the_log_for_a_follower_that_lags() {
     write_kilobytes(&mut cluster);
     cluster.run(5 * SECOND);
     assert!(truncated(&cluster, to_store_id, region) <= last);
-    // The follower receives no entries for a minute.
+    // After a minute in which the follower receives no entries, the leader compacts its log.
     cluster.run(Duration::from_secs(61));
     assert!(truncated(&cluster, to_store_id, region) > last + 50);
 }

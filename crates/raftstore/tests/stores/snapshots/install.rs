@@ -5,10 +5,11 @@ use super::*;
 /// No read sees data that is being replaced, whether it arrives during the installation or was
 /// already in flight.
 #[test]
-fn reads_never_see_a_range_that_is_being_replaced() {
+fn reads_are_refused_while_a_snapshot_is_being_installed() {
     let (mut cluster, region, away) = one_away();
     cluster.nodes.get_mut(&away).unwrap().jobs_work = false;
-    // The data epoch of a read that has been admitted but not yet served.
+    // Remember the data epoch, as a read does when it is admitted. The installation must change the
+    // epoch, so that such a read can be refused.
     let before = cluster.nodes[&away]
         .core
         .local_regions()
@@ -45,10 +46,10 @@ fn reads_never_see_a_range_that_is_being_replaced() {
     assert_eq!(cluster.stored(away, "b9"), None);
 }
 
-/// A read that is admitted before an installation starts and served afterwards is refused, because
-/// its engine snapshot could show the cleared range.
+/// A read is refused if it is admitted before a snapshot installation starts and served afterwards,
+/// because it could otherwise see the range that the installation has cleared.
 #[test]
-fn read_in_flight_is_refused_when_an_install_begins() {
+fn read_in_flight_is_refused_when_a_snapshot_install_begins() {
     let (mut cluster, region, away) = one_away();
     cluster.cut.remove(&away);
     cluster.until("the follower has caught up", |cluster| {
@@ -100,10 +101,10 @@ fn read_in_flight_is_refused_when_an_install_begins() {
     );
 }
 
-/// A ReadIndex response that was requested before an installation arrives during it. Although its
-/// index was applied long ago, the read waits until the installation is complete.
+/// A follower sends a ReadIndex request, and the response arrives while it installs a snapshot.
+/// Although the read index was applied long ago, the read waits until the installation is complete.
 #[test]
-fn read_confirmed_during_an_install_waits_for_it_to_finish() {
+fn confirmed_read_waits_for_a_snapshot_install_to_finish() {
     let mut cluster = Cluster::new(3, short_logs());
     cluster.elect_all();
     let region = cluster.region_of(b"b");
@@ -152,7 +153,8 @@ fn read_confirmed_during_an_install_waits_for_it_to_finish() {
     }
     let held = held.expect("the leader has responded");
 
-    // The log grows without the follower. The follower does not tick, so it does not retry.
+    // The leader's log grows while the follower receives no entries. The follower is not ticked, so
+    // it does not repeat its ReadIndex request.
     cluster.no_entries_to.insert(away);
     for number in 0..30 {
         cluster.put("b", &number.to_string()).unwrap();
@@ -235,9 +237,9 @@ fn crash_rule_snapshot_install_recovers_from_every_phase() {
     }
 }
 
-/// Known fault of other implementations: "unexpected raft log index: lastIndex 9 < appliedIndex 26"
-/// after a restart. A snapshot empties the log. After more appends and a crash that loses unsynced
-/// writes, the last index must not be below the applied index.
+/// Regression test for a bug in other implementations: "unexpected raft log index: lastIndex 9 <
+/// appliedIndex 26" after a restart. A snapshot empties the log. After more appends and a crash
+/// that loses unsynced writes, the last index must not be below the applied index.
 #[test]
 fn last_index_is_not_below_applied_index_after_restart() {
     let (mut cluster, region, away) = one_away();

@@ -1,4 +1,5 @@
-//! Region snapshots, and the changes that are computed from them.
+//! Tests of the requests that transactions use: `Snapshot` returns a read view of a region, and
+//! `Changes` replicates the writes that were computed from that view.
 
 use std::sync::mpsc::Receiver;
 
@@ -78,7 +79,7 @@ fn transfer(cluster: &mut Cluster, region_id: u64, to_store_id: u64) {
 }
 
 #[test]
-fn changes_reach_every_replica_but_not_earlier_snapshots() {
+fn changes_are_applied_on_every_replica() {
     let (mut cluster, before) = start(options());
     let families = [
         ChangedFamily::Default,
@@ -124,7 +125,7 @@ fn changes_reach_every_replica_but_not_earlier_snapshots() {
 }
 
 #[test]
-fn only_the_leader_of_a_user_region_takes_snapshots() {
+fn only_the_leader_of_a_user_region_serves_read_snapshots() {
     let (mut cluster, snapshot) = start(options());
     let region_id = snapshot.region.id;
     let response = cluster.send(
@@ -142,7 +143,7 @@ fn only_the_leader_of_a_user_region_takes_snapshots() {
 }
 
 #[test]
-fn a_new_leaders_snapshot_waits_for_the_entries_of_earlier_terms() {
+fn new_leader_applies_earlier_terms_before_serving_a_read_snapshot() {
     let (mut cluster, before) = start(options());
     let region_id = before.region.id;
     let old = cluster.leader(region_id).unwrap();
@@ -195,7 +196,7 @@ fn changes_computed_before_a_split_are_refused() {
             ids: 5_000_000..5_000_100,
         },
     );
-    // The key stays in the region that keeps the ID.
+    // The key "c" is in the half that keeps the region's ID, so only the epoch check can refuse it.
     let during = send(&mut cluster, leader, &before, vec![put("c")], true);
     cluster.release_apply(leader);
     cluster.wait(&split).unwrap();
@@ -253,7 +254,7 @@ fn bad_input_changes_outside_the_region_write_nothing() {
 }
 
 #[test]
-fn changes_have_a_deadline_only_until_they_are_proposed() {
+fn changes_do_not_time_out_once_they_are_proposed() {
     let (mut cluster, snapshot) = start(options());
     let region_id = snapshot.region.id;
     let leader = cluster.leader(region_id).unwrap();
@@ -289,7 +290,7 @@ fn changes_have_a_deadline_only_until_they_are_proposed() {
 }
 
 #[test]
-fn proposed_changes_fail_only_after_the_leader_visibly_steps_down() {
+fn proposed_changes_fail_only_after_the_leader_steps_down() {
     let (mut cluster, snapshot) = start(options());
     let region_id = snapshot.region.id;
     let leader = cluster.leader(region_id).unwrap();
@@ -307,9 +308,11 @@ fn proposed_changes_fail_only_after_the_leader_visibly_steps_down() {
     );
 }
 
-/// The new log ends before the index of the changes, so no applied entry triggers their responses.
+/// Another leader overwrites the proposed changes, and their proposer is then re-elected. Its log
+/// now ends before their indexes, so it must fail them without waiting for those indexes to be
+/// applied.
 #[test]
-fn overwritten_changes_fail_when_their_peer_is_reelected() {
+fn overwritten_changes_fail_when_their_proposer_is_reelected() {
     let (mut cluster, snapshot) = start(StoreOptions {
         park_time: Duration::from_secs(60),
         ..options()

@@ -77,7 +77,7 @@ fn stopped_follower_catches_up_from_the_log() {
 }
 
 #[test]
-fn all_stores_crash_and_lose_nothing_acknowledged() {
+fn acknowledged_writes_survive_a_crash_of_all_stores() {
     let mut cluster = cluster(3);
     for at in 0..50 {
         written(cluster.put(&format!("a{at}"), &at.to_string()));
@@ -135,10 +135,10 @@ fn leaders_report_their_regions() {
     assert_eq!(leaders(&cluster), all, "when asked");
 }
 
-/// The scheduler would consider a peer that is not listed as pending to be caught up, and promote
-/// it.
+/// A leader that is losing its quorum must keep reporting a lagging peer as pending. Otherwise the
+/// scheduler would consider that peer caught up, and could promote it.
 #[test]
-fn leader_that_steps_down_does_not_report_all_peers_as_caught_up() {
+fn lagging_peer_stays_pending_in_reports_of_a_leader_stepping_down() {
     let mut options = StoreOptions::default();
     options.report_interval = options.tick_interval;
     let mut cluster = Cluster::new(3, options);

@@ -26,7 +26,7 @@ fn set_rate(cluster: &mut Cluster, bytes_per_second: Option<usize>) {
 }
 
 #[test]
-fn throttled_writes_keep_their_order_and_the_excess_is_refused() {
+fn throttled_writes_are_applied_in_order_at_the_allowed_rate() {
     let mut cluster = cluster_with(StoreOptions::default());
     let region_id = cluster.region_of(b"a");
     let leader = cluster.leader(region_id).unwrap();

@@ -1,4 +1,5 @@
-//! Puts with absolute expiry times, which restores use.
+//! Tests of the `Load` command, which writes pairs with absolute expiry times when a backup is
+//! restored.
 
 use strata_proto::stratapb::{LoadCommand, StoredPair};
 use strata_raftstore::{ClusterLevel, InvalidRequest, RESTORE_LEVEL};
@@ -34,7 +35,7 @@ fn load(cluster: &mut Cluster, pairs: &[(&'static str, usize, u64)]) -> Outcome 
 }
 
 #[test]
-fn load_requires_the_restore_cluster_level() {
+fn load_command_is_refused_while_the_cluster_level_is_too_low() {
     let refusal = load(&mut cluster_at(RESTORE_LEVEL - 1), &[("a", 1, 0)]).unwrap_err();
     assert_eq!(refusal, InvalidRequest::BackupsNotYet.into());
 }

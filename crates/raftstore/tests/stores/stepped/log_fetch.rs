@@ -1,4 +1,5 @@
-//! A shard does not wait for log entries that the entry cache has evicted.
+//! Tests that a Raft shard keeps working while entries that are no longer cached are fetched from
+//! disk.
 
 use super::*;
 
@@ -33,7 +34,7 @@ fn assert_only_catch_up_waits(cluster: &mut Cluster, stalled: u64, lagging: u64)
 }
 
 #[test]
-fn leader_serves_while_it_reads_entries_for_a_lagging_follower() {
+fn leader_serves_writes_while_fetching_entries_for_a_follower() {
     let mut cluster = cluster(3);
     let leader = cluster.leader(cluster.region_of(b"a")).unwrap();
     let follower = leader % 3 + 1;
@@ -51,7 +52,7 @@ fn leader_serves_while_it_reads_entries_for_a_lagging_follower() {
 }
 
 #[test]
-fn follower_replicates_while_it_reads_entries_for_deferred_apply() {
+fn follower_accepts_appends_while_fetching_entries_to_apply() {
     let options = StoreOptions {
         max_apply_backlog_bytes: 200_000,
         ..StoreOptions::default()
@@ -63,7 +64,7 @@ fn follower_replicates_while_it_reads_entries_for_deferred_apply() {
     (node.apply_works, node.fetches_work) = (false, false);
     overflow_entry_cache(&mut cluster);
     cluster.release_apply(follower);
-    // The quorum now needs this follower.
+    // Stop sending entries to the other follower, so that every commit needs this follower.
     cluster.no_entries_to.insert(follower % 3 + 1);
     assert_only_catch_up_waits(&mut cluster, follower, follower);
 }

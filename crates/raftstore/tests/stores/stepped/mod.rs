@@ -1,4 +1,4 @@
-//! Elections, writes and reads on stepped stores.
+//! Elections, writes and reads on stores that the test steps on one thread, in virtual time.
 
 use std::time::Duration;
 
@@ -45,7 +45,7 @@ fn applied(cluster: &Cluster, id: u64, region_id: u64) -> u64 {
 }
 
 #[test]
-fn one_store_puts_and_gets() {
+fn single_store_serves_puts_and_gets() {
     let mut cluster = cluster(1);
     assert_eq!(written(cluster.put("a", "1")), [CommandOutcome::Done]);
     assert_eq!(cluster.get("a").as_deref(), Some("1"));

@@ -148,7 +148,8 @@ fn api_v1_and_v2_keys_are_stored_separately() {
     };
     let put = RequestBody::Write(vec![command(Body::Write(put))]);
     written(cluster.call(region_id, put));
-    // In both raw spaces, scan from the start of the keyspace, where the region starts.
+    // Scan both the API v2 and the API v1 data from the start of the keyspace, which is also the
+    // start of the region.
     let encoded = keys::compared_form(RawSpace::RawV2, b"r\0\0\x01").into_owned();
     let scan = |space| {
         let start = match space {
@@ -175,9 +176,10 @@ fn api_v1_and_v2_keys_are_stored_separately() {
     }
 }
 
-/// When all reads of a ReadIndex round have timed out, its slot is freed for a waiting read.
+/// A follower has at most four ReadIndex rounds in flight, so a fifth read waits. Its round starts
+/// once the earlier reads have timed out.
 #[test]
-fn timed_out_read_index_rounds_free_a_slot_for_waiting_reads() {
+fn waiting_read_proceeds_when_earlier_read_index_rounds_time_out() {
     let mut cluster = cluster(3);
     let region_id = cluster.region_of(b"a");
     let leader = cluster.leader(region_id).unwrap();

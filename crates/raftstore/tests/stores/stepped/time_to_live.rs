@@ -1,4 +1,5 @@
-//! Values with a TTL, which expire by the region clock.
+//! Values with a TTL. They expire by the region clock, a replicated time that advances only through
+//! Raft entries.
 
 use super::*;
 
@@ -13,8 +14,8 @@ fn clock_of(cluster: &Cluster, id: u64, region_id: u64) -> u64 {
         .clock_ms
 }
 
-/// Values expire only through the log. A read that finds a value expired by the leader's wall clock
-/// first advances the region clock.
+/// Values expire only when a Raft entry advances the region clock. If a read finds a value that has
+/// expired by the leader's wall clock, the leader first proposes such an entry.
 #[test]
 fn ttl_expires_by_region_clock() {
     let mut cluster = cluster(3);
@@ -55,7 +56,7 @@ fn ttl_expires_by_region_clock() {
         None,
         "expired once, expired everywhere"
     );
-    // Later reads and commands need no additional clock entry.
+    // Later reads and commands need no further entry to advance the region clock.
     assert_eq!(cluster.get("a"), None);
     let verdict = cluster.call(
         region_id,
@@ -73,7 +74,7 @@ fn ttl_expires_by_region_clock() {
 
 /// An expired value stays expired, even if the new leader's wall clock is behind.
 #[test]
-fn ttl_stays_expired_on_a_leader_with_an_older_clock() {
+fn ttl_value_stays_expired_when_the_new_leaders_clock_is_behind() {
     let mut cluster = cluster(3);
     let region_id = cluster.region_of(b"a");
     let old = cluster.leader(region_id).unwrap();
@@ -126,9 +127,10 @@ fn ttl_stays_accurate_after_a_fast_clock_is_corrected() {
     }
 }
 
-/// For one second after a clock entry, expiry depends only on the region clock.
+/// After a read has advanced the region clock, reads in the next second do not advance it again,
+/// even if a value has expired by the wall clock.
 #[test]
-fn ttl_reads_propose_at_most_one_clock_entry_per_second() {
+fn ttl_reads_advance_the_region_clock_at_most_once_per_second() {
     let mut cluster = cluster(1);
     let region_id = cluster.region_of(b"a");
     written(cluster.call(
@@ -173,10 +175,11 @@ fn remaining_ttl_is_reported_in_seconds() {
     assert_eq!(ttl(&mut cluster, "c"), None);
 }
 
-/// A read that needs a clock entry arrives in the same batch as an append from a newer leader. The
-/// two do not conflict, and the read is served at the current region clock.
+/// A read would have to propose an entry to advance the region clock, but arrives in the same batch
+/// as an append from a newer leader. The deposed leader serves the read at the current region clock
+/// instead.
 #[test]
-fn read_needing_a_clock_entry_survives_a_simultaneous_leader_change() {
+fn read_of_an_expiring_value_survives_a_simultaneous_leader_change() {
     use strata_proto::eraftpb::{Entry, Message, MessageType};
     let mut cluster = cluster(3);
     let region_id = cluster.region_of(b"a");
@@ -246,7 +249,8 @@ fn expired_data_advances_the_clock_of_an_idle_region_once() {
     let follower = leader % 3 + 1;
     let expired_at_ms = clock_of(&cluster, leader, region_id) + 1000;
     cluster.run(Duration::from_secs(2));
-    // Returns the regions that need a clock entry, and whether the expiry is durable.
+    // Runs one round of the clock publisher. Returns the regions whose clock must be advanced, and
+    // whether the durable region clock has reached the expiry time.
     let round = |cluster: &Cluster, id: u64, is_due| {
         let (start, end) = keys::data_range(b"a", b"b");
         let range = KeyRange { start, end };

@@ -22,7 +22,7 @@ fn count_and_time(cluster: &Cluster, wanted: &str) -> (u64, Duration) {
 }
 
 #[test]
-fn each_stage_records_its_own_delay() {
+fn each_write_stage_records_its_own_latency() {
     let mut cluster = cluster(1);
     let region_id = cluster.region_of(b"a");
     let node = cluster.nodes.get_mut(&1).unwrap();

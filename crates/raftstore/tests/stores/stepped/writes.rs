@@ -179,9 +179,10 @@ fn append_extends_the_existing_value() {
     assert_eq!(cluster.get("a").as_deref(), Some("xyz"));
 }
 
-/// The size limit comes from the leader and is stored in the entry.
+/// An append keeps the value's expiry time, and fails if the value would exceed the size limit. The
+/// leader stores that limit in the entry.
 #[test]
-fn append_keeps_the_expiry_and_stays_below_the_entry_limit() {
+fn append_cannot_grow_a_value_beyond_the_entry_size_limit() {
     let options = StoreOptions {
         max_entry_bytes: 1000,
         ..StoreOptions::default()
@@ -255,7 +256,8 @@ fn apply_backlog_is_bounded() {
     // A heartbeat tells the follower that the last entries are committed.
     cluster.run(Duration::from_millis(200));
     let held: usize = cluster.nodes[&slow].held.iter().map(held_bytes).sum();
-    // Some entries may still be waiting for a credit from the apply shard.
+    // The range is wide because the Raft shard may not have passed all entries to the apply shard
+    // yet.
     assert!((1000..4000).contains(&held), "{held} bytes are held");
     cluster.release_apply(slow);
     cluster.run(Duration::from_millis(500));
@@ -297,8 +299,9 @@ fn held_bytes(effect: &strata_raftstore::StoreEffect) -> usize {
     }
 }
 
-/// Hundreds of thousands of small writes fit within the byte limits. Writes that would wait too
-/// long are refused on arrival, until the backlog has been executed.
+/// The byte limits alone would admit hundreds of thousands of small writes. New writes are
+/// therefore also refused on arrival if they would wait too long, until the backlog has been
+/// executed.
 #[test]
 fn overload_refuses_new_writes_immediately() {
     const BURST: usize = 1000;
