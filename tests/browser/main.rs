@@ -38,7 +38,7 @@ fn open(address: &str, path: &str, width: u32, flags: &[&str]) -> LoadedPage {
             "--disable-quic",
             "--enable-logging=stderr",
         ])
-        // Containers have little shared memory.
+        // Avoid `/dev/shm`, because containers have little shared memory.
         .arg("--disable-dev-shm-usage")
         // Keep the browser's own services from sending requests.
         .arg("--disable-features=NetworkTimeServiceQuerying,OptimizationHints,MediaRouter")
@@ -63,7 +63,7 @@ fn open(address: &str, path: &str, width: u32, flags: &[&str]) -> LoadedPage {
     }
 }
 
-/// Returns the URLs in the browser's network log that were requested by a page of `address`.
+/// Returns the URLs in the browser's network log that a page served from `address` requested.
 fn requests(log: &[u8], address: &str) -> Vec<String> {
     let log: Value = serde_json::from_slice(log).unwrap_or_default();
     let events = log["events"].as_array().into_iter().flatten();
@@ -102,7 +102,7 @@ async fn status_page_shows_cluster_health_in_a_browser() {
     cluster.kill(2);
     let outage = "Some keys cannot be read or written.";
     assert_shows("/", 1200, &[], outage).await;
-    // The page does not wait for other nodes.
+    // The status page must load without waiting for the two nodes that are down.
     let begun = std::time::Instant::now();
     assert!(cluster.page(1, "/").unwrap().body.contains(outage));
     assert!(!is_soak() || begun.elapsed() < Duration::from_secs(10));

@@ -1,19 +1,20 @@
-//! Clusters and faults for the transaction tests of all official clients, each of which includes
-//! this file.
+//! Starts clusters and injects faults for the transaction tests of the official clients. Each
+//! client's test includes this file as a module.
 //!
-//! Every test program writes the keys `key-0000` to `key-3999`, and its bank workload uses
-//! `account-00` to `account-39`. The bank runs an auditor and several tellers, and reports when all
-//! have made progress.
+//! Each client has a test program that writes the keys `key-0000` to `key-3999`. The program also
+//! has a bank workload on the keys `account-00` to `account-39`, in which several tellers transfer
+//! money and an auditor checks the total. The program reports when all of them have made progress.
 
 use strata_storage::memcomparable;
 use strata_tests::{Cluster, ClusterOptions, eventually, is_soak};
 
-/// The prefix of a transactional key in API v1, and in the default keyspace of API v2.
+/// The two prefixes of transactional keys: none for API v1, and the default keyspace for API v2.
 const PREFIXES: [&[u8]; 2] = [b"", b"x\0\0\0"];
 
 /// Starts a cluster with stable leaders and one region per thousand keys, in both API versions.
 pub async fn for_calls() -> Cluster {
-    // The Rust client would use up its retries while a new region elects its leader.
+    // Let requests wait longer for a leader. Otherwise the Rust client would use up its retries
+    // while a new region elects one.
     let options = ClusterOptions::default().with("STRATA_SERVER_PARK_TIME", "10s");
     // This GC life time exceeds every test transaction, but is short enough for GC to react to a
     // client's request within seconds.
@@ -27,16 +28,16 @@ pub async fn for_calls() -> Cluster {
 
 /// Starts a cluster in which the accounts initially span two regions.
 pub async fn for_bank() -> Cluster {
-    // An election takes longer than a region lookup waits, so clients see the region without a
-    // leader.
+    // Make an election last longer than a region lookup waits for a leader, so that clients get to
+    // see a region without one.
     let options = ClusterOptions::default().with("STRATA_RAFT_ELECTION_TICKS", 15);
     let cluster = Cluster::start_with(options).await;
     split(&cluster, "account-20").await;
     cluster
 }
 
-/// Splits the accounts' regions and kills their leader. `progress` waits until the bank has made
-/// progress.
+/// Splits the regions that hold the accounts, and kills and restarts the leader of the first
+/// account. After each step, calls `progress`, which must wait until the bank has made progress.
 pub async fn disturb(cluster: &mut Cluster, mut progress: impl AsyncFnMut()) {
     let rounds = if is_soak() { 9 } else { 1 };
     for round in 1..=rounds {
@@ -56,7 +57,8 @@ pub async fn disturb(cluster: &mut Cluster, mut progress: impl AsyncFnMut()) {
     }
 }
 
-/// Splits at the encoded key in both API versions. A plain key would reserve API v1 for raw data.
+/// Splits regions at `key` in both API versions. The split key is memcomparable-encoded, because an
+/// unencoded boundary would restrict API v1 to raw data.
 pub async fn split(cluster: &Cluster, key: &str) {
     let client = cluster.client().await;
     for prefix in PREFIXES {

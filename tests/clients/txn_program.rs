@@ -1,12 +1,12 @@
-//! Drives the transaction test programs of the Go, Java and Python clients, which print the same
-//! lines.
+//! Drives the transaction test programs of the Go, Java and Python clients. All three programs
+//! print the same status lines, so they share this driver.
 
 use strata_tests::{ClientProgram, Cluster};
 
 #[path = "txn_cluster.rs"]
 pub mod txn_cluster;
 
-/// Runs the command `calls` of a program on a new cluster.
+/// Starts a cluster, and checks that a test program's `calls` subcommand succeeds against it.
 pub async fn check_calls(start: impl FnOnce(&Cluster) -> ClientProgram) {
     let cluster = txn_cluster::for_calls().await;
     let mut calls = start(&cluster);
@@ -14,8 +14,8 @@ pub async fn check_calls(start: impl FnOnce(&Cluster) -> ClientProgram) {
     calls.succeeded().await;
 }
 
-/// Runs the command `bank` of some programs on a new cluster, while regions split and a node
-/// restarts.
+/// Starts a cluster, and checks that the `bank` subcommand of each test program succeeds while
+/// regions split and a node restarts.
 pub async fn check_banks<const N: usize>(start: impl FnOnce(&Cluster) -> [ClientProgram; N]) {
     let mut cluster = txn_cluster::for_bank().await;
     let mut banks = start(&cluster);

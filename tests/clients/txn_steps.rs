@@ -10,8 +10,8 @@ use strata_tests::{Cluster, eventually};
 
 /// The TTL of prewritten locks in milliseconds, long enough to outlast the test.
 const LONG_TTL: u64 = 3_600_000;
-/// Maximum number of times that a test leaves a pessimistic lock for its client. The cluster may
-/// clear a lock before the client encounters it.
+/// Maximum number of attempts to make a client encounter a leftover pessimistic lock. An attempt
+/// fails if the cluster clears the lock first.
 pub const LEFTOVERS_MAX: usize = 10;
 
 /// A transaction that the test drives one request at a time.
@@ -22,8 +22,8 @@ pub struct Steps<'a> {
     pub start: u64,
 }
 
-/// Sends a request to the leader of a key's region until there is no region error, and returns the
-/// response.
+/// Sends a request to the leader of a key's region, and returns the response. Retries on region
+/// errors.
 macro_rules! call {
     ($steps:expr, $key:expr, $method:ident, $request:expr) => {
         eventually(stringify!($method), || async {
@@ -110,8 +110,8 @@ impl<'a> Steps<'a> {
         assert_eq!(call!(self, keys[0], kv_commit, request()).error, None);
     }
 
-    /// Leaves a pessimistic lock that expires at once and names itself as the primary, as an
-    /// abandoned first lock request does.
+    /// Leaves behind a pessimistic lock that expires immediately and is its own primary. A client
+    /// leaves such a lock if it abandons its transaction's first lock request.
     pub async fn leave_pessimistic_lock(&self, key: &str) {
         let for_update_ts = self.now().await;
         let request = || kvrpcpb::PessimisticLockRequest {

@@ -1,5 +1,5 @@
-//! Thousands of clients, each with its own connection: a light load is served, and load beyond the
-//! capacity of the disks is refused.
+//! Tests thousands of clients, each with its own connection. The cluster must serve a light load,
+//! and refuse load that exceeds the capacity of its disks.
 
 use crate::{DEADLINE, SLOW_SYNC, assert_excess_is_refused, slow_disks};
 use std::time::Duration;
@@ -8,11 +8,12 @@ use strata_tests::overload::{
 };
 use strata_tests::{Cluster, open_loop};
 
-/// Total calls per second of all clients, a rate that the cluster can serve.
+/// Total calls per second of all clients during the light load, which the cluster must serve in
+/// full.
 const RATE: f64 = 250.0;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn overload_5000_clients_are_served_and_excess_load_is_refused() {
+async fn cluster_with_5000_clients_refuses_only_excess_load() {
     let clients = clients_that_fit();
     assert!(clients >= 100, "too few descriptors to show anything");
     let mut cluster = Cluster::start_with(slow_disks(SLOW_SYNC)).await;

@@ -1,10 +1,11 @@
 //! Overload: excess writes are refused as busy, and accepted writes complete in time.
 //!
-//! Closed-loop clients first measure the cluster's capacity. Log syncs are delayed by
-//! [`SLOW_SYNC`], and few writes share a replication round, so that the bottleneck is the disk and
-//! not the CPU or the load generator. The limits are wall-clock times, so only `make soak` runs
-//! these tests, one at a time. The limits are raised if the machine was already slow in the first
-//! measurement.
+//! Closed-loop clients first measure the cluster's capacity. To make the disk the bottleneck,
+//! rather than the CPU or the load generator, log syncs are delayed by [`SLOW_SYNC`] and
+//! replication batches are kept small.
+//!
+//! The tests assert wall-clock latency limits, so only `make soak` runs them, one at a time. The
+//! limits are raised if the machine was already slow while the capacity was measured.
 
 mod connections;
 
@@ -25,16 +26,17 @@ const DEADLINE: Duration = Duration::from_secs(2);
 const ACCEPTED_MAX: Duration = Duration::from_millis(1500);
 /// Maximum latency of a write after the overload has ended, on an otherwise idle machine.
 const AFTERWARDS_MAX: Duration = Duration::from_secs(1);
-/// Maximum latency of a refusal on an otherwise idle machine. It is far below the deadline.
+/// Maximum time until an excess write is refused, on an otherwise idle machine. This is far below
+/// the write's deadline.
 const REFUSED_MAX: Duration = Duration::from_millis(400);
-/// Maximum latency of small writes during a write of the largest size, on an otherwise idle
-/// machine.
+/// Maximum latency of small writes while a value of the maximum size is written, on an otherwise
+/// idle machine.
 const STALL_MAX: Duration = Duration::from_millis(200);
 /// Number of closed-loop clients, enough to keep the disk busy.
 const CLOSED_CLIENTS: usize = 64;
 /// The offered load, as a multiple of the cluster's capacity.
 const OVERLOAD_FACTOR: f64 = 3.0;
-/// Duration of the offered load.
+/// How long the overload lasts.
 const OFFERED_TIME: Duration = Duration::from_secs(6);
 
 /// Returns options for three nodes whose logs take `delay` longer to sync.
@@ -70,7 +72,8 @@ async fn assert_excess_is_refused(connections: usize, memory_max: u64) {
     cluster.assert_replicas_equal().await;
 }
 
-/// Runs the overload, and returns the first failed check as the error.
+/// Overloads the cluster with puts, and checks the responses and their latencies. Returns the first
+/// failed check as the error.
 async fn excess_is_refused(cluster: &Cluster, puts: &DirectPuts) -> Result<(), String> {
     let hold = |holds: bool, what: String| if holds { Ok(()) } else { Err(what) };
     let idle = closed(puts, 1, 2).await;
@@ -103,7 +106,8 @@ async fn excess_is_refused(cluster: &Cluster, puts: &DirectPuts) -> Result<(), S
         offered.busy.len() * 4 >= all && offered.acknowledged.len() * 8 >= all,
         "too few are refused, or too few acknowledged".to_owned(),
     )?;
-    // On an idle machine the fixed limit is larger than the measured one, here and below.
+    // Each latency limit below is the larger of a constant and a multiple of the latency measured
+    // before the overload. On an idle machine the constant is larger.
     let usual = percentile(&served.acknowledged, 0.99);
     let accepted = percentile(&offered.acknowledged, 0.99);
     hold(
@@ -129,13 +133,15 @@ async fn excess_is_refused(cluster: &Cluster, puts: &DirectPuts) -> Result<(), S
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn overload_refuses_excess_writes_and_serves_the_rest_in_time() {
+async fn overloaded_cluster_refuses_excess_writes_and_keeps_latency_bounded() {
     assert_excess_is_refused(8, MEMORY_MAX).await;
 }
 
-/// Returns the maximum latency of small writes during writes of the largest size, and its limit.
-/// The limit is [`STALL_MAX`], or on a busy machine 120% of the sum of both latencies measured
-/// separately.
+/// Measures how long small writes stall while values of the maximum size are written. Returns the
+/// highest latency of a small write, and the limit that this latency must not exceed.
+///
+/// The limit is [`STALL_MAX`]. On a busy machine it rises to 120% of the time that a small and a
+/// large write take in total when each kind runs alone.
 async fn stall_of_small_clients(cluster: &mut Cluster) -> (Duration, Duration) {
     const SMALL_CLIENTS: usize = 255;
     const SECONDS: u64 = 3;
@@ -149,7 +155,7 @@ async fn stall_of_small_clients(cluster: &mut Cluster) -> (Duration, Duration) {
             .await
             .connections,
         prefix: Bytes::from_static(b"large-one"),
-        // Leave space for the entry's overhead.
+        // Stay just below the 8 MiB limit of a Raft entry, to leave space for the entry's overhead.
         value: Bytes::from(vec![b'L'; (8 << 20) - 1024]),
         ..puts.clone()
     };
@@ -186,14 +192,15 @@ async fn stall_of_small_clients(cluster: &mut Cluster) -> (Duration, Duration) {
         "{:?}",
         beside.other
     );
-    // The nodes share this machine's disk and CPU, so the value is written three times on one disk.
+    // Allow for the full duration of a large write, because all three nodes share this machine's
+    // disk and CPU while they write the value.
     let alone = percentile(&usual.acknowledged, 1.0) + percentile(&large_alone.acknowledged, 1.0);
     let bound = STALL_MAX.max(alone * 6 / 5);
     (percentile(&beside.acknowledged, 1.0), bound)
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn overload_largest_value_does_not_stall_small_writes() {
+async fn maximum_size_write_does_not_stall_small_writes() {
     let (stall, bound) = stall_of_small_clients(&mut Cluster::start().await).await;
     assert!(
         stall <= bound,

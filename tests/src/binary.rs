@@ -12,7 +12,8 @@ pub fn strata_binary() -> PathBuf {
         return path.into();
     }
     let path = ancestor(2).join("strata");
-    // Read at run time: one target directory may serve several checkouts.
+    // Read the path at run time, not compile time, because several checkouts may share one target
+    // directory.
     let package = std::env::var_os("CARGO_MANIFEST_DIR").expect("run by cargo");
     if let Err(error) = check_not_older(&path, &Path::new(&package).join("..")) {
         panic!("{error:#}; run `cargo build --workspace`");
@@ -45,8 +46,9 @@ fn check_not_older(binary: &Path, repository: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Returns the dep-info of the libraries. Only `cargo build` writes the binary's own dep-info file;
-/// `cargo test` does not.
+/// Returns the concatenated dep-info files of the libraries that the binary links. This is the
+/// fallback after `cargo test`, which, unlike `cargo build`, writes no dep-info file for the
+/// binary.
 fn library_rules(binary: &Path) -> String {
     let deps = binary.with_file_name("deps");
     let rules = deps.read_dir().into_iter().flatten().filter_map(|entry| {

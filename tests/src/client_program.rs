@@ -1,4 +1,5 @@
-//! Programs in other languages that use a published client against a cluster.
+//! Builds and runs test programs that are written in other languages and use a published TiKV
+//! client.
 //!
 //! Find   Looks for the language's tools. If a tool is missing, the test is skipped, or fails in CI.
 //! Build  Compiles the program in Cargo's target directory. Nothing is installed on the machine.
@@ -89,8 +90,9 @@ impl ClientProgram {
         Flock::lock(file, FlockArg::LockExclusive).expect("the lock is acquired")
     }
 
-    /// Runs `commands` to fill the language's [`client_dir`] from scratch, unless they have already
-    /// succeeded with the same `inputs`. The caller holds [`ClientProgram::lock`].
+    /// Builds a language's test program by emptying its [`client_dir`] and running `commands`. Does
+    /// nothing if a build with the same `inputs` has already succeeded. The caller must hold
+    /// [`ClientProgram::lock`].
     ///
     /// # Panics
     /// See [`ClientProgram::run_build`].
@@ -255,8 +257,8 @@ impl ClientProgram {
 
 impl Drop for ClientProgram {
     fn drop(&mut self) {
-        // Kill the group only while the program runs: afterwards the id may belong to another
-        // process group.
+        // Kill the process group only if the program is still running. Once the program has exited,
+        // its id may be reused by another group.
         if let Ok(None) = self.process.try_wait() {
             let _ = killpg(Pid::from_raw(self.process.id() as i32), Signal::SIGKILL);
             let _ = self.process.wait();
@@ -296,7 +298,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn test_can_exchange_lines_with_a_program() {
+    async fn harness_exchanges_lines_with_a_client_program() {
         let script = "echo noise; echo ready 7; read word; echo got $word >&2; echo ready 8";
         let mut program = ClientProgram::start("helper-heard", shell(script));
         assert_eq!(program.wait_for_line("ready ").await, "7");
@@ -308,7 +310,7 @@ mod tests {
 
     #[tokio::test]
     #[should_panic(expected = "ended with exit status: 3")]
-    async fn failing_program_fails_the_test() {
+    async fn nonzero_exit_of_a_client_program_fails_the_test() {
         ClientProgram::run("helper-fails", shell("exit 3")).await;
     }
 }

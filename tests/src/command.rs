@@ -26,8 +26,8 @@ pub fn strata(args: &[&str], input: &[u8]) -> Finished {
     let mut process = Running::start(args).0;
     let mut stdin = process.stdin.take().expect("stdin is a pipe");
     let input = input.to_vec();
-    // Write from a separate thread, because the command may print before it has read everything. It
-    // may also exit without reading.
+    // Write the input from a separate thread, because the command may block on its output before it
+    // has read all input. Ignore errors, because the command may exit without reading.
     let writer = std::thread::spawn(move || {
         let _ = stdin.write_all(&input);
     });
@@ -101,7 +101,8 @@ impl Running {
 }
 
 impl Finished {
-    /// Asserts the exit code, and that an error message is a single line.
+    /// Asserts that the command exited with `code`. For an error code (2 or higher), also asserts
+    /// that stderr has exactly one line.
     ///
     /// # Panics
     /// If either assertion fails.

@@ -1,19 +1,21 @@
 //! A preloaded library that gives a node its own clocks, and redirects its connections to proxies.
 //!
-//! * Clocks: `CLOCK_REALTIME` gets an offset, and `CLOCK_BOOTTIME`, which measures leases, gets a
-//!   rate. Both values are in a small file that the test writes and the node maps, so they can
-//!   change while the node runs and survive its restarts. `CLOCK_MONOTONIC`, which the kernel uses
-//!   for timeouts, is unchanged.
+//! * Clocks: `CLOCK_REALTIME` can be offset, and `CLOCK_BOOTTIME`, which measures leases, can run
+//!   faster or slower. The offset and the rate are in a small file that the test writes and the
+//!   node maps into memory, so they can change while the node runs and survive its restarts.
+//!   `CLOCK_MONOTONIC`, which the kernel uses for timeouts, is unchanged.
 //! * Ports: `NEMESIS_REDIRECTS` maps the port of each other node to the port of the proxy that
 //!   leads to that node.
 //!
 //! Like [`crate::SyncShim`], the library is compiled once with the system's C compiler.
 //!
-//! Invariant: a node's `CLOCK_BOOTTIME` never goes backwards and never jumps. A reader first reads
-//! the real time, then the state, and waits while the state is being written. The writer chooses
-//! the time of a rate change while readers are blocked. So a reader that saw the old state has an
-//! earlier time, for which both states give the same result. The state holds only one earlier rate,
-//! so a reader that was descheduled across several changes reads the real time again.
+//! Invariant: a node's `CLOCK_BOOTTIME` never goes backwards and never jumps.
+//!
+//! The shared clock state works like a seqlock. The node reads the real time first and the state
+//! second, and waits while the test is writing the state. The test picks the time of a rate change
+//! only after it has blocked readers. A reader that saw the old state therefore read the real time
+//! before the change, and for such a time the old and the new state give the same result. The state
+//! remembers only one earlier rate, so a reader that missed several changes starts over.
 
 use crate::shim::compile;
 use nix::time::{ClockId, clock_gettime};

@@ -8,8 +8,8 @@
 //!
 //! Responses are classified as acknowledged, `ServerIsBusy`, or other. No call is retried.
 //!
-//! `strata bench --rate` has a separate implementation: its client retries, whereas these tests
-//! must see every `ServerIsBusy`.
+//! `strata bench --rate` has its own open loop, which is not reused here: its client retries,
+//! whereas these tests must see every `ServerIsBusy`.
 
 use bytes::Bytes;
 use std::collections::BTreeMap;
@@ -111,7 +111,7 @@ pub fn percentile(times: &[Duration], part: f64) -> Duration {
 }
 
 /// Runs `clients` clients for `time`. Each client has one call in flight at a time, and makes at
-/// least one call. `call` receives unique numbers, starting at 0.
+/// least one call. Each invocation of `call` gets a unique sequence number, starting at 0.
 ///
 /// # Panics
 /// If a call panics.
@@ -145,8 +145,8 @@ where
     responses
 }
 
-/// Sends `rate` calls per second for `time`, and returns when all have completed. `call` receives
-/// consecutive numbers, starting at 0.
+/// Sends `rate` calls per second for `time`, and returns when all have completed. Each invocation
+/// of `call` gets its sequence number, starting at 0.
 ///
 /// # Panics
 /// If a call panics.
@@ -266,7 +266,8 @@ mod tests {
         );
         assert_eq!(responses.other, BTreeMap::from([("other".into(), 166)]));
         assert_eq!(responses.unsent, 0);
-        // The last of 500 calls was due after 100 ms, with 400 calls still queued ahead of it.
+        // The last of the 500 calls was due after 100 ms, but had to wait about 400 ms for the
+        // calls queued ahead of it. Its latency must include that wait.
         let most = percentile(&responses.acknowledged, 1.0);
         assert!(most >= Duration::from_millis(390), "{most:?}");
         assert!(responses.time >= Duration::from_millis(500));

@@ -11,9 +11,9 @@ use strata_storage::bootstrap::SYSTEM_REGION_ID;
 use tokio::task::JoinSet;
 
 const CLIENTS: usize = 5_000;
-/// File descriptors reserved in this process and in each node, in addition to one per client.
+/// Number of file descriptors that this process and each node need, in addition to one per client.
 const OTHER_DESCRIPTORS: u64 = 4_096;
-/// Maximum resident memory of a node per connection.
+/// Maximum resident memory that each connection may add to a node, in bytes.
 pub const CONNECTION_MEMORY_MAX: u64 = 48 << 10;
 /// Maximum resident memory of a node that serves small values.
 pub const MEMORY_MAX: u64 = 150 << 20;

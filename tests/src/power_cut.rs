@@ -5,9 +5,10 @@ use std::collections::BTreeMap;
 use std::fs::OpenOptions;
 use std::path::{Path, PathBuf};
 
-/// Truncates every log under `dir` to its length at its last recorded sync. Logs that were never
-/// synced become empty. Files of the Raft engine `log` are preallocated, so they are truncated
-/// after the last synced record. Returns the number of non-zero bytes that were lost.
+/// Truncates every write-ahead log under `dir` to its length at its last recorded sync. Logs that
+/// were never synced become empty. Files of the Raft engine `log` are preallocated, so they are
+/// truncated after the last synced record instead. Returns the number of non-zero bytes that were
+/// discarded.
 ///
 /// # Errors
 /// If a file cannot be truncated.
@@ -15,7 +16,8 @@ pub fn truncate_to_synced(dir: &Path, syncs: &[SyncRecord]) -> std::io::Result<u
     let mut synced: BTreeMap<&Path, u64> = BTreeMap::new();
     for record in syncs {
         let length = synced.entry(&record.path).or_default();
-        // The Raft engine reuses its files from the start, so only the last sync counts.
+        // The Raft engine `log` overwrites a reused file from the start, so its synced length can
+        // shrink, and only the last sync counts.
         *length = match is_of_raft_engine(&record.path) {
             true => record.length,
             false => record.length.max(*length),

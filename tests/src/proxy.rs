@@ -197,7 +197,8 @@ async fn pump(
         let mut state = link.0.subscribe();
         while let Some((due, mut chunk)) = in_flight.recv().await {
             tokio::time::sleep_until(due).await;
-            // This cannot fail, because the link owns the channel's sender.
+            // Ignore the result: waiting cannot fail while the link keeps the channel's sender
+            // alive.
             let _ = state.wait_for(|state| !state.closed).await;
             if let Some(alter) = &alter {
                 alter(&mut chunk);

@@ -1,4 +1,5 @@
-//! Stalls a node's reads of large data tables, and records which threads issue them.
+//! Stalls a node's reads of large SST files in its data engine, and records which threads issue the
+//! reads.
 
 use std::path::PathBuf;
 

@@ -1,10 +1,10 @@
 //! Compares the replicas of each region.
 //!
-//! Each replica returns a checksum of its whole region, in both raw key spaces. This is a replica
-//! read: the replica gets the read index from its leader and responds once it has applied up to
-//! that index. All responses therefore cover the same data once writers have stopped. Values that
-//! expire between two responses can still cause a brief difference, so the comparison is retried
-//! until all replicas are equal or it times out.
+//! Each replica returns a checksum of its region's raw data, for both API v1 and API v2. The
+//! request is a replica read: the replica gets the read index from its leader and responds once it
+//! has applied up to that index. All checksums therefore cover the same data once writers have
+//! stopped. Values that expire between two responses can still cause a brief difference, so the
+//! comparison is retried until the replicas are equal or a timeout expires.
 
 use crate::{Cluster, DEADLINE};
 use bytes::Bytes;

@@ -72,7 +72,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn reserved_port_can_be_listened_on_repeatedly() {
+    fn reserved_port_can_be_bound_by_successive_listeners() {
         let port = ReservedPort::any().unwrap();
         for _ in 0..2 {
             let listener = std::net::TcpListener::bind(port.address()).unwrap();

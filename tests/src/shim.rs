@@ -6,18 +6,21 @@
 //! began (which is then durable), and the file's path. The line is written before the call returns,
 //! so no acknowledged write depends on an unrecorded sync.
 //!
-//! Files of the Raft engine `log` (`raft/*.log`) are preallocated and reused. For these files, the
-//! line holds the end of the records when the sync began. That is the end of the last non-zero
-//! write since the header was written at offset 0.
+//! Files of the Raft engine `log` (`raft/*.log`) are preallocated and reused, so their length says
+//! nothing about their content. For these files, the line instead holds the offset at which the
+//! records ended when the sync began. The library takes this offset from the last non-zero write
+//! since the file's header was written.
 //!
-//! `STRATA_SYNC_DELAY_MS` delays each sync of a Raft engine's log, to simulate a slow disk. These
-//! syncs block for as long as the file named by `STRATA_SYNC_STALL` exists. The delay and the stall
-//! both come after the real sync.
+//! `STRATA_SYNC_DELAY_MS` delays each sync of a Raft engine's log, to simulate a slow disk.
+//! `STRATA_SYNC_STALL` names a file, and blocks the same syncs for as long as that file exists.
+//! Both take effect after the real sync has completed.
 //!
-//! `STRATA_SYNC_KILL_AT=N` kills the process before its Nth sync. With `STRATA_SYNC_KILL_THREAD`,
-//! only syncs of the data engine count, starting with the first sync by the thread of that name.
-//! Syncs of snapshot files of 24 MiB or more block for as long as the file named by
-//! `STRATA_SYNC_SNAPSHOT_STALL` exists.
+//! `STRATA_SYNC_KILL_AT=N` kills the process before its Nth sync. If `STRATA_SYNC_KILL_THREAD`
+//! names a thread, only syncs of the data engine are counted, and counting starts when that thread
+//! first performs one.
+//!
+//! `STRATA_SYNC_SNAPSHOT_STALL` names a file. For as long as that file exists, syncs of snapshot
+//! files of 24 MiB or more block.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::path::{Path, PathBuf};
@@ -41,8 +44,8 @@ pub(crate) fn compile(name: &str, text: &str) -> PathBuf {
     if library.exists() {
         return library;
     }
-    // Concurrent test processes compile in separate directories, and then rename identical files to
-    // the same path.
+    // Compile in a private directory and then rename the result, so that concurrent test processes
+    // never load a partly written library.
     let aside = tempfile::tempdir_in(&dir).expect("a directory for the shim");
     let source = aside.path().join("shim.c");
     let compiled = aside.path().join("shim.so");
@@ -75,8 +78,8 @@ fn library_dir() -> PathBuf {
 /// One completed sync.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SyncRecord {
-    /// `fdatasync` or `fsync`, or `rename` for a new Raft engine file, which is synced before it is
-    /// renamed.
+    /// The system call: `fdatasync`, `fsync` or `rename`. A rename is recorded because the Raft
+    /// engine syncs a new file under a temporary name and then renames it.
     pub call: String,
     /// Length of the file in bytes when the sync began. For the Raft engine `log`, this is the end
     /// of the file's records.
@@ -136,8 +139,8 @@ impl SyncShim {
         ]
     }
 
-    /// Returns the environment variables that load the library with one of the settings in the
-    /// module documentation.
+    /// Returns the environment variables that load the library and set `name`, one of the
+    /// `STRATA_SYNC_*` variables in the module documentation.
     pub fn with(&self, name: &str, value: impl ToString) -> [(String, String); 2] {
         [
             ("LD_PRELOAD".into(), self.library.display().to_string()),
@@ -218,8 +221,9 @@ mod tests {
         );
     }
 
-    /// A script that writes like the Raft engine `log`: a header, records, and zeros ahead of them.
-    /// It then reuses the file and writes everything again.
+    /// A Python script that writes a file as the Raft engine `log` does: a header, then records,
+    /// with zeros preallocated after them. The script then reuses the file and writes everything
+    /// again.
     const WRITER: &str = r#"
 import os, sys
 folder = sys.argv[1]

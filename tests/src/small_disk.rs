@@ -124,10 +124,11 @@ impl SmallDisk {
         let path = self.path().join(FILLER);
         let mut file = std::fs::File::create(&path).expect("the filler is created");
         if bytes > 0 {
-            // Never fill the disk completely, even briefly, because a node that is writing would
-            // exit.
+            // Write only up to the target, instead of filling the disk and then freeing space. A
+            // running node would exit if the disk were full even briefly.
             loop {
-                // Fill in steps, because the node allocates space concurrently.
+                // Recheck the free space before each write, because the node allocates space
+                // concurrently.
                 let disk = nix::sys::statvfs::fstatvfs(&file).expect("the free space is known");
                 let excess = (disk.blocks_available() * disk.fragment_size()).saturating_sub(bytes);
                 match file.write(&vec![0; STEPS[0].min(excess as usize)]) {

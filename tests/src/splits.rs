@@ -28,8 +28,8 @@ impl Splits {
     /// Starts splitting, with `pause` between splits. Waits for the first split, because a new
     /// cluster cannot split regions until all nodes have reported that they support it.
     pub async fn start(endpoints: Vec<String>, pause: Duration, seed: u64) -> Self {
-        // The default timeout allows several attempts. A split that times out is not counted, and
-        // is not followed by the pause.
+        // Use the default timeout, which is short enough for several attempts before the deadline.
+        // A split that times out counts as failed, and is retried without waiting for `pause`.
         let connect = || RawClient::connect(&endpoints, Options::default());
         let client = eventually("a client that splits", connect).await;
         let mut random = ChaCha8Rng::seed_from_u64(seed);
@@ -54,7 +54,8 @@ impl Splits {
         crate::eventually_sync("splits", || (count() >= goal).then_some(()).ok_or(count())).await;
     }
 
-    /// Stops splitting, and returns the number of splits after the first.
+    /// Stops splitting, and returns the number of splits, not counting the initial split in
+    /// `start`.
     ///
     /// # Panics
     /// If the task panicked.
@@ -65,7 +66,7 @@ impl Splits {
         self.done.load(Ordering::Relaxed)
     }
 
-    /// Stops splitting, and asserts that there was at least one split after the first.
+    /// Stops splitting, and asserts that at least one split happened after `start` returned.
     ///
     /// # Panics
     /// If there was no such split.
@@ -148,7 +149,8 @@ async fn choose(client: &RawClient, random: &mut ChaCha8Rng) -> Option<(u64, Byt
 }
 
 impl crate::Cluster {
-    /// Runs `split` once the cluster can split regions.
+    /// Waits until the cluster supports splits, runs `split`, and asserts that it adds `count`
+    /// regions.
     ///
     /// # Panics
     /// If `split` does not add exactly `count` regions.

@@ -1,9 +1,9 @@
-//! Behaviour that differs between the test tiers.
+//! Behaviour that depends on how the tests are run: by `make soak`, in CI, or locally.
 
 use std::io::Write;
 
-/// Returns whether this is `make soak`, the only tier that may depend on the machine's speed or on
-/// fresh seeds.
+/// Returns whether the tests run under `make soak`. Only then may a test depend on the machine's
+/// speed or use fresh random seeds.
 pub fn is_soak() -> bool {
     std::env::var_os("STRATA_SOAK").is_some()
 }

@@ -1,8 +1,8 @@
 //! A transactional load: tellers move money between accounts, in both API versions and in every
 //! commit mode.
 //!
-//! The balances in every snapshot must sum to zero. A transfer also increments its teller's
-//! counter, which reveals a lost commit.
+//! The balances in every snapshot must sum to zero. Each transfer also increments a counter of its
+//! teller, so that a lost commit shows as a counter that is too low.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering::Relaxed};
@@ -51,8 +51,8 @@ impl Bank {
                 tellers.push((teller.clone(), tokio::spawn(teller.run())));
             }
         }
-        // The first commits set the API v1 mode to transactional, before a raw load can set it to
-        // raw.
+        // Wait for the first commits, which set the API v1 mode to transactional. The raw load that
+        // starts next could otherwise set the mode to raw.
         let bank = Bank(tellers);
         bank.wait_for_commits().await;
         bank
@@ -101,7 +101,8 @@ impl Teller {
                 Err(TxnError::Unknown(_)) => unknown += 1,
                 Err(_) => {}
             }
-            // The audit may fail while a node restarts.
+            // Ignore errors, because an audit's reads may fail while a node restarts. A wrong total
+            // still panics.
             let _ = self.audit().await;
             tokio::time::sleep(PAUSE).await;
         }

@@ -7,7 +7,7 @@ use strata_tests::{Cluster, ClusterOptions, Load, LoadOptions, eventually_sync, 
 use crate::bank::Bank;
 use crate::{levels, released, wait_for_highest_level, wait_for_lowered_record};
 
-/// The highest cluster level that the release supports.
+/// The highest cluster level that the latest release supports.
 const LEVEL: u64 = 5;
 
 async fn assert_backup_works(cluster: &Cluster) {
@@ -31,8 +31,10 @@ async fn nodes_of_the_latest_release_are_upgraded_and_rolled_back_under_load() {
     let client = cluster.client().await;
     let bank = Bank::open(&client).await;
     let load = Load::start(&cluster.endpoints(), LoadOptions::default()).await;
-    // One node with each Raft engine is rolled back. The first opens tables that this version
-    // wrote, and the second replays this version's logs.
+    // Each step restarts a node with this version (`None`) or with the release. Nodes 1 and 2,
+    // which use different Raft engines, are both downgraded once. Node 1 is stopped gracefully, so
+    // the release opens SST files that this version wrote. Node 2 is killed, so the release replays
+    // this version's logs.
     let steps = [
         (1, None, Signal::SIGTERM),
         (2, None, Signal::SIGTERM),
@@ -63,8 +65,8 @@ async fn nodes_of_the_latest_release_are_upgraded_and_rolled_back_under_load() {
         }
     }
 
-    // Upgrading the last node raises the cluster level. The release then refuses the directories,
-    // but leaves them usable.
+    // Upgrading the last node raises the cluster level. The release's binary must then refuse to
+    // start on the data directories, without damaging them.
     wait_for_highest_level(&cluster).await;
     for id in [1, 2] {
         bank.wait_for_commits().await;

@@ -1,5 +1,5 @@
-//! Rolling upgrades from a release to this version while clients write. Each test needs the binary
-//! of its release in `STRATA_RELEASED`.
+//! Rolling upgrades from an earlier version to this one while clients write. For each test,
+//! `STRATA_RELEASED` must name the binary of the version that the test upgrades from.
 
 mod bank;
 mod latest;
@@ -15,15 +15,16 @@ use strata_tests::{
     Cluster, ClusterOptions, Load, LoadOptions, RAFT_ENGINE, eventually, eventually_sync,
 };
 
-/// Returns the path of the released binary.
+/// Returns the path of the earlier version's binary.
 fn released() -> PathBuf {
     let path = std::env::var_os("STRATA_RELEASED");
     path.expect("run by `make test-upgrade` or `make soak`, which build the release")
         .into()
 }
 
-/// Waits until the scheduler has recorded a store's rollback to `level`. Before that, upgrading the
-/// other nodes would raise the cluster level.
+/// Waits until the scheduler has recorded that a downgraded store supports at most cluster level
+/// `level`. Until then, the scheduler considers the store upgraded, so upgrading the other nodes
+/// would raise the cluster level.
 async fn wait_for_lowered_record(client: &RawClient, id: u64, level: u64) {
     eventually("the rollback to be recorded", || async {
         let store = eventually("a store", || client.scheduler().store(id)).await;
@@ -56,7 +57,7 @@ async fn wait_for_highest_level(cluster: &Cluster) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn nodes_of_the_first_release_are_replaced_one_by_one_under_load() {
+async fn rolling_upgrade_from_the_first_release_works_under_load() {
     let mut cluster = Cluster::prepare(ClusterOptions {
         // The first release supports only this Raft engine.
         environment: vec![(RAFT_ENGINE.to_owned(), "rocksdb".to_owned())],
@@ -85,8 +86,8 @@ async fn nodes_of_the_first_release_are_replaced_one_by_one_under_load() {
     let before = regions().await;
     for id in cluster.ids() {
         assert_eq!(regions().await, before);
-        // The empty key must be refused: a store of the first release would reject it on apply,
-        // while upgraded stores would not.
+        // The empty key must be refused while any old store remains. An old store would reject the
+        // entry when applying it, but upgraded stores would not, so the replicas would diverge.
         let refusal = eventually("the empty key to be refused", || async {
             match client.put(b"", "early").await.unwrap_err() {
                 error @ (Error::Exhausted { .. } | Error::Unknown { .. }) => Err(error),
@@ -118,8 +119,8 @@ async fn nodes_of_the_first_release_are_replaced_one_by_one_under_load() {
     })
     .await;
 
-    // A node cannot be downgraded, because the old binary would refuse entries that are replayed
-    // after a crash.
+    // Downgrading a node must fail at startup, because the old binary could not apply the newer
+    // entries that are replayed after a crash.
     cluster.kill(3);
     cluster.spec_mut(3).binary = Some(released());
     cluster.start_node(3);

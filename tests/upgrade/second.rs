@@ -11,14 +11,15 @@ use strata_tests::{
 
 use crate::{released, wait_for_lowered_record};
 
-/// The highest cluster level that the release supports.
+/// The highest cluster level that release 0.2.0 supports.
 const LEVEL: u64 = 2;
 
 fn key(job: u64) -> Vec<u8> {
     format!("job/{job:08}").into_bytes()
 }
 
-/// Retries `strata store drain` until the scheduler has received reports from all stores.
+/// Runs `strata store drain`, and retries for as long as the scheduler is still waiting for a
+/// store's report.
 async fn drain(cluster: &Cluster, id: &str) -> Finished {
     let endpoints = cluster.endpoints_flag();
     let args = [
@@ -38,8 +39,9 @@ async fn drain(cluster: &Cluster, id: &str) -> Finished {
     .await
 }
 
-/// While any node runs the release, asserts that upgraded nodes refuse transactions and name that
-/// node, that backups are refused, and that `strata why KEY` works.
+/// Asserts the behaviour of a partly upgraded cluster: upgraded nodes refuse transactions and name
+/// an outdated store, backups are refused, and `strata why KEY` works. Does nothing once all nodes
+/// are upgraded.
 async fn assert_transactions_wait_for_the_upgrade(cluster: &Cluster) {
     let (old, new): (Vec<u64>, Vec<u64>) = cluster
         .running()
@@ -58,7 +60,7 @@ async fn assert_transactions_wait_for_the_upgrade(cluster: &Cluster) {
         ..Default::default()
     };
     for id in new {
-        // The scheduler's record of a restarted store may lag.
+        // Retry, because the scheduler may not yet know which version a restarted store runs.
         eventually("an outdated store to be named", async || {
             let mut store = TikvClient::connect(format!("http://{}", cluster.address(id))).await?;
             let response = store.kv_prewrite(request.clone()).await?.into_inner();

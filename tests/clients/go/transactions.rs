@@ -1,5 +1,5 @@
-//! Transactions of the newest client and of v2.0.7, which JuiceFS and SeaweedFS use. The program is
-//! in `txn/`.
+//! Tests transactions with two versions of the Go client: the newest, and v2.0.7, which JuiceFS and
+//! SeaweedFS use. The Go test program is in `txn/`.
 
 use super::build;
 use super::txn_program::{self, txn_cluster};
@@ -9,7 +9,8 @@ use strata_tests::{ClientProgram, Cluster, has_tools};
 
 const VERSIONS: [&str; 2] = ["new", "v207"];
 const API_VERSIONS: [&str; 2] = ["v1", "v2"];
-/// The commands in `txn/misuse.go` that apply to both API versions.
+/// The subcommands of the test program (`txn/misuse.go`) that misuse the client and that run with
+/// both API versions.
 const MISUSES: [&str; 6] = [
     "cleanup",
     "leftover",
@@ -42,7 +43,7 @@ async fn go_transactions_are_correct_in_every_mode() {
     let _lock = ClientProgram::lock("go");
     for version in VERSIONS {
         let program = program(version).await;
-        // Each run needs its own cluster, because it moves the safe point.
+        // Each run gets its own cluster, because a run advances the GC safe point.
         let program = &program;
         let run =
             |api| txn_program::check_calls(move |cluster| start(program, "calls", api, cluster));
@@ -52,7 +53,7 @@ async fn go_transactions_are_correct_in_every_mode() {
 }
 
 #[tokio::test]
-async fn go_bank_keeps_its_total_while_regions_split_and_a_node_restarts() {
+async fn go_bank_total_is_preserved_across_splits_and_a_restart() {
     if !has_tools("Go", &["go"]) {
         return;
     }
@@ -66,7 +67,7 @@ async fn go_bank_keeps_its_total_while_regions_split_and_a_node_restarts() {
 }
 
 #[tokio::test]
-async fn go_client_misuse_cannot_tear_block_or_abort_transactions() {
+async fn go_client_misuse_does_not_harm_transactions() {
     if !has_tools("Go", &["go"]) {
         return;
     }

@@ -1,8 +1,8 @@
 //! An unmodified SeaweedFS filer keeps its metadata in StrataKV while nodes are killed.
 //!
-//! Only `make soak` runs this test, because the first build of SeaweedFS takes minutes. Small files
-//! are stored in their metadata entries, so a second filer with an empty directory can only find
-//! them in StrataKV.
+//! Only `make soak` runs this test, because the first build of SeaweedFS takes minutes. SeaweedFS
+//! stores small files inside their metadata entries. The test reads the files back through a second
+//! filer with an empty directory, which proves that they are stored in StrataKV.
 
 use anyhow::{Context, ensure};
 use std::io::{Read, Write};
@@ -15,7 +15,7 @@ use strata_tests::{
 };
 
 const FILES_PER_STEP: usize = 200;
-/// The flags of all ports that `weed server` listens on. The first one serves files.
+/// The flags for all ports that `weed server` listens on. The first port serves files over HTTP.
 const PORT_FLAGS: [&str; 6] = [
     "filer.port",
     "filer.port.grpc",
@@ -27,7 +27,8 @@ const PORT_FLAGS: [&str; 6] = [
 
 /// Builds `weed` with the TiKV store, which prebuilt packages lack.
 async fn build() -> PathBuf {
-    // Read at run time: one target directory may serve several checkouts.
+    // Read the path at run time, not compile time, because several checkouts may share one target
+    // directory.
     let package = std::env::var_os("CARGO_MANIFEST_DIR").expect("run by cargo");
     let program = client_dir("go").join("weed");
     let mut command = Command::new("go");
@@ -41,7 +42,7 @@ async fn build() -> PathBuf {
     program
 }
 
-/// A master, a volume server and a filer in one process.
+/// A SeaweedFS process that runs a master, a volume server and a filer.
 struct Filer {
     _process: ClientProgram,
     ports: Vec<ReservedPort>,
@@ -60,7 +61,8 @@ impl Filer {
         command
             .current_dir(&directory)
             .env("TMPDIR", directory.path())
-            // By default it listens on a public address and reports its usage.
+            // Override the defaults, with which SeaweedFS listens on a public address and sends
+            // telemetry.
             .args(["server", "-ip=127.0.0.1", "-master.telemetry=false"])
             .args(["-dir=.", "-filer", "-filer.saveToFilerLimit=65536"]);
         for (flag, port) in PORT_FLAGS.iter().zip(&ports) {
@@ -75,7 +77,7 @@ impl Filer {
         filer
     }
 
-    /// Returns the body of a successful response.
+    /// Sends an HTTP request to the filer, and returns the response body if the request succeeds.
     fn call(&self, method: &str, path: &str, body: &str) -> anyhow::Result<String> {
         let mut stream = TcpStream::connect(("127.0.0.1", self.ports[0].number()))?;
         stream.set_read_timeout(Some(DEADLINE))?;
@@ -115,8 +117,8 @@ impl Filer {
 
 impl Drop for Filer {
     fn drop(&mut self) {
-        // SeaweedFS puts a socket for most of its ports at a fixed path, and is killed before it
-        // removes them.
+        // Remove the Unix sockets that SeaweedFS creates in `/tmp` for most of its ports. The
+        // process is killed, so it cannot remove them itself.
         for (flag, port) in PORT_FLAGS.iter().zip(&self.ports) {
             let name = flag.replace(".port", "").replace('.', "-");
             let _ = std::fs::remove_file(format!("/tmp/seaweedfs-{name}-{}.sock", port.number()));
@@ -142,8 +144,8 @@ async fn seaweedfs_keeps_its_metadata_while_each_node_is_killed() {
     for one_pc in [false, true] {
         let mut cluster = Cluster::start().await;
         let filer = Filer::start(&program, &cluster, one_pc).await;
-        // SeaweedFS does not retry the write conflict of two uploads that create the same
-        // directory.
+        // Create the directory with a single upload first. Two concurrent uploads that both create
+        // it would cause a write conflict, which SeaweedFS does not retry.
         filer.write("/data/incoming", 0..1);
         let mut files = 1;
         for id in cluster.ids() {

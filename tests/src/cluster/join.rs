@@ -5,8 +5,9 @@ use crate::{NodeSpec, ReservedPort, eventually_sync, is_soak, strata};
 use std::time::Duration;
 
 impl Cluster {
-    /// Adds a node with the settings of the first one, without starting it. Returns the id that the
-    /// cluster assigns if the nodes join in this order.
+    /// Prepares a node that will join the cluster, with the same settings as node 1, but does not
+    /// start it. Returns the store id that the node will get, provided that nodes join in the order
+    /// in which they were prepared.
     pub fn prepare_join(&mut self) -> u64 {
         let (id, port) = (
             self.specs.len() as u64 + 1,
@@ -35,7 +36,8 @@ impl Cluster {
         id
     }
 
-    /// Grows a cluster of one node to three replicas and six nodes, and drains the first three.
+    /// Grows a one-node cluster to six nodes with three replicas per region, and then drains nodes
+    /// 1 to 3.
     pub async fn grow_and_drain(&mut self) {
         let run = |cluster: &Cluster, args: &[&str]| {
             strata(
@@ -59,9 +61,10 @@ impl Cluster {
         }
     }
 
-    /// Under `make soak`, waits as long as the manual requires and stops the three drained nodes.
-    /// Also stops node 4, so that clients must look up new leaders. Published clients discover new
-    /// nodes on their own timers.
+    /// Kills the three drained nodes, and also node 4, so that clients must look up new leaders.
+    /// First waits the two minutes that `docs/operating.md` requires, because the published clients
+    /// discover new nodes only periodically. Because of this wait, the method does nothing outside
+    /// `make soak`.
     pub async fn retire_drained(&mut self) {
         if is_soak() {
             tokio::time::sleep(Duration::from_secs(120)).await;

@@ -15,8 +15,8 @@ use strata_client::{CertificateFiles, Options, RawClient, RegionInfo, Security};
 use strata_socket::authority::Authority;
 use tempfile::TempDir;
 
-/// A test cluster. Dropping it kills its processes and removes its directory, unless the test has
-/// failed. If a node panicked, the test fails.
+/// A test cluster. Dropping it kills the nodes, and fails the test if one of them panicked. The
+/// cluster's directory is kept only if the test has failed.
 pub struct Cluster {
     specs: Vec<NodeSpec>,
     nodes: Vec<Option<Node>>,
@@ -31,8 +31,8 @@ pub struct Cluster {
 const LOG_FILES_NODE: u64 = 2;
 /// The environment variable that selects the Raft engine.
 pub const RAFT_ENGINE: &str = "STRATA_STORAGE_RAFT_ENGINE";
-/// The memory limit is set for every node, so that cache and queue sizes do not depend on the
-/// machine.
+/// The environment variable for a node's memory limit. The harness sets it for every node, so that
+/// cache and queue sizes do not depend on the machine.
 const MEMORY_LIMIT: &str = "STRATA_SERVER_MEMORY_LIMIT";
 
 /// Settings that prevent Raft log compaction in every region.
@@ -198,7 +198,8 @@ impl Cluster {
         page.lines().find_map(value).expect(name)
     }
 
-    /// Returns the kinds of a node's findings about the cluster, most severe first.
+    /// Returns the kinds of problems ("findings") that a node reports in `GET /why`, most severe
+    /// first.
     ///
     /// # Errors
     /// If the node does not respond or has no findings yet.
@@ -210,7 +211,7 @@ impl Cluster {
         Ok(kinds.map(str::to_owned).collect())
     }
 
-    /// Waits until a node reports a finding of this kind.
+    /// Waits until a node reports a problem of this kind in `GET /why`.
     ///
     /// # Panics
     /// If the wait times out.
@@ -218,7 +219,7 @@ impl Cluster {
         self.wait_for_finding(id, kind, true).await;
     }
 
-    /// Waits until a node no longer reports a finding of this kind.
+    /// Waits until a node no longer reports a problem of this kind in `GET /why`.
     ///
     /// # Panics
     /// If the wait times out.
@@ -363,7 +364,7 @@ impl Cluster {
     pub fn kill_all(&mut self) {
         for node in self.nodes.iter().flatten() {
             let pid = nix::unistd::Pid::from_raw(node.pid() as i32);
-            // A node that has already exited is reaped below.
+            // Ignore errors: a node may already have exited, and is reaped below either way.
             let _ = nix::sys::signal::kill(pid, nix::sys::signal::Signal::SIGKILL);
         }
         for node in &mut self.nodes {
@@ -398,8 +399,8 @@ impl Cluster {
         eventually("every region to serve", || serve(&client)).await;
     }
 
-    /// Returns a client whose timeout only detects a hang, and leaves time to retry within
-    /// [`crate::DEADLINE`].
+    /// Returns a client for this cluster. Its operation timeout is so long that only a hang exceeds
+    /// it, but short enough to allow retries within [`crate::DEADLINE`].
     ///
     /// # Panics
     /// If no node responds in time.

@@ -1,6 +1,7 @@
 //! Options for starting a test cluster.
 
-/// Sets a five-second election timeout, which expires only if the machine hangs.
+/// A setting that raises the election timeout to five seconds, so that a running leader is replaced
+/// only if the machine hangs.
 pub const STABLE_LEADERS: (&str, &str) = ("STRATA_RAFT_ELECTION_TICKS", "100");
 
 /// The configuration of a test cluster.
@@ -55,8 +56,9 @@ impl ClusterOptions {
         self
     }
 
-    /// Prevents unplanned leader changes and load-based splits, for tests that these would break.
-    /// `make soak` keeps the default election timeout.
+    /// Prevents unplanned leader changes and load-based splits, for tests that cannot tolerate
+    /// them. Under `make soak`, the election timeout keeps its default, so elections can still
+    /// occur.
     #[must_use]
     pub fn stable(self) -> Self {
         let options = self

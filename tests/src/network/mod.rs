@@ -1,13 +1,14 @@
 //! The network between the nodes of a cluster, which a test can partition and slow down.
 //!
 //! There are two implementations, which support the same faults:
-//! * [`Namespaces`]: each node has its own network namespace, connected by a bridge. A cut drops packets.
+//! * [`Namespaces`]: each node has its own network namespace, and a bridge connects them. Cutting a
+//!   link drops its packets.
 //! * [`Proxies`]: for users who may not create namespaces. All nodes are on the loopback, and each connection
 //!   between two of them goes through a proxy for that pair.
 //!
 //! Clients always reach every node.
 //!
-//! Invariant: each call of [`Network::cut`] replaces the cuts of the previous call.
+//! Invariant: only the links passed to the latest call of [`Network::cut`] are cut.
 
 mod namespaces;
 mod proxies;
@@ -52,8 +53,8 @@ pub(crate) fn choose(needs: Needs, nodes: u64) -> Option<Namespaces> {
     }
     match Namespaces::create(nodes) {
         Ok(namespaces) if needs == Needs::Impairment && !namespaces.has_netem() => {
-            // This is not reported as a skip: proxies inject the same faults, and netem is a kernel
-            // option that cannot be installed like a tool.
+            // Falling back to proxies does not count as a skipped check: they inject the same
+            // faults, and netem is a kernel option that cannot be installed like a tool.
             println!("network: proxies, as this kernel has no netem");
             None
         }
@@ -86,7 +87,8 @@ impl Network {
         }
     }
 
-    /// Returns a map from the ports of other nodes to the proxy ports that this node uses instead.
+    /// Returns the port redirects for a node: the port of each other node, mapped to the port of
+    /// the proxy that leads there. The map is empty with namespaces.
     pub fn redirects(&self, id: u64) -> std::collections::BTreeMap<u16, u16> {
         match self {
             Self::Namespaces(_) => Default::default(),
@@ -127,7 +129,7 @@ impl Network {
     /// Breaks the open connections between nodes, if the network uses proxies.
     pub fn break_connections(&self) {
         match self {
-            // Namespaces act on packets, not on connections.
+            // Nothing to do: with namespaces, faults affect only packets, not whole connections.
             Self::Namespaces(_) => {}
             Self::Proxies(proxies) => proxies.break_connections(),
         }

@@ -10,8 +10,8 @@
 //! the thread that started it exits. A namespace and its links disappear with its processes, so
 //! nothing is leaked even if the test is killed. The host's network is never changed.
 //!
-//! Each node has a static neighbour table. To cut a link, the entry is pointed at a MAC address
-//! that does not exist, so packets are lost without an error at the sender.
+//! Each node has a static neighbour (ARP) table. To cut a link, the sender's entry for the receiver
+//! is pointed at a MAC address that does not exist, so packets are lost without an error.
 
 use super::Cuts;
 use crate::process::kill_with_thread;
@@ -245,7 +245,8 @@ mod tests {
     use std::net::UdpSocket;
     use std::time::Duration;
 
-    /// Skips the test, unless namespaces were explicitly requested.
+    /// Reports the test as skipped. Fails the test instead if `NEMESIS_NETWORK` explicitly selects
+    /// namespaces.
     fn not_tested(reason: &str) {
         assert_ne!(
             std::env::var(super::super::CHOICE).as_deref(),
@@ -296,15 +297,16 @@ mod tests {
         let sockets = [1, 2, 3].map(|id| bound(&namespaces, id));
         assert!(arrives(&sockets, 1, 2) && arrives(&sockets, 2, 1));
         namespaces.cut(&one_way(1, &[2]));
-        // If this packet got through, the last assertion would receive it first.
+        // This packet must be dropped. If it got through, the last assertion would receive it and
+        // fail.
         send(&sockets, 1, 2, b"lost");
         assert!(arrives(&sockets, 2, 1) && arrives(&sockets, 1, 3));
         namespaces.cut(&Cuts::new());
         assert!(arrives(&sockets, 1, 2));
     }
 
-    /// A killed test runs no destructors. This test simulates that with a thread that leaks the
-    /// namespaces.
+    /// Namespaces must not leak when a test is killed and runs no destructors. A thread that exits
+    /// without dropping its namespaces simulates such a test.
     #[test]
     fn namespaces_are_destroyed_when_their_thread_exits() {
         let made = std::thread::spawn(|| {
@@ -321,7 +323,8 @@ mod tests {
         assert_eq!(holders.len(), 4);
         let until = std::time::Instant::now() + crate::DEADLINE;
         for holder in holders {
-            // The process is not reaped, so it remains as a zombie, but without its namespace.
+            // Check the holder's namespace, not the process itself, which is never reaped and
+            // remains as a zombie.
             while std::fs::read_link(format!("/proc/{holder}/ns/net")).is_ok() {
                 assert!(std::time::Instant::now() < until, "{holder} is left");
                 std::thread::sleep(Duration::from_millis(10));

@@ -1,8 +1,8 @@
 //! Proxies on the loopback interface, one for each ordered pair of nodes.
 //!
 //! The proxies are transparent: a node connects to another node's port, and the preloaded library
-//! (`node_shim`) redirects the connection to that pair's proxy. Connections from both sides share
-//! the pair's two [`Link`]s.
+//! (`node_shim`) redirects the connection to that pair's proxy. Each pair of nodes has one [`Link`]
+//! per direction, which all their connections use, whichever node opened them.
 
 use super::Cuts;
 use crate::ReservedPort;

@@ -6,10 +6,12 @@ use strata_tests::nemesis::{ClientsOptions, NemesisOptions, run_nemesis};
 
 const MIB: u64 = 1 << 20;
 const DISK: u64 = 512 * MIB;
-/// The reserved space, below which leaders refuse writes. The node's follower replicas still write,
-/// so three quarters of this must last until the test frees the disk, even if the test stalls.
+/// The free space below which a node refuses writes as a leader. The test fills each disk until
+/// three quarters of this amount is left. Followers still write, so that remainder must last until
+/// the test frees the disk, even if the test stalls.
 const RESERVE: u64 = 128 * MIB;
-/// Number of responses after which a node must have used up its files' preallocated space.
+/// Maximum number of client responses before a node with a full disk must have exited. The node
+/// survives at first, because its files have preallocated space.
 const RESPONSES_MAX: usize = 100_000;
 
 fn small_disks() -> NemesisOptions {

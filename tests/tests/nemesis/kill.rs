@@ -8,7 +8,8 @@ use strata_tests::nemesis::{NemesisOptions, run_nemesis};
 #[test]
 fn nemesis_cluster_survives_kills_of_random_nodes() {
     run_nemesis(NemesisOptions::default(), async |nemesis| {
-        // Shuffle a fixed list, so that every seed covers every case.
+        // Shuffle a fixed list of victim counts, so that every seed covers one, two and three
+        // victims.
         let mut victims = [1, 1, 2, 2, 3, 3];
         victims.shuffle(&mut nemesis.random);
         for count in victims {

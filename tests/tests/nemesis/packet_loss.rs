@@ -30,8 +30,8 @@ fn nemesis_cluster_survives_packet_loss_and_delay() {
     });
 }
 
-/// Briefly cuts random pairs of nodes. The resulting bursts of packet loss work even on kernels
-/// without netem.
+/// Simulates bursts of packet loss by briefly cutting the links between random pairs of nodes. This
+/// works even on kernels without netem.
 #[test]
 fn nemesis_cluster_survives_bursts_of_packet_loss() {
     run_nemesis(NemesisOptions::default(), async |nemesis| {

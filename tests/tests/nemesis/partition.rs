@@ -60,7 +60,8 @@ fn nemesis_isolated_leader_is_replaced_and_reported() {
     });
 }
 
-/// All packets from one node are lost, or all packets to it.
+/// In each round, links fail in one direction only: from the leader to all followers, from all
+/// followers to the leader, or from one follower to the leader.
 #[test]
 fn nemesis_cluster_survives_one_way_partitions() {
     run_nemesis(NemesisOptions::default(), async |nemesis| {

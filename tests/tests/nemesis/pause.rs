@@ -1,5 +1,5 @@
-//! Pauses nodes with SIGSTOP and SIGCONT. Readers wait for each paused node, so that its responses
-//! are checked when it resumes.
+//! Pauses nodes with SIGSTOP and resumes them with SIGCONT. Reads that are sent to a paused node
+//! stay pending, so the test also checks what the node responds right after it resumes.
 
 use std::time::Duration;
 use strata_tests::nemesis::{NemesisOptions, run_nemesis};
@@ -9,7 +9,7 @@ const STOPPED: Duration = Duration::from_millis(1500);
 
 /// A leader that was paused for longer than its lease returns no stale values when it resumes.
 #[test]
-fn nemesis_leader_paused_past_its_lease_serves_no_stale_read() {
+fn nemesis_leader_serves_no_stale_read_after_a_long_pause() {
     run_nemesis(NemesisOptions::default(), async |nemesis| {
         for _ in 0..3 {
             let leader = nemesis.leader().await;
@@ -34,8 +34,8 @@ fn nemesis_cluster_survives_pausing_a_follower_or_a_majority() {
             let follower = nemesis.pick(&others);
             nemesis.pause(follower);
             if round % 2 == 1 {
-                // Pausing the leader too leaves no majority, and its lease expires during the
-                // pause.
+                // Pause the leader too, so that no majority is running. The leader's lease expires
+                // during the pause.
                 nemesis.last(Duration::from_millis(100)).await;
                 nemesis.pause(leader);
             }

@@ -37,7 +37,8 @@ fn alter_value(bytes: &mut [u8]) -> bool {
 #[test]
 fn planted_fault_nemesis_detects_altered_responses() {
     const ALTERED: isize = 10;
-    // The counter is signed, because two proxies may both decrement it from 1.
+    // The number of responses that remain to be altered. It is signed, because two proxies may both
+    // see 1 and both decrement it.
     let armed = Arc::new(AtomicIsize::new(0));
     let altered = armed.clone();
     let options = NemesisOptions {
@@ -82,7 +83,8 @@ fn planted_fault_nemesis_detects_lost_writes() {
         }
         nemesis.start_all();
         nemesis.progress(500).await;
-        // The load may overwrite its shared keys before it reads them, which would hide their loss.
+        // Write a key that the load never touches. The load may overwrite its own keys before it
+        // reads them, which would hide the lost writes from the linearizability check.
         let probe = nemesis.probe().await;
         nemesis.write_probe(&probe).await;
         nemesis.kill_all();
@@ -100,12 +102,12 @@ fn planted_fault_nemesis_detects_lost_writes() {
     });
 }
 
-/// Pauses a leader and its clock, as when its virtual machine is paused. Another node takes over
-/// and writes a probe. The old leader then resumes, isolated from the other nodes. Returns the old
-/// leader and the probe.
+/// Pauses a leader and its clock, as when its virtual machine is paused. Another node takes over,
+/// and a new key (the probe) is written. The old leader then resumes, isolated from the other
+/// nodes. Returns the old leader and the probe.
 pub async fn pause_machine_of_leader(nemesis: &mut Nemesis) -> (u64, Probe) {
-    // All clocks stay frozen until the partition is in place, so the leader cannot learn of a
-    // successor.
+    // Freeze all clocks until the partition is in place, so that no successor is elected while the
+    // leader could still learn of it.
     let (leader, probe) = nemesis.freeze_with_leader().await;
     nemesis.pause(leader);
     let others = nemesis.others(&[leader]);
@@ -126,8 +128,8 @@ pub async fn pause_machine_of_leader(nemesis: &mut Nemesis) -> (u64, Probe) {
 #[test]
 fn planted_fault_nemesis_detects_stale_read_after_a_paused_clock() {
     let options = NemesisOptions {
-        // Disable balancing, because a leader transfer works without a clock and would end the
-        // lease.
+        // Disable balancing. A leader transfer needs no clock, so it could end the lease even while
+        // the clocks are frozen.
         environment: vec![("STRATA_SCHEDULER_BALANCE_DELAY".into(), "24h".into())],
         ..NemesisOptions::default()
     };

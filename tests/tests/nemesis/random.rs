@@ -10,7 +10,7 @@ use strata_tests::{Impairment, is_soak};
 
 /// Number of fault kinds in [`inject_fault`].
 const KINDS: u32 = 12;
-/// The factor by which a run is longer in the soak tier.
+/// How many times longer a run is under `make soak`.
 const SOAK_FACTOR: u32 = 4;
 const DISK: u64 = 512 << 20;
 /// The node with the small disk.
@@ -101,7 +101,8 @@ fn inject_fault(nemesis: &mut Nemesis, kind: u32) {
         1 => nemesis.resume_all(),
         2 => {
             nemesis.disk(SMALL).empty();
-            // If the node has exited, this marks it as down so that it is restarted.
+            // If the full disk has made the node exit, `is_out` marks the node as down, so that
+            // `start_all` restarts it.
             nemesis.is_out(SMALL);
             nemesis.start_all();
         }

@@ -24,7 +24,7 @@ async fn assert_serves(cluster: &Cluster) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn bad_input_no_quorum_fails_writes_with_retryable_errors() {
+async fn bad_input_writes_fail_with_retryable_errors_if_there_is_no_quorum() {
     let mut cluster = Cluster::start().await;
     let client = cluster.client().await;
     client.put(b"a-key", "before").await.unwrap();
@@ -35,14 +35,15 @@ async fn bad_input_no_quorum_fails_writes_with_retryable_errors() {
             cluster.kill(id);
         }
     }
-    // If an election preceded the kills, the survivor is a follower and may still name its leader.
+    // The survivor is a follower if an election happened just before the kills. In that case its
+    // `NotLeader` error may still name the dead leader.
     let state = cluster
         .region_state(survivor, place.info.region.id)
         .unwrap();
     let follows = state["leader"]["store_id"]
         .as_u64()
         .is_some_and(|id| id != survivor);
-    // The store itself responds within the request's deadline.
+    // Even without a quorum, a put that is sent directly to the store must end by its deadline.
     let mut direct = store(&cluster, survivor).await;
     let mut request = tonic::Request::new(put(&place.context, b"a-key", b"lost"));
     request.set_timeout(Duration::from_secs(2));
@@ -165,7 +166,8 @@ fn send_frame(address: &str, frame: &[u8]) -> Vec<u8> {
     stream.write_all(&said).unwrap();
     let mut response = Vec::new();
     match stream.read_to_end(&mut response) {
-        // Closing a socket with unread data resets the connection.
+        // Accept a connection reset, which occurs if the node closes its socket with data still
+        // unread.
         Err(error) if error.kind() != std::io::ErrorKind::ConnectionReset => panic!("{error}"),
         _ => response,
     }
@@ -189,7 +191,7 @@ async fn bad_input_stranger_on_the_port_is_rejected() {
             stream
                 .set_read_timeout(Some(Duration::from_secs(1)))
                 .unwrap();
-            // The node may close the connection during the write.
+            // Ignore errors, because the node may close the connection during the write.
             let _ = stream.write_all(garbage);
             let _ = stream.read(&mut [0; 64]);
         }
@@ -272,8 +274,8 @@ async fn write(client: &RawClient, name: &str, count: usize) -> Acknowledged {
     acknowledged
 }
 
-/// With a shorter election timeout, the node's replicas might vote while another leader still
-/// serves reads under its lease.
+/// A node with a shorter election timeout must be refused, because its replicas could elect a new
+/// leader while the old leader still serves reads under its lease.
 #[tokio::test(flavor = "multi_thread")]
 async fn bad_input_node_with_a_different_election_timeout_is_refused() {
     let mut cluster = Cluster::start().await;
@@ -316,7 +318,8 @@ async fn bad_input_wiped_store_is_refused() {
     cluster.kill(3);
     std::fs::remove_dir_all(&cluster.spec(3).dir).unwrap();
     cluster.start_node(3);
-    // The other nodes log the refused store and how to recover.
+    // The other nodes refuse store 3 and log the reason: its incarnation, which identifies the data
+    // directory, has changed.
     eventually_sync("a refusal of store 3", || {
         let said = |id| {
             let output = cluster.output(id);

@@ -25,8 +25,8 @@ async fn assert_untouched(cluster: &Cluster, value: Option<&[u8]>) {
     cluster.assert_replicas_equal().await;
 }
 
-/// Acts as store 3, which accepts the other stores' handshakes but never reports, so that the
-/// cluster stays at level 0.
+/// Impersonates store 3 to keep the cluster at level 0, where newer features are disabled. Accepts
+/// the other stores' handshakes, but never reports which level it supports.
 async fn hold_level(listener: TcpListener) {
     let reply = stratapb::StoreReply {
         store_id: 3,
@@ -80,7 +80,7 @@ async fn bad_input_empty_key_is_refused_until_all_nodes_support_it() {
     };
     let batch = store.raw_batch_put(batch).await.unwrap().into_inner();
     assert!(!batch.error.is_empty(), "{batch:?}");
-    // The response has no error field, so an invalid key is reported as absent.
+    // A batch get response has no error field, so the invalid key is reported as absent.
     let many = kvrpcpb::RawBatchGetRequest {
         context: Some(context.clone()),
         keys: vec![Bytes::new()],
@@ -92,7 +92,8 @@ async fn bad_input_empty_key_is_refused_until_all_nodes_support_it() {
         "{many:?}"
     );
     let flag = cluster.endpoints_flag();
-    // The CLI leaves the decision to the cluster, which accepts the key once all nodes support it.
+    // The CLI does not validate the empty key itself. The cluster accepts the key once store 3 is
+    // removed, because all remaining nodes support it.
     let kv = |args: &[&str]| strata(&[&["--endpoints", &flag, "kv"], args].concat(), b"");
     kv(&["get", ""]).expect(1);
     kv(&["put", "", "v"]).expect(3);
@@ -225,7 +226,8 @@ async fn bad_input_wrong_region_gets_a_region_error() {
     let client = cluster.client().await;
     let place = place(&cluster, &client, KEY).await;
     let mut store = store(&cluster, place.store_id).await;
-    // An unknown region, and the system region, which clients may not write to.
+    // Both an unknown region and the system region (region 1), which clients may not write to, are
+    // reported as not found.
     for region_id in [987_654, 1] {
         let mut context = place.context.clone();
         context.region_id = region_id;
@@ -248,7 +250,7 @@ async fn bad_input_wrong_region_gets_a_region_error() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn bad_input_wrong_epoch_gets_epoch_not_match() {
+async fn bad_input_wrong_epoch_gets_an_epoch_not_match_error() {
     let cluster = Cluster::start_stable().await;
     let client = cluster.client().await;
     let place = place(&cluster, &client, KEY).await;
@@ -267,8 +269,8 @@ async fn bad_input_wrong_epoch_gets_epoch_not_match() {
         assert_eq!(same.and_then(|region| region.region_epoch), Some(epoch));
     }
     assert_untouched(&cluster, None).await;
-    // `conf_ver` is not compared, because every membership change would otherwise fail client
-    // requests.
+    // A mismatch in `conf_ver` alone is accepted. Otherwise every membership change would fail
+    // client requests.
     let mut context = place.context.clone();
     context.region_epoch = Some(metapb::RegionEpoch {
         conf_ver: epoch.conf_ver + 7,
@@ -287,7 +289,7 @@ async fn bad_input_wrong_epoch_gets_epoch_not_match() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn bad_input_wrong_peer_gets_mismatch_peer_id() {
+async fn bad_input_wrong_peer_gets_a_mismatch_peer_id_error() {
     let cluster = Cluster::start_stable().await;
     let client = cluster.client().await;
     let place = place(&cluster, &client, KEY).await;
@@ -307,7 +309,7 @@ async fn bad_input_wrong_peer_gets_mismatch_peer_id() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn bad_input_wrong_store_gets_store_not_match() {
+async fn bad_input_wrong_store_gets_a_store_not_match_error() {
     let cluster = Cluster::start_stable().await;
     let client = cluster.client().await;
     let place = place(&cluster, &client, KEY).await;
@@ -327,7 +329,7 @@ async fn bad_input_wrong_store_gets_store_not_match() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn bad_input_put_to_follower_gets_not_leader() {
+async fn bad_input_put_to_a_follower_gets_a_not_leader_error() {
     let cluster = Cluster::start_stable().await;
     let client = cluster.client().await;
     let place = place(&cluster, &client, KEY).await;

@@ -17,7 +17,8 @@ async fn start_check(cluster: &Cluster, file: &str) -> Running {
     check
 }
 
-/// Waits until the check has used each of its keys many times.
+/// Waits until the running `strata check` has made enough further writes to use each of its keys
+/// many times.
 async fn wait_for_writes(cluster: &Cluster) {
     let proposed = |id| cluster.metric(id, "strata_store_proposed_commands");
     let count = || cluster.running().into_iter().map(proposed).sum::<f64>();
@@ -72,7 +73,8 @@ async fn strata_check_passes_while_leaders_are_killed() {
         report["replicas"]["regions_equal_as_a_whole"], 6,
         "{report}"
     );
-    // There is one term for each of the six regions, and more for regions whose leader changed.
+    // The check must have seen leader changes, so it counts more leader terms than the six regions
+    // began with.
     assert!(report["leader_terms"].as_u64() > Some(6), "{report}");
     assert!(report["answered"].as_u64() > Some(200), "{report}");
     assert!(report["keys"].as_u64() >= Some(24), "{report}");
@@ -120,8 +122,9 @@ async fn strata_check_passes_while_leaders_are_killed() {
     );
 }
 
-/// Finds a completed put that a later completed put of the same key overwrote. Returns the key and
-/// the overwritten value as they appear in the history. The key's last read saw a different value.
+/// Finds a value in the history that would be stale to read at the end: the value of a completed
+/// put that a later completed put overwrote. Returns the key and the value as they appear in the
+/// history.
 fn overwritten_value(text: &str) -> (Value, Value) {
     let operations: Vec<Value> = text
         .lines()
@@ -266,7 +269,7 @@ fn strata_check_exits_with_1_for_a_history_with_a_violation() {
 }
 
 #[test]
-fn bad_input_damaged_or_wrong_version_history_is_rejected() {
+fn bad_input_strata_check_rejects_an_invalid_history_file() {
     let good = line(
         "\"invoked\":1,\"returned\":2",
         "\"action\":\"get\",\"outcome\":{\"value\":null}",
@@ -284,8 +287,8 @@ fn bad_input_damaged_or_wrong_version_history_is_rejected() {
             whole(&[&good[..], &good].concat()),
             "line 3 is damaged: position 1 is used twice",
         ),
-        // Truncated within the closing line, before the closing line, within an operation, and
-        // before all operations.
+        // The next four files are truncated: within the closing line, before the closing line,
+        // within an operation, and before all operations.
         (
             text[..text.len() - 5].to_owned(),
             "truncated after 1 operations",

@@ -1,5 +1,5 @@
-//! Runs clerks against real processes: each write takes effect exactly once, whichever nodes are
-//! killed.
+//! Runs clerks (clients with exactly-once sessions) against real processes. Each write must take
+//! effect exactly once, whichever nodes are killed.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -18,9 +18,9 @@ const CLERKS: u64 = 4;
 const WORDS: u64 = 2_500;
 /// Number of times that a leader is killed.
 const ROUNDS: u64 = 6;
-/// Number of words that each clerk may write before a round's kill, and again after it. This keeps
-/// some writes in flight at the kill, and leaves enough afterwards to trigger log compaction,
-/// whether the clerks or the kills are slow.
+/// Number of words that each clerk may append in each half of a round, before and after the kill.
+/// This pacing ensures that writes are in flight at the kill, and that enough writes follow to
+/// trigger log compaction, however slow the machine is.
 const PART: u64 = WORDS / (2 * ROUNDS + 2);
 
 fn patient() -> Options {
@@ -32,8 +32,8 @@ fn patient() -> Options {
 }
 
 /// Four clerks append 10,000 numbered words while leaders are killed, all nodes restart, and
-/// replicas catch up through snapshots, which include the sessions. Each word must appear exactly
-/// once, and in order.
+/// replicas catch up through snapshots, which must carry the clerks' sessions. Each word must
+/// appear exactly once, and in order.
 #[tokio::test(flavor = "multi_thread")]
 async fn clerk_appends_exactly_once_across_kills_restarts_and_snapshots() {
     let mut cluster = Cluster::start_with(short_logs(&[])).await;
@@ -144,7 +144,8 @@ async fn clerk_operations_work_in_every_region() {
     cluster.assert_replicas_equal().await;
 }
 
-/// An append that would make the value larger than an entry is refused and changes nothing.
+/// An append that would grow the value beyond the maximum size of a Raft entry is refused and
+/// changes nothing.
 #[tokio::test(flavor = "multi_thread")]
 async fn bad_input_append_beyond_the_entry_limit_is_refused() {
     let cluster = Cluster::start_stable().await;

@@ -42,8 +42,8 @@ async fn kv_commands_read_and_write_keys() {
         file.path().to_str().unwrap(),
     ]);
     assert_eq!(shell.ok(&["kv", "get", "66696c6564", "--hex"]), "00ff\n");
-    // In a pipe or file, the trailing newline would corrupt a binary value, so the command suggests
-    // `--raw`.
+    // `kv get` appends a newline, which would corrupt a binary value that is sent to a pipe or
+    // file. The command therefore suggests `--raw`.
     let shown = shell.run(&["kv", "get", "filed"], b"").expect(0);
     assert!(shown.stderr.contains("--raw"), "{shown:?}");
     let dir = tempfile::tempdir().unwrap();
@@ -190,7 +190,8 @@ async fn status_reports_the_cause_of_an_outage() {
         (status == 503).then_some(()).ok_or(status)
     })
     .await;
-    // The node has the same finding, and from then on reports it immediately.
+    // Wait until node 1 itself reports the lost majority. From then on, its status page shows the
+    // outage without further waiting.
     eventually_sync("the node's own finding", || {
         let kinds = cluster
             .findings(1)
@@ -330,7 +331,7 @@ async fn bench_reports_operation_counts_and_resource_use() {
         .await;
     }
     assert_eq!(bench(&["put", "--single-region"])["regions"], 1);
-    // All keys already exist, so only the load itself is measured.
+    // With `--loaded`, the benchmark skips writing its keys, so the CPU time covers only the reads.
     let report = eventually_sync("measurable CPU time", || {
         let report = bench(&["get", "--loaded", "--server-pids", &pids.join(",")]);
         assert_eq!(report["wrong_answers"], 0, "{report}");
@@ -357,13 +358,14 @@ async fn bench_reports_operation_counts_and_resource_use() {
         assert_eq!(report["failures"], 0, "{report}");
         assert_eq!(report["connections"], 1, "{report}");
     }
-    // Forty calls are due. However slow the machine is, each is counted as completed, failed or
-    // unsent.
+    // One second at this rate schedules forty calls. However slow the machine is, each must be
+    // counted as completed, failed or unsent.
     let report = bench(&["put", "--rate", "40"]);
     let count = |name: &str| report[name].as_u64().unwrap();
     let counted = count("calls") + count("errors") + count("unsent");
     assert_eq!(counted, 40, "{report}");
-    // With 600 keys in six regions, no region has 101 keys.
+    // A scan limit of 101 is rejected, because 600 keys in six regions leave only 100 keys per
+    // region.
     let args = ["bench", "scan", "--keys", "600", "--limit", "101"];
     shell.run(&args, b"").expect(2);
     let args = ["bench", "scan", "--target", "etcd"];

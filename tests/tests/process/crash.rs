@@ -32,7 +32,7 @@ async fn killing_all_nodes_at_once_loses_no_writes() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn killing_all_nodes_loses_no_writes_with_a_data_log() {
+async fn killing_all_nodes_loses_no_writes_with_the_data_wal_enabled() {
     let data_log = ("STRATA_STORAGE_DATA_LOG".to_owned(), "on".to_owned());
     let cluster = Cluster::start_with(ClusterOptions {
         environment: vec![data_log],
@@ -41,8 +41,9 @@ async fn killing_all_nodes_loses_no_writes_with_a_data_log() {
     kill_all_and_restart(cluster.await).await;
 }
 
-/// A restart replays all entries since the last flush. The log limit is small, so entries are also
-/// compacted during the test, each time after a flush.
+/// Without a write-ahead log in the data engine, a restart must replay all Raft entries since the
+/// last flush. The Raft log limit is small, so the test also covers log compaction, which has to
+/// wait for a flush.
 #[tokio::test(flavor = "multi_thread")]
 async fn killing_all_nodes_between_flushes_loses_no_writes() {
     let settings = [
@@ -63,7 +64,7 @@ async fn killing_all_nodes_between_flushes_loses_no_writes() {
                 .extension()
                 .is_some_and(|ending| ending == "log")
         });
-        // A flush may remove a file after it was listed.
+        // Count a missing file as empty, because a flush may remove it after it was listed.
         let bytes: u64 = logs
             .map(|log| log.metadata().map_or(0, |file| file.len()))
             .sum();
@@ -89,9 +90,10 @@ async fn kill_all_and_restart(mut cluster: Cluster) -> Cluster {
     cluster
 }
 
-/// A benchmark: the gaps are printed, not asserted.
+/// This test is a benchmark. It prints the longest gap between acknowledged writes after each kill,
+/// but asserts no limit.
 #[tokio::test(flavor = "multi_thread")]
-async fn failover_time_is_measured_over_ten_leader_kills() {
+async fn benchmark_measures_failover_time_after_leader_kills() {
     const KILLS: usize = 10;
     let mut cluster = Cluster::start().await;
     let mut gaps = Vec::new();

@@ -60,7 +60,7 @@ async fn filled(setting: (&'static str, &'static str)) -> (Cluster, RawClient) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn debug_reads_the_data_dir_of_a_stopped_node() {
+async fn debug_command_reads_the_data_dir_of_a_stopped_node() {
     let (mut cluster, client) = filled(("STRATA_STORAGE_DATA_LOG", "on")).await;
     client.put_with_ttl(b"debug-ttl", "v", 3600).await.unwrap();
     let sum = client.checksum(b"", b"").await.unwrap();
@@ -70,7 +70,8 @@ async fn debug_reads_the_data_dir_of_a_stopped_node() {
 
     let running = debug(&cluster.spec(1).dir, &["checksum"]).expect(3);
     assert!(running.stderr.contains("in use"), "{running:?}");
-    // One node is killed and cannot close its engines, so its logs must be read.
+    // Kill one node instead of stopping it, so that `strata debug` has to read its unflushed data
+    // from the write-ahead logs.
     cluster.kill(3);
     for id in [1, 2] {
         cluster.stop(id, Signal::SIGTERM).await;
@@ -112,11 +113,11 @@ async fn debug_reads_the_data_dir_of_a_stopped_node() {
 /// If the data engine has no log, a killed node's directory holds a consistent state as of the last
 /// flush. A gracefully stopped node's directory is up to date.
 #[tokio::test(flavor = "multi_thread")]
-async fn debug_reads_a_killed_node_as_of_its_last_flush() {
-    // Prevents a periodic flush just before the kill.
+async fn debug_command_shows_a_killed_nodes_data_as_of_the_last_flush() {
+    // A long flush interval prevents a periodic flush just before the kill.
     let (mut cluster, client) = filled(("STRATA_STORAGE_FLUSH_INTERVAL", "1h")).await;
-    // The bootstrap also flushes, and may outlast the writes above. A write after the bootstrap
-    // stays unflushed.
+    // Wait for the bootstrap, which also flushes and may outlast the writes above. The next write
+    // is then certain to stay unflushed.
     cluster.wait_bootstrapped().await;
     client.put(b"debug-late", "v").await.unwrap();
     let sum = client.checksum(b"", b"").await.unwrap();
@@ -230,7 +231,7 @@ fn check_records(dir: &Path, region: &str) {
 }
 
 #[test]
-fn debug_refuses_a_path_that_is_not_a_data_dir() {
+fn debug_command_refuses_a_path_that_is_not_a_data_dir() {
     let dir = tempfile::tempdir().unwrap();
     debug(dir.path(), &["raft-state"]).expect(3);
     debug(&dir.path().join("absent"), &["raft-state"]).expect(3);

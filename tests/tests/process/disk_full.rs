@@ -24,7 +24,8 @@ const VALUE: usize = 64 << 10;
 /// The size to which every disk is enlarged at the end.
 const ENLARGED_DISK: u64 = 512 * MIB;
 
-/// Disables the reserve, which would make a node refuse writes before its disk is full.
+/// Disables the reserved disk space, so that a node keeps accepting writes until its disk is
+/// completely full.
 const NO_RESERVE: (&str, &str) = ("STRATA_STORE_RESERVE_SPACE", "0B");
 
 fn with_environment(pairs: &[(&str, &str)]) -> ClusterOptions {
@@ -106,7 +107,8 @@ async fn assert_recovers(cluster: &mut Cluster, disk: &SmallDisk, acknowledged: 
     assert!(pairs >= acknowledged.len() as u64, "{pairs} pairs");
 }
 
-/// Returns options with log files larger than the disk, so that an append to the log fails.
+/// Returns options whose Raft log files are larger than the small disk, so that the disk fills up
+/// during an append to the log.
 fn large_log_file() -> ClusterOptions {
     with_environment(&[
         NO_RESERVE,
@@ -115,7 +117,7 @@ fn large_log_file() -> ClusterOptions {
     ])
 }
 
-/// Asserts that the victim's last line reports the full disk, the remedy, and the file.
+/// Asserts that a fatal log line reports the full disk, the remedy, and the affected file.
 fn assert_names(line: &str, dir: &Path, ending: &str) {
     let dir = dir.to_str().expect("a UTF-8 path");
     for part in ["No space left", "free up space", dir, ending] {
@@ -124,7 +126,7 @@ fn assert_names(line: &str, dir: &Path, ending: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn bad_input_disk_full_raft_write_aborts_the_node_without_data_loss() {
+async fn bad_input_full_disk_during_a_raft_write_aborts_the_node_safely() {
     let mut cluster = Cluster::start_with(large_log_file()).await;
     let client = patient_client(&cluster).await;
     let raft = cluster.spec(VICTIM).raft_dir();
@@ -145,7 +147,7 @@ async fn bad_input_disk_full_raft_write_aborts_the_node_without_data_loss() {
 
 /// With a single node, this disk holds the only copy of the acknowledged writes.
 #[tokio::test(flavor = "multi_thread")]
-async fn bad_input_disk_full_on_a_single_node_loses_no_writes() {
+async fn bad_input_single_node_loses_no_writes_when_its_disk_fills_up() {
     for raft_engine in ["rocksdb", "log"] {
         fill_the_only_node(raft_engine).await;
     }
@@ -190,7 +192,7 @@ async fn fill_the_only_node(raft_engine: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn bad_input_disk_full_kv_flush_aborts_the_node_without_data_loss() {
+async fn bad_input_full_disk_during_a_kv_flush_aborts_the_node_safely() {
     let mut cluster = Cluster::start_with(small_buffers()).await;
     let client = patient_client(&cluster).await;
     let disk = move_to_small_disk(&mut cluster, "kv", 128 * MIB).await;
@@ -206,7 +208,7 @@ async fn bad_input_disk_full_kv_flush_aborts_the_node_without_data_loss() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn bad_input_disk_full_snapshot_receiver_recovers_without_restart() {
+async fn bad_input_snapshot_receiver_recovers_from_a_full_disk_without_restart() {
     const WRITTEN_MIB: u64 = 32;
     let mut cluster = Cluster::start_with(short_logs(&[NO_RESERVE]).stable()).await;
     let client = patient_client(&cluster).await;
@@ -248,7 +250,7 @@ async fn bad_input_disk_full_snapshot_receiver_recovers_without_restart() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn bad_input_disk_full_snapshot_install_resumes_after_a_restart() {
+async fn bad_input_snapshot_install_is_redone_after_a_full_disk() {
     const WRITTEN_MIB: u64 = 32;
     let mut cluster = Cluster::start_with(short_logs(&[NO_RESERVE]).stable()).await;
     let client = patient_client(&cluster).await;
@@ -278,7 +280,7 @@ async fn bad_input_disk_full_snapshot_install_resumes_after_a_restart() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn bad_input_disk_full_start_fails_until_space_is_freed() {
+async fn bad_input_node_refuses_to_start_while_its_disk_is_full() {
     let mut cluster = Cluster::prepare(ClusterOptions {
         nodes: 1,
         ..small_buffers()
@@ -326,7 +328,7 @@ async fn assert_refused(cluster: &mut Cluster) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn bad_input_nearly_full_disk_refuses_writes_until_space_is_freed() {
+async fn bad_input_node_refuses_writes_while_its_disk_is_nearly_full() {
     let mut cluster = Cluster::prepare(ClusterOptions {
         nodes: 1,
         ..with_environment(&[
@@ -367,8 +369,8 @@ async fn bad_input_nearly_full_disk_refuses_writes_until_space_is_freed() {
     );
     client.delete(b"gone").await.expect("deletes are accepted");
     assert_eq!(client.get(b"gone").await.unwrap(), None);
-    // A transactional deletion writes a new version, so it is refused. The error names the
-    // alternative.
+    // Unlike a raw delete, a transactional delete writes a new version, so it is refused. The error
+    // suggests `strata txn delete-range` instead.
     let refused = txn("delete gone").expect(3).stderr;
     assert!(refused.contains("`strata txn delete-range`"), "{refused}");
     txn("delete-range g h").expect(0);

@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 use strata_tests::{Cluster, eventually_sync, strata};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn forgotten_store_is_refused_when_it_returns() {
+async fn store_is_refused_after_removal_with_store_forget() {
     let mut cluster = Cluster::start().await;
     let endpoints = cluster.endpoints_flag();
     let store = |word: &str, id: &str| {
@@ -30,7 +30,8 @@ async fn forgotten_store_is_refused_when_it_returns() {
     store("forget", "3").expect(0);
     client.put(b"after", "2").await.unwrap();
 
-    // The decision survives a restart of store 1, which has no other node to ask.
+    // The removal of store 3 must survive a restart, even while store 1 has no other member to
+    // learn it from.
     eventually_sync("store 1 to persist the decision", || {
         let status: Value = serde_json::from_str(&cluster.page(1, "/status")?.body)?;
         anyhow::ensure!(status["removed"] == json!([3]), "{status}");
@@ -53,8 +54,8 @@ async fn forgotten_store_is_refused_when_it_returns() {
         is_out.then_some(()).ok_or(finished.stderr)
     })
     .await;
-    // Store 3 considers the other stores lost. `strata status` queries it too, but ignores its
-    // findings.
+    // Store 3 is refused by the other stores, and so reports them as lost. `strata status` also
+    // queries store 3, but must ignore its report.
     eventually_sync("a status that ignores store 3", || {
         let finished = strata(&["--endpoints", &endpoints, "status"], b"");
         let expected = "store 3 was removed, and its regions have one fewer replica";

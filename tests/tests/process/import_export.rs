@@ -6,7 +6,8 @@ use strata_tests::{Cluster, strata};
 
 const TTL_SECONDS: u64 = 3600;
 
-/// Writes more than a page of keys, covering every byte value and every region.
+/// Writes more keys than fit in one page of an export. The keys cover every byte value and every
+/// region.
 async fn fill(client: &RawClient) -> Vec<(Bytes, Bytes)> {
     let mut pairs: Vec<(Bytes, Bytes)> = (0..=255u8)
         .map(|byte| {

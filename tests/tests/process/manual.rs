@@ -7,7 +7,7 @@ fn completions_include_every_command() {
     for shell in ["bash", "zsh", "fish"] {
         let script = strata(&["completions", shell], b"").expect(0).stdout;
         for word in ["transfer-leader", "export", "raft-log", "--single-region"] {
-            // Fish names long flags without their dashes.
+            // Strip the dashes, because the fish script lists long flags without them.
             let word = word.trim_start_matches("--");
             assert!(script.contains(word), "{shell} does not know {word}");
         }

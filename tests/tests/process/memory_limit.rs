@@ -15,7 +15,7 @@ fn logged(log: &str, name: &str) -> Result<u64, String> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn node_logs_derived_sizes_and_keeps_explicit_settings() {
+async fn cache_sizes_follow_the_memory_limit_unless_set_explicitly() {
     let options = ClusterOptions {
         nodes: 1,
         ..ClusterOptions::default()

@@ -1,4 +1,5 @@
-//! A Raft log with more files than the initial soft limit on open files allows.
+//! A node must be able to open a Raft log that has more files than its initial soft limit on open
+//! files.
 
 use nix::sys::signal::Signal;
 use std::path::Path;
@@ -24,7 +25,7 @@ fn log_files(dir: &Path) -> usize {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn node_and_debug_open_more_log_files_than_the_soft_limit() {
+async fn raft_log_opens_with_more_files_than_the_soft_limit() {
     let small_files = [
         (RAFT_ENGINE, "log"),
         ("STRATA_STORAGE_LOG_FILE_SIZE", "64KiB"),

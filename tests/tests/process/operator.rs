@@ -1,5 +1,6 @@
-//! Messages for operators. A node that must not start prints the reason in one line and exits with
-//! code 3. A node that was stopped or killed restarts without a warning.
+//! Tests what operators see when a node starts or stops. A node that refuses to start prints the
+//! reason in one line and exits with code 3. A node that was stopped or killed restarts without a
+//! warning.
 
 use nix::sys::signal::Signal;
 use std::collections::BTreeMap;
@@ -18,7 +19,7 @@ use strata_tests::{
 const BLOCK_BYTES: u64 = 32 << 10;
 /// Size of one value in bytes.
 const VALUE_BYTES: usize = 20_000;
-/// Number of values that [`one_node_with`] writes. Each value consists of its own number, repeated.
+/// Number of values that [`one_node_with`] writes. Value number N consists of the byte N, repeated.
 const VALUES: u8 = 10;
 
 /// Enables the data engine's own write-ahead log.
@@ -30,7 +31,8 @@ async fn one_node() -> (Cluster, Acknowledged) {
 }
 
 async fn one_node_with(settings: &[(&str, &str)]) -> (Cluster, Acknowledged) {
-    // Recovery from a damaged data log needs the Raft entries that a compaction would remove.
+    // Disable Raft log compaction, because a node recovers from a damaged data engine WAL by
+    // replaying its Raft entries.
     let settings = [&WHOLE_LOGS[..], settings].concat();
     let environment = settings.iter();
     let cluster = Cluster::start_with(ClusterOptions {
@@ -204,7 +206,7 @@ fn flip(path: &Path, offset: u64) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn bad_input_flipped_bit_in_raft_wal_prevents_node_start() {
+async fn bad_input_flipped_bit_in_the_raft_wal_prevents_startup() {
     for raft_engine in ["rocksdb", "log"] {
         let (mut cluster, acknowledged) = one_node_with(&[(RAFT_ENGINE, raft_engine)]).await;
         cluster.kill(1);
@@ -230,18 +232,19 @@ async fn bad_input_flipped_bit_in_raft_wal_prevents_node_start() {
     }
 }
 
-/// The synced marker reveals that records are missing. Without the marker, the data engine's
-/// applied index can reveal the loss.
+/// A node detects a truncated Raft WAL from the marker file `synced`, which records how much of the
+/// WAL was synced. If the marker is missing too, the node can still notice that the data engine's
+/// applied index is beyond the end of the log.
 #[tokio::test(flavor = "multi_thread")]
-async fn bad_input_cut_off_raft_wal_prevents_node_start() {
+async fn bad_input_node_refuses_to_start_if_its_raft_wal_is_cut_short() {
     for raft_engine in ["rocksdb", "log"] {
         let settings = [DATA_LOG, (RAFT_ENGINE, raft_engine)];
         let (mut cluster, acknowledged) = one_node_with(&settings).await;
         cluster.kill(1);
         let dir = cluster.spec(1).raft_dir();
         let (wal, whole) = (wal(&dir), files_of(&dir));
-        // Find the last acknowledged value. Later records may be unsynced, and a node is allowed to
-        // lose those.
+        // Find the last acknowledged value, so that the truncation removes synced data. Later
+        // records may be unsynced, and a node is allowed to lose those.
         let last_value = [VALUES - 1; 64];
         let mut windows = whole[&wal].windows(last_value.len());
         let found = windows.rposition(|bytes| bytes == last_value).unwrap();
@@ -293,10 +296,11 @@ async fn bad_input_node_recovers_from_a_flipped_bit_in_kv_wal() {
     assert_recovers(&mut cluster, &acknowledged).await;
 }
 
-/// Corrupts the data log after earlier flushes. No column family may have tables that are newer
-/// than the corrupt record, or RocksDB would refuse to open.
+/// Corrupts the data engine's WAL after the engine has flushed SST files. The node can recover only
+/// if no column family has an SST file that is newer than the corrupt record, because RocksDB would
+/// otherwise refuse to open.
 #[tokio::test(flavor = "multi_thread")]
-async fn bad_input_node_with_tables_recovers_from_a_flipped_bit_in_kv_wal() {
+async fn bad_input_node_with_ssts_recovers_from_a_flipped_bit_in_kv_wal() {
     let buffer = ("STRATA_STORAGE_WRITE_BUFFER_SIZE", "128KiB");
     let (mut cluster, mut acknowledged) = one_node_with(&[DATA_LOG, buffer]).await;
     let client = cluster.client().await;
@@ -308,7 +312,8 @@ async fn bad_input_node_with_tables_recovers_from_a_flipped_bit_in_kv_wal() {
             if wal(&dir).metadata().unwrap().len() > BLOCK_BYTES {
                 break;
             }
-            // A flush started a new log just before the kill.
+            // A flush started a new WAL just before the kill, so the WAL is too short. Restart the
+            // node and keep writing.
             assert_recovers(&mut cluster, &acknowledged).await;
         }
         let key = bytes::Bytes::from(format!("more-{number}"));
@@ -321,7 +326,7 @@ async fn bad_input_node_with_tables_recovers_from_a_flipped_bit_in_kv_wal() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn bad_input_flipped_bit_in_state_record_prevents_node_start() {
+async fn bad_input_flipped_bit_in_a_state_record_prevents_startup() {
     let (mut cluster, acknowledged) = one_node().await;
     let client = cluster.client().await;
     let region_id = cluster.region_of(&client, b"key-0").await.region.id;
@@ -351,7 +356,8 @@ fn flip_record(dir: &Path, key: &[u8]) {
     kv.write(&batch, Durability::Synced).unwrap();
 }
 
-/// The harness checks the output of all nodes for panics when the cluster is dropped.
+/// The test also covers panics: when the cluster is dropped, the harness searches every node's
+/// output for them.
 #[tokio::test(flavor = "multi_thread")]
 async fn nodes_stop_on_signals_and_restart_without_errors() {
     let mut cluster = Cluster::start().await;

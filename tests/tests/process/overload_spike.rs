@@ -1,6 +1,6 @@
-//! Disks stall briefly and repeatedly under many clients. The published client returns an error for
-//! each write that is refused as busy, so no write may be refused: writes must wait until the disks
-//! recover.
+//! Stalls the disks briefly and repeatedly while many clients write. Writes must wait until the
+//! disks recover instead of being refused as busy, because the published Rust client reports each
+//! such refusal as an error.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -16,7 +16,7 @@ const ROUNDS: usize = 4;
 const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[tokio::test(flavor = "multi_thread")]
-async fn overload_from_brief_disk_stalls_causes_no_errors() {
+async fn brief_disk_stalls_cause_no_write_errors() {
     let dir = tempfile::tempdir().unwrap();
     let stall = dir.path().join("stall");
     let mut environment = SyncShim::build().stalling_environment(&stall);
@@ -49,7 +49,8 @@ async fn overload_from_brief_disk_stalls_causes_no_errors() {
         })
         .collect();
     for _ in 0..ROUNDS {
-        // The first stall begins immediately, before the region's throughput is known.
+        // The first stall begins immediately, to cover a region whose write throughput has not been
+        // measured yet.
         std::fs::write(&stall, "").unwrap();
         tokio::time::sleep(STALL_DURATION).await;
         std::fs::remove_file(&stall).unwrap();

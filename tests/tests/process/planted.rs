@@ -15,8 +15,8 @@ use strata_tests::{
     strata, truncate_to_synced,
 };
 
-/// Returns the linearizability violation in a run, if any. There must be none before a fault is
-/// planted, or the test proves nothing.
+/// Checks a recorded run for linearizability, and returns a violation as the error. Tests also call
+/// this before they plant a fault, because an earlier violation would make them prove nothing.
 fn check_registers(recorded: &Recorded) -> Result<(), String> {
     std::panic::catch_unwind(AssertUnwindSafe(|| recorded.assert_linearizable())).map_err(|cause| {
         let text = cause.downcast_ref::<String>();
@@ -48,7 +48,8 @@ async fn planted_fault_process_harness_detects_a_stale_read() {
     let registers = history.by_key().into_iter();
     let (key, oldest) = registers
         .filter_map(|(key, operations)| {
-            // Each value is written once, and the last operation is the final read.
+            // Pick the oldest value of a key that was overwritten several times. No value is
+            // written twice, so reading that value after the final read must be stale.
             let puts: Vec<_> = operations
                 .iter()
                 .filter(|of| of.returned.is_some())
@@ -86,8 +87,8 @@ async fn planted_fault_process_harness_detects_a_lost_write() {
     );
 }
 
-/// One key is deleted from one follower's data while all nodes are down. Clients that read from
-/// leaders may never notice.
+/// Deletes a key from one follower's data engine while all nodes are down. Clients that read from
+/// leaders may never notice, so the comparison of replicas must detect it.
 #[tokio::test(flavor = "multi_thread")]
 async fn planted_fault_process_harness_detects_a_diverged_replica() {
     let mut cluster = Cluster::start().await;
@@ -121,7 +122,7 @@ async fn planted_fault_process_harness_detects_a_diverged_replica() {
     // `strata check` also finds the difference, although its own clients see no violation.
     let endpoints = cluster.endpoints().join(",");
     let args = ["check", "--seconds", "2", "--endpoints", &endpoints];
-    // Retry, because a run does not compare a replica that responds too late.
+    // Retry, because `strata check` skips a replica that responds too late.
     let checked = eventually_sync("`strata check` to report it", || {
         let checked = strata(&args, b"");
         match checked.stdout.contains(&place) {

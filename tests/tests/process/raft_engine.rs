@@ -1,5 +1,5 @@
-//! Converts between the two Raft engines: node by node in a running cluster, and with the
-//! conversion killed partway.
+//! Tests the conversion between the two Raft engines, both node by node in a running cluster and
+//! when the conversion is killed partway.
 
 use nix::sys::signal::Signal;
 use std::ops::ControlFlow;
@@ -77,7 +77,7 @@ async fn raft_engine_is_changed_node_by_node_under_load() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn killed_raft_engine_conversion_leaves_one_engine_intact() {
+async fn killing_a_raft_engine_conversion_loses_no_data() {
     let settings = WHOLE_LOGS.into_iter().chain([(RAFT_ENGINE, "rocksdb")]);
     let mut cluster = Cluster::start_with(ClusterOptions {
         nodes: 1,
@@ -116,8 +116,8 @@ async fn killed_raft_engine_conversion_leaves_one_engine_intact() {
                 break;
             }
             assert_eq!(status.signal(), Some(Signal::SIGKILL as i32));
-            // Converting back also finishes the recovery. Otherwise the leftovers would add a sync
-            // to each later round.
+            // Convert back to the original engine, which also cleans up after the killed
+            // conversion. Otherwise that cleanup would add a sync to each later round.
             strata(&convert_args(&dir, from), b"").expect(0);
         }
     }

@@ -50,7 +50,7 @@ async fn stalled_disk_reads_block_neither_writes_nor_other_reads() {
     ];
     let mut cluster = start(one_node, &settings).await;
     load(&cluster.client().await, 0..100, 0).await;
-    // The restart leaves the values in a table, and none in the cache.
+    // Restart the node, so that the values are in an SST file and not in the block cache.
     cluster.stop(1, Signal::SIGTERM).await;
     let shim = ReadShim::build();
     cluster.spec_mut(1).environment.extend(shim.environment());
@@ -78,7 +78,8 @@ async fn stalled_disk_reads_block_neither_writes_nor_other_reads() {
     client.put(&key(30), "new").await.unwrap();
     assert_eq!(client.get(&key(30)).await.unwrap().unwrap(), "new");
 
-    // Compare-and-swaps that queue up during the stall have their keys read in parallel.
+    // Compare-and-swap commands queue up during the stall. When they are applied, their keys must
+    // be read from disk in parallel.
     let swaps = (40..100).map(|n| (n, client.clone()));
     let proposed = || cluster.metric(1, "strata_store_proposed_commands");
     let before = proposed();
@@ -97,7 +98,7 @@ async fn stalled_disk_reads_block_neither_writes_nor_other_reads() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn trimming_a_queue_takes_little_memory_and_keeps_replicas_equal() {
+async fn many_range_deletions_on_a_queue_use_little_memory() {
     let cluster = Cluster::start().await;
     let client = patient_client(&cluster).await;
     for first in (0..8000).step_by(100) {
@@ -129,9 +130,10 @@ pub(super) fn table_bytes(data_directory: &Path) -> u64 {
         .sum()
 }
 
-/// No request follows the writes, so the region's leader must advance the region clock on its own.
+/// Values expire by the region clock, which only advances with new Raft entries. No request follows
+/// the writes here, so the region's leader must advance the clock on its own.
 #[tokio::test(flavor = "multi_thread")]
-async fn expired_values_of_an_idle_region_free_their_space_on_every_replica() {
+async fn idle_region_reclaims_the_space_of_expired_values() {
     let settings = [
         ("STORAGE_WRITE_BUFFER_SIZE", "1MiB"),
         ("STORE_EXPIRY_INTERVAL", "1s"),

@@ -1,4 +1,5 @@
-//! Data directories and archives that released binaries wrote, from `tests/fixtures`.
+//! Opens data directories and restores archives that earlier versions wrote. They are stored in
+//! `tests/fixtures`.
 
 use std::process::Command;
 
@@ -32,8 +33,8 @@ async fn assert_raw_data(client: &RawClient, added: &[String]) {
     assert!(client.ttl(b"expiring").await.unwrap() > Some(0));
 }
 
-/// Asserts that the cluster has the transactional keys that the script writes, and overwrites one
-/// with the same value.
+/// Asserts that the cluster has the transactional keys that `scripts/make-fixture.sh` writes. Also
+/// checks that a commit works, by overwriting one key with its current value.
 async fn assert_transactional_data(client: &RawClient) {
     for (api, name) in [(ApiVersion::V1, "v1"), (ApiVersion::V2, "v2")] {
         let client = TxnClient::new(client.scheduler().clone()).with_api_version(api);
@@ -83,22 +84,22 @@ async fn assert_opens(archive: &str, has_transactions: bool) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn data_of_release_0_1_0_opens_intact() {
+async fn node_opens_a_data_dir_of_version_0_1_0() {
     assert_opens("fixtures/3ee33d5.tar.gz", false).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn data_of_release_0_2_0_opens_intact() {
+async fn node_opens_a_data_dir_of_version_0_2_0() {
     assert_opens("fixtures/a383571.tar.gz", false).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn data_of_release_0_3_0_opens_intact() {
+async fn node_opens_a_data_dir_of_version_0_3_0() {
     assert_opens("fixtures/7b38889e.tar.gz", true).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn archive_of_release_0_3_0_is_restored_intact() {
+async fn restore_reads_an_archive_of_version_0_3_0() {
     let cluster = Cluster::start_with(one_node().stable()).await;
     let endpoints = cluster.endpoints_flag();
     let args = [

@@ -124,7 +124,7 @@ async fn eventually_timestamp(timestamps: &mut Timestamps, count: u32) -> strata
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn leader_transfer_shows_in_heartbeats_and_debug_pages() {
+async fn heartbeats_and_debug_pages_report_a_leader_transfer() {
     let cluster = Cluster::start_stable().await;
     let client = cluster.client().await;
     let region = cluster.region_of(&client, b"a-key").await.region;
@@ -233,7 +233,7 @@ async fn node_serves_all_status_pages_and_region_fields() {
             "/pd/api/v1/stores",
             "/pd/api/v1/members",
         ] {
-            // PD's pages fail during an election of the scheduler's leader.
+            // Retry, because the `/pd/api` pages fail while the scheduler is electing a leader.
             let response = eventually_sync(page, || {
                 let response = http_get(&address, page)?;
                 anyhow::ensure!(response.status == 200, "{response:?}");
@@ -246,7 +246,8 @@ async fn node_serves_all_status_pages_and_region_fields() {
     cluster.assert_replicas_equal().await;
 }
 
-/// The memory limit of an idle node is a promise to users, so it is asserted as well as printed.
+/// Users are promised that an idle node stays below 100 MB, so the test asserts this limit instead
+/// of only printing the usage.
 #[tokio::test(flavor = "multi_thread")]
 async fn idle_nodes_stay_below_100_mb_resident() {
     let mut cluster = Cluster::start().await;
@@ -264,11 +265,11 @@ async fn idle_nodes_stay_below_100_mb_resident() {
     cluster.assert_replicas_equal().await;
 }
 
-/// The Python client caches a region without a leader until the client is restarted, so a lookup
-/// must always name a peer.
+/// A region lookup must name some peer as the leader even while there is none. The Python client
+/// would otherwise cache the region as leaderless until the client is restarted.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_lookup_names_a_live_peer_while_a_region_has_no_leader() {
-    // No election can start, so the region stays without a leader.
+async fn lookup_of_a_leaderless_region_returns_a_live_peer_as_leader() {
+    // With this long election timeout, the region stays without a leader after the kill below.
     let options = ClusterOptions::default().stable();
     let mut cluster = Cluster::start_with(options.with("STRATA_RAFT_ELECTION_TICKS", 1000)).await;
     let client = cluster.client().await;

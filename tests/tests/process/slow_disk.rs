@@ -3,11 +3,12 @@
 use std::time::Duration;
 use strata_tests::{Cluster, ClusterOptions, SyncShim, eventually};
 
-/// A vote needs two sequential syncs, which together exceed the election timeout.
+/// Delay added to each log sync. An election needs two syncs in sequence, which together exceed the
+/// election timeout.
 const SLOW_SYNC: Duration = Duration::from_millis(300);
 
 #[tokio::test(flavor = "multi_thread")]
-async fn cluster_on_slow_disks_becomes_ready_and_reports_them() {
+async fn cluster_keeps_working_on_slow_disks_and_warns_about_them() {
     let cluster = Cluster::start_with(ClusterOptions {
         environment: SyncShim::build().slow_environment(SLOW_SYNC),
         ..ClusterOptions::default()
@@ -19,7 +20,8 @@ async fn cluster_on_slow_disks_becomes_ready_and_reports_them() {
     }
     let region = cluster.region_of(&client, b"key").await;
     let leader = region.leader.unwrap().store_id;
-    // Only recent syncs count, so the writes continue until the disk is reported.
+    // Keep writing until the slow disk is reported, because the node judges its disk only by recent
+    // syncs.
     eventually("a line, a metric and a finding", || async {
         let is_logged = cluster.output(leader).contains("the disk is slow");
         let seconds = cluster.metric(leader, "strata_log_sync_seconds");
@@ -27,15 +29,15 @@ async fn cluster_on_slow_disks_becomes_ready_and_reports_them() {
         if is_logged && seconds > 0.1 && kinds.iter().any(|kind| kind == "disk-slow") {
             return Ok(());
         }
-        // A put may time out on these disks, but it still causes syncs.
+        // Ignore errors: a put may time out on these slow disks, but it still causes syncs.
         let _ = client.put(b"key", "more").await;
         Err((is_logged, seconds, kinds))
     })
     .await;
 }
 
-/// A leader keeps sending heartbeats while its disk hangs, so no other node would campaign on its
-/// own.
+/// A leader keeps sending heartbeats while its disk hangs, so its followers never time out. The
+/// cluster must detect the hung disk and move the leaders explicitly.
 #[tokio::test(flavor = "multi_thread")]
 async fn leaders_move_away_from_a_node_whose_disk_hangs() {
     let dir = tempfile::tempdir().unwrap();

@@ -1,4 +1,5 @@
-//! Disks that are smaller than the space reserved on large disks, and the reclaiming of space.
+//! Tests that a node works on a disk that is smaller than the space it would reserve on a large
+//! disk, and that it reclaims the space of deleted and expired values.
 
 use crate::snapshot::{MIB, random_bytes};
 use std::time::Duration;
@@ -50,16 +51,18 @@ async fn space_of_deleted_values_is_reclaimed() {
     fill_and_delete(&[]).await;
 }
 
-/// With a data log, the deletions are in the log and the memtables, and not yet in tables.
+/// With the data engine's WAL enabled, the deletions are only in the WAL and the memtables at
+/// first, not in SST files.
 #[tokio::test(flavor = "multi_thread")]
-async fn space_of_deleted_values_is_reclaimed_with_a_data_log() {
+async fn space_of_deleted_values_is_reclaimed_with_the_data_wal_enabled() {
     fill_and_delete(&[DATA_LOG]).await;
 }
 
-/// Writes ascending keys, which RocksDB never compacts on its own. On a fast machine the disk may
-/// be full briefly.
+/// The keys are written in ascending order, so RocksDB never compacts them on its own and the node
+/// must reclaim the space. Writes are retried, because on a fast machine the disk may be full
+/// briefly.
 #[tokio::test(flavor = "multi_thread")]
-async fn node_accepts_twice_its_disk_size_in_expiring_values() {
+async fn node_reuses_the_disk_space_of_expired_values() {
     let (mut cluster, _disk) = on_small_disk(128 * MIB, &[]).await;
     let client = cluster.client().await;
     let value = random_bytes(0, VALUE);

@@ -1,4 +1,5 @@
-//! Helpers for snapshot tests: short logs, bulk data in one region, and counters.
+//! Helpers for snapshot tests. They compact Raft logs early, write bulk data to one region, and
+//! read a region's counters.
 
 use bytes::Bytes;
 use rand::{RngCore, SeedableRng};
@@ -38,11 +39,12 @@ pub(super) fn short_logs(settings: &[(&str, &str)]) -> ClusterOptions {
     }
 }
 
-/// Returns a client whose writes outlast an election on a busy machine.
+/// Returns a client whose timeouts are long enough to outlast an election on a busy machine.
 pub(super) async fn patient_client(cluster: &Cluster) -> RawClient {
     let options = strata_client::Options {
         operation_timeout: strata_tests::DEADLINE,
-        // Retrying a request that is merely slow adds to the backlog that delays it.
+        // Use a long timeout per attempt, because retrying a request that is merely slow only adds
+        // to the backlog.
         attempt_timeout: strata_tests::DEADLINE / 4,
         ..strata_client::Options::default()
     };
@@ -51,7 +53,8 @@ pub(super) async fn patient_client(cluster: &Cluster) -> RawClient {
 
 /// Returns up to 1 MiB of incompressible bytes, which differ for each `number`.
 pub(super) fn random_bytes(number: u64, length: usize) -> Bytes {
-    // Generating each value would take most of an unoptimized test's time.
+    // Slice all values from one pool, because generating each value would take most of a test's
+    // time in an unoptimized build.
     static POOL: LazyLock<Bytes> = LazyLock::new(|| {
         let mut bytes = vec![0; 2 * MIB as usize];
         ChaCha8Rng::seed_from_u64(0).fill_bytes(&mut bytes);
@@ -149,8 +152,8 @@ pub(super) async fn compacted_past(cluster: &Cluster, region: u64, last: u64) {
     }
 }
 
-/// Starts a node whose snapshot transfer stalls after at most 32 MiB, until the returned file is
-/// dropped.
+/// Starts a node on which an incoming snapshot transfer stalls after at most 32 MiB. The transfer
+/// continues when the returned file is dropped.
 pub(super) fn start_stalled(cluster: &mut Cluster, id: u64) -> tempfile::NamedTempFile {
     let stall = tempfile::NamedTempFile::new().unwrap();
     let shim = SyncShim::build().with("STRATA_SYNC_SNAPSHOT_STALL", stall.path().display());
@@ -192,7 +195,8 @@ pub(super) fn received_names(cluster: &Cluster, id: u64, region: u64) -> BTreeSe
         .filter(|name| name.starts_with(&prefix))
         .map(|name| {
             let stem = name.split('.').next().unwrap_or_default();
-            // The prefix consists of the origin, region, term, index and id.
+            // Keep the first five parts of the file name, which identify the snapshot: `rev`,
+            // region, term, index and id.
             stem.split('_').take(5).collect::<Vec<_>>().join("_")
         })
         .collect()

@@ -11,17 +11,17 @@ use strata_tests::{Cluster, ClusterOptions, Proxy, eventually_sync};
 use tempfile::NamedTempFile;
 
 const WRITTEN_MIB: u64 = 48;
-/// The MiB that the receiver has received when the transfer is interrupted.
+/// How many MiB of the snapshot have arrived when the test interrupts the transfer.
 const CUT_AT_MIB: u64 = 24;
-/// Maximum number of 1 MiB chunks that may be lost: 16 that are not yet synced, a window of 8 in
-/// flight, and a few that were received but not yet acknowledged.
+/// Maximum number of 1 MiB chunks that may be sent twice after an interruption: 16 that were not
+/// yet synced, a window of 8 in flight, and a few that were received but not yet acknowledged.
 const LOST_CHUNKS_MAX: u64 = 28;
 
 fn slow() -> ClusterOptions {
     short_logs(&[("STRATA_SNAPSHOT_RATE_LIMIT", "8MiB")]).stable()
 }
 
-/// A snapshot transfer to a follower that is in progress.
+/// An in-progress snapshot transfer to a follower.
 struct Transfer {
     client: RawClient,
     region: u64,
@@ -60,7 +60,8 @@ async fn begin(cluster: &mut Cluster, receiver: u64) -> (Transfer, NamedTempFile
     (transfer, stall)
 }
 
-/// Waits for the snapshot, and asserts that only unsynced chunks were sent again.
+/// Waits until the snapshot transfer completes, and asserts that it resumed instead of starting
+/// over: only unsynced chunks were sent again.
 async fn assert_resumed(cluster: &Cluster, transfer: &Transfer) {
     let (sender, region) = (transfer.sender, transfer.region);
     reached(cluster, transfer.receiver, region, "snapshots_received", 1).await;

@@ -8,7 +8,8 @@ use nix::sys::signal::Signal;
 use std::os::unix::process::ExitStatusExt;
 use strata_tests::{Cluster, ClusterOptions, eventually_sync, truncate_to_synced};
 
-/// The MiB written while the node is down, which exceeds the log's size limit.
+/// How many MiB are written while the node is down. This exceeds the Raft log's size limit, so the
+/// node needs a snapshot.
 const WRITTEN_MIB: u64 = 24;
 const NODE: u64 = 3;
 

@@ -10,8 +10,8 @@ use strata_tests::{Cluster, Load, LoadOptions, eventually, eventually_sync};
 
 /// MiB written while the node is down, enough for a snapshot of more than 128 MiB.
 const WRITTEN_MIB: u64 = 136;
-/// Maximum size of a Raft engine with short logs: four files of 8 MiB, twice the live bytes, and
-/// eight files kept for reuse.
+/// Maximum size of a Raft engine's directory when logs are compacted early. The limit allows for
+/// four files of 8 MiB, twice the size of the live entries, and eight files kept for reuse.
 const LOG_FILES_MAX_MIB: u64 = 128;
 /// Maximum resident memory of a node with default caches and buffers.
 const MEMORY_MAX_MIB: u64 = 640;
@@ -65,7 +65,8 @@ async fn node_catches_up_by_snapshot_after_log_compaction() {
             if size <= LOG_FILES_MAX_MIB {
                 return Ok(());
             }
-            // RocksDB drops deleted entries only in the compactions that further writes cause.
+            // Write more data, because RocksDB drops deleted entries only during compactions, which
+            // further writes trigger.
             write_mib(&client, 8).await;
             Err(format!("node {id}: {size} MiB"))
         })

@@ -19,7 +19,8 @@ async fn assert_no_hole(cluster: &Cluster) -> usize {
         .map(|info| info.region.start_key.clone());
     assert!(ends.eq(starts.chain([bytes::Bytes::new()])), "{regions:?}");
     for RegionInfo { region, .. } in &regions {
-        // Clients look regions up like this when they move from one region to the next.
+        // Look the region up by its start key, as a scanning client does when it moves on from the
+        // previous region.
         let found = client.scheduler().region(&region.start_key).await.unwrap();
         assert_eq!(found.region.start_key, region.start_key);
     }
@@ -106,12 +107,13 @@ async fn splits_under_load_and_kills_lose_no_writes() {
     recorded.assert_all(&cluster).await;
 }
 
-/// Regions split automatically as they grow, even between keys that have no encoded boundary.
+/// The keys share their first eight bytes, so no memcomparable-encoded key lies between them. The
+/// regions must split anyway, at unencoded keys.
 #[tokio::test(flavor = "multi_thread")]
 async fn regions_split_automatically_as_they_grow() {
     let settings = [
         ("STRATA_STORE_REGION_SPLIT_SIZE", "256KiB"),
-        // Region sizes count only tables, so flush early.
+        // Flush early, because a region's size counts only data in SST files.
         ("STRATA_STORAGE_WRITE_BUFFER_SIZE", "64KiB"),
         ("STRATA_STORAGE_FLUSH_INTERVAL", "100ms"),
     ];
@@ -158,7 +160,8 @@ fn keep_getting(client: &strata_client::RawClient, keys: Vec<bytes::Bytes>) -> J
         let client = client.clone();
         async move {
             loop {
-                // Ignore errors. Persistent errors would show up as missing load.
+                // Ignore errors. If they persisted, the region would not become busy and the test
+                // would fail.
                 let _ = client.get(&key).await;
                 tokio::time::sleep(Duration::from_millis(50)).await;
             }
@@ -167,8 +170,8 @@ fn keep_getting(client: &strata_client::RawClient, keys: Vec<bytes::Bytes>) -> J
     keys.into_iter().map(getter).collect()
 }
 
-/// A region that is busier than all others is split between its hot keys. A single hot key is
-/// reported instead.
+/// A region that is busier than all others is split between its hot keys. If the load is on a
+/// single key, no split can help, so the key is reported instead.
 #[tokio::test(flavor = "multi_thread")]
 async fn busy_region_is_split_and_a_hot_key_is_reported() {
     let options = ClusterOptions::default()
@@ -210,7 +213,8 @@ async fn busy_region_is_split_and_a_hot_key_is_reported() {
     }
 }
 
-/// A scanning client continues at the end key that the scheduler reported for the region.
+/// A scanning client continues at the end key that the scheduler reported for the previous region.
+/// This must skip and repeat no key, even if the boundary is not memcomparable-encoded.
 #[tokio::test(flavor = "multi_thread")]
 async fn scans_return_each_key_once_across_unencoded_boundaries() {
     let cluster = Cluster::start_stable().await;
@@ -225,7 +229,7 @@ async fn scans_return_each_key_once_across_unencoded_boundaries() {
         client.admin().split_region(region.id, &cuts).await
     })
     .await;
-    // Each client starts with an empty region cache.
+    // Use a new client for each scan, so that it starts with an empty region cache.
     let all = "a".to_owned().."z".to_owned();
     let config = tikv_client::Config::default().with_timeout(DEADLINE);
     let published = tikv_client::RawClient::new_with_config(cluster.endpoints(), config)

@@ -1,4 +1,5 @@
-//! Counts syncs on real files, and simulates power cuts from their records.
+//! Records the syncs of real nodes, to count them and to simulate power cuts that discard unsynced
+//! data.
 
 use std::collections::BTreeMap;
 use strata_tests::{
@@ -96,9 +97,9 @@ async fn power_cut_with_log_engine_loses_no_acknowledged_write() {
     power_cut("log", "off").await;
 }
 
-/// The power cut also affects the log of the data engine.
+/// With the data engine's WAL enabled, the power cut truncates that WAL as well as the Raft log.
 #[tokio::test(flavor = "multi_thread")]
-async fn power_cut_with_a_data_log_loses_no_acknowledged_write() {
+async fn power_cut_with_the_data_wal_enabled_loses_no_acknowledged_write() {
     power_cut("rocksdb", "on").await;
 }
 
@@ -126,7 +127,7 @@ async fn power_cut(raft_engine: &str, data_log: &str) {
             .ids()
             .into_iter()
             .any(|id| has_reused_a_file(&cluster, id));
-        // RocksDB does not reuse its log files.
+        // Wait only with the Raft engine `log`, because RocksDB does not reuse its log files.
         (used || raft_engine != "log")
             .then_some(())
             .ok_or("none yet")
@@ -159,9 +160,10 @@ async fn power_cut(raft_engine: &str, data_log: &str) {
     recorded.assert_all(&cluster).await;
 }
 
-/// The shim must be loaded into every node, or the tests above would prove nothing.
+/// The other tests in this file prove nothing unless the library that records syncs is loaded into
+/// every node.
 #[tokio::test(flavor = "multi_thread")]
-async fn shim_records_syncs_of_the_raft_and_data_engines() {
+async fn syncs_of_both_engines_are_recorded_on_every_node() {
     let cluster = Cluster::start_with(RECORDED).await;
     let client = cluster.client().await;
     client.put(b"a-key", "v").await.unwrap();

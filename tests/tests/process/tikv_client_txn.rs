@@ -16,7 +16,8 @@ use tikv_client::{
 
 const KEYS_PER_REGION: usize = 1000;
 const REGIONS: usize = 4;
-/// A total backoff of about two minutes, so that exhausting it means a hang. The default is 1.5 s.
+/// Retries for about two minutes in total, so that only a hang exhausts it. The client's default
+/// backoff gives up after 1.5 s.
 const BACKOFF: Backoff = Backoff::no_jitter_backoff(2, 100, 1200);
 
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -155,7 +156,8 @@ fn mutations(keys: &[Key], value: Option<&[u8]>) -> Vec<Mutation> {
     keys.iter().cloned().map(mutation).collect()
 }
 
-/// The client nests key errors in several ways, so their fields are matched as text.
+/// Asserts that `result` is an error whose debug output contains `text`. Matching on text is
+/// simpler than matching on the error, because the client nests key errors in several ways.
 #[track_caller]
 fn assert_fails<T: std::fmt::Debug>(result: Result<T, Error>, text: &str) {
     let error = format!("{:?}", result.unwrap_err());
@@ -163,7 +165,7 @@ fn assert_fails<T: std::fmt::Debug>(result: Result<T, Error>, text: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn reads_writes_inserts_and_conflicts_work_in_every_mode() {
+async fn basic_transaction_operations_work_in_every_mode() {
     let cluster = txn_cluster::for_calls().await;
     for client in Client::both(&cluster).await {
         for mode in Mode::all() {
@@ -177,7 +179,8 @@ async fn reads_writes_inserts_and_conflicts_work_in_every_mode() {
 }
 
 async fn reads_and_writes(client: &Client, mode: Mode, keys: &[Key]) {
-    // Values of up to 255 bytes are stored in the lock and in the commit record.
+    // Test sizes on both sides of 255 bytes, the limit up to which a value is inlined in the lock
+    // and the commit record.
     for size in [0, 255, 256, 20_000] {
         let value = vec![b'v'; size];
         let committed = client.write(mode, keys, Some(&value)).await;
@@ -242,7 +245,8 @@ async fn large_transactions_scans_and_destroy_range_work() {
             client.assert_now(&keys, Some(value)).await;
         }
     }
-    // A range that the first client destroys must stay intact for the second client.
+    // Both clients use the same keys, in different API versions. The range that the first client
+    // destroys must stay intact for the second.
     for client in &clients {
         let mut snapshot = client.at(&client.now().await);
         let range = || key(500)..key(3500);
@@ -262,7 +266,7 @@ async fn large_transactions_scans_and_destroy_range_work() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn lock_waiters_proceed_and_a_deadlock_aborts_one_transaction() {
+async fn pessimistic_lock_waits_and_deadlock_detection_work() {
     const WAITERS: usize = 4;
     let cluster = txn_cluster::for_calls().await;
     for client in Client::both(&cluster).await {
@@ -271,8 +275,8 @@ async fn lock_waiters_proceed_and_a_deadlock_aborts_one_transaction() {
             let client = client.clone();
             waiters.spawn(async move {
                 let mut txn = client.begin(PESSIMISTIC).await;
-                // A commit during the wait causes a write conflict, which the client does not retry
-                // on its own.
+                // Retry on a write conflict, which occurs if another transaction commits the key
+                // during the lock wait. The client does not retry on its own.
                 let value = loop {
                     match txn.get_for_update(key(1)).await {
                         Ok(value) => break value.unwrap_or_default(),
@@ -306,8 +310,8 @@ async fn lock_waiters_proceed_and_a_deadlock_aborts_one_transaction() {
     }
 }
 
-/// Leaves locks on all keys but the last. This works because the client does not roll back after a
-/// conflict.
+/// Leaves abandoned locks on all keys but the last, by committing a transaction that has a write
+/// conflict on the last key. The client does not roll back after a conflict.
 async fn abandon(client: &Client, keys: &[Key]) {
     let mut txn = client.begin(OPTIMISTIC).await;
     client
@@ -320,7 +324,7 @@ async fn abandon(client: &Client, keys: &[Key]) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn abandoned_locks_are_resolved_and_gc_refuses_old_reads() {
+async fn gc_removes_abandoned_locks_and_makes_old_snapshots_unreadable() {
     let cluster = txn_cluster::for_calls().await;
     let keys = spread(1);
     for client in Client::both(&cluster).await {

@@ -134,7 +134,8 @@ async fn published_rust_client_and_cli_work_over_tls() {
         "get",
         "k",
     ];
-    // Every attempt must fail, but a slow node may not send the reason before the timeout.
+    // Retry until the error gives the reason. Every attempt must fail, but a slow node may not send
+    // the reason before the timeout.
     eventually_sync("the reason for the refusal", || {
         let refused = strata(&plain, b"").expect(3).stderr;
         refused

@@ -187,7 +187,8 @@ async fn locks_of_a_crashed_client_expire() {
             options.lock_ttl = Duration::from_millis(500);
             let mut txn = client.unwrap().begin_with(options).await.unwrap();
             txn.lock_keys(&SPREAD).await.unwrap();
-            // Skip the rollback. The heartbeats stop when the runtime is dropped.
+            // Simulate a crash by leaking the transaction, so that it is not rolled back. Its lock
+            // heartbeats stop when the runtime is dropped.
             std::mem::forget(txn);
         });
     });
@@ -206,7 +207,8 @@ async fn locks_of_a_crashed_client_expire() {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_transfer_example_moves_money() {
     let cluster = Cluster::start_stable().await;
-    // The example has the default timeout, which the bootstrap could use up on a slow disk.
+    // Wait for the bootstrap first. The example uses the default timeout, which a bootstrap on a
+    // slow disk could exceed.
     cluster.wait_bootstrapped().await;
     for expected in [(90, 110), (80, 120)] {
         let balances = example::transfer(&cluster.address(1)).await.unwrap();
@@ -270,7 +272,7 @@ async fn lock_wait_times_out_with_an_error_that_names_the_holder() {
         let start = format!(
             "error: key \"s\" is locked by transaction {holder} (primary key \"a\", remaining TTL "
         );
-        // On a slow machine, a request may time out first.
+        // Retry, because on a slow machine a request may time out before it encounters the lock.
         let seconds: f64 = eventually_sync("an error that names the holder", || {
             let error = strata(&Vec::from_iter(line.split(' ')), b"")
                 .expect(3)
@@ -308,7 +310,7 @@ async fn raw_and_txn_delete_range_do_not_affect_each_other() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn check_txn_passes_and_removes_its_keys() {
+async fn strata_check_txn_passes_and_cleans_up() {
     let cluster = Cluster::start_stable().await;
     for (flags, api, regions) in [("", "v2", 1), (" --api v1", "v1", 6)] {
         let args = format!("check --txn --seconds 2 --seed 7 --format json{flags}");
@@ -331,7 +333,7 @@ async fn check_txn_passes_and_removes_its_keys() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn bench_verifies_transactional_loads() {
+async fn bench_verifies_the_results_of_transactional_workloads() {
     let cluster = Cluster::start_stable().await;
     let bench = |kind: &str| {
         let args = format!("bench {kind} --seconds 1 --clients 4 --keys 100 --format json");

@@ -32,7 +32,8 @@ fn one_node() -> ClusterOptions {
     .stable()
 }
 
-/// Restarts the only node, which flushes its data. Size estimates count only flushed tables.
+/// Flushes the only node's data by restarting the node. Region size estimates count only flushed
+/// data.
 async fn flush(cluster: &mut Cluster) {
     cluster.stop(1, Signal::SIGTERM).await;
     cluster.start_node(1);
@@ -94,7 +95,7 @@ async fn records(client: &RawClient, key: &[u8]) -> Result<MvccInfo, strata_clie
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn new_cluster_starts_at_the_highest_level_with_api_v1_undecided() {
+async fn new_cluster_has_the_highest_level_and_no_api_v1_mode_yet() {
     let dir = tempfile::tempdir().unwrap();
     let up = Up::start_in(dir.path(), 6, &[]);
     for endpoint in &up.endpoints {
@@ -129,7 +130,8 @@ async fn bad_input_raw_cluster_explains_why_v1_transactions_fail() {
     json_where(&cluster, "status", |status| status["api_v1"] == "raw").await;
     prints(&cluster, "status", "use API v2 or another cluster").await;
     commit(&transactions(&client, ApiVersion::V2), b"other", "1").await;
-    // The command does not wait long for the other nodes to persist the decision.
+    // Wait until every node knows that API v1 is raw. `cluster set` waits only briefly for the
+    // other nodes to persist this.
     for id in cluster.ids() {
         eventually("a node to know the decision", || async {
             let address = format!("http://{}", cluster.address(id));
@@ -328,7 +330,7 @@ async fn gc_removes_versions_and_locks_once_a_service_safe_point_is_gone() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn txn_cluster_splits_at_encoded_keys_and_reports_unsplittable_ranges() {
+async fn transactional_cluster_splits_regions_only_at_encoded_keys() {
     let mut cluster =
         Cluster::start_with(one_node().with("STRATA_STORE_REGION_SPLIT_SIZE", "512KiB")).await;
     let client = cluster.client().await;
@@ -340,8 +342,8 @@ async fn txn_cluster_splits_at_encoded_keys_and_reports_unsplittable_ranges() {
         .map(|(number, key)| (key.into(), random_bytes(number, 32 << 10)))
         .collect();
     eventually("a batch", || client.batch_put(pairs.clone(), 0)).await;
-    // After the flush, the region's first split proposal has both encodable and unencodable split
-    // keys.
+    // After the flush, the region's first split proposal mixes two kinds of split keys. The short
+    // keys can be separated by a memcomparable-encoded boundary, but the `customer/` keys cannot.
     flush(&mut cluster).await;
     let region_id = async |key: &[u8]| cluster.region_of(&client, key).await.region.id;
     eventually("a split between short keys", async || {
@@ -362,10 +364,11 @@ async fn txn_cluster_splits_at_encoded_keys_and_reports_unsplittable_ranges() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn v2_transactions_survive_a_kill_and_reach_a_replica_by_snapshot() {
+async fn api_v2_transactions_survive_a_raft_snapshot_and_a_restart() {
     const KEYS: u64 = 120;
     let key = |number: u64| format!("key/{number:03}").into_bytes();
-    // The values are too long to inline in a write record, so both column families have data.
+    // The values are too long to inline in a write record, so both the default and the write column
+    // family have data.
     let value = |number| random_bytes(number, 300);
     let mut cluster = Cluster::start_with(short_logs(&[]).stable()).await;
     let client = cluster.client().await;
@@ -412,7 +415,8 @@ async fn v2_transactions_survive_a_kill_and_reach_a_replica_by_snapshot() {
     for empty in ["--cf lock2", "--cf write"] {
         assert_eq!(keys(empty).stdout, "");
     }
-    // The printed continuation hint can resume between two versions of one key.
+    // The flags that `debug keys` prints for fetching the next page must work even if the page ends
+    // between two versions of one key.
     let first = String::from_iter(
         [V2_PREFIX, &key(0)]
             .concat()

@@ -15,7 +15,7 @@ fn ahead_ms(cluster: &Cluster, id: u64) -> anyhow::Result<i64> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn leader_clock_an_hour_ahead_expires_no_value_early() {
+async fn values_do_not_expire_early_when_the_leaders_clock_is_ahead() {
     let dir = tempfile::tempdir().unwrap();
     let mut cluster = Cluster::prepare(ClusterOptions::default().stable());
     let mut clocks: Vec<_> = (1..=3)
@@ -69,7 +69,7 @@ async fn leader_clock_an_hour_ahead_expires_no_value_early() {
     .await;
 }
 
-/// Locks `key` like a client that dies after its prewrite.
+/// Leaves a lock on `key`, as a client does that dies after its prewrite.
 async fn abandon_lock(cluster: &Cluster, key: &'static [u8]) -> anyhow::Result<()> {
     let client = cluster.client().await;
     let transaction = TxnClient::new(client.scheduler().clone()).begin().await?;
@@ -88,7 +88,8 @@ async fn abandon_lock(cluster: &Cluster, key: &'static [u8]) -> anyhow::Result<(
         }],
         primary_lock: key.into(),
         start_version: transaction.start_timestamp().version(),
-        // The TTL exceeds the jump that timestamps make at a restart.
+        // Timestamps jump forward at a restart. The TTL exceeds that jump, so the restart alone
+        // does not expire the lock.
         lock_ttl: 3_000,
         ..PrewriteRequest::default()
     };
@@ -100,7 +101,7 @@ async fn abandon_lock(cluster: &Cluster, key: &'static [u8]) -> anyhow::Result<(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn locks_expire_after_a_clock_that_was_ahead_is_corrected() {
+async fn locks_still_expire_after_the_wall_clock_is_set_back() {
     let directory = tempfile::tempdir().unwrap();
     let mut cluster = Cluster::prepare(ClusterOptions {
         nodes: 1,

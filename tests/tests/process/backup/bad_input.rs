@@ -1,5 +1,5 @@
-//! Failing outputs, inputs that are not archives, and incompatible targets. The `backup` crate
-//! tests every truncation and flipped bit.
+//! Backups whose output fails, and restores of invalid archives or into incompatible clusters. The
+//! `backup` crate's own tests cover every truncation and bit flip of an archive.
 
 use strata_tests::{SmallDisk, strata_binary};
 
@@ -58,7 +58,7 @@ async fn bad_input_backup_to_a_full_disk_or_closed_pipe_fails_cleanly() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn bad_input_restore_rejects_invalid_archives_and_mode_conflicts() {
+async fn bad_input_restore_rejects_invalid_or_incompatible_archives() {
     let (raw, transactional) = (one_node().await, one_node().await);
     run(&raw, &["cluster", "set", "api-v1", "raw"], b"").expect(0);
     run(

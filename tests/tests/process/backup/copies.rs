@@ -10,8 +10,8 @@ use super::*;
 async fn copied_cluster_advertises_only_its_own_addresses() {
     let mut original = Cluster::start().await;
     let client = original.client().await;
-    // A load requires the highest cluster level, at which all stores have recorded their
-    // addresses.
+    // Write with a bulk load, which succeeds only at the highest cluster level. By then all stores
+    // have recorded their addresses, so the copy inherits the original's addresses.
     load(&client, RawSpace::RawV1, b"key", "original", 0).await;
     let mut copy = Cluster::prepare(ClusterOptions::default());
     for id in original.ids() {

@@ -18,7 +18,7 @@ use super::*;
 const ACCOUNTS: u64 = 20;
 const OPENING_BALANCE: i64 = 100;
 
-/// Half of the accounts sort after the bootstrap regions' boundaries.
+/// Returns the key of an account. The two prefixes put the accounts in different initial regions.
 fn account(number: u64) -> Vec<u8> {
     format!("{}/{number:02}", ["account", "zone"][number as usize % 2]).into_bytes()
 }
@@ -191,7 +191,7 @@ async fn backup_stays_consistent_during_transfers_and_a_node_failure() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn bad_input_expired_safe_point_fails_backup_and_keeps_the_old_file() {
+async fn bad_input_aborted_backup_keeps_the_previous_archive() {
     let options = ClusterOptions {
         nodes: 1,
         ..ClusterOptions::default()
@@ -231,8 +231,8 @@ async fn bad_input_expired_safe_point_fails_backup_and_keeps_the_old_file() {
     };
     let (service, held) = new_hold(&prefix).await;
     eventually("GC to pass the snapshot", async || {
-        // Release both holds, because the first backup skips releasing its hold if that takes too
-        // long.
+        // Remove the service safe points of both backups. The first backup may have left its own
+        // behind, because a backup skips the removal if it takes too long.
         for service in [&prefix, &service] {
             let release = raw
                 .scheduler()
@@ -304,7 +304,7 @@ async fn abandon_locks(cluster: &Cluster, raw: &RawClient, keys: &[&'static str]
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn backup_resolves_locks_on_a_large_value_and_the_empty_key() {
+async fn backup_resolves_abandoned_locks() {
     let source = one_node().await;
     let raw = source.client().await;
     let large = Bytes::from(vec![7; 5 * MIB]);

@@ -1,4 +1,4 @@
-//! Salvages a data directory after deleting each file in turn, and after flipping a bit in each.
+//! Salvages copies of a data directory, each of which has one file deleted or one bit flipped.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -15,8 +15,8 @@ use super::*;
 
 const SPACES: [Space; 2] = [Space::RawV1, Space::TxnV1];
 const KEYS: u64 = 600;
-/// The keys that each round overwrites or deletes. Every round but the last is flushed to separate
-/// tables.
+/// The key numbers that each round of writes overwrites or deletes. Each round is flushed to its
+/// own SST files, except the last, which stays in the logs.
 const ROUNDS: [Range<u64>; 3] = [0..KEYS, 200..300, 400..500];
 
 type Pairs = BTreeMap<(Space, Bytes), Bytes>;
@@ -32,7 +32,8 @@ enum Damage {
 impl Damage {
     fn apply(self, file: &Path) {
         let mut bytes = fs::read(file).unwrap();
-        // Log files are padded with zeros.
+        // Ignore trailing zeros when choosing the byte to damage, because log files are padded with
+        // them.
         let last = bytes.iter().rposition(|byte| *byte != 0).unwrap_or(0);
         let offset = match self {
             Damage::Missing => return fs::remove_file(file).unwrap(),
@@ -51,7 +52,8 @@ fn key(number: u64) -> Bytes {
     format!("key/{number:04}").into()
 }
 
-/// Writes all rounds and kills the cluster. Returns the cluster and its data after each round.
+/// Starts a cluster, performs all rounds of writes, and kills the nodes. Returns the cluster, and
+/// the expected data after each round.
 async fn written() -> (Cluster, Vec<Pairs>) {
     let mut cluster = Cluster::start_stable().await;
     let (mut pairs, mut states) = (Pairs::new(), Vec::new());
@@ -226,11 +228,11 @@ async fn assert_damage_is_contained(id: u64, raft_directory: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn salvage_limits_loss_from_any_damaged_file_with_rocksdb_engine() {
+async fn salvage_with_rocksdb_engine_limits_the_loss_from_a_damaged_file() {
     assert_damage_is_contained(1, "raftdb").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn salvage_limits_loss_from_any_damaged_file_with_log_engine() {
+async fn salvage_with_log_engine_limits_the_loss_from_a_damaged_file() {
     assert_damage_is_contained(2, "raft").await;
 }

@@ -1,6 +1,7 @@
 //! Backups, restores and salvages, as `docs/backup.md` describes them.
 //!
-//! A test stops a command at a known point by not reading its output, or by not writing its input.
+//! To block a command at a known point, a test stops reading the command's output or writing its
+//! input.
 
 mod bad_input;
 mod copies;
@@ -23,7 +24,8 @@ use strata_tests::{Cluster, ClusterOptions, Finished, Running, eventually, strat
 use crate::snapshot::random_bytes;
 
 const MIB: usize = 1 << 20;
-/// More data than a pipe and a command's queues can buffer.
+/// MiB of bulk data: more than a pipe and a command's queues can buffer, so that the command blocks
+/// partway.
 const BULK_MIB: u64 = 24;
 
 async fn one_node() -> Cluster {
@@ -154,8 +156,8 @@ fn copy_directory(from: &Path, to: &Path) {
     );
 }
 
-/// Splits the region that contains `boundary`. Checks the region before each attempt, because a
-/// failed request may have been executed.
+/// Splits a region at `boundary`, retrying on errors. Each attempt first checks whether the
+/// boundary already exists, because a request that returned an error may still have been executed.
 async fn split_at(client: &RawClient, boundary: &Bytes) {
     eventually("a split", async || {
         let region = client.scheduler().region(boundary).await?.region;

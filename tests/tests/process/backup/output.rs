@@ -1,5 +1,5 @@
-//! Tests commands that write data to a path: the summary never mixes with the data, and the
-//! directory need not be readable.
+//! Tests commands that write data to a path. A command's summary message must never end up in the
+//! data, and the command must work in a directory that is writable but not readable.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -33,7 +33,7 @@ fn shell(directory: &Path, script: &str) -> (i32, String) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn summary_never_mixes_with_data_output() {
+async fn command_summary_is_never_written_into_the_data_output() {
     let mut cluster = one_node().await;
     run(&cluster, &["kv", "put", "key", "value"], b"").expect(0);
     let rows = run(&cluster, &["kv", "export", "-"], b"").expect(0).stdout;

@@ -8,7 +8,7 @@ use strata_tests::eventually_sync;
 use super::*;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn restore_keeps_all_key_spaces_and_ttls_and_honours_a_prefix() {
+async fn restore_reproduces_every_key_space_from_full_and_prefix_backups() {
     let source = one_node().await;
     let raw = source.client().await;
     let (v1, v2) = (
@@ -96,7 +96,8 @@ async fn a_key_that_has_expired_since_the_backup_stays_expired() {
     let cluster = one_node().await;
     let client = cluster.client().await;
     eventually("a put", || client.put(b"kept", "value")).await;
-    // The backup must read the key before it expires, however slow the machine is.
+    // Double the TTL until the backup reads the key before it expires, which takes longer on a slow
+    // machine.
     let mut ttl = 1;
     let archive = loop {
         eventually("a put", || client.put_with_ttl(b"session", "value", ttl)).await;
@@ -147,7 +148,7 @@ async fn restore_handles_maximum_size_values_and_splits_regions() {
             commit(&v2, key.as_bytes(), vec![number; 8 * MIB - 400]).await;
         }
     }
-    // Only an append can grow a value to exactly the limit.
+    // Grow one value to exactly the size limit, which only an append can reach.
     Clerk::new(raw.clone())
         .append(b"one/prefix/3000", vec![3; 200])
         .await
@@ -219,7 +220,8 @@ async fn bad_input_interrupted_restore_resumes_only_with_the_same_archive() {
         "is incomplete",
     );
 
-    // This run claims the marker once it has read past the header, and then blocks on its input.
+    // Start a restore that stalls. It reads the archive's header, claims the cluster's restore
+    // marker, and then blocks on its input. The next restore must take over from it.
     let mut stalled = start(&target, &restore);
     let mut input = stalled.take_stdin();
     input.write_all(half).unwrap();
@@ -242,7 +244,7 @@ async fn bad_input_interrupted_restore_resumes_only_with_the_same_archive() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn bad_input_client_write_during_a_restore_fails_the_comparison() {
+async fn bad_input_restore_fails_if_a_client_overwrites_a_restored_key() {
     let cluster = one_node().await;
     let client = cluster.client().await;
     eventually("a put", || client.put(b"key", "original")).await;

@@ -41,7 +41,7 @@ pub(super) fn salvage(file: &Path, directories: &[&Path]) -> Finished {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn one_surviving_directory_of_three_is_salvaged_and_restored() {
+async fn salvage_recovers_all_data_from_one_surviving_node() {
     let mut source = Cluster::start_stable().await;
     let raw = source.client().await;
     let v1 = transactions(&raw, ApiVersion::V1);
@@ -69,7 +69,7 @@ async fn one_surviving_directory_of_three_is_salvaged_and_restored() {
     assert_fails(salvage(&file, &[&source.spec(1).dir]), "in use");
     source.kill_all();
 
-    // Nodes 1 and 2 use different Raft engines.
+    // Salvage nodes 1 and 2 separately, because they use different Raft engines.
     for id in [1, 2] {
         let survivor = &source.spec(id).dir;
         let before = files(survivor);
@@ -133,7 +133,7 @@ async fn bad_input_salvage_reports_mixed_clusters_and_missing_replicas() {
 }
 
 #[test]
-fn data_of_each_release_is_salvaged() {
+fn salvage_reads_data_directories_of_earlier_versions() {
     for (release, keys) in [("3ee33d5", 61), ("a383571", 61), ("7b38889e", 69)] {
         let (data, output) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
         let mut tar = std::process::Command::new("tar");

@@ -48,8 +48,8 @@ impl Threads {
         })
     }
 
-    /// Asserts that `work` wakes a thread of the pool. An idle pool has no timers, so it never
-    /// wakes otherwise.
+    /// Asserts that `work` uses the thread pool `pool`, by counting the context switches of the
+    /// pool's threads. An idle pool has no timers, so only new work wakes its threads.
     async fn assert_used(&self, pool: &str, what: &str, work: impl Future<Output = ()>) {
         let sleeps = || {
             self.sum(pool, "status", |status| {
@@ -112,7 +112,8 @@ async fn read(mut client: TikvClient<Channel>, batch: bool, request: RawGetReque
 
 #[tokio::test(flavor = "multi_thread")]
 async fn bad_input_large_gzip_responses_do_not_occupy_the_network_threads() {
-    /// Enough CPU time to make the rounding of each thread's ticks negligible.
+    /// CPU time to accumulate before comparing, in clock ticks. It is large enough to make
+    /// per-thread rounding errors negligible.
     const TICKS: u64 = 60;
     let (cluster, threads) = start(false).await;
     let (context, value) = write_value(&cluster).await;
@@ -125,8 +126,8 @@ async fn bad_input_large_gzip_responses_do_not_occupy_the_network_threads() {
         while network + pool < TICKS {
             assert!(read(client.clone(), batch, get(&context, b"large")).await == value);
             let now = ticks();
-            // Tokio's blocking threads have the same name as the network threads and exit when
-            // idle, so the sum may decrease.
+            // Subtract with saturation, because the sum for the network threads may decrease: it
+            // includes Tokio's blocking threads, which have the same name and exit when idle.
             (network, pool) = (now.0.saturating_sub(before.0), now.1 - before.1);
         }
         assert!(network < pool, "batch {batch}: {network} and {pool} ticks");
@@ -134,7 +135,7 @@ async fn bad_input_large_gzip_responses_do_not_occupy_the_network_threads() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn bad_input_other_expensive_calls_are_offloaded() {
+async fn bad_input_large_or_compressed_calls_run_off_the_network_threads() {
     let (cluster, threads) = start(false).await;
     let (context, value) = write_value(&cluster).await;
     let plain = store(&cluster, 1).await;
@@ -172,7 +173,8 @@ async fn bad_input_other_expensive_calls_are_offloaded() {
         )
     };
     threads.assert_used(CALLS, "a large lookup", lookup).await;
-    // The message is too small to be decoded in the pool.
+    // This message is small enough to be decoded on a network thread, but the command in it is
+    // large enough to run in the pool.
     let call = read(plain, true, get(&context, &value[..100_000]));
     let work = async { assert!(call.await.is_empty()) };
     threads.assert_used(CALLS, "a large command", work).await;
@@ -196,7 +198,7 @@ async fn bad_input_large_timestamp_request_is_refused_before_it_is_decoded() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn bad_input_tls_handshakes_and_http_pages_are_offloaded() {
+async fn bad_input_tls_handshakes_and_pages_run_off_the_network_threads() {
     let (cluster, threads) = start(true).await;
     for pool in ["offload-tls", "offload-pages"] {
         let work = async { assert_eq!(cluster.page(1, "/metrics").unwrap().status, 200) };

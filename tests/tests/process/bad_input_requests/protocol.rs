@@ -1,4 +1,5 @@
-//! Requests that a web page can send to the paths of gRPC methods.
+//! A web page can make a browser send HTTP requests to the paths of gRPC methods. The node must
+//! reject such requests.
 
 use std::future::poll_fn;
 

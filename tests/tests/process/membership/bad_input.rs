@@ -77,15 +77,16 @@ async fn bad_input_invalid_joins_and_drains_are_refused() {
     assert_refused(&mut cluster, third, 3, "the address of store 2").await;
 }
 
-/// Clusters that were bootstrapped with the same flags have the same id.
+/// The two clusters are bootstrapped with the same flags and so have the same internal cluster id.
+/// The join must be refused anyway.
 #[tokio::test(flavor = "multi_thread")]
 async fn bad_input_join_with_another_clusters_directory_is_refused() {
     let (mut cluster, other) = (
         Cluster::start_with(one_node()).await,
         Cluster::start_with(one_node()).await,
     );
-    // Wait for the store list to be persisted, because the other cluster checks a joining directory
-    // against it.
+    // Wait until the other cluster has persisted its store list, which it needs to recognize a
+    // foreign data directory.
     other.wait_bootstrapped().await;
     cluster.kill(1);
     cluster.spec_mut(1).args = vec!["--join".into(), other.address(1)];
@@ -97,7 +98,7 @@ async fn bad_input_join_with_another_clusters_directory_is_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn bad_input_wiped_sole_bootstrap_node_stops_and_stays_down() {
+async fn bad_input_wiped_bootstrap_node_exits_when_an_old_member_connects() {
     let mut cluster = Cluster::start_with(one_node()).await;
     let client = cluster.client().await;
     client.put(b"key", "value").await.unwrap();
@@ -105,8 +106,8 @@ async fn bad_input_wiped_sole_bootstrap_node_stops_and_stays_down() {
     cluster.kill_all();
     let original = cluster.spec(1).dir.clone();
     cluster.spec_mut(1).dir.set_extension("unmounted");
-    // After a power cut, the wiped node starts first, and the other node's `--join` flag points to
-    // it.
+    // Simulate the restart after a power cut: node 1 starts first, with an empty directory, and
+    // bootstraps a new cluster. Node 2 then contacts it through `--join`.
     cluster.start_node(1);
     wait_repaired(&cluster).await;
     cluster.start_node(2);

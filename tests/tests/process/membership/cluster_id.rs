@@ -25,7 +25,8 @@ async fn members_id(cluster: &Cluster, id: u64) -> anyhow::Result<u64> {
     Ok(members.into_inner().header.unwrap().cluster_id)
 }
 
-/// Returns the first cluster ID that a node reports, and checks that its status page agrees.
+/// Waits until a node reports a cluster ID in `GetMembers`, checks that `/status` shows the same
+/// ID, and returns it.
 async fn shown(cluster: &Cluster, id: u64) -> u64 {
     let shown = eventually("the members", || members_id(cluster, id)).await;
     assert_eq!(page(cluster, id, "/status").unwrap()["cluster_id"], shown);
@@ -40,7 +41,8 @@ async fn all_nodes_report_the_same_cluster_id_from_bootstrap() {
     assert_eq!(status["cluster_id"], Value::Null);
     let refusal = members_id(&cluster, 1).await.unwrap_err().to_string();
     assert!(refusal.contains("choose its ID"), "{refusal}");
-    // The restarted node still knows that the cluster is new.
+    // Restart node 1 before the ID is chosen. The node must remember that the cluster is new, so
+    // that the cluster still gets a random ID.
     cluster.kill(1);
     cluster.start_all();
     let drawn = shown(&cluster, 1).await;
@@ -49,7 +51,8 @@ async fn all_nodes_report_the_same_cluster_id_from_bootstrap() {
         assert_eq!(shown(&cluster, id).await, drawn);
     }
     wait_for(&cluster, "status", |status| status["cluster_id"] == drawn).await;
-    // Without a quorum, a node can only report the ID that it has persisted.
+    // Each node must have persisted the ID, and so reports it even when it runs alone, without a
+    // quorum.
     cluster.kill_all();
     for id in [2, joined] {
         cluster.start_node(id);
@@ -58,10 +61,11 @@ async fn all_nodes_report_the_same_cluster_id_from_bootstrap() {
     }
 }
 
-/// Release 0.2.0 has no store list, so this version writes the first one, as it would in a new
-/// cluster.
+/// A cluster created by version 0.2.0 must keep the ID that was hashed from its bootstrap flags.
+/// Such a cluster has no store list yet, so it must not be mistaken for a new cluster, which gets a
+/// random ID with its first store list.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_cluster_of_an_earlier_release_keeps_the_hashed_id() {
+async fn upgraded_cluster_keeps_its_original_cluster_id() {
     let mut cluster = Cluster::prepare(one_node());
     let directory = &cluster.spec(1).dir;
     std::fs::create_dir(directory).unwrap();
@@ -94,7 +98,7 @@ async fn assert_refused<T: Debug, E: Debug>(mut call: impl AsyncFnMut() -> Resul
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn old_clients_are_refused_by_a_recreated_cluster() {
+async fn recreated_cluster_refuses_clients_of_its_predecessor() {
     let mut cluster = Cluster::start_with(one_node().stable()).await;
     // Each of these clients caches its region, so its next call needs no lookup.
     let raw = cluster.client().await;

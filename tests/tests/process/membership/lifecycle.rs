@@ -84,8 +84,8 @@ async fn a_drain_waits_for_the_store_that_is_joining() {
     let usual = cluster.spec(id).clone();
     let log = usual.dir.with_extension("syncs");
     (cluster.spec_mut(id).environment).extend(SyncShim::build().environment(&log));
-    // The node is killed at its first sync after the join request, so the store stays in the
-    // joining state.
+    // Kill the node at each sync in turn, until its join request has been recorded. The store is
+    // then stuck in the joining state.
     for sync in 1.. {
         let kill_at = ("STRATA_SYNC_KILL_AT".into(), sync.to_string());
         cluster.spec_mut(id).environment.push(kill_at);
@@ -95,7 +95,8 @@ async fn a_drain_waits_for_the_store_that_is_joining() {
             break;
         }
     }
-    // Nodes that forward the request also relay the reason.
+    // Every node reports why the drain must wait, including nodes that only forward the request to
+    // the scheduler's leader.
     for asked in 1..=3 {
         let address = format!("http://{}", cluster.address(asked));
         let client = StrataClient::connect(address).await.unwrap();
@@ -188,17 +189,17 @@ async fn drain_can_run_in_the_background_and_be_cancelled() {
     .await;
 }
 
-/// No other store connects to the drained store any more, and it does not know the store that leads
-/// the scheduler.
+/// The drained store must learn of its removal in the hardest case: no other store connects to it
+/// any more, and the scheduler's leader is on a store that it has never heard of.
 #[tokio::test(flavor = "multi_thread")]
-async fn store_drained_while_down_learns_its_removal_and_redirects_clients() {
+async fn store_learns_at_restart_that_it_was_drained_while_down() {
     let mut cluster = Cluster::start().await;
     wait_repaired(&cluster).await;
     cluster.kill(3);
     let new = cluster.join().await;
     run(&cluster, "store drain 3").expect(0);
-    // No command transfers the scheduler's leadership, so force elections. The new node wins about
-    // half of them.
+    // Move the scheduler's leader to the new node. No command does that, so kill the leader until
+    // the new node wins an election, which happens about half of the time.
     for elections in 0.. {
         let client = cluster.client().await;
         let leader = eventually("a scheduler", || async {

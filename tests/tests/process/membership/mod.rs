@@ -46,18 +46,20 @@ fn one_node() -> ClusterOptions {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn one_node_grows_to_six_and_the_first_three_leave_under_load() {
+async fn cluster_grows_and_drains_its_original_nodes_under_load() {
     let mut cluster = Cluster::start_with(one_node()).await;
     let load = Load::start(&cluster.endpoints(), LoadOptions::default()).await;
     let idle = cluster.client().await;
     cluster.grow_and_drain().await;
-    // The idle client knows only the first node.
+    // The idle client knows only the address of node 1, which has been drained, and must still be
+    // able to write.
     idle.put(b"idle", "1").await.unwrap();
     for id in 1..=3 {
         cluster.stop(id, Signal::SIGTERM).await;
     }
     load.wait_for(300).await;
-    // Node 4 restarts although all nodes in its `--join` flag have left.
+    // Node 4 must be able to restart, although every node that its `--join` flag names has left the
+    // cluster.
     cluster.kill_all();
     (4..=6).for_each(|id| cluster.start_node(id));
     load.wait_for(300).await;
@@ -86,7 +88,8 @@ async fn a_lost_node_is_replaced_at_the_same_address() {
     wait_for(&cluster, "store show 4", |store| store["regions"] == 6).await;
     run(&cluster, "store drain 3").expect(0);
 
-    // A bootstrap node restarts with its original flags, and needs the new node for a majority.
+    // Restart node 1 with its original bootstrap flags, which do not name the new node. Node 2
+    // stays down for now, so node 1 needs the new node for a majority.
     cluster.kill_all();
     cluster.start_node(1);
     cluster.start_node(new);

@@ -136,8 +136,8 @@ async fn split_and_scatter_returns_new_regions_and_spreads_leaders() {
         })
         .await;
     }
-    // Retry, because a store gets no leaders while its disk is slow. Balancing is off, so only
-    // scattering moves leaders.
+    // Scatter again until every store leads a new region, because a store gets no leaders while its
+    // disk is slow. Balancing is off, so only scattering moves leaders.
     eventually("leaders on all stores", async || {
         let regions = client.scheduler().all_regions().await?;
         let new = regions.iter().filter(|info| ids.contains(&info.region.id));

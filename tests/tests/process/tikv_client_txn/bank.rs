@@ -1,4 +1,5 @@
-//! Concurrent transfers between accounts, whose total every snapshot must preserve.
+//! Runs concurrent transfers between accounts, and checks that every snapshot has the same total
+//! balance.
 
 use super::{Client, Mode, OPTIMISTIC, Protocol, txn_cluster};
 use rand::{Rng, SeedableRng};
@@ -42,11 +43,12 @@ async fn transfer(client: &Client, mode: Mode, random: &mut ChaCha8Rng) -> Resul
         Ok(()) => match txn.commit().await {
             Ok(_) => return Ok(()),
             Err(error) if mode.pessimistic || proves_failure(&error) => error,
-            // The outcome is unknown. The next transaction that encounters the locks resolves them.
+            // The commit's outcome is unknown, so do not roll back. The next transaction that
+            // encounters the locks resolves them.
             Err(error) => return Err(error),
         },
     };
-    // The rollback fails if a node is down, and the locks then expire.
+    // Ignore errors. The rollback fails if a node is down, and the locks then expire.
     let _ = txn.rollback().await;
     Err(error)
 }
@@ -103,7 +105,8 @@ impl Worker {
     }
 }
 
-/// For each API version, one auditor and one teller per mode.
+/// A running bank workload. For each API version, it has one auditor, which checks the total, and
+/// one teller per transaction mode, which makes transfers.
 struct Bank {
     clients: [Client; 2],
     workers: Vec<(tokio::task::JoinHandle<()>, Arc<Worker>)>,
@@ -130,8 +133,8 @@ impl Bank {
         bank
     }
 
-    /// Waits until every worker has made progress. Workers that are done pause, so that the others
-    /// do not starve on a slow machine.
+    /// Waits until every worker has made progress. A worker pauses once it has reached its goal, so
+    /// that it does not starve the others on a slow machine.
     async fn progress(&self) {
         for (_, worker) in &self.workers {
             let goal = worker.successes.load(Relaxed) + STEPS_PER_REPORT;

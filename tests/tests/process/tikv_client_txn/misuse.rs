@@ -33,13 +33,14 @@ async fn rollback_after_a_lost_commit_response_undoes_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn resolving_a_leftover_pessimistic_lock_undoes_no_committed_key() {
+async fn committed_transaction_survives_cleanup_of_its_leftover_lock() {
     let cluster = txn_cluster::for_calls().await;
     let [client, _] = Client::both(&cluster).await;
     let steps = Steps::begin(&cluster).await;
     steps.commit_primary(&KEYS).await;
-    // The client interprets the expired lock as a rollback, and requests a rollback in the
-    // secondary key's whole region.
+    // When the client encounters an expired pessimistic lock, it assumes that the lock's
+    // transaction was rolled back. It then asks the store to roll back all of that transaction's
+    // locks in the region, including the lock on the secondary key.
     for number in 0..LEFTOVERS_MAX {
         let leftover = format!("{}-{number}", KEYS[1]);
         steps.leave_pessimistic_lock(&leftover).await;

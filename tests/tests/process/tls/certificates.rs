@@ -53,7 +53,7 @@ async fn cluster_forms_once_a_missing_key_usage_is_added() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn joining_node_reports_a_bad_certificate_and_joins_once_it_is_fixed() {
+async fn node_joins_once_its_bad_certificate_is_replaced() {
     let recipe = Recipe::new(&[]);
     recipe.issue(&[]);
     let mut cluster = recipe.start(1);
@@ -72,7 +72,7 @@ async fn joining_node_reports_a_bad_certificate_and_joins_once_it_is_fixed() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn wrong_host_name_is_reported_at_startup_and_rejected_on_renewal() {
+async fn certificate_for_the_wrong_host_is_reported_at_startup_and_renewal() {
     const CAUSE: &str = "not valid for name 127.0.0.1";
     let recipe = Recipe::new(&[]);
     recipe.issue(WRONG_HOST);
@@ -96,7 +96,7 @@ async fn wrong_host_name_is_reported_at_startup_and_rejected_on_renewal() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn metrics_need_no_client_certificate_and_show_certificate_expiry() {
+async fn metrics_show_certificate_expiry_to_unauthenticated_clients() {
     let recipe = Recipe::new(&[]);
     recipe.issue(&[]);
     let mut cluster = recipe.start(1);
@@ -117,8 +117,9 @@ async fn metrics_need_no_client_certificate_and_show_certificate_expiry() {
     let finding = |value: u8| format!("strata_finding{{kind=\"certificate-expiring\"}} {value}");
     wait_for_text(&[&gauge, &finding(0)], || get("/metrics")).await;
 
-    // A CA with a zero lifetime is due for renewal immediately. Unlike curl, the harness ignores a
-    // CA's dates.
+    // Replace the CA certificate with one that has a zero lifetime, and so is due for renewal
+    // immediately. From here on, fetch the metrics with the harness, which, unlike curl, ignores a
+    // CA's expiry date.
     recipe.shell("openssl x509 -in ca.pem -signkey ca.key -days 0 -out new.pem; mv new.pem ca.pem");
     let metrics = || {
         cluster
@@ -169,7 +170,8 @@ async fn every_command_reports_an_unsupported_certificate_hash() {
     }
 }
 
-/// Returns the error or defect that a node reports for these files.
+/// Returns the problem that a node would report for the certificate files of `name`, or an empty
+/// string if there is none.
 fn problem(recipe: &Recipe, name: &str) -> String {
     match Security::read(recipe.files(name)) {
         Ok(security) => {
@@ -208,8 +210,7 @@ fn common_openssl_mistakes_are_explained() {
 fn x509_version_1_certificate_gets_a_clear_error() {
     let recipe = Recipe::new(&[]);
     recipe.issue(&[]);
-    // Use a checked-in certificate, because the X.509 version that OpenSSL creates depends on its
-    // release.
+    // Use a checked-in version 1 certificate, because not every OpenSSL release creates one.
     std::fs::write(
         recipe.files("node1").certificate,
         include_str!("version_1.pem"),

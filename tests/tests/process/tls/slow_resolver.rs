@@ -1,11 +1,12 @@
-//! Host names that take longer to resolve than a connection attempt may take.
+//! Tests with a DNS resolver that takes longer than the timeout of a connection attempt.
 
 use std::path::Path;
 use std::process::Command;
 
 use strata_tests::{Cluster, ClusterOptions, eventually_sync, strata_binary};
 
-/// Compiles the resolver in `dir`, and returns the variables that preload it.
+/// Compiles a library in `dir` that delays every name lookup by `seconds`, and returns the
+/// environment variables that preload it.
 fn slow_resolver(dir: &Path, seconds: u32) -> Vec<(String, String)> {
     std::fs::write(dir.join("resolver.c"), include_str!("slow_resolver.c")).unwrap();
     let arguments = [
@@ -57,7 +58,8 @@ async fn cluster_and_cli_work_with_a_slow_resolver() {
                 &by_name(&cluster.address(1)),
             ])
             .args(args);
-        // A busy machine can miss the CLI's own deadlines. Each run has to resolve the names again.
+        // Retry, because a busy machine can miss the CLI's own deadlines. Retrying hides no bug,
+        // because each run has to resolve the names again.
         eventually_sync("the command to succeed", || {
             let output = command.output().unwrap();
             output.status.success().then_some(()).ok_or(output)

@@ -1,4 +1,5 @@
-//! Connections without a certificate cannot lock out peers, probes or clients.
+//! Connections without a client certificate must not be able to lock out other nodes, health probes
+//! or clients by occupying all connection slots.
 
 use std::io::{Read, Write};
 use std::process::{Child, Command, Stdio};
@@ -14,7 +15,8 @@ const WARNING: &str = "closing the oldest without a client certificate";
 /// The preface of HTTP/2 and an empty SETTINGS frame.
 const HTTP2: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
 
-/// Starts a cluster with timeouts so long that none frees a connection slot during the test.
+/// Starts a cluster with few connection slots. The timeouts are so long that no idle connection is
+/// closed during the test.
 async fn start(nodes: u64) -> Cluster {
     let options = ClusterOptions {
         nodes,
@@ -28,8 +30,8 @@ async fn start(nodes: u64) -> Cluster {
     Cluster::start_with(options).await
 }
 
-/// Waits until node 1 has more connections than slots, and checks that it serves a probe without a
-/// certificate.
+/// Waits until node 1 has run out of connection slots, and checks that it still serves `/metrics`
+/// to a client without a certificate.
 async fn assert_full_but_live(cluster: &Cluster) {
     eventually_sync("the warning", || {
         let output = cluster.output(1);
@@ -46,7 +48,7 @@ async fn assert_full_but_live(cluster: &Cluster) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn plaintext_and_unfinished_handshakes_yield_their_slots() {
+async fn full_node_evicts_connections_without_a_tls_handshake() {
     let mut cluster = start(3).await;
     let (address, started) = (cluster.address(1), Instant::now());
     let mut refused = TcpStream::connect(&address).await.unwrap();
@@ -65,7 +67,8 @@ async fn plaintext_and_unfinished_handshakes_yield_their_slots() {
         strangers.push(socket);
     }
     assert_full_but_live(&cluster).await;
-    // Now a quorum requires node 2 to connect to node 1.
+    // With node 3 down, a quorum requires node 2 to open a new connection to node 1, whose slots
+    // are full.
     cluster.start_node(2);
     cluster.kill(3);
     cluster.wait_ready().await;
@@ -88,7 +91,7 @@ impl Drop for Stranger {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn tls_connections_without_a_certificate_yield_their_slots() {
+async fn full_node_evicts_tls_connections_without_a_client_certificate() {
     let cluster = start(1).await;
     let connect = |_| {
         let openssl = Command::new("openssl")
@@ -99,7 +102,8 @@ async fn tls_connections_without_a_certificate_yield_their_slots() {
             .spawn();
         let mut stranger = Stranger(openssl.unwrap());
         stranger.0.stdin.as_mut().unwrap().write_all(HTTP2).unwrap();
-        // The node's SETTINGS frame shows that it serves the connection.
+        // Wait for the first byte of the node's SETTINGS frame, which shows that the connection has
+        // a slot.
         let stdout = stranger.0.stdout.as_mut().unwrap();
         stdout.read_exact(&mut [0]).expect("a slot");
         stranger
