@@ -173,10 +173,7 @@ impl Overview {
         // wrong.
         for kind in Kind::ALL.into_iter().filter(|_| state.is_ready) {
             let is_present = state.findings.iter().any(|finding| finding.kind == kind);
-            builder
-                .sources
-                .metrics
-                .set_finding(kind.name(), is_present);
+            builder.sources.metrics.set_finding(kind.name(), is_present);
         }
         let page = render(&state, now, at_ms);
         drop(state);
