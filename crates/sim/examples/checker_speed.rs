@@ -1,8 +1,8 @@
 //! Measures the linearizability checker on long histories.
 //!
-//! The histories come from [`linearizability::bench`] and have 100,000 operations on 100 keys. The
-//! second and third contain multi-key operations, whose keys must be searched together. The
-//! reported time covers only the check, on one thread.
+//! The three histories come from [`linearizability::bench`] and each has 100,000 operations on 100
+//! keys. The second and third contain multi-key operations, so the checker cannot check each key
+//! separately. The reported time covers only the check, on one thread.
 
 use std::process::ExitCode;
 use std::time::{Duration, Instant};

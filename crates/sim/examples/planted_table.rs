@@ -1,11 +1,11 @@
-//! Prints how many seeds it takes to find each planted fault.
+//! Prints how many seeds the simulator needs to find each planted fault (a deliberately added bug).
 //!
 //! Each fault is run on several disjoint ranges of seeds, from the start of a range until a checker
 //! reports a violation. The table shows the median number of seeds, and how often each violation
 //! was found.
 //!
-//! `planted_table [--ranges N] [--first SEED] [WORDS]`: a range has 1,000 seeds. With WORDS, only
-//! the faults whose names contain these words are run.
+//! Usage: `planted_table [--ranges N] [--first SEED] [WORDS]`. Each range has 1,000 seeds. With
+//! WORDS, only the faults whose names contain these words are run.
 
 use std::collections::BTreeMap;
 use std::process::ExitCode;
@@ -114,7 +114,7 @@ fn main() -> ExitCode {
             }
         }
         all &= seeds.iter().all(Option::is_some);
-        // A fault that was not found counts as the slowest.
+        // Sort ranges in which the fault was not found last, as if they were the slowest.
         seeds.sort_by_key(|seeds| seeds.unwrap_or(u64::MAX));
         let show = |seeds: Option<u64>| {
             seeds.map_or_else(|| format!("over {SEEDS_MAX}"), |seeds| seeds.to_string())

@@ -1,8 +1,8 @@
 //! Faults that are planted on purpose, to test the checkers.
 //!
-//! These faults need no code in the product. The simulator is the product's runtime, so it can drop
-//! or alter work in transit, as a faulty runtime or core would. This module is compiled only with
-//! the cargo feature `planted-faults`; otherwise `not_planted.rs` replaces it.
+//! These faults need no hooks in the production code. The simulator passes all work between the
+//! production components, so it can drop or alter that work to imitate a bug. This module is
+//! compiled only with the cargo feature `planted-faults`; otherwise `not_planted.rs` replaces it.
 
 use bytes::Bytes;
 use prost::Message as _;
@@ -32,7 +32,8 @@ impl Plan {
 /// The planted faults.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Planted {
-    /// A store and an index. The store skips the commands of its first data entry after that index.
+    /// A store ID and a log index. That store skips the commands of the first data entry that it
+    /// applies after the index.
     pub skip_apply: Option<(u64, u64)>,
     /// Syncs report success without syncing, and a power cut drops all unsynced batches.
     pub lying_disks: bool,
@@ -79,14 +80,15 @@ impl Planted {
         }
     }
 
-    /// Alters a read before it reaches its reader.
+    /// Applies `reads_of_discarded_data`: updates a read's data epoch, so that the reader does not
+    /// notice that the data was discarded.
     pub(crate) fn change_read(&self, task: &mut ReadTask) {
         if self.reads_of_discarded_data {
             task.data_epoch = task.view.data_epoch();
         }
     }
 
-    /// Deletes the sessions of a region after a snapshot install.
+    /// Applies `no_sessions_installed`: deletes the sessions of a region after a snapshot install.
     pub(crate) fn change_installed(
         &self,
         engines: &Engines<MemEngine>,
@@ -101,8 +103,8 @@ impl Planted {
         engines.kv.write(&batch, Durability::Synced)
     }
 
-    /// Deletes log entries in place of the worker, and returns the job's result. Returns `None` if
-    /// the worker must run the job.
+    /// Applies `early_log_deletion`: deletes log entries immediately, bypassing the log GC worker,
+    /// and returns the job's result. Returns `None` if the worker must run the job as usual.
     pub(crate) fn delete_log(
         &self,
         engines: &Engines<MemEngine>,

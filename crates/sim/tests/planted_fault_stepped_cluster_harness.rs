@@ -288,7 +288,7 @@ fn planted_fault_stepped_cluster_harness_finds_unsynced_tombstone() {
 
 /// The same scenarios are clean without a planted fault.
 #[test]
-fn scenarios_without_planted_faults_are_clean() {
+fn scenarios_have_no_violations_without_planted_faults() {
     let mut cluster = started(3, 5);
     move_leader(&mut cluster, "k", 1);
     cluster.put("k", "old");

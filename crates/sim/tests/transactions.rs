@@ -5,7 +5,7 @@ use strata_sim::{Counters, RunReport, TikvBehaviors, TxnCounters, TxnWorkload};
 
 /// Number of fixed seeds.
 const SEEDS: u64 = 64;
-/// How often the fixed seeds together must reach each counted situation.
+/// How often the fixed seeds together must reach each rare situation in `TxnCounters`.
 const REACHED_MIN: u64 = 5;
 
 fn run(plan: &Plan) -> (RunReport, TxnCounters) {
@@ -20,7 +20,7 @@ fn run(plan: &Plan) -> (RunReport, TxnCounters) {
 }
 
 #[test]
-fn transactional_seeds_are_clean_and_reach_rare_situations() {
+fn transactional_seeds_reach_rare_situations_without_violations() {
     let (mut cluster, mut transactions) = (Counters::default(), TxnCounters::default());
     for seed in 0..SEEDS {
         let (report, counters) = run(&Plan::draw_txn(seed));

@@ -2,12 +2,12 @@
 //!
 //! With HTTP/2, each call runs in its own task and wakes the connection's task when it has data to
 //! send. tokio runs a newly woken task before other ready tasks, so every request and response
-//! would be written separately. Each would cost a system call, a packet and a wake-up of the remote
-//! side, which is a third of the cost of a get. This socket batches them:
+//! would be written separately. Each write costs a system call, a packet and a wake-up of the
+//! remote side, which together are a third of the cost of a get. This socket batches the writes:
 //!
 //! * Read: after [`READ_BYTES_MAX`] bytes, the task yields to the other tasks on its thread.
-//!   Otherwise the calls of all clients would form one batch, and each side would be idle while the
-//!   other processes it.
+//!   Otherwise the calls of all clients would form one batch, and the client and the server would
+//!   take turns being idle while the other processes that batch.
 //! * Write: small writes are buffered. A large write first drains the buffer, then goes directly to
 //!   the socket.
 //! * Flush: writes nothing, but returns the error of the last write.
@@ -47,8 +47,9 @@ const LARGE_BYTES: usize = 16 << 10;
 
 /// A connected socket that coalesces writes. Clones share the socket.
 ///
-/// Give one clone to the connection, and use another to [drive](Self::drive) it. A connection that
-/// is polled in any other way stalls. One task must do all reading and writing.
+/// Give one clone to the HTTP/2 connection, and run that connection by calling
+/// [`drive`](Self::drive) on another clone. A connection that is polled in any other way stalls.
+/// One task must do all reading and writing.
 #[derive(Clone)]
 pub struct BufferedSocket {
     shared: Arc<Mutex<Shared>>,
@@ -111,8 +112,8 @@ impl Shared {
             self.yielded = false;
         } else if self.yielded || ended {
             if let Poll::Ready(Err(error)) = self.poll_buffer(context) {
-                // Discard the buffer, so that it causes no further polls. The connection gets the
-                // error once.
+                // Discard the buffer, so that the write is not retried on every poll. Save the
+                // error, which is returned to the connection once.
                 self.buffer.clear();
                 self.lost = true;
                 self.failed = Some(error);

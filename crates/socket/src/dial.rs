@@ -25,8 +25,8 @@ pub struct Security {
 }
 
 impl Security {
-    /// First byte of a TLS connection: the handshake record type. No other protocol of a node
-    /// starts with it.
+    /// First byte of a TLS connection (the handshake record type). It identifies TLS, because no
+    /// other protocol that a node serves starts with this byte.
     pub const FIRST_BYTE: u8 = 0x16;
 
     /// Loads the certificates in these files, and allows only TLS connections.
@@ -56,8 +56,8 @@ impl Security {
 /// equally among the addresses.
 ///
 /// # Errors
-/// The error of the last address. `ConnectionRefused` from any address takes precedence, because it
-/// is more informative than a timeout.
+/// Returns the error of the last address that was tried, except that `ConnectionRefused` from any
+/// address takes precedence, because it is more informative than a timeout.
 pub async fn dial(
     address: &str,
     time_limit: Duration,
@@ -120,8 +120,8 @@ async fn secure(socket: TcpStream, host: &str, security: &Security) -> io::Resul
     }
 }
 
-/// Returns whether the remote side responded in another protocol or closed the connection. A TLS
-/// endpoint would have sent an alert instead.
+/// Returns whether a handshake error shows that the remote side does not support TLS: it responded
+/// in another protocol or closed the connection. A TLS endpoint would have sent an alert instead.
 fn speaks_no_tls(error: &io::Error) -> bool {
     let cause = error.get_ref().and_then(|cause| cause.downcast_ref());
     matches!(cause, Some(TlsError(rustls::Error::InvalidMessage(_))))

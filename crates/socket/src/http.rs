@@ -1,4 +1,4 @@
-//! HTTP/1.1 `GET` of a node's pages, which share its port with gRPC.
+//! Fetches a node's HTTP pages with HTTP/1.1 `GET`. The pages are served on the same port as gRPC.
 
 use std::error::Error;
 use std::io;
@@ -48,7 +48,8 @@ async fn exchange(
         .header(header::CONNECTION, "close")
         .body(Empty::<Bytes>::new())?;
     let (mut sender, connection) = http1::handshake(TokioIo::new(socket)).await?;
-    // Queued before the connection runs, so that the response reports any error of the connection.
+    // Queue the request before polling the connection, so that any connection error is returned
+    // through the response future.
     let response = sender.send_request(request);
     let read = async move {
         let response = response.await?;
@@ -64,7 +65,8 @@ async fn exchange(
     }
 }
 
-/// Extracts the most useful cause. hyper wraps the socket's errors, such as a rejected certificate.
+/// Converts an error into its most useful cause. This is needed because hyper wraps socket errors,
+/// such as a rejected certificate.
 fn explain(error: &(dyn Error + 'static)) -> io::Error {
     for cause in std::iter::successors(Some(error), |&error| error.source()) {
         if let Some(cause) = cause.downcast_ref::<io::Error>() {
@@ -95,7 +97,7 @@ mod tests {
             let first = lines.next_line().await.unwrap();
             assert_eq!(first.as_deref(), Some("GET /why?a=1 HTTP/1.1"));
             while lines.next_line().await.unwrap().unwrap() != "" {}
-            // The client does not read all of an oversized response.
+            // Ignore write errors, because the client does not read all of an oversized response.
             let _ = lines.into_inner().write_all(response).await;
         };
         let get = http_get(&address, "/why?a=1", Duration::from_secs(600), None);
@@ -113,7 +115,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn other_protocols_are_reported() {
+    async fn non_http_response_is_an_error() {
         for wrong in [&b"SSH-2.0\r\n\r\n"[..], b"HTTP/1.1 x\r\n\r\n"] {
             let error = get_from(wrong).await.unwrap_err();
             assert_eq!(error, "the response is not HTTP");

@@ -12,8 +12,8 @@
 //! Invariants
 //! * Bytes are encrypted and sent in the order in which they were accepted.
 //! * At most one encrypted write, of up to [`AHEAD_BYTES_MAX`] bytes, is waiting for the socket.
-//! * A reader never waits for a writer: TLS control messages are sent as far as the socket has
-//!   space, and the rest goes with the next write.
+//! * A reader never waits for a writer. If reading produces TLS control messages, the reader sends
+//!   as much of them as fits in the socket, and the rest is sent with the next write.
 
 use std::io::{self, BufRead, IoSlice, Write};
 use std::sync::Arc;
@@ -48,7 +48,7 @@ struct Session {
 
 impl Secure {
     /// Performs the client side of the handshake: presents the local certificate, and verifies that
-    /// the server's is valid for `host`.
+    /// the server's certificate is valid for `host`.
     pub(crate) async fn connect(
         socket: TcpStream,
         host: &str,
@@ -94,8 +94,8 @@ impl Secure {
         }
     }
 
-    /// Returns whether the remote side presented a certificate. An invalid one would have failed
-    /// the handshake.
+    /// Returns whether the remote side presented a certificate. If so, the certificate is valid,
+    /// because the handshake would have failed otherwise.
     pub(crate) fn has_certificate(&self) -> bool {
         let session = self.session.lock();
         let shown = session.tls.peer_certificates();
@@ -139,8 +139,8 @@ impl Secure {
         }
     }
 
-    /// Accepts bytes only if all earlier ones are sent. Fails with `WouldBlock` if the socket is
-    /// full.
+    /// Encrypts and sends bytes without blocking, and returns how many were accepted. Fails with
+    /// `WouldBlock` if the socket is too full to take the bytes of earlier writes.
     pub(crate) fn try_write(&self, parts: &[IoSlice<'_>]) -> io::Result<usize> {
         let mut session = self.session.lock();
         if !session.send(&self.socket)? {
@@ -198,8 +198,9 @@ impl Session {
                     reader.consume(count);
                     return Poll::Ready(Ok(taken));
                 }
-                // Many peers close the socket without a close notification. The protocol above has
-                // length prefixes, so it can detect truncation itself.
+                // Treat this as a normal end of stream, because many peers close the socket without
+                // a TLS close notification. The application protocol has length prefixes, so it
+                // detects truncation itself.
                 Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
                     return Poll::Ready(Ok(take(&[]).0));
                 }

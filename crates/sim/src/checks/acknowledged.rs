@@ -3,8 +3,8 @@
 //! This simple check complements the linearizability check by naming the missing write directly. It
 //! uses the final value of each key, read after all clients have finished:
 //! * If all writes were appends, the value contains every acknowledged append.
-//! * Otherwise, some write stored the value, and no acknowledged write began after that write
-//!   returned.
+//! * Otherwise, the final value must come from a write that was not overwritten, which means that
+//!   no acknowledged write began after that write returned.
 //!
 //! The check is weaker than linearizability, so it accepts every linearizable history.
 
@@ -132,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn write_with_unknown_outcome_may_replace_the_value() {
+    fn write_with_unknown_outcome_may_or_may_not_take_effect() {
         let mut history = History::new();
         history.invoke(1, "k".into(), Action::Put("late".into()), 0);
         record(&mut history, Action::Put("a".into()));

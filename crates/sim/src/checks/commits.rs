@@ -10,8 +10,8 @@
 //! An incorrect commit rarely causes a loss that a client notices. This check detects it
 //! immediately.
 //!
-//! A commit is not checked if the membership has changed since the leader's last announcement,
-//! because its quorum may have come from the earlier membership.
+//! A commit is not checked if the membership has changed since the leader last announced a commit
+//! index, because the entry may have been committed by a quorum of the earlier membership.
 
 use std::collections::BTreeMap;
 
@@ -33,13 +33,13 @@ struct LeaderCommit {
     commit: u64,
 }
 
-/// Commit indices of leaders.
+/// Tracks the commit indexes that leaders announce in their append messages.
 #[derive(Debug, Default)]
 pub struct Commits {
     /// The last announced commit index, by region and term.
     by_term: BTreeMap<(u64, u64), LeaderCommit>,
-    /// Term and commit index of the last append, by region and receiving peer. Appends to different
-    /// peers may be sent out of order.
+    /// Term and commit index of the last append, by region and receiving peer. They are tracked per
+    /// peer, because appends to different peers may be sent out of order.
     sent: BTreeMap<(u64, u64), (u64, u64)>,
 }
 
@@ -71,7 +71,7 @@ struct Voter {
     entry: Held,
 }
 
-/// Whether a log has an entry at an index.
+/// The state of one index in a voter's log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Held {
     /// The log has no entry at the index.
@@ -116,18 +116,21 @@ impl Commits {
         Ok(())
     }
 
-    /// Returns the commit index of a leader's message if it has advanced and can be checked.
-    /// `region` is the leader's version of the region. The first append of a term carries the
-    /// commit index that the leader had when it was elected, and is not checked. Heartbeats are
-    /// ignored, because their commit index is capped to the follower's log.
+    /// Returns the commit index in a leader's append message, if that index has advanced and can be
+    /// checked. `region` is the leader's version of the region.
+    ///
+    /// The first append of a term is not checked, because it carries the commit index that the
+    /// leader already had when it was elected. Heartbeats are ignored, because their commit index
+    /// is capped to the follower's log.
     pub fn on_send(&mut self, envelope: &RaftMessage, region: &Region) -> Option<u64> {
         let message = envelope.message.as_ref()?;
         if message.msg_type() != MessageType::MsgAppend {
             return None;
         }
         let conf_ver = region.region_epoch.unwrap_or_default().conf_ver;
-        // A leader that has removed itself does not publish the new membership, which appears only
-        // in its last messages.
+        // Skip a message whose membership is newer than `region`. This happens when a leader
+        // removes itself: it never publishes the new membership, but its last messages carry the
+        // new epoch.
         if envelope
             .region_epoch
             .is_some_and(|sent| sent.conf_ver > conf_ver)
@@ -170,8 +173,8 @@ pub fn check_commit<'a>(
         Held::Entry(term) => Some(term),
         Held::No | Held::Applied | Held::Lost | Held::Never => None,
     });
-    // Some voters may have an entry of an earlier term at this index, but none can have a later
-    // term.
+    // The committed entry is the one with the highest term: some voters may still have an entry of
+    // an earlier term at this index, but no voter can have an entry of a later term.
     let entry_term = terms.max();
     let holds = |voter: &Voter| match voter.entry {
         Held::No | Held::Never => false,
@@ -239,8 +242,8 @@ impl Voter {
         });
         let end = log.map_or(0, |state| state.last_index);
         let last = term_at(&raft, region_id, end).map(|term| EntryId { term, index: end });
-        // A snapshot install writes the data engine first. From then on, the log starts at the
-        // snapshot.
+        // The log ends no earlier than the truncated index. The two can disagree during a snapshot
+        // install, which writes the data engine before the Raft engine.
         let last = last.unwrap_or_default().max(truncated);
         let entry = match term_at(&raft, region_id, index) {
             _ if truncated.index >= index => Held::Applied,
@@ -251,7 +254,8 @@ impl Voter {
     }
 }
 
-/// Returns whether a store has removed its peer in a membership that is newer than `region`.
+/// Returns whether a store has destroyed its peer because of a membership change that `region` does
+/// not reflect yet.
 fn was_removed(kv: &MemDurable<'_>, region: &Region) -> bool {
     let conf_ver = |region: &Region| region.region_epoch.unwrap_or_default().conf_ver;
     let state = read_region_state(kv, region.id).ok().flatten();

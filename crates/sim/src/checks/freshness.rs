@@ -1,9 +1,9 @@
 //! Checks that reads are not stale: the replica that serves a read has applied every entry that any
 //! replica had applied when the read arrived.
 //!
-//! A client may already have seen an entry that is applied on any replica. This check detects a
-//! stale replica on any read, whereas the history reveals it only if the key that was read has
-//! changed.
+//! Once any replica has applied an entry, a client may have seen its effect. This check detects a
+//! stale replica on every read, whereas the linearizability check notices one only if the key that
+//! was read has changed.
 
 use std::collections::BTreeMap;
 
@@ -44,7 +44,8 @@ impl Freshness {
         self.by_store.insert((store, region), applied);
     }
 
-    /// Returns the minimum applied index for a read of the region that arrives now.
+    /// Returns the index that a replica must have applied before it may serve a read that arrives
+    /// now.
     pub(crate) fn required(&self, region: u64) -> u64 {
         self.highest.get(&region).copied().unwrap_or(0)
     }

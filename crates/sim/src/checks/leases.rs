@@ -7,7 +7,8 @@
 //! A leader transfer may override a lease, but only if the leader of the previous term started the
 //! transfer with a TimeoutNow.
 //!
-//! A paused process serves no reads. When it resumes, its clock shows that the lease has ended.
+//! Paused processes are exempt: they serve no reads, and when they resume, their clock shows that
+//! the lease has expired.
 
 use std::collections::BTreeSet;
 
@@ -23,7 +24,7 @@ use crate::cluster::Cluster;
 pub(crate) struct LedTerms {
     /// Regions and terms in which a leader has sent a message.
     seen: BTreeSet<(u64, u64)>,
-    /// Region, term and peer of each TimeoutNow.
+    /// Region, term and recipient of each TimeoutNow message.
     transferees: BTreeSet<(u64, u64, u64)>,
 }
 

@@ -38,7 +38,8 @@ impl Cluster {
             let region_id = peer.region_id();
             let applied = peer.apply_state().applied_index;
             self.freshness.on_start(id, region_id, applied);
-            // A wiped store has lost its promised state, which is why it is not admitted.
+            // Skip a wiped store, which is not admitted to the cluster: it is known to have lost
+            // its term, vote and log.
             if store.options.admitted {
                 let names = (region_id, peer.raft().status().id);
                 let recovered = recovered_state(peer);
@@ -105,8 +106,8 @@ impl Cluster {
         let named = self.freshness.on_write(id, batch);
         self.observe_locks(batch);
         let states = states_written(batch);
-        // The first batch of a snapshot install is ahead of the Raft engine (rule
-        // `install-repeated`).
+        // Skip regions that are installing a snapshot: the install writes the data engine first, so
+        // the applied index is briefly ahead of the log (rule `install-repeated`).
         let installs = |region_id| states.contains(&(region_id, PeerState::Applying));
         for (region_id, applied) in named {
             if installs(region_id) {

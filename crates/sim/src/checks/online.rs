@@ -1,15 +1,16 @@
 //! Checks a cluster while it runs, and collects the violations of all checkers.
 //!
 //! * Raft: the safety properties are checked for every message and applied entry
-//!   ([`raft_checker`](crate::checks::raft)).
+//!   ([`checks::raft`](crate::checks::raft)).
 //! * Leaders: a peer that sends appends, heartbeats, snapshots or leader transfers is the leader of
 //!   its term. A region has at most one leader per term.
 //! * Crashes: after a crash, the synced log reaches the applied index, unless a snapshot is being
 //!   installed or the peer is destroyed.
 //! * Replicas: replicas with the same applied index have the same checksum. They are compared
 //!   periodically.
-//! * Restarts: a restarted peer has at least the epoch that it published before. Otherwise, the
-//!   region change must be committed in its log (rule `change-committed-for-good`).
+//! * Restarts: after a restart, a peer's epoch is at least the epoch that it published before, or
+//!   else the missing region change is committed in its log and will be reapplied (rule
+//!   `change-committed-for-good`).
 
 use std::collections::BTreeMap;
 
@@ -35,13 +36,15 @@ pub struct OnlineChecker {
     /// Leader of each region and term.
     leaders: BTreeMap<(u64, u64), u64>,
     pub(crate) changes: LeaderChanges,
-    /// The peer ID and the region's [`revision_of`] that a store had published when it stopped, by
-    /// store and region.
+    /// What each store had published about a region when it stopped: its peer ID and the region's
+    /// revision ([`revision_of`]). Keyed by store and region.
     shown: BTreeMap<(u64, u64), (u64, u64)>,
-    /// Changes that a store had published and must reapply after its restart, by store and region.
+    /// Region changes that a store had published before a crash and must reapply after its restart,
+    /// by store and region.
     pending_changes: BTreeMap<(u64, u64), PendingChange>,
     raft: RaftChecker,
-    /// The first store that was compared and its checksum, by region and applied index.
+    /// The first checksum that was reported for each region and applied index, with the reporting
+    /// store's ID. Later checksums are compared with it.
     checksums: BTreeMap<u64, BTreeMap<u64, (u64, u32)>>,
     violations: Vec<Violation>,
 }
@@ -85,9 +88,11 @@ struct PendingChange {
 impl OnlineChecker {
     /// Records a violation.
     pub fn report(&mut self, violation: Violation) {
-        // One violation is enough to fail the run, and a long list would hide the first.
+        // Keep only the first few violations: one is enough to fail the run, and a long list would
+        // bury the first.
         const KEPT_MAX: usize = 16;
-        // Store stops have their own limit, so that earlier violations cannot crowd them out.
+        // `StoreStopped` violations are counted separately, so that earlier violations cannot crowd
+        // them out.
         let stop = matches!(violation, Violation::StoreStopped { .. });
         let same_sort = |one: &&Violation| matches!(one, Violation::StoreStopped { .. }) == stop;
         if self.violations.iter().filter(same_sort).count() < KEPT_MAX {
@@ -131,8 +136,8 @@ impl OnlineChecker {
         for task in &work.tasks {
             match task {
                 ApplyTask::Entries(task) => {
-                    // A peer that is missing from the store's local regions is about to be
-                    // destroyed.
+                    // The term is unknown if the peer is missing from the store's local regions,
+                    // which happens just before it is destroyed.
                     let term = term_of(task.region_id).unwrap_or(u64::MAX);
                     let found = self
                         .raft
@@ -157,7 +162,7 @@ impl OnlineChecker {
     /// Compares the checksum of a replica with the other replicas' checksums at the same applied
     /// index.
     pub fn on_checksum(&mut self, region_id: u64, store_id: u64, index: u64, sum: u32) {
-        /// Number of indexes kept per region. Replicas are rarely further apart.
+        /// Number of indexes for which checksums are kept per region. Replicas rarely lag by more.
         const KEPT_MAX: usize = 64;
         let checksums = self.checksums.entry(region_id).or_default();
         let (first, expected) = *checksums.entry(index).or_insert((store_id, sum));
@@ -214,9 +219,9 @@ impl OnlineChecker {
         };
         for region_id in states
             .iter()
-            // Between the two batches of an install, the data engine is ahead (rule
-            // `install-repeated`), and the data of a destroyed peer is cleared after its log (rule
-            // `tombstone-before-log`).
+            // Check only peers in the normal state. The data engine may be ahead of the log during
+            // a snapshot install (rule `install-repeated`), and for a destroyed peer, whose log is
+            // deleted before its data (rule `tombstone-before-log`).
             .filter(|state| state.state() == PeerState::Normal)
             .filter_map(|state| state.region.as_ref())
             .map(|r| r.id)
@@ -237,8 +242,8 @@ impl OnlineChecker {
     /// Checks that a region's synced log, which ends at `last`, reaches the applied index (rule
     /// `apply-after-sync`).
     pub fn check_applied(&mut self, store_id: u64, region_id: u64, applied: u64, last: u64) {
-        // The log of a region that was created by a split is initially empty, and starts after this
-        // index.
+        // A region that was created by a split starts with an empty log, whose first entry will
+        // follow `BOOTSTRAP_INDEX`.
         let last = last.max(BOOTSTRAP_INDEX);
         if applied > last {
             self.report(Violation::AppliedBeyondLog {
@@ -323,7 +328,7 @@ impl OnlineChecker {
             .collect();
         for (region_id, (peer_id, revision)) in shown {
             let found = match local_regions.get(region_id) {
-                // A newer peer has replaced the published peer.
+                // The store has since replaced the peer that it published with a newer peer.
                 Some(entry) if entry.peer.id != peer_id => continue,
                 Some(entry) => revision_of(&entry.region),
                 None => match read_region_state(&engines.kv, region_id) {
@@ -358,7 +363,8 @@ impl OnlineChecker {
     /// Reports that the disk of a store cannot be read.
     pub fn report_unreadable(&mut self, store_id: u64, error: &strata_storage::Error) {
         let reason = error.to_string();
-        // An injected error that was meant for the store may hit the checker.
+        // Ignore injected errors: the checker's read may trigger an error that was meant for the
+        // store.
         if !reason.contains(INJECTED) {
             self.report(Violation::StoreStopped { store_id, reason });
         }

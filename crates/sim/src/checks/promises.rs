@@ -11,8 +11,8 @@
 //!   checked at startup. Peers that are created later, or whose store was wiped, are checked on
 //!   their first message.
 //!
-//! An acknowledgement binds a peer only within its term, because a later leader may replace the
-//! entries.
+//! A peer must keep acknowledged entries only while it stays in the same term, because a later
+//! leader may replace them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,10 +22,10 @@ use strata_storage::{Engines, MemEngine, read_raft_state, read_region_state};
 
 use crate::checks::violation::Violation;
 
-/// The promises of a peer.
+/// The state that a peer's messages have promised to be durable.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Promise {
-    /// The store's process generation in which the peer was last seen.
+    /// The process generation (one run of the store's process) in which the peer was last seen.
     generation: u64,
     term: u64,
     /// The candidate that the peer voted for in `term`, or 0 if unknown.
@@ -34,7 +34,7 @@ struct Promise {
     acknowledged: u64,
 }
 
-/// The state of a peer after a restart, which must keep its promises.
+/// The state that a peer has recovered after a restart, which is compared with its promises.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RecoveredState {
     /// Term and vote.
@@ -43,7 +43,7 @@ pub struct RecoveredState {
     pub last_index: u64,
 }
 
-/// All promises of a cluster.
+/// The promises of all peers in a cluster.
 #[derive(Debug, Default)]
 pub struct Promises {
     /// The promises, by store, region and peer.
@@ -55,7 +55,8 @@ pub struct Promises {
 }
 
 impl Promise {
-    /// Records the process generation in which the peer is seen, and returns whether it is new.
+    /// Records the process generation in which the peer is seen. Returns whether the generation has
+    /// changed, which means that the store has restarted.
     fn enter_generation(&mut self, generation: u64) -> bool {
         assert!(
             generation >= self.generation,
@@ -88,7 +89,8 @@ impl Promises {
             MessageType::MsgHeartbeatResponse
             | MessageType::MsgHeartbeat
             | MessageType::MsgAppend => (0, 0),
-            // Other messages promise nothing, or carry a term that is not the sender's.
+            // Other messages imply no durable state, or carry a term that is not the sender's
+            // current term.
             _ => return Ok(()),
         };
         if vote != 0 {
@@ -163,8 +165,8 @@ impl Promises {
             let Some(state) = read_region_state(&engines.kv, region_id)? else {
                 continue;
             };
-            // The log of a destroyed peer is deleted after its tombstone (rule
-            // `tombstone-before-log`).
+            // Skip peers that were destroyed or replaced: once the tombstone is written, the log
+            // may be deleted (rule `tombstone-before-log`).
             let peers = state.region.iter().flat_map(|region| &region.peers);
             let present = state.state() != PeerState::Tombstone
                 && peers.into_iter().any(|peer| peer.id == peer_id);

@@ -20,7 +20,7 @@ use strata_proto::raft_serverpb::RaftMessage;
 
 use crate::checks::violation::Violation;
 
-/// All entries that were sent or applied.
+/// Checks Raft's safety properties against a record of all entries that were sent or applied.
 #[derive(Debug, Default)]
 pub(crate) struct RaftChecker {
     logs: BTreeMap<u64, Log>,
@@ -55,8 +55,8 @@ struct Sent {
 struct Applied {
     term: u64,
     hash: u32,
-    /// The term that the first peer to apply the entry was in at the time. The entry was committed
-    /// in this term or earlier.
+    /// The current term of the peer that applied the entry first. The entry was committed in this
+    /// term or earlier.
     peer_term: u64,
     store_id: u64,
 }
@@ -263,7 +263,8 @@ mod tests {
     fn leader_that_lacks_an_applied_entry_is_detected() {
         let mut checker = RaftChecker::default();
         assert_eq!(checker.on_apply((1, 1), 2, 7, &[entry(6, 6, "a")]), None);
-        // A leader of the term in which the entry was applied, or of an earlier term, may be stale.
+        // Not a violation: the entry was applied in term 7, so only leaders of later terms must
+        // have it.
         assert_eq!(checker.on_send(&append(3, 7, 5, &[entry(6, 5, "z")])), None);
         assert_eq!(checker.on_send(&append(2, 8, 5, &[entry(6, 6, "a")])), None);
         let lacking = checker.on_send(&append(3, 9, 5, &[entry(6, 9, "")]));

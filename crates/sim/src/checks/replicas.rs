@@ -25,8 +25,8 @@ use crate::checks::violation::Violation;
 use crate::cluster::Cluster;
 use crate::cluster::store::SimStore;
 
-/// A follower's log may exceed its leader's by this multiple of the limit, because a snapshot in
-/// flight may delay compaction.
+/// How much longer a follower's log may be than its leader's, as a multiple of the log GC limit.
+/// The margin is needed because a snapshot in flight may delay compaction.
 const FOLLOWER_LIMITS: u64 = 4;
 
 /// All records and data of a replica, without its log.
@@ -37,7 +37,7 @@ type Content = BTreeMap<(Cf, Bytes), Bytes>;
 pub fn check_replicas(cluster: &Cluster) -> Vec<Violation> {
     let mut found = Vec::new();
     for region in &cluster.current_regions() {
-        // First store seen at each applied index.
+        // The first store that was seen at each applied index, with its replica's content.
         let mut seen: BTreeMap<u64, (u64, Content)> = BTreeMap::new();
         for peer in &region.peers {
             let store_id = peer.store_id;
@@ -109,7 +109,7 @@ fn visit_content(
     let applied = read_apply_state(&engines.kv, region.id)
         .map_err(describe)?
         .ok_or_else(|| format!("region {} has no apply state", region.id))?;
-    // Truncated indexes may differ: a replica that has installed a snapshot has a shorter log.
+    // Ignore the truncated index and term, which differ if a replica has installed a snapshot.
     let comparable = RaftApplyState {
         truncated_index: 0,
         truncated_term: 0,
@@ -216,8 +216,11 @@ pub fn check_logs(cluster: &Cluster) -> Vec<Violation> {
 }
 
 /// Checks that every log is within its limits. The cluster must have converged and run for a few
-/// log GC ticks. A leader decides on compaction based only on its own log. If that log starts at a
-/// recent snapshot, the longer logs of the followers remain until it has grown again.
+/// log GC ticks.
+///
+/// Followers get a higher limit, because a leader decides on compaction based only on its own log.
+/// If the leader's log starts at a recent snapshot, the followers' longer logs are not compacted
+/// until the leader's log has grown again.
 #[must_use]
 pub fn check_log_limits(cluster: &Cluster) -> Vec<Violation> {
     let mut found = Vec::new();
@@ -227,8 +230,8 @@ pub fn check_log_limits(cluster: &Cluster) -> Vec<Violation> {
         let has_wiped = members
             .iter()
             .any(|peer| cluster.store(peer.store_id).is_wiped());
-        // After sending a snapshot, the leader retains its log for a minute, even if the receiver
-        // was wiped.
+        // Skip the region: after sending a snapshot, the leader retains its log for a minute, even
+        // if the receiver was wiped.
         let is_held = cluster
             .leader_entry(region.id)
             .is_some_and(|entry| !entry.view.log_hold().held_for.is_empty());
@@ -238,8 +241,8 @@ pub fn check_log_limits(cluster: &Cluster) -> Vec<Violation> {
         for peer in &region.peers {
             let store = cluster.store(peer.store_id);
             let options = &store.options;
-            // The last compaction itself adds one entry. A wiped member acknowledges nothing, so
-            // the leader keeps as many entries as the limit allows.
+            // The extra entry is the last compaction command. If a member was wiped, it
+            // acknowledges nothing, so the leader keeps as many entries as the count limit allows.
             let own = if has_wiped {
                 options.log_gc_count_limit + 1
             } else {
@@ -281,7 +284,9 @@ pub fn check_released(cluster: &Cluster) -> Vec<Violation> {
             let Ok(Some(state)) = read_apply_state(&store.engines.kv, region.id) else {
                 continue;
             };
-            // A crash may restore deleted entries. The next compaction deletes them again.
+            // A crash may bring deleted entries back, and only the next compaction deletes them
+            // again. So if the log has not been truncated since the restart, check only what this
+            // process has deleted.
             let before = store.truncated_at_start.get(&region.id).copied();
             let gone = match before {
                 Some(before) if before == state.truncated_index => {

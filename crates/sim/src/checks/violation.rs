@@ -8,7 +8,7 @@ use crate::txn_history::Anomaly;
 /// A violated property.
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
 pub enum Violation {
-    /// The history is not linearizable, or the search was abandoned.
+    /// The history is not linearizable, or the checker abandoned its search for a linearization.
     #[error("{0}")]
     History(#[from] linearizability::Fault),
     /// The history of transactions violates snapshot isolation.
@@ -21,7 +21,8 @@ pub enum Violation {
     /// safe point.
     #[error("a live transaction is aborted: {0}")]
     LiveTransactionAborted(String),
-    /// A waiting request acquired its lock although its transaction's rollback had already arrived.
+    /// A request that was waiting for a lock acquired it after its transaction's rollback had
+    /// arrived.
     #[error("transaction {start_ts} got the lock on {keys:?} after its wait was rolled back")]
     CancelledWaiterLocked {
         /// Start timestamp of the transaction.
@@ -96,9 +97,9 @@ pub enum Violation {
         region_id: u64,
         /// ID of the store.
         store_id: u64,
-        /// Sum of the published epoch's fields.
+        /// `conf_ver + version` of the epoch that the store had published.
         shown: u64,
-        /// Sum of the epoch's fields after the crash, or 0 if the region is missing.
+        /// `conf_ver + version` of the epoch after the crash, or 0 if the region is missing.
         found: u64,
     },
     /// A peer voted for two candidates in a term.
@@ -183,7 +184,7 @@ pub enum Violation {
         /// The index that was applied next.
         next: u64,
     },
-    /// A store still holds data that it should have released.
+    /// A store still holds log entries or snapshot files that it should have deleted.
     #[error("store {store_id} still holds {what}")]
     NotReleased {
         /// ID of the store.
@@ -193,8 +194,8 @@ pub enum Violation {
         /// Whether the data is a snapshot's files.
         file: bool,
     },
-    /// A peer has lost a term, a vote or log entries that its messages had promised (Raft paper,
-    /// figure 2).
+    /// A peer has lost a term, a vote or log entries that it had to persist before sending an
+    /// earlier message (Raft paper, figure 2).
     #[error("region {region_id} on store {store_id}: peer {peer_id} lost durable state: {detail}")]
     PromiseBroken {
         /// ID of the region.
@@ -266,8 +267,8 @@ pub enum Violation {
         /// Term of the new leader.
         term: u64,
     },
-    /// A peer requests votes that override the lease, but no leader has transferred leadership to
-    /// it.
+    /// A peer requested votes as the target of a leader transfer, which overrides the lease,
+    /// although no leader had started a transfer to it.
     #[error("region {region_id}: peer {peer_id} forces an election in term {term}")]
     ForcedElection {
         /// ID of the region.
@@ -342,8 +343,8 @@ pub enum Violation {
     /// A scheduling step is unsafe, or the final placement of replicas is wrong.
     #[error("scheduling: {0}")]
     Scheduling(String),
-    /// A timestamp was repeated, or is lower than a timestamp that was allocated before it was
-    /// requested.
+    /// A timestamp was allocated twice, or is lower than a timestamp that was allocated before the
+    /// request began.
     #[error("timestamps: {0}")]
     Timestamps(String),
     /// Peers of two regions can both serve reads of the same key under a lease.

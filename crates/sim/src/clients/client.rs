@@ -65,7 +65,7 @@ pub enum Next {
     Abandon,
 }
 
-/// An attempt's operations in the history.
+/// The operations that were added to the history for one attempt.
 #[derive(Debug)]
 pub(crate) struct HistoryEntry {
     /// The keys that the attempt touches, in the order of [`ClientOperation::actions`].
@@ -110,7 +110,8 @@ pub(crate) struct Client {
     pub may_abandon: bool,
     /// The sessions of a clerk; `None` for other clients.
     pub clerk: Option<Sessions>,
-    /// The history entry of a clerk's operation, between two attempts.
+    /// The history entry of a clerk's current operation, kept here between attempts so that retries
+    /// reuse it.
     pub entry: Option<HistoryEntry>,
 }
 

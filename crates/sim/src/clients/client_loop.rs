@@ -5,7 +5,7 @@
 //! 2. The outcome is added to the history, and the client decides how to continue
 //!    ([`client`](crate::clients::client)).
 //!
-//! Tests execute single operations in the same way, each through a new client.
+//! When a test executes a single operation, the same loop runs it through a new client.
 
 use std::time::Duration;
 
@@ -188,7 +188,8 @@ impl Cluster {
             peer: region
                 .peers
                 .iter()
-                // If membership can change, the peer IDs in the layout may be stale.
+                // Omit the peer if membership can change, because the client's peer IDs may be
+                // stale.
                 .find(|peer| peer.store_id == store && !membership_changes)
                 .cloned(),
             epoch: region.region_epoch,
@@ -355,8 +356,8 @@ impl Cluster {
                 self.retract(entry);
             }
             AttemptResult::Unreachable => self.retract(entry),
-            // Writes stay in the history with an unknown outcome. A read without a response proves
-            // nothing.
+            // A read without a response proves nothing, so it is removed. A write stays in the
+            // history with an unknown outcome.
             AttemptResult::Unknown(_) if operation.reads() => self.retract(entry),
             AttemptResult::Unknown(_) => {}
         }

@@ -5,8 +5,9 @@
 //! each key.
 //!
 //! A value with a TTL is modelled as a write, followed by a delete of exactly that value, which may
-//! take effect at any time or never. An expired value must therefore never reappear. Records of the
-//! system region have their own prefix in the history.
+//! take effect at any time or never. An expired value must therefore never reappear.
+//!
+//! Keys of the system region get a prefix in the history, to separate them from user keys.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;

@@ -1,6 +1,6 @@
 //! Workloads of simulated clients: a random mix of operations on some keys.
 //!
-//! Every value is unique, so that a read shows which write it has seen.
+//! Every written value is unique, so the result of a read identifies the write that it saw.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -131,7 +131,8 @@ pub struct Workload {
     pub left: Option<u64>,
     /// Sequence number of the last generated value.
     pub values: u64,
-    /// The last key that was read and its value, which the next compare-and-swap expects.
+    /// The last key that was read, and the value that was returned. The next compare-and-swap
+    /// usually uses them as its key and expected value.
     pub seen: Option<(Bytes, Option<Bytes>)>,
 }
 
@@ -270,7 +271,7 @@ impl Workload {
 
     fn range(&self, group: usize, rng: &mut ChaCha8Rng) -> (Bytes, Bytes) {
         let (one, other) = (self.pick(group, rng), self.pick(group, rng));
-        // The range includes the greater key.
+        // Append a zero byte, so that the range includes the greater of the two keys.
         let end = [&one.clone().max(other.clone())[..], b"\0"].concat();
         (one.min(other), end.into())
     }

@@ -46,7 +46,7 @@ counters! {
     follower_reads "follower reads",
     /// Appends that replaced entries of an earlier leader.
     log_conflicts "conflicting log overwritten",
-    /// Log batches that were synced while no shard of the store waited for one.
+    /// Log syncs that completed while none of the store's Raft shards was waiting for a sync.
     quiet_syncs "synced logs that no shard waited for",
     /// Snapshots installed.
     snapshots_installed "snapshots installed",
@@ -68,7 +68,7 @@ counters! {
     conf_changes_in_partition "conf changes during a partition",
     /// Region splits.
     splits "splits",
-    /// Operators that have changed the replicas of a region.
+    /// Finished scheduler operators that changed the replicas of a region.
     operators "replica operators finished",
     /// Timestamp batches that were allocated and checked.
     timestamps "timestamp batches",

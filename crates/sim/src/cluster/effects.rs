@@ -85,7 +85,7 @@ impl Cluster {
     }
 
     /// Returns whether the only event is a log sync that no shard is waiting for. A real node would
-    /// deliver it together with the next event.
+    /// not wake the shard for such a sync, but deliver it together with the next event.
     fn is_unneeded_sync(&self, id: u64, events: &[StoreEvent]) -> bool {
         let [StoreEvent::LogPersisted { .. }] = events else {
             return false;
@@ -98,7 +98,7 @@ impl Cluster {
     pub(crate) fn execute_effects(&mut self, id: u64, effects: Vec<StoreEffect>) {
         let generation = self.store(id).generation;
         for effect in effects {
-            // A fault may have stopped the store halfway.
+            // An earlier effect in the list may have stopped the store.
             if !self.is_live(id, generation) {
                 break;
             }
@@ -232,8 +232,9 @@ impl Cluster {
             .note(now, "send", [place, message.region_id, summary, copies]);
     }
 
-    /// Starts writing the queued batches of an idle log lane. The changes reach the engine when the
-    /// write completes. If the store crashes first, only some of them may survive.
+    /// Starts writing a Raft shard's queued log batches, unless a write is already in progress. The
+    /// changes reach the engine when the write completes. If the store crashes first, some of them
+    /// may be lost.
     fn maybe_write_log(&mut self, id: u64, lane: usize) {
         let store = self.store_mut(id);
         if store.logs[lane].writing.is_some() {
@@ -319,8 +320,8 @@ impl Cluster {
             _ => 0,
         };
         let entries: usize = work.tasks.iter().map(entries).sum();
-        // In a real node, the shard task applies small batches inline unless its apply thread is
-        // busy.
+        // Choose at random between the two paths of a real node, where the shard task applies small
+        // batches inline unless its apply thread is busy.
         let quick = self.rng.random_bool(0.5);
         let event = match quick {
             true => StoreEvent::ApplyQuick(work),
@@ -376,7 +377,8 @@ impl Cluster {
         let store = self.store_mut(id);
         let write = store.applies[lane].write.take();
         let write = write.expect("a batch is written");
-        // The remainder of this work item runs before any other work.
+        // If this work item has more batches, keep the lane busy so that they run before any other
+        // work.
         store.applies[lane].busy = write.has_rest();
         self.observe_apply(id, write.batch());
         self.enqueue(id, StoreEvent::DataWritten(write));
@@ -420,8 +422,7 @@ impl Cluster {
             self.counters.crash_while_installing += u64::from(installing);
             published = applied_indexes(&local_regions);
         }
-        // Batches that were being written are unsynced, so only some of their data may survive a
-        // power cut.
+        // Write the in-progress batches without a sync, so that a power cut may lose some of them.
         let writing = store.logs.iter_mut().filter_map(|lane| lane.writing.take());
         for batch in writing {
             // Ignore errors: this write fails too if a failed write caused the crash.
@@ -437,8 +438,8 @@ impl Cluster {
             Crash::Kill => store.files.kill(),
             Crash::Power => store.files.crash(&mut self.rng),
         };
-        // Requests still arrive and find the store down. All other deferred events are dropped with
-        // the process.
+        // Requeue the client requests that were deferred during a pause, so that they find the
+        // store down. All other deferred events are dropped with the process.
         for event in std::mem::take(&mut store.held) {
             if matches!(event, Event::Request { .. }) {
                 self.queue.push(Duration::ZERO, event);

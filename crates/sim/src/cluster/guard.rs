@@ -23,7 +23,7 @@ static HOOK: Once = Once::new();
 pub(crate) fn guarded<T>(act: impl FnOnce() -> T) -> Result<T, String> {
     HOOK.call_once(install_hook);
     GUARDED.with_borrow_mut(|state| state.0 += 1);
-    // The caller drops the store, whose state a panic may have left inconsistent.
+    // `AssertUnwindSafe` is justified because the caller drops the store after a panic.
     let result = catch_unwind(AssertUnwindSafe(act));
     let message = GUARDED.with_borrow_mut(|state| {
         state.0 -= 1;

@@ -38,7 +38,7 @@ pub struct ClusterOptions {
     /// Whether region membership changes, in which case clients may contact a store that has no
     /// peer of the region.
     pub membership_changes: bool,
-    /// How long clients wait for a response after `attempt_time` has passed.
+    /// How much longer than `attempt_time` a client waits for a response before it times out.
     pub response_margin: Duration,
     /// Fraction of requests that have a deadline of a few milliseconds.
     pub short_deadlines: f64,

@@ -1,4 +1,5 @@
-//! The scheduler of a simulated cluster. The production code decides; this module is its runtime.
+//! The scheduler of a simulated cluster. The production code makes the decisions, and this module
+//! provides its timers and messaging.
 //!
 //! * The store that leads region 1 reads the region's records and keeps a [`LeaderState`] for its
 //!   term.
@@ -8,8 +9,8 @@
 //! * The region directory must cover every key at all times. At the end of the run, its record of
 //!   each region must match the region's leader.
 //!
-//! All nodes do this work at regular intervals, and anything can happen in between. Reports arrive
-//! immediately, unless the link is cut.
+//! All nodes do this work in periodic rounds, and any fault can occur between two rounds. Reports
+//! arrive immediately, unless the link is cut.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -42,19 +43,22 @@ pub(crate) struct Scheduler {
     leading: BTreeMap<u64, Leading>,
     /// Each store's agent, with the process generation that it belongs to.
     agents: BTreeMap<u64, (u64, Agent)>,
-    /// The API v1 mode that each store has learned. A store persists this mode.
+    /// Whether API v1 keys are raw or transactional, as far as each store has learned. Stores
+    /// persist this mode, so it survives restarts.
     pub(crate) v1: BTreeMap<u64, Version1Use>,
-    /// Requests that the scheduler has neither finished nor refused.
+    /// Users' requests to change stores or move peers that the scheduler has neither finished nor
+    /// refused.
     pub(crate) changes: Vec<StoreChange>,
 }
 
-/// A store that leads region 1.
+/// The scheduler state of a store that leads region 1.
 struct Leading {
     generation: u64,
     term: u64,
     /// The scheduler's state, or `None` while the records are being read.
     leader_state: Option<LeaderState>,
-    /// Pending calls to region 1: the initial read, which has no update, and writes.
+    /// Pending calls to region 1. Each write is paired with the update that it replicates, and the
+    /// initial read with `None`.
     calls: Vec<(CallId, Option<Update>)>,
 }
 

@@ -378,8 +378,8 @@ impl Cluster {
         });
         let must_wait = can_wait && workers.log_gc.has_work();
         if must_wait && matches!(&worked, Ok(Ok(done)) if done.is_empty()) {
-            // During the wait, the engine may flush on its own, and the region may be destroyed or
-            // recreated.
+            // Postpone the deletion. In the meantime, the engine may flush on its own, and the
+            // region may be destroyed or recreated.
             let delay = self.rng.random_range(Duration::ZERO..LOG_GC_WAIT);
             return self.schedule(id, delay, ProcessEvent::LogGcWork { may_wait: false });
         }

@@ -1,4 +1,5 @@
-//! The runtime of each store's splits. The production code decides; this module executes its steps.
+//! Runs the region splits of each store. The production code decides on each step, and this module
+//! executes it.
 
 use std::time::Duration;
 
@@ -31,7 +32,8 @@ pub(crate) struct StoreSplits {
     running: Vec<Running>,
     is_polling: bool,
     next_samples: Duration,
-    /// The API v1 mode that the store requests in its reports.
+    /// The API v1 mode (raw or transactional keys) that the store asks the scheduler for in its
+    /// reports.
     pub(crate) requested_v1: Version1Use,
 }
 
@@ -62,8 +64,8 @@ impl Cluster {
         splits
     }
 
-    /// Returns the API v1 mode that a store knows. A cluster without a scheduler is bootstrapped in
-    /// raw mode.
+    /// Returns the API v1 mode (raw or transactional keys) that a store has learned. A cluster
+    /// without a scheduler is bootstrapped in raw mode.
     #[must_use]
     pub fn version1_use(&self, id: u64) -> Version1Use {
         match self.options.scheduler {

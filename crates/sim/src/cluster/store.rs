@@ -2,10 +2,12 @@
 //! threads.
 //!
 //! * The inbox collects messages, ticks and completions. One step handles all of them.
-//! * Each Raft shard has a log lane. The lane writes and syncs a batch, notifies the shard, and
-//!   starts the next batch. A crash can occur between any two of these steps.
-//! * Each apply shard has an apply lane. The lane executes a work item, writes its batch and
-//!   notifies the shard. Only then does the next item start, because it reads what was written.
+//! * Each Raft shard has a queue of log batches, called its log lane. The lane writes and syncs a
+//!   batch, notifies the shard, and starts the next batch. A crash can occur between any two of
+//!   these steps.
+//! * Each apply shard has a queue of work, called its apply lane. The lane executes a work item,
+//!   writes its batch and notifies the shard. Only then does the next item start, because it may
+//!   read what the previous item wrote.
 //!
 //! A store's *process generation* identifies one run of its process, from startup to exit.
 //!
@@ -73,7 +75,7 @@ pub struct SimStore {
     pub(crate) truncated_at_start: BTreeMap<u64, u64>,
 }
 
-/// Batches for the Raft engine.
+/// A Raft shard's queue of batches for the Raft engine.
 #[derive(Debug, Default)]
 pub(crate) struct LogLane {
     pub waiting: VecDeque<LogBatch>,
@@ -82,7 +84,7 @@ pub(crate) struct LogLane {
     pub writing: Option<LogBatch>,
 }
 
-/// Work for the data engine.
+/// An apply shard's queue of work for the data engine.
 #[derive(Debug, Default)]
 pub(crate) struct ApplyLane {
     pub waiting: VecDeque<ApplyWork>,
@@ -200,7 +202,7 @@ impl SimStore {
         let Some(ticker) = &mut self.ticker else {
             return 0;
         };
-        // The event may fire a few nanoseconds early.
+        // Advance to the tick's due time, because the event may fire a few nanoseconds early.
         let at = local + ticker.wait(local);
         ticker.take(at).map_or(1, |due| due.ticks)
     }

@@ -4,7 +4,7 @@
 //! long ago. Safety must not depend on how soon a node notices that loss.
 //!
 //! No two batches may overlap, and each batch must be above all timestamps that were allocated
-//! before it was requested.
+//! before its request began.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -90,7 +90,8 @@ impl Cluster {
     /// Advances a stream. Returns false if the stream has ended.
     fn serve_stream(&mut self, stream: &mut Stream) -> bool {
         let now = self.now();
-        // The final checks need a log that stops growing.
+        // Start no requests once the cluster is healed, because the final checks need region 1's
+        // log to stop growing.
         if stream.request.is_none() && (self.healed || now < stream.next_at) {
             return true;
         }

@@ -1,8 +1,8 @@
 //! Combined faults: many bugs need two or three faults at the right moment.
 //!
 //! * Region faults: links between the members of one region are cut or slowed in one direction,
-//!   while these members undergo leader transfers, short pauses and quick restarts. A region with a
-//!   new member is chosen more often, and so is that member.
+//!   while these members undergo leader transfers, short pauses and quick restarts. The choice of
+//!   targets favours the most recently added peer and its region.
 //! * Crash loop: a process crashes soon after each start, and restarts within milliseconds.
 //!
 //! The targets and times of all steps are drawn from the seed (`salt`) of the plan's fault.
@@ -41,7 +41,8 @@ pub(crate) enum FaultStep {
         crash: Crash,
         outage: Duration,
     },
-    /// The store that holds the region's newest member when this step runs crashes and restarts.
+    /// The store that holds the region's newest member crashes and restarts. The store is
+    /// determined when the step runs.
     RestartNewest {
         region_id: u64,
         crash: Crash,
@@ -60,9 +61,9 @@ impl Cluster {
         let region_id = if rng.random_bool(0.4) { youngest? } else { any };
         let region = self.current_region(region_id);
         let members: Vec<u64> = region.peers.iter().map(|peer| peer.store_id).collect();
-        // A membership change can add a member on any store, so the links of all stores are
-        // affected. Random changes combined with a lost store could lose the quorum, so runs with
-        // scheduling leave membership to the scheduler.
+        // Decide whether to change the membership too. If so, the links of all stores are affected,
+        // because the new member can be on any store. Runs with scheduling leave membership to the
+        // scheduler, because random changes combined with a lost store could lose the quorum.
         let moves = self.options.membership_changes
             && self.options.scheduling.is_none()
             && rng.random_bool(0.6);

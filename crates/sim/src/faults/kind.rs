@@ -1,5 +1,4 @@
-//! The kinds of fault and a plan's individual faults, as plain data. `faults` implements their
-//! effects.
+//! Plain data types that describe faults. The parent module implements their effects.
 //!
 //! The variant names appear in plan files.
 
@@ -99,7 +98,8 @@ impl FaultKind {
         FaultKind::Weather,
     ];
 
-    /// Additional kinds that plans use. Kinds in neither list are drawn by their own rules.
+    /// Additional kinds that plans use. Kinds that are neither here nor in `ALL`, such as `Wipe`
+    /// and `Split`, are added to plans separately.
     pub const EXTENDED: [FaultKind; 15] = [
         FaultKind::LongPause,
         FaultKind::StuckShards,
@@ -119,8 +119,8 @@ impl FaultKind {
     ];
 }
 
-/// One fault of a plan. Its target and duration are drawn from its own salt, so other faults can be
-/// removed without changing them.
+/// One fault of a plan. Its target and duration are drawn from its own seed (`salt`), so they do
+/// not change when other faults are removed from the plan.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Strike {

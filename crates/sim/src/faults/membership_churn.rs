@@ -98,7 +98,8 @@ impl Cluster {
             store_id: free[rng.random_range(0..free.len())],
             ..Peer::default()
         };
-        // A new voter may vote before it receives its snapshot, when it has only its hard state.
+        // Sometimes add the peer directly as a voter, so that it may vote before it receives its
+        // snapshot, while it has only a hard state.
         let kind = if rng.random_bool(0.4) {
             PeerChangeKind::AddVoter
         } else {

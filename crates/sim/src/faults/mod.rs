@@ -1,9 +1,10 @@
 //! Injects random faults while the clients are running.
 //!
-//! * In a scenario, a fault of one of the chosen kinds is injected at random intervals
-//!   ([`Faults`]). Its effect lasts until a later fault or [`Cluster::heal`] ends it.
-//! * In a plan, every fault has its own time and seed ([`Strike`]), so that removing one fault does
-//!   not change the others. Its effect is repaired after a random delay.
+//! * In a scenario (a hand-written test), a fault of one of the chosen kinds is injected at random
+//!   intervals ([`Faults`]). Its effect lasts until a later fault or [`Cluster::heal`] ends it.
+//! * In a plan (a run generated from a seed), every fault has its own time and seed ([`Strike`]),
+//!   so that removing one fault does not change the others. Its effect is repaired after a random
+//!   delay.
 //!
 //! Crashed stores restart automatically. [`Cluster::heal`] ends all faults, after which the
 //! replicas must converge.
@@ -44,7 +45,8 @@ const SHORT_PAUSE: (Duration, Duration) = (Duration::from_millis(5), Duration::f
 const LONG_PAUSE: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(30));
 /// Duration of a Raft shard stall.
 const STALL: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(3));
-/// Delay from the start of a snapshot install to the power cut. Many installs take about this long.
+/// Delay from the start of a snapshot install to the injected power cut. The range matches the
+/// duration of a typical install.
 const INSTALL_TIME: (Duration, Duration) = (Duration::ZERO, Duration::from_millis(6));
 /// Extra network delay of delayed requests.
 const HOLD: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(6));
@@ -123,7 +125,8 @@ impl Cluster {
             self.on_resume(id, generation);
             if self.store(id).is_up() {
                 self.schedule_step(id);
-                // A step that was scheduled while the shards were stalled would run too late.
+                // Schedule another step now, because the pending step may have been postponed until
+                // the end of a stall.
                 self.schedule(id, Duration::ZERO, ProcessEvent::Step);
             } else {
                 self.start_store(id);
@@ -346,7 +349,8 @@ impl Cluster {
 
     fn fail_disk(&mut self, kind: FaultKind, id: u64, rng: &mut ChaCha8Rng) {
         let raft = rng.random::<bool>();
-        // If the store is down, the fault takes effect when it next starts.
+        // If the store is down, an engine fault takes effect at its next start, and a file fault is
+        // skipped.
         let store = self.store(id);
         if !store.is_up() && kind == FaultKind::FailedFile {
             return;
@@ -378,7 +382,7 @@ impl Cluster {
     fn draw_network_conditions(&mut self, rng: &mut ChaCha8Rng) {
         let bad: bool = rng.random();
         self.counters.faults += u64::from(bad);
-        // Clients use a separate network.
+        // Clients use a separate network, whose loss rate is drawn independently.
         self.options.client_loss = match bad {
             true => rng.random_range(0.0..0.4),
             false => 0.0,
@@ -421,7 +425,8 @@ impl Cluster {
             .collect()
     }
 
-    /// Schedules a power cut, if one is armed, for a store that is about to install a snapshot.
+    /// Schedules a power cut for a store that is about to install a snapshot, if a
+    /// `CrashInstalling` fault is pending.
     pub(crate) fn on_install_job(&mut self, id: u64) {
         if self.armed.installs == 0 {
             return;

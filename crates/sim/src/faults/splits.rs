@@ -1,7 +1,7 @@
 //! Splits regions while the clients are running.
 //!
-//! * A region's leader is asked to split it after one of the key groups that clients use, so every
-//!   operation still touches only one region.
+//! * A region is split only between the key groups that clients use, so every operation still
+//!   touches only one region.
 //! * The simulator learns the new ranges from the first replica that applies the split. Clients use
 //!   them immediately, so only requests that are already in flight have a stale epoch.
 //! * For some time after each split, every store step is checked: the store's regions must not
@@ -22,7 +22,8 @@ use crate::checks::observers::regions_written;
 use crate::checks::violation::Violation;
 use crate::cluster::Cluster;
 
-/// Suffix that makes a key sort after its group and before the next group.
+/// Suffix that is appended to a group's last key to form a split key between that group and the
+/// next.
 const AFTER_GROUP: u8 = 0xff;
 /// How long ranges are checked after a split.
 const RANGE_CHECK_TIME: Duration = Duration::from_secs(10);

@@ -171,8 +171,9 @@ impl Cluster {
             .and_then(|((leader_state, now), settings)| leader_state.scheduling(now, &settings));
         let status = status.ok_or("the scheduler has no leader")?;
         let Some(list) = &status.stores else {
-            // A bootstrap store that was wiped before it registered blocks the cluster level until
-            // a user forgets it.
+            // The store list may legitimately be missing: if a bootstrap store was wiped before it
+            // registered, the cluster level cannot be raised until a user tells the cluster to
+            // forget that store.
             let is_blocked = (1..=self.options.stores)
                 .any(|id| self.store(id).is_wiped() && self.store_state(id).is_none());
             return is_blocked

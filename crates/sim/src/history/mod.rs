@@ -16,7 +16,7 @@
 //! Invariants:
 //! * Positions are unique and follow real time: if one operation's return has a lower position than
 //!   another's invocation, the first ended before the second began.
-//! * No check uses `at`. It is for display only, in a unit that the recorder chooses.
+//! * No check uses an operation's times (`at`). They are for display only, in any unit.
 //!
 //! This module does not depend on the simulated stores or network, so that tests with real
 //! processes can use it.
@@ -80,7 +80,7 @@ pub struct Touch {
 /// One operation: an atomic step on one or more keys.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Operation {
-    /// The client, for display.
+    /// ID of the client. Used only for display.
     pub client: u64,
     /// The keys of the operation. There is at least one, and none is repeated.
     pub touches: Vec<Touch>,
@@ -268,13 +268,13 @@ impl Operation {
         self.touches.iter().any(|touch| touch.action.writes())
     }
 
-    /// Returns the first touch. A single-key operation has no others.
+    /// Returns the operation's first key, with its action and outcome.
     #[must_use]
     pub fn first(&self) -> &Touch {
         &self.touches[0]
     }
 
-    /// Returns a copy of the operation with the given touches.
+    /// Returns a copy of the operation whose keys, actions and outcomes are replaced by `touches`.
     #[must_use]
     pub fn with_touches(&self, touches: Vec<Touch>) -> Operation {
         Operation {

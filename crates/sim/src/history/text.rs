@@ -31,7 +31,8 @@ use serde_json::{Map, Value, json};
 
 use super::{Action, History, Operation, Outcome, Touch};
 
-/// Version of the text form. Version 2 added the closing line.
+/// Version of the text form. Version 2 added the closing line, which states the number of
+/// operations.
 pub const TEXT_VERSION: u64 = 2;
 
 const FORMAT: &str = "strata-history";
@@ -57,7 +58,7 @@ pub enum TextError {
         /// Number of complete operations.
         operations: usize,
     },
-    /// Operations are missing, or there are too many.
+    /// The number of operations differs from the number that the closing line states.
     #[error(
         "the history is damaged: it holds {operations} operations, and its closing line says {expected}"
     )]
@@ -219,7 +220,8 @@ fn bytes_to_json(bytes: &Bytes) -> Value {
     }
 }
 
-/// The fields of an object. They are removed one by one, and fields that are left over are errors.
+/// The fields of a JSON object. The parser removes each field that it knows, and reports any
+/// remaining field as an error.
 struct Fields(Map<String, Value>);
 
 impl Fields {
@@ -427,7 +429,8 @@ mod tests {
         assert_eq!(text.lines().count(), 2 + history.len());
         let mut read = History::from_text(&text).expect("it was just written");
         assert!(read.operations().eq(history.operations()), "{text}");
-        // New operations continue after the last position.
+        // An operation that is added after parsing gets a higher position than all parsed
+        // operations.
         let next = read.invoke(1, "a".into(), Action::Get, 0);
         assert!(history.operations().all(|o| o.invoked < next.0));
         assert_eq!(read.to_text().lines().count(), text.lines().count() + 1);

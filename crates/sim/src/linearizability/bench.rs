@@ -1,8 +1,8 @@
 //! Generates histories to benchmark the checker.
 //!
-//! Every history is linearizable, because the clients use real registers: each operation takes
-//! effect at a random time between its invocation and its response. Some operations never get a
-//! response. Half of these take effect later, and the rest never do. The caller measures the time.
+//! Every history is linearizable by construction: each operation is executed on an in-memory map at
+//! a random time between its invocation and its response. Some operations never get a response.
+//! Half of these take effect later, and the rest never do.
 
 use std::collections::BTreeMap;
 
@@ -33,7 +33,7 @@ pub struct BenchOptions {
 
 impl Default for BenchOptions {
     /// Returns options for 100,000 operations by 16 clients on 100 keys in groups of five. One
-    /// percent get no response, and five percent touch several keys.
+    /// percent of the operations get no response, and five percent touch several keys.
     fn default() -> Self {
         BenchOptions {
             seed: 1,

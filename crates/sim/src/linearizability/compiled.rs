@@ -1,5 +1,6 @@
-//! Operations in the form that the search uses. Keys, values and states are interned as numbers,
-//! and each step has a precondition on the key's value and an effect.
+//! Compiles operations into the form that the search uses. Keys, values and states are interned as
+//! numbers. Each operation becomes an `Item` with one `Step` per key, and each step has a
+//! precondition on the key's value and an effect.
 
 use std::collections::BTreeMap;
 
@@ -47,7 +48,7 @@ pub(super) enum Effect {
     },
 }
 
-/// The part of an item that concerns one key.
+/// The part of an operation that concerns one key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Step {
     /// Position of the key in its component.
@@ -63,7 +64,7 @@ pub(super) struct Step {
 pub(super) struct Item {
     /// One step per key, in key order.
     pub steps: Vec<Step>,
-    /// Position of the invocation.
+    /// Position of the invocation in the order of events.
     pub invoked: u64,
     /// The position before which the operation took effect, or `None` if it may take effect at any
     /// time or never.
@@ -160,7 +161,8 @@ fn swap(
         previous,
     }) = outcome
     else {
-        // A failed single-key swap changes nothing and can be omitted, so only success is modelled.
+        // The outcome is unknown. A failed single-key swap changes nothing, which is the same as
+        // omitting the operation, so only success needs to be modelled.
         return if alone {
             (Need::Equals(expected), Effect::Set(new))
         } else {

@@ -1,8 +1,8 @@
 //! Splits a history into components that can be checked independently.
 //!
-//! Linearizability is local, so two keys are independent unless an operation touches both. The
-//! parts are therefore the connected components of keys. Reads without a response prove nothing,
-//! and are omitted.
+//! Two keys can be checked independently unless some operation touches both. A component is
+//! therefore a set of keys that multi-key operations connect, with all operations on these keys.
+//! Reads without a response prove nothing, and are omitted.
 
 use std::collections::BTreeMap;
 
@@ -39,7 +39,8 @@ pub(super) fn components_of(operations: Vec<Operation>) -> Vec<Component> {
         let mut first = root(&mut joined, numbers[&operation.first().key]);
         for touch in &operation.touches[1..] {
             let other = root(&mut joined, numbers[&touch.key]);
-            // The lower number stays the root, so that it is the component's first key.
+            // Keep the lower key number as the root, so that components are ordered by their first
+            // key.
             let (low, high) = (first.min(other), first.max(other));
             joined[high] = low;
             first = low;

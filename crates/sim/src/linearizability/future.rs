@@ -1,19 +1,21 @@
-//! Values that later reads still need, and the operations that can write them.
+//! Prunes the search by tracking which values later reads still need, and which operations can
+//! write these values.
 //!
-//! A *node* is a value of a key that some response needs, or that appends can extend to such a
-//! value. Its *readers* are the items that need the value. Its *sources* are the items that set the
-//! value, and the appends that produce it from another node.
+//! An *item* is an operation that has been compiled for the search. A *node* is a value of a key
+//! that some response needs, or that appends can extend to such a value. A node's *readers* are the
+//! items that need its value. Its *sources* are the items that set the value, and the appends that
+//! produce the value from another node.
 //!
 //! This shortens the search in three ways:
 //! * An item with an unknown outcome is omitted if no response needs its value, because no read can
 //!   tell whether it took effect.
-//! * If a value that was read has a single source, that source took effect before the first reader
-//!   returned, so its outcome is known.
+//! * If a value that was read has a single source, that source must have taken effect before the
+//!   first reader returned, even if it got no response.
 //! * A step is ruled out if it overwrites a value that has yet to be read and that no remaining
 //!   item can restore in time ([`Future::survives`]).
 //!
-//! Invariant: all three rules follow from the history. They never change the verdict, only the time
-//! to find it.
+//! Invariant: all three rules are logical consequences of the history, so they speed up the search
+//! but never change its verdict.
 
 use std::collections::BTreeMap;
 
@@ -21,7 +23,7 @@ use bytes::Bytes;
 
 use super::compiled::{ABSENT, Effect, Item, Need, ValueId, Values};
 
-/// Above this number of nodes, no items are omitted and no steps are ruled out.
+/// Maximum number of nodes. With more nodes, this module's pruning is disabled.
 const NODES_MAX: usize = 100_000;
 /// Longest chain of appends that is followed from a value, backwards or forwards.
 const DEPTH_MAX: u32 = 4;
@@ -30,8 +32,8 @@ const VISITS_MAX: u32 = 48;
 
 type NodeId = usize;
 
-/// The readers or setters of a node, sorted so that the first unplaced item is the one that the
-/// search must consider.
+/// The items that read or set a node's value. They are sorted so that the search needs to consider
+/// only the first item that it has not placed yet.
 #[derive(Debug, Default)]
 struct Queue {
     items: Vec<usize>,
@@ -51,7 +53,7 @@ struct Node {
     appends: Vec<(usize, NodeId)>,
     /// The nodes that result from appending to this value.
     longer: Vec<NodeId>,
-    /// The position before which the value must have been written.
+    /// The position in the order of events before which the value must have been written.
     deadline: Option<u64>,
 }
 
@@ -60,8 +62,8 @@ struct Node {
 pub(super) struct Future {
     nodes: Vec<Node>,
     ids: BTreeMap<(usize, ValueId), NodeId>,
-    /// For each item, its queue entries: the node, whether the item is a reader, and its index in
-    /// the queue.
+    /// For each item, the queues that contain it. Each entry holds the node, whether the queue is
+    /// the node's readers (or its setters), and the item's index in that queue.
     places: Vec<Vec<(NodeId, bool, usize)>>,
     /// For each item, whether the search has placed it.
     taken: Vec<bool>,
@@ -69,15 +71,16 @@ pub(super) struct Future {
     returned: Vec<u64>,
     /// For each item, whether it is an append that can contribute to a needed value.
     appending: Vec<bool>,
-    /// For each key, whether its needed values are not known exactly. Nothing is ruled out for such
-    /// a key.
+    /// For each key, whether pruning is disabled because the values that reads need are not known
+    /// exactly.
     untracked: Vec<bool>,
     visits: u32,
 }
 
 impl Future {
-    /// Finds the values that the items need. Removes items with unknown outcomes that no response
-    /// needs, and tightens the positions by which the remaining items took effect.
+    /// Finds the values that the items need. Also removes each item with an unknown outcome whose
+    /// effect no response can show, and moves an item's return earlier if a read proves that it had
+    /// taken effect by then.
     pub fn new(items: &mut Vec<Item>, keys: usize, values: &mut Values) -> Self {
         let mut future = Future {
             nodes: Vec::new(),
@@ -153,7 +156,7 @@ impl Future {
     fn add_sources(&mut self, items: &[Item], keys: usize, values: &mut Values) {
         self.appending = vec![false; items.len()];
         let empty = values.id_of(Some(Bytes::new()));
-        // Keys that can hold the empty value without an append.
+        // For each key, whether a put or swap can set it to the empty value.
         let mut emptied = vec![false; keys];
         // For each key, the appended suffixes, each with the items that append it.
         let mut tails: BTreeMap<usize, BTreeMap<Bytes, Vec<usize>>> = BTreeMap::new();
@@ -317,12 +320,12 @@ impl Future {
         }
     }
 
-    /// Records that the search has placed an item.
+    /// Records that the search has placed an item in its candidate order.
     pub fn take(&mut self, item: usize) {
         self.taken[item] = true;
     }
 
-    /// Records that the search has backtracked over an item.
+    /// Records that the search has backtracked and removed an item from its candidate order.
     pub fn release(&mut self, item: usize) {
         self.taken[item] = false;
         for (node, reads, place) in &self.places[item] {
@@ -336,8 +339,8 @@ impl Future {
         }
     }
 
-    /// Returns false if changing a key from `from` to `to` loses a value that has yet to be read.
-    /// The item that makes the change must already be marked as placed.
+    /// Returns whether the pending reads of a key can still be satisfied after its value changes
+    /// from `from` to `to`. The item that makes the change must already be marked as placed.
     pub fn survives(&mut self, key: usize, from: ValueId, to: ValueId) -> bool {
         if from == to || self.untracked[key] {
             return true;
@@ -373,8 +376,8 @@ impl Future {
         true
     }
 
-    /// Returns whether the key, whose current value is `now`, can reach the node's value before
-    /// position `before`.
+    /// Returns whether unplaced items that were invoked before position `before` can change the key
+    /// from its current value `now` to the node's value.
     fn is_reachable(&mut self, node: NodeId, now: ValueId, before: u64, depth: u32) -> bool {
         if self.nodes[node].value == now || depth >= DEPTH_MAX {
             return true;

@@ -1,12 +1,14 @@
-//! The events that the search has yet to place. Backtracking removes and restores them in constant
-//! time.
+//! A linked list of the invocations and returns that the search has yet to place. The search
+//! removes an operation's events when it places the operation, and restores them when it
+//! backtracks, both in constant time.
 
 use super::compiled::Item;
 
 pub(super) const HEAD: usize = 0;
 pub(super) const END: usize = 1;
 
-/// A doubly linked list of the invocations and returns of the unplaced known items.
+/// A doubly linked list of the invocations and returns of all unplaced operations with known
+/// outcomes.
 pub(super) struct List {
     pub(super) next: Vec<usize>,
     previous: Vec<usize>,

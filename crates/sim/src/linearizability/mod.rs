@@ -1,14 +1,15 @@
 //! Checks histories for linearizability: there must be an order of all operations in which a plain
 //! map would have given every client the same responses.
 //!
-//! Linearizability is local, so each key is checked separately, as a register. A multi-key
-//! operation is one atomic step, so the operations on its keys are checked together.
+//! Linearizability is a local property, so each key can be checked separately, as a register. The
+//! exception is a multi-key operation: it is one atomic step, so all operations on its keys must be
+//! checked together.
 //!
 //! 1. `component` splits the keys into connected components.
 //! 2. `search` runs the algorithm of Wing and Gong with Lowe's cache of configurations ("Testing
 //!    for linearizability", 2017). `compiled` prepares the operations for it, and `future` tracks
 //!    which values later reads still need.
-//! 3. `report` reduces a violation to its shortest part.
+//! 3. `report` reduces a violating history to a short part that is still not linearizable.
 //!
 //! An operation with an unknown outcome may be placed anywhere after its invocation, or omitted.
 //! Reaching the step limit is reported as a distinct error, never as a success.
@@ -32,8 +33,8 @@ use component::{Component, components};
 pub use report::Violation;
 use search::Search;
 
-/// Maximum number of configurations that the search tries for one component. A step takes one or
-/// two microseconds.
+/// Maximum number of search steps for one component (a set of keys that are checked together). A
+/// step takes one or two microseconds.
 const STEPS_MAX: u64 = 2_000_000;
 
 /// Why a history is not accepted.
@@ -125,9 +126,9 @@ fn violated(component: &Component) -> Fault {
     Fault::NotLinearizable(Box::new(Violation::shortest(component)))
 }
 
-/// Returns the verdict on a component, or a key that is not linearizable on its own. Every key of a
-/// linearizable component is also linearizable, and single keys are faster to search, so they are
-/// checked first.
+/// Returns the verdict on a component and the number of steps taken, or `Err` with a key that is
+/// not linearizable on its own. Each key is first checked alone, because that is faster, and a
+/// violation on one key is also a violation of the whole component.
 fn check_component(component: &Component) -> (Result<Verdict, Bytes>, u64) {
     let mut steps = 0;
     if component.keys.len() > 1 {

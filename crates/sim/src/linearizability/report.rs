@@ -5,8 +5,8 @@
 //!    The last operation to return in it is the one that cannot be explained.
 //! 2. Keys: a linearizable history stays linearizable when keys are removed, so keys are removed as
 //!    long as the violation remains.
-//! 3. Operations: the same holds for read-only operations, and for writes that no client can have
-//!    seen because no response shows their value or other writes hide it.
+//! 3. Operations: read-only operations are removed in the same way. So are writes that no client
+//!    can have seen, because no response shows their value or other writes overwrite it first.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -22,7 +22,7 @@ use crate::history::{Action, Operation, Outcome};
 const SHOWN_MAX: usize = 24;
 /// Maximum number of searches for a shorter part.
 const TRIES_MAX: u32 = 400;
-/// Maximum number of configurations in each of these searches.
+/// Maximum number of steps in each search for a shorter part.
 const TRY_STEPS_MAX: u64 = 100_000;
 
 /// A part of a history that is not linearizable.
@@ -32,7 +32,8 @@ pub struct Violation {
     pub keys: Vec<Bytes>,
     /// The operations in invocation order.
     pub operations: Vec<Operation>,
-    /// The operation that the others cannot explain, which is the last to return.
+    /// The operation whose response no order of the other operations can explain. It is the last to
+    /// return.
     pub unexplained: Option<Operation>,
     /// Number of earlier operations on the same keys that are not needed for the violation.
     pub omitted: usize,
@@ -52,8 +53,8 @@ impl Violation {
             .filter_map(|operation| operation.returned)
             .collect();
         places.sort_unstable();
-        // The whole component is not linearizable. Find the first return at which a prefix is not
-        // either.
+        // Find the shortest prefix that is not linearizable, by binary search over the return
+        // positions.
         let violated = |place: u64| {
             let prefix = prefix(component, place);
             Search::new(&prefix, STEPS_MAX).run().0 == Verdict::Violated
@@ -137,8 +138,8 @@ struct SeenKey {
     /// The operations that depend on the key's value: the position of each invocation, and the
     /// observed value, or `None` if it could be any value.
     observers: Vec<(u64, Option<Option<Bytes>>)>,
-    /// Completed unconditional writes, in invocation order: the position of each invocation, and
-    /// the earliest return of this or any later write.
+    /// Completed puts and deletes, in invocation order. Each entry holds the position of the
+    /// write's invocation, and the earliest return position among this write and all later entries.
     blind: Vec<(u64, u64)>,
     /// Whether any operation appends to the key.
     appended: bool,
@@ -208,18 +209,20 @@ impl SeenKey {
             .blind
             .partition_point(|(invoked, _)| *invoked < returned_at);
         let hidden = self.blind.get(after).map_or(u64::MAX, |(_, first)| *first);
-        // Keep a write whose value appears in a response, because it helps the reader of the
-        // report.
+        // Keep a write whose non-empty value appears in a response, even if it was overwritten,
+        // because it makes the report easier to understand.
         let stays = written.as_ref().is_some_and(|written| !written.is_empty());
         self.observers.iter().any(|(invoked, value)| {
             *invoked != operation.invoked
-                // If the observer starts later, another write separates the two in every order.
+                // An observer that starts after `hidden` cannot see this write, because another
+                // write has overwritten it by then.
                 && (stays || *invoked < hidden)
                 && value.as_ref().is_none_or(|value| self.fits(value, written))
         })
     }
 
-    /// Returns whether `value` can result from the written value.
+    /// Returns whether the observed `value` can result from `written`, directly or through later
+    /// appends.
     fn fits(&self, value: &Option<Bytes>, written: &Option<Bytes>) -> bool {
         if !self.appended {
             return value == written;

@@ -1,23 +1,25 @@
 //! Searches for a valid order of a component's operations.
 //!
-//! A configuration consists of the placed operations with known outcomes, the resulting state (a
-//! value for each key), and the operations with unknown outcomes that were used. The next operation
-//! must have been invoked before the earliest return of the unplaced operations, and its response
-//! must be consistent with the state. The search is depth-first with backtracking, and never tries
-//! a configuration twice.
+//! The search *places* operations one at a time into a candidate order. The next operation must
+//! have been invoked before the earliest return of the unplaced operations, and its response must
+//! be consistent with the current state (a value for each key).
+//!
+//! A *configuration* consists of the placed operations with known outcomes, the resulting state,
+//! and the placed operations with unknown outcomes. The search is depth-first with backtracking,
+//! and never tries a configuration twice.
 //!
 //! These rules prune the search:
 //! * A read-only operation (a read or a failed swap) that matches the state is placed immediately
 //!   and never moved, because placing it early does not restrict other operations.
-//! * Operations with unknown outcomes are tried last. They must change the state, and the next
-//!   operation must touch the same key; otherwise they could be placed later or omitted. Identical
-//!   operations are used in invocation order.
+//! * Operations with unknown outcomes are tried last. Such an operation is placed only if it
+//!   changes the state and the next operation touches the same key; otherwise it could be placed
+//!   later or omitted. Identical operations with unknown outcomes are placed in invocation order.
 //! * No operation may overwrite a value that has yet to be read and cannot be restored
 //!   ([`Future`]).
-//! * If all writes of a key are appends, its value only grows. Until the longest value has been
-//!   read, every value must be a prefix of it.
-//! * If a configuration fails, it also fails when more operations with unknown outcomes have been
-//!   used.
+//! * If all writes of a key are appends, its value only grows. So until the read that returned the
+//!   longest value is placed, the key's value must be a prefix of that longest value.
+//! * A configuration that has failed is not tried again with additional unknown-outcome operations
+//!   used up, because that only leaves fewer choices.
 //!
 //! Invariant: the list of known operations holds their invocations and returns in event order.
 //! Placed operations are unlinked, and relinked in reverse order on backtracking.
@@ -38,7 +40,8 @@ pub(super) struct Search {
     known: Vec<usize>,
     /// Items with unknown outcomes, in invocation order.
     unknown: Vec<Unknown>,
-    /// For each key, whether an unknown item may write a value that another unknown item needs.
+    /// For each key, whether an item with an unknown outcome may write a value that another such
+    /// item needs.
     chained: Vec<bool>,
     list: List,
     values: Values,
@@ -48,13 +51,14 @@ pub(super) struct Search {
     longest: Vec<Option<(usize, ValueId)>>,
     placed: Bits,
     placed_count: usize,
-    /// All known items below `low` are placed, and no item at or above `high` is.
+    /// Bounds of the placed items in `known`: all items below `low` are placed, and none at or
+    /// above `high`.
     low: usize,
     high: usize,
-    /// The unknown items that have been used, in ascending order.
+    /// Indexes into `unknown` of the items that are placed, in ascending order.
     used: Vec<usize>,
     state: StateId,
-    /// The unknown items placed since the last known item.
+    /// The items with unknown outcomes that were placed after the last item with a known outcome.
     run: Vec<usize>,
     frames: Vec<Frame>,
     seen: BTreeMap<Configuration, Vec<Vec<usize>>>,
@@ -68,7 +72,8 @@ struct Unknown {
     equal_before: Option<usize>,
 }
 
-/// A configuration, excluding the set of unknown items that were used.
+/// The cache key of a search configuration. It excludes the set of placed items with unknown
+/// outcomes, which is stored as the cache's value.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Configuration {
     low: usize,
@@ -95,7 +100,7 @@ enum Placed {
     Unknown { place: usize },
 }
 
-/// The next candidate.
+/// Points to the next operation that the search will try to place.
 #[derive(Clone, Copy)]
 enum Cursor {
     Known { node: usize },
@@ -186,8 +191,8 @@ impl Search {
 
     fn try_known(&mut self, node: usize) -> Advanced {
         let Some(place) = self.list.invoked_at(node) else {
-            // The node is a return or the end of the list, so later invocations cannot be placed
-            // yet.
+            // No more known items can be placed here, because the list has reached a return or its
+            // end. Continue with the items whose outcome is unknown.
             return Advanced::Next(Cursor::Unknown { place: 0 });
         };
         let next = Advanced::Next(Cursor::Known {
@@ -249,7 +254,8 @@ impl Search {
         if let Some(last) = self.run.last() {
             let item = &self.items[number];
             let other = &self.items[self.unknown[*last].item];
-            // Adjacent items that share no key are tried in only one order.
+            // Skip redundant orders: overwriting the previous unknown item is the same as omitting
+            // it, and two items that share no key need to be tried in only one order.
             if item.overwrites(other) || (place < *last && !item.shares_key_with(other)) {
                 return next;
             }
@@ -285,9 +291,10 @@ impl Search {
         Advanced::Placed
     }
 
-    /// Returns whether each unknown item in `run` shares a key with a later item or with this known
-    /// item, and the known item does not overwrite the last of them. Otherwise, an item in `run`
-    /// could be placed later or omitted.
+    /// Returns whether placing the known item `number` makes use of `run`, the unknown-outcome
+    /// items that were placed just before it. Each item in `run` must share a key with a later item
+    /// in `run` or with the known item, and the known item must not overwrite the last item in
+    /// `run`. Otherwise, an item in `run` could be placed later or omitted.
     fn depends_on_run(&self, number: usize) -> bool {
         let Some(last) = self.run.last() else {
             return true;
@@ -306,7 +313,8 @@ impl Search {
         })
     }
 
-    /// Returns whether some known candidate may need the value that an unknown item writes.
+    /// Returns whether any known-outcome item that could be placed next may need the value that the
+    /// unknown-outcome item `number` writes.
     fn can_help(&self, number: usize) -> bool {
         let item = &self.items[number];
         if item.steps.len() > 1 || item.steps.iter().any(|step| self.chained[step.key]) {
@@ -365,8 +373,8 @@ impl Search {
         Some(self.states.id_of(&state))
     }
 
-    /// Returns whether appends can no longer extend a value to the longest value, which has yet to
-    /// be read.
+    /// Returns whether `value` makes a pending read impossible: the key is append-only, and `value`
+    /// is not a prefix of the longest value that was read.
     fn diverges_from_longest_read(&self, key: usize, value: ValueId) -> bool {
         let Some((read, longest)) = self.longest[key] else {
             return false;
@@ -380,7 +388,8 @@ impl Search {
     fn enter(&mut self, state: StateId, forced: bool) -> bool {
         self.steps += 1;
         if forced {
-            // A forced configuration follows directly from the previous one, so it is not cached.
+            // Do not cache a forced configuration, because it follows directly from the previous
+            // configuration.
             return true;
         }
         let from = self.low / 64;
@@ -448,8 +457,8 @@ fn unknown_of(items: &[Item]) -> Vec<Unknown> {
     unknown
 }
 
-/// Returns, for each key, whether it has an unknown item that is not a blind write or that also
-/// touches other keys.
+/// Returns, for each key, whether some item with an unknown outcome does more than overwrite that
+/// key: the item depends on the key's value, or also touches other keys.
 fn chained_keys(items: &[Item], unknown: &[Unknown], keys: usize) -> Vec<bool> {
     let mut chained = vec![false; keys];
     for Unknown { item, .. } in unknown {

@@ -223,8 +223,8 @@ fn violation_report_ends_with_the_unexplained_operation() {
     let Err(Fault::NotLinearizable(violation)) = check(&history) else {
         panic!("the stale read was not found");
     };
-    // No read saw "a", and "d" was written later. The puts of "b" and "c" and the read suffice for
-    // the violation.
+    // The report keeps only the puts of "b" and "c" and the read. It omits "a", which no read saw,
+    // and "d", which was written after the violation.
     assert_eq!(violation.operations.len(), 3);
     assert_eq!(violation.omitted, 1);
     assert_eq!(
@@ -254,7 +254,7 @@ fn keys_are_checked_independently() {
 }
 
 #[test]
-fn final_read_determines_which_unacknowledged_appends_took_effect() {
+fn appends_with_unknown_outcomes_are_resolved_by_the_final_read() {
     let mut history = History::new();
     let mut value = String::new();
     for round in 0..400u64 {

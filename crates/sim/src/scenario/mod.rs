@@ -168,7 +168,7 @@ impl Scenario {
             }
         }
         let mut workload = Workload::new(groups, self.mix);
-        // Values must differ between rounds, too.
+        // Offset the value counter, so that values are unique across rounds too.
         workload.values = u64::from(round) * 1_000_000;
         workload.replica_reads = self.replica_reads;
         workload.cancelled = self.cancelled;

@@ -1,7 +1,7 @@
 //! Random scenarios: the seed decides the number of stores, the faults and the settings.
 //!
-//! A failing seed is reproducible only while it produces the same scenario, so any change here
-//! changes the meaning of all seeds.
+//! Any change here changes the scenario that each seed produces, so previously failing seeds may no
+//! longer reproduce their failures.
 
 use std::time::Duration;
 
@@ -73,7 +73,8 @@ impl Scenario {
         scenario.store.log_gc_tick_interval = Duration::from_millis(rng.random_range(20..150));
         scenario.clerks = rng.random();
         if scenario.clerks {
-            // An operation of a session must be a single command.
+            // Disable the features that clerks do not use here. An operation in a session must be a
+            // single command.
             scenario.mix.batch_put = 0;
             scenario.mix.delete_range = 0;
             scenario.mix.expiring = 0;

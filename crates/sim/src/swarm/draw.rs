@@ -3,8 +3,9 @@
 //! Small clusters are drawn more often than large ones. A run of seven stores with forty regions
 //! takes as long as ten runs of three stores with six regions, and finds no more bugs.
 //!
-//! A failing seed is reproducible only while it produces the same plan. Any change here therefore
-//! changes the meaning of all seeds, and the hashes in `tests/clusters/trace_hashes.rs`.
+//! Any change here changes the plan that each seed produces. Previously failing seeds may then no
+//! longer reproduce their failures, and the hashes in `tests/clusters/trace_hashes.rs` must be
+//! updated.
 
 use std::time::Duration;
 
@@ -28,7 +29,8 @@ impl Plan {
     /// Draws the plan for a seed.
     #[must_use]
     pub fn draw(seed: u64) -> Self {
-        // Scramble the seed, because the run's own generator uses it unchanged.
+        // Scramble the seed, so that the plan and the run itself, which uses the seed unchanged,
+        // get different random streams.
         let mut rng = ChaCha8Rng::seed_from_u64(seed ^ 0x5354_5241_5441_4b56);
         let stores = *[3, 3, 3, 3, 3, 3, 4, 4, 5, 5, 6, 7]
             .choose(&mut rng)
@@ -48,7 +50,8 @@ impl Plan {
         let mix = draw_mix(&mut rng);
         let mut strikes = draw_strikes(&mut rng);
         strikes.extend(draw_splits(seed));
-        // The scheduler would undo random membership changes.
+        // Add joins and drains only if there are no random membership changes: they enable
+        // scheduling, which would undo such changes.
         if strikes
             .iter()
             .all(|strike| strike.kind != FaultKind::MovePeers)
@@ -239,7 +242,8 @@ fn draw_strikes(rng: &mut ChaCha8Rng) -> Vec<Strike> {
     for kind in FaultKind::ALL.into_iter().chain(FaultKind::EXTENDED) {
         if rng.random_bool(0.5) {
             let often = match kind {
-                // This fault has an effect only while snapshots are being sent.
+                // Triple the weight, because this fault has an effect only while snapshots are
+                // being sent.
                 FaultKind::BrokenStreams => 3,
                 _ => 1,
             };
@@ -287,7 +291,8 @@ fn draw_strikes(rng: &mut ChaCha8Rng) -> Vec<Strike> {
         _ => {}
     }
     if rng.random_bool(0.35) {
-        // Bugs that need several faults at the right moment need many attempts.
+        // Inject combined faults throughout the run, because bugs that need several well-timed
+        // faults take many attempts to trigger.
         let mut at_ms = 1_000;
         while at_ms < LENGTH_MS {
             strikes.push(Strike {

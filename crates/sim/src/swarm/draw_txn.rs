@@ -1,5 +1,5 @@
-//! Draws a transactional plan for a seed. It has the cluster and faults of the raw plan, but is
-//! shorter and has more splits and leader transfers.
+//! Draws a transactional plan for a seed. The plan is based on the cluster and faults of the same
+//! seed's raw (non-transactional) plan, but is shorter and has more splits and leader transfers.
 //!
 //! Clients contend for a few keys, and locks and versions expire within about a second, so that
 //! even a short run encounters conflicts, abandoned locks and several rounds of garbage collection.
@@ -46,17 +46,18 @@ impl Plan {
             plan.strikes.retain(|_| rng.random_ratio(1, 3));
         }
         match race {
-            // A store regains leadership while a command from its earlier term is still being
+            // Race: a store regains leadership while a command from its earlier term is still being
             // computed.
             0 => txn.stalled_permille = 25,
-            // Callers time out while their entries are in flight.
+            // Race: callers time out while their Raft entries are in flight.
             1 => (txn.slow_syncs, plan.clients.short_deadlines_percent) = (true, 40),
-            // The safe point passes transactions whose locks are in flight.
+            // Race: the safe point passes the start timestamp of a transaction whose locks are
+            // still being written.
             2 => {
                 (txn.stalled_permille, txn.stopped_percent) = (60, 25);
                 (txn.life_time_ms, txn.lock_ttl_ms) = (100, 1_000);
             }
-            // Prewrites arrive after their transaction's other locks have expired.
+            // Race: a prewrite arrives after the transaction's other locks have expired.
             3 => (txn.stragglers_permille, txn.lock_ttl_ms) = (30, 30),
             _ => {}
         }
@@ -118,8 +119,8 @@ fn draw_settings(rng: &mut ChaCha8Rng) -> TxnSettings {
     }
 }
 
-/// Draws the TiKV client behaviors. Half of the seeds use none, because these behaviors remove
-/// locks early, which hides some races.
+/// Draws which behaviors of the published TiKV clients the simulated clients imitate. Half of the
+/// seeds use none, because these behaviors remove locks early, which hides some races.
 fn draw_behaviors(rng: &mut ChaCha8Rng) -> TikvBehaviors {
     if rng.random() {
         return TikvBehaviors::default();

@@ -1,4 +1,4 @@
-//! The default swarm: random clusters, workloads and faults, each drawn from one seed.
+//! Swarm testing: random clusters, workloads and faults, all drawn from one seed per run.
 //!
 //! * [`Plan::draw`] generates a plan from a seed: the size of the cluster, the settings of its
 //!   stores, the workload of its clients, and a list of faults, each with its own time, kind and
@@ -96,7 +96,7 @@ pub struct Settings {
     pub log_gc_threshold: u64,
     /// Timeout for sending a snapshot, in milliseconds.
     pub snapshot_send_timeout_ms: u64,
-    /// TTL of a session on the region clock, in milliseconds.
+    /// TTL of a session in milliseconds, measured by the region's replicated clock.
     pub session_ttl_ms: u64,
     /// Maximum number of sessions in a region.
     pub max_sessions_per_region: u32,
@@ -371,7 +371,7 @@ mod tests {
                 .and_then(|part| part.as_object())
                 .expect("one")
             {
-                // The version has its own error, and every number is a valid seed.
+                // Skip the version, which has its own error, and the seed, which may be any number.
                 if !(value.is_number() || name == "operations_max")
                     || name == "seed"
                     || name == "version"
@@ -380,7 +380,7 @@ mod tests {
                 }
                 seen += 1;
                 for large in [u64::MAX, u64::from(u32::MAX)] {
-                    // The byte and entry limits of logs may be this large.
+                    // Skip the size and count limits of logs, for which `u32::MAX` is valid.
                     if name.starts_with("log_gc") && name != "log_gc_tick_ms" && large < u64::MAX {
                         continue;
                     }
@@ -396,7 +396,7 @@ mod tests {
             refused("/settings/raft_shards", 100_000_000.into()),
             "invalid plan: raft_shards is 100000000, but must be 1 to 16"
         );
-        // The sum of the two counts wraps around to 1.
+        // These two client counts would wrap around to a valid total of 1.
         let mut plan = Plan::draw(1);
         (plan.clients.plain, plan.clients.clerks) = (u64::MAX, 2);
         assert!(plan.check().is_err());

@@ -160,7 +160,7 @@ impl Plan {
             );
             workload.replica_reads = share(clients.replica_reads_percent);
             workload.left = clients.operations_max.map(|max| {
-                // The remainder is distributed among the first clients.
+                // Divide the operations evenly, and give the remainder to the first clients.
                 max / number + u64::from(client < max % number)
             });
             if client < clients.clerks {

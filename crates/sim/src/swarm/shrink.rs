@@ -5,8 +5,8 @@
 //! of the run. Every smaller plan that still fails replaces the previous plan. The number of runs
 //! is limited.
 //!
-//! A smaller plan may fail with a different violation. That is also a bug, and is easier to
-//! analyze.
+//! A smaller plan may fail with a different violation. Such a plan is accepted too, because it also
+//! shows a bug, and is easier to analyze.
 
 use super::{Failure, Plan};
 use crate::faults::kind::Strike;

@@ -34,7 +34,7 @@ pub enum TraceError {
         /// Number of complete events.
         events: usize,
     },
-    /// Events are missing, or there are too many.
+    /// The number of events differs from the number that the closing line states.
     #[error("the trace is damaged: it holds {events} events, and its closing line says {expected}")]
     Count {
         /// Number of events.
@@ -87,8 +87,7 @@ pub fn read(text: &str) -> Result<(Plan, Vec<&str>), TraceError> {
     let lines: Vec<&str> = lines.collect();
     let events = lines.len().saturating_sub(1);
     match lines.last().and_then(|line| closing_line(line)) {
-        // Without a final line break, the last event may be incomplete, so it is counted only in
-        // this case.
+        // Count the last line as a complete event only if it ends with a line break.
         None if text.ends_with('\n') => Err(TraceError::CutShort {
             events: lines.len(),
         }),

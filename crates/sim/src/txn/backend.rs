@@ -1,5 +1,5 @@
 //! The simulated [`Backend`] of the production client. It provides a region cache, unreliable
-//! calls, and a countdown that stops a coordinator at a chosen call.
+//! calls, and a countdown that stops the client at a chosen call, as if it had crashed.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -31,7 +31,7 @@ const SHORT_TIMEOUT: (Duration, Duration) = (Duration::from_millis(1), Duration:
 /// Time from the end of a call to the arrival of its duplicate.
 const DUPLICATE_DELAY: (Duration, Duration) = (Duration::ZERO, Duration::from_millis(1500));
 
-/// One client process.
+/// The backend of one client process.
 pub(super) struct SimBackend {
     pub port: Port,
     pub journal: Arc<Mutex<Journal>>,
@@ -45,12 +45,12 @@ pub(super) struct SimBackend {
     /// Whether requests are unary or streamed. Half of the processes use a stream.
     form: Call,
     routes: Mutex<Vec<Arc<Route>>>,
-    /// The number of calls until the coordinator is stopped, and a sender that is dropped on the
+    /// The number of calls until the client is stopped, and a sender that is dropped to signal the
     /// last call.
     countdown: Mutex<Option<(u32, oneshot::Sender<()>)>>,
 }
 
-/// Selects the counter of coordinators that were stopped at a certain kind of call.
+/// Selects the counter to increment when a client is stopped, depending on the kind of call.
 type Stopped = fn(&mut TxnCounters) -> &mut u64;
 
 impl SimBackend {
@@ -108,7 +108,8 @@ impl SimBackend {
         !journal.is_stopping && self.rng.lock().random_ratio(permille(&journal), 1000)
     }
 
-    /// Sends a request unchanged. The coordinator may be stopped at this call.
+    /// Sends a request unchanged. If the countdown expires, the client is stopped during or after
+    /// this call.
     pub(super) async fn deliver(
         &self,
         route: &Route,
@@ -206,8 +207,8 @@ impl SimBackend {
     }
 }
 
-/// Returns whether the network may deliver the request again. A client may rely on a refused
-/// request never taking effect, but any other request may be duplicated at any time.
+/// Returns whether the network may deliver a duplicate of the request that got this result. A
+/// refused request is never duplicated, because the client may rely on it having no effect.
 fn may_be_repeated(result: &Result<Response, Failure>) -> bool {
     match result {
         Ok(Response::Prewrite(response)) => response.errors.is_empty(),

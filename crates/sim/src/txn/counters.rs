@@ -56,7 +56,7 @@ counters! {
     stopped_elsewhere "coordinators stopped elsewhere",
     /// Handlers that a store dropped because their caller had stopped waiting.
     cancelled_calls "calls cancelled on the store",
-    /// Changes whose thread stalled before proposing them.
+    /// Proposals that were delayed because the store's thread stalled.
     stalled_proposals "proposals stalled",
     /// Requests that arrived a second time.
     duplicated_requests "requests duplicated",
@@ -81,10 +81,11 @@ counters! {
     cleanups "KvCleanup requests",
     /// Pessimistic locks that name a former primary key.
     leftover_locks "leftover pessimistic locks",
-    /// KvResolveLock requests without keys that followed the release of a pessimistic lock.
+    /// KvResolveLock requests for a whole region (without keys), sent after a pessimistic lock was
+    /// released.
     region_rollbacks "regions rolled back for a pessimistic lock",
-    /// KvResolveLock requests that listed the region's keys after the release of a pessimistic
-    /// lock.
+    /// KvResolveLock requests that list a region's keys, sent after a pessimistic lock was
+    /// released.
     keyed_region_rollbacks "regions rolled back key by key",
     /// Rollbacks that arrived while a request of their transaction was waiting for the lock.
     cancelled_waits "lock waits rolled back",

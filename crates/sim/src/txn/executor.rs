@@ -84,7 +84,8 @@ impl Port {
         self.submit(move |cluster| drop(reply.send(job(cluster))));
         match result.await {
             Ok(value) => value,
-            // The process has ended, and the caller is about to be dropped.
+            // The job was dropped because the process has ended. Wait forever, since this task is
+            // about to be dropped too.
             Err(oneshot::Canceled) => std::future::pending().await,
         }
     }
@@ -151,15 +152,16 @@ impl Executor {
         self.tasks.retain(|_, task| task.process != process);
     }
 
-    /// Pops the next pending item. The lock is released before the caller runs or drops the item,
-    /// which may submit more.
+    /// Pops the next pending item. The lock is released first, because running or dropping the item
+    /// may submit more items.
     fn next(&self) -> Option<Pending> {
         self.shared.lock().pending.pop_front()
     }
 }
 
 impl Drop for Executor {
-    /// Drains the queue, because a pending job may hold a port that would keep the queue alive.
+    /// Drains the queue to break a reference cycle: a pending job may hold a port, which refers to
+    /// the queue.
     fn drop(&mut self) {
         self.tasks.clear();
         while self.next().is_some() {}

@@ -14,8 +14,8 @@ use super::prefixed;
 use crate::cluster::Cluster;
 use crate::world::network::between;
 
-/// Maximum number of transfers in a burst, and the gap between them. A store may regain leadership
-/// while its earlier commands are still running.
+/// Maximum number of leader transfers in a burst, and the gap between them. Bursts let a store
+/// regain leadership while its earlier commands are still running.
 const BURST_TRANSFERS_MAX: u32 = 6;
 const BURST_GAP: (Duration, Duration) = (Duration::from_millis(2), Duration::from_millis(60));
 

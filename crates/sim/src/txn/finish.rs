@@ -93,9 +93,9 @@ impl Cluster {
         }
     }
 
-    /// Advances all wall clocks to the latest time that any of them has shown. After one clock has
-    /// run ahead, timestamps stall until the other clocks catch up, so no lock would expire and no
-    /// safe point would advance.
+    /// Advances all wall clocks to the latest time that any of them has shown. If one clock has run
+    /// ahead, the physical part of timestamps stalls until the other clocks catch up. Without this
+    /// step, no lock would expire and no safe point would advance in that time.
     fn advance_wall_clocks(&mut self) {
         let (now, furthest) = (self.now(), self.txn().furthest_wall_ms);
         for store in self.stores.values_mut() {
@@ -123,7 +123,7 @@ impl Cluster {
                 }
             };
             self.spawn(SUPERVISOR, Box::pin(visit));
-            // The task drops its reference to `visited` when it ends.
+            // Wait for the task to end, at which point it drops its reference to `visited`.
             self.run_until(PROGRESS_MAX * 2, |_| Arc::strong_count(&visited) == 1);
             last_ts = visited.load(Ordering::Relaxed);
             if last_ts == 0 {

@@ -23,10 +23,11 @@ use super::waits::LockRequests;
 use crate::cluster::guard::guarded;
 use crate::cluster::{Cluster, ProcessEvent};
 
-/// Fraction of snapshots whose data is not cached, which forces commands onto a reader thread.
+/// Fraction of engine snapshots that pretend to have no cached data, which forces commands onto a
+/// reader thread.
 const COLD_SNAPSHOTS: f64 = 0.25;
 
-/// The transactional side of a running store.
+/// The transaction service of a running store, and related state.
 pub(super) struct Node {
     pub host: Arc<SimHost>,
     pub service: TxnService,
@@ -78,7 +79,8 @@ pub(super) fn serve(form: Call, request: Request) -> impl Handler<Result<Respons
             let refused = match node.service.execute_as(form, request, deadline).await {
                 Ok(response) => {
                     node.check_waits(watched, &response);
-                    // This action writes no record, so the checks of stored records would miss it.
+                    // Check this rollback here: it writes no record, so the checks of stored
+                    // records would miss it.
                     if let (Some((start_ts, key)), Response::CheckTxnStatus(status)) =
                         (checked, &response)
                         && status.action() == Action::TtlExpirePessimisticRollback
@@ -323,7 +325,8 @@ impl Cluster {
         let (now, count) = (self.now(), effects.len() as u64);
         self.trace.note(now, "execute", [id, region_id, count, 0]);
         self.execute_effects(id, effects);
-        // A request without effects was queued in its shard's inbox.
+        // If the request had no effects, it was queued in its shard's inbox, so schedule a step to
+        // handle it.
         if count == 0 {
             self.schedule_step(id);
         }

@@ -48,9 +48,10 @@ use executor::{Executor, Process};
 use host::Node;
 use live::LiveTransactions;
 
-/// The process that restarts clients. It never ends.
+/// The simulated process that restarts stopped clients. It never ends.
 const SUPERVISOR: Process = Process::Client(0);
-/// First bytes of the groups of keys. With API v1 they lie in three of the bootstrap regions.
+/// First byte of each key group. With API v1, these prefixes lie in three different bootstrap
+/// regions.
 const GROUP_PREFIXES: [char; 3] = ['a', 's', 'y'];
 
 /// The kind of transactions that run in a key space.
@@ -87,7 +88,7 @@ pub struct TxnSettings {
     pub pessimistic_percent: u32,
     /// Percentage of transactions that commit in two phases. The rest try async commit or 1PC.
     pub two_phase_percent: u32,
-    /// Percentage of transactions whose coordinator is stopped.
+    /// Percentage of transactions whose coordinator (the client) is stopped midway.
     pub stopped_percent: u32,
     /// Transactions that last longer than the GC life time, per thousand.
     pub long_permille: u32,
@@ -98,7 +99,7 @@ pub struct TxnSettings {
     pub stragglers_permille: u32,
     /// Requests that arrive a second time, per thousand.
     pub duplicated_permille: u32,
-    /// Changes whose thread stalls before proposing them, per thousand.
+    /// Proposals that a store's thread delays by stalling, per thousand.
     pub stalled_permille: u32,
     /// The behaviors of the published TiKV clients that the simulated clients imitate.
     #[serde(default)]
@@ -109,14 +110,15 @@ pub struct TxnSettings {
 pub(crate) struct Transactions {
     settings: TxnSettings,
     executor: Executor,
-    /// The node of each running store.
+    /// The transaction service and related state of each running store.
     nodes: BTreeMap<u64, Arc<Node>>,
     journal: Arc<Mutex<Journal>>,
     /// The keys of each key space, sorted.
     keys: Arc<[Bytes]>,
     /// Number of client processes started so far.
     processes: u64,
-    /// An approximate upper bound on the physical time of all timestamps.
+    /// The latest wall-clock time that any store has seen, which roughly bounds the physical part
+    /// of all timestamps.
     furthest_wall_ms: u64,
 }
 
@@ -138,7 +140,7 @@ struct Journal {
     is_stopping: bool,
 }
 
-/// The keys of one API version.
+/// The workload and history of one API version's key space.
 struct Space {
     api: ApiVersion,
     workload: TxnWorkload,
@@ -180,8 +182,8 @@ impl Cluster {
         }));
         let mut keys = Vec::new();
         for (group, prefix) in (0..clients.groups).zip(GROUP_PREFIXES.iter().cycle()) {
-            // Each key is a prefix of the next, and some cross a group boundary of the
-            // memcomparable encoding.
+            // Each key is a prefix of the next, and some keys span more than one 8-byte group of
+            // the memcomparable encoding.
             let key = |at: usize| Bytes::from(format!("{prefix}{group:02}{}", "key".repeat(at)));
             keys.extend((0..clients.group_keys).map(key));
         }

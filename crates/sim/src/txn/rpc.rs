@@ -1,8 +1,8 @@
 //! Calls from a client or a store to a store.
 //!
 //! A request or its response may be delayed or lost. The caller notices a loss when it times out,
-//! or sooner if the connection is reset. If the caller stops waiting, the store either drops the
-//! handler, as gRPC does, or never notices.
+//! or sooner if the connection is reset. If the caller stops waiting, the store either cancels the
+//! request's handler, as gRPC does, or runs it to completion.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -21,7 +21,7 @@ use crate::cluster::Cluster;
 /// Latency between clients and stores.
 const CLIENT_LATENCY: (Duration, Duration) =
     (Duration::from_micros(50), Duration::from_micros(600));
-/// Extra latency of a straggler.
+/// Latency of a straggler: a client request or response that is unusually slow.
 const STRAGGLE: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(600));
 /// Fraction of losses that reset the connection, and the delay until the caller notices.
 const RESETS: f64 = 0.8;
@@ -115,7 +115,8 @@ impl Cluster {
         let (port, is_cancellable) = (node.host.port.clone(), self.rng.random_bool(CANCELLABLE));
         let process = port.process;
         let serve = async move {
-            // The store times out first, so that its error can still reach the caller.
+            // Give the handler a shorter timeout than the caller, so that its error can still reach
+            // the caller.
             let running = handler(node, port.now() + timeout * 9 / 10);
             let response = match is_cancellable {
                 false => Some(running.await),
@@ -166,8 +167,8 @@ impl Cluster {
         (!is_lost).then(|| self.network.frame_delay(from, to, &mut self.rng))
     }
 
-    /// Picks a store that believes it leads region 1. A deposed leader is as likely as its
-    /// successor.
+    /// Picks a random store that believes it leads region 1. A deposed leader that has not noticed
+    /// yet is as likely to be picked as the real leader.
     fn draw_system_leader(&mut self) -> u64 {
         let mut ids = self.store_ids();
         ids.retain(|id| {

@@ -1,4 +1,5 @@
-//! A production transaction whose reads, writes and outcome are recorded in the history.
+//! Wraps a transaction of the production client, and records its reads, writes and outcome in the
+//! history.
 //!
 //! Everything is recorded before the next await, because the future may be dropped at any await
 //! point.
@@ -20,7 +21,7 @@ use crate::txn_history::{Change, Outcome, Read, TxnRecord, Write};
 /// Maximum length of a value that is stored inline in its write record.
 const SHORT_VALUE_BYTES_MAX: usize = 255;
 
-/// A client of one key space.
+/// A client for one key space, which records its transactions in that space's history.
 #[derive(Clone)]
 pub(super) struct Recorder {
     pub client: TxnClient,
@@ -40,7 +41,7 @@ enum Source {
 pub(super) struct Session<'a> {
     recorder: &'a Recorder,
     source: Source,
-    /// Position in the history.
+    /// Index of this transaction's record in the history.
     pub position: usize,
 }
 
@@ -179,8 +180,8 @@ impl Session<'_> {
         Ok(())
     }
 
-    /// Scans the keys at these positions. If the range includes the first or last key, it is
-    /// unbounded on that side.
+    /// Scans the keys whose indexes in the sorted key list are in `range`. If the range includes
+    /// the first or last key, the scan is unbounded on that side.
     pub(super) async fn scan(
         &self,
         range: Range<usize>,
@@ -239,7 +240,8 @@ impl Session<'_> {
         Ok(())
     }
 
-    /// Returns whether the transaction already has a primary key, and has not locked this key.
+    /// Returns whether a pessimistic write of `key` may skip its lock: the transaction already has
+    /// a primary key, and has not locked `key` yet.
     pub(super) fn may_skip_lock(&mut self, key: &Bytes) -> bool {
         self.lock_ts(key).is_none() && self.record(|record| !record.writes.is_empty())
     }

@@ -36,7 +36,8 @@ impl Client {
         Some(())
     }
 
-    /// Reads around the safe points, or exactly at a recent commit.
+    /// Reads all keys at a past timestamp: at or above the GC safe point, or at or just before a
+    /// recent commit.
     pub(super) async fn read_past(&mut self, recorder: &Recorder) -> Option<()> {
         let now = recorder.client.timestamp().await.ok()?.version();
         let start_ts = {
@@ -64,8 +65,8 @@ impl Client {
         Some(())
     }
 
-    /// Holds a snapshot as a backup does, requests a later safe point, and reads the snapshot after
-    /// a pause.
+    /// Protects a snapshot with a service safe point, as a backup does. Then requests a later safe
+    /// point, pauses, and checks that the snapshot can still be read.
     pub(super) async fn hold_snapshot(&mut self, recorder: &Recorder) -> Option<()> {
         let held = recorder.client.timestamp().await.ok()?;
         let (held_ts, now_ms) = (held.version(), held.physical as u64);

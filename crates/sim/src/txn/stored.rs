@@ -48,7 +48,7 @@ fn parse_write(stored: &[u8]) -> (Option<CommitKind>, u64) {
     (kind, u64::from_be_bytes(start_ts))
 }
 
-/// A replica that has applied as much as any other replica of its region.
+/// The data of a region's most up-to-date replica.
 struct Replica<'a> {
     kv: &'a MemEngine,
     range: (Vec<u8>, Vec<u8>),
@@ -136,8 +136,9 @@ impl Cluster {
         }
     }
 
-    /// Checks the locks immediately if a batch has written a lock at or below the GC safe point,
-    /// because its client may remove it within milliseconds.
+    /// Runs the check for locks at or below the GC safe point as soon as a batch writes such a
+    /// lock. A later check could miss the lock, because its client may remove it within
+    /// milliseconds.
     pub(crate) fn observe_locks(&mut self, batch: &WriteBatch) {
         let Some(txn) = &self.txn else { return };
         let safe_point = txn.journal.lock().gc_safe_point;
@@ -149,8 +150,8 @@ impl Cluster {
             } => LockRecord::decode(value.clone()).is_ok_and(|lock| lock.start_ts <= safe_point),
             _ => false,
         };
-        // A lagging replica may legitimately write such a lock, so check the newest replicas
-        // instead.
+        // The batch alone proves nothing, because a lagging replica may legitimately write such a
+        // lock. So check the most up-to-date replicas.
         if batch.changes().iter().any(is_old_lock) {
             self.check_old_locks();
         }
@@ -168,8 +169,8 @@ impl Cluster {
         }
     }
 
-    /// Checks that no lock is at or below the GC safe point, because the commit record of such a
-    /// lock's primary key may be deleted at any time.
+    /// Checks that no lock is at or below the GC safe point. Such a lock might be impossible to
+    /// resolve, because GC may delete the commit record of its primary key at any time.
     fn check_old_locks(&mut self) {
         let safe_point = self.journal().gc_safe_point;
         let mut replicas = self.newest_replicas().flatten();

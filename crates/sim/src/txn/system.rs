@@ -1,7 +1,7 @@
 //! The services of region 1's leader: timestamps, the [`Coordinator`], and the region directory.
 //!
-//! A store keeps its oracle and coordinator until it leads a later term, because safety must not
-//! depend on how soon it notices that it was deposed.
+//! A deposed leader deliberately keeps its oracle and coordinator until it leads a later term. This
+//! tests that safety does not depend on how soon a store notices that it was deposed.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,7 +25,7 @@ use super::host::Node;
 use super::rpc::{Callee, call};
 use crate::cluster::Cluster;
 
-/// The state of one term of region 1.
+/// The timestamp oracle and coordinator that region 1's leader uses during one term.
 pub(super) struct SystemTerm {
     oracle: Mutex<TimestampOracle>,
     coordinator: Coordinator,
@@ -164,8 +164,8 @@ pub(super) async fn change_gc(port: &Port, update: UpdateGc, timeout: Duration) 
     result.ok()?.ok()
 }
 
-/// Requests a safe point like AdvanceTxnSafePoint, and returns the highest point that nothing holds
-/// back.
+/// Requests a transaction safe point, like the AdvanceTxnSafePoint RPC. Returns the highest safe
+/// point that can be reached now, or `None` if the call failed.
 pub(super) async fn advance_safe_point(port: &Port, target: u64, timeout: Duration) -> Option<u64> {
     let handler = move |node, deadline| -> BoxFuture<'static, Result<_, String>> {
         Box::pin(async move {
@@ -183,7 +183,7 @@ pub(super) async fn advance_safe_point(port: &Port, target: u64, timeout: Durati
     result.ok()?.ok()
 }
 
-/// Looks up the region at a position and its leader in the scheduler.
+/// Asks the scheduler for the region at a key position, and for that region's leader.
 pub(super) async fn locate(
     port: &Port,
     position: Position,

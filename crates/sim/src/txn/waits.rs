@@ -1,7 +1,8 @@
-//! Checks that a request never acquires its lock if it was waiting on a store when its
-//! transaction's rollback arrived there.
+//! Checks that a rollback cancels its transaction's waiting lock requests: a request that was
+//! waiting on a store when the rollback arrived must never acquire the lock.
 //!
-//! The client is gone by then, so nothing would release that lock before it expires.
+//! The client has abandoned the request by then, so nothing would release that lock before it
+//! expires.
 
 use std::sync::{Arc, Weak};
 
@@ -56,8 +57,8 @@ impl Node {
                     requests.retain(|one| one.start_ts == start_ts && one.keys.contains(key));
                     let waits = waiters.iter();
                     let waits = waits.filter(|wait| wait.txn == start_ts && wait.key == key);
-                    // The store does not report which of several requests is waiting, so track them
-                    // only if all are.
+                    // The store does not report which of a transaction's requests is waiting for a
+                    // key, so track the requests only if all of them are waiting.
                     if waits.count() == requests.len() {
                         waiting.extend(requests);
                     }

@@ -29,7 +29,7 @@ use crate::world::network::between;
 const OPERATION_TIMEOUT: Duration = Duration::from_millis(2500);
 /// Maximum backoff.
 const PAUSE_MAX: Duration = Duration::from_millis(100);
-/// Maximum number of calls before a coordinator is stopped, counted from the start of its
+/// Maximum number of calls that a client makes before it is stopped, counted from the start of its
 /// transaction or its commit.
 const CALLS_BEFORE_STOP_MAX: u32 = 8;
 /// Time after which an impatient client abandons its transaction, even while it is waiting for a
@@ -250,7 +250,9 @@ impl Client {
             .roll_back_all(start_ts, keys, uses_cleanup)
             .await;
         let mut journal = recorder.journal.lock();
-        // A store cannot detect a commit whose records GC has deleted.
+        // Record the transaction as aborted only if it started after the GC safe point. Otherwise
+        // GC may have deleted its commit records, and the rollback would succeed even after a
+        // commit.
         if is_rolled_back && start_ts > journal.gc_safe_point {
             journal.spaces[recorder.space].history.transactions[position].outcome =
                 Outcome::Aborted;
@@ -266,7 +268,8 @@ impl Client {
             TxnWorkload::Append | TxnWorkload::Register => {
                 for _ in 0..self.rng.random_range(1..=4) {
                     match self.operate(session, is_pessimistic).await {
-                        // A failed request may leave a lock that names another primary key.
+                        // Sometimes continue after a conflict, because the failed request may leave
+                        // a lock that names a different primary key.
                         Err(error) if error.is_conflict() && self.chance(50) => {}
                         result => result?,
                     }
@@ -292,7 +295,7 @@ impl Client {
         let amount = self.rng.random_range(1..=2);
         for (account, change) in accounts.iter().zip([-amount, amount]) {
             let value = self.read_to_write(session, account, is_pessimistic).await?;
-            // A malformed balance is reported by the check of the total.
+            // Treat a malformed balance as 0 here. The check of the total balance reports it.
             let balance = balance_of(value.as_ref()).unwrap_or_default() + change;
             let value = (balance != OPENING_BALANCE).then(|| self.value(session, balance));
             session.set(account, value).await?;
@@ -332,8 +335,8 @@ impl Client {
         }
     }
 
-    /// Writes a key without reading it. Only such a write may skip its lock, because it can
-    /// overwrite a concurrent commit.
+    /// Writes a key without reading it first. Only such a blind write may skip its pessimistic
+    /// lock, because without the lock it can overwrite a concurrent commit.
     async fn write_blindly(
         &mut self,
         session: &mut Session<'_>,
@@ -404,7 +407,7 @@ impl Client {
     }
 }
 
-/// How a coordinator is stopped.
+/// How a client is stopped in the middle of a transaction.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Stop {
     /// The process ends, so no cleanup runs.

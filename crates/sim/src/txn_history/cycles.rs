@@ -53,8 +53,8 @@ pub fn check_cycles(history: &TxnHistory) -> Result<(), Anomaly> {
         let is_committed =
             matches!(txn.outcome, Outcome::Committed(_)) || visible.contains(&reader);
         for read in &txn.reads {
-            // A pessimistic transaction that commits is ordered by its locked reads. Otherwise,
-            // only its snapshot reads count.
+            // A committed pessimistic transaction is ordered by the reads that it made under its
+            // locks. For all other transactions, only snapshot reads count.
             let is_at_locks = txn.is_pessimistic && is_committed;
             if read.lock_ts.is_some() && !is_at_locks {
                 continue;
@@ -149,7 +149,8 @@ impl Graph {
         for next in self.successors.iter().flatten() {
             waiting[*next] += 1;
         }
-        // Kahn's algorithm, which also collects each transaction's ancestors as a set of bits.
+        // Sort topologically with Kahn's algorithm, and collect each transaction's ancestors in a
+        // bit set along the way.
         let mut ready = Vec::from_iter((0..count).filter(|at| waiting[*at] == 0));
         let mut ancestors = vec![vec![0u64; count.div_ceil(64)]; count];
         while let Some(at) = ready.pop() {

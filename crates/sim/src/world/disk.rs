@@ -62,13 +62,14 @@ impl Disk {
 pub enum Crash {
     /// The power fails: each engine keeps a random prefix of its unsynced batches.
     Power,
-    /// The process is killed: the operating system still writes everything.
+    /// The process is killed: no data is lost, because the operating system still writes unsynced
+    /// batches.
     Kill,
 }
 
 /// Returns the engines as they are after a crash. Each engine independently keeps a prefix of its
-/// unsynced batches. If `lying` is set, the disk has ignored syncs and a power cut keeps none of
-/// them.
+/// unsynced batches. If `lying` is set, the disk has ignored syncs, and a power cut loses all
+/// unsynced batches.
 pub(crate) fn after_crash(
     engines: &Engines<MemEngine>,
     crash: Crash,

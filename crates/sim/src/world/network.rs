@@ -212,8 +212,9 @@ impl Network {
         slow.map_or(Duration::ZERO, |by| between(rng, *by))
     }
 
-    /// Returns a common delay for messages that are sent together, and counts them as sent. Returns
-    /// `None`, and counts nothing, if each message must go through [`Self::deliveries`].
+    /// Draws one delay for a batch of messages that are sent together, and counts them as sent.
+    /// Returns `None`, and counts nothing, if the messages may be lost, duplicated, reordered or
+    /// filtered. The caller must then pass each message to [`Self::deliveries`].
     pub(crate) fn common_arrival(
         &mut self,
         now: Duration,

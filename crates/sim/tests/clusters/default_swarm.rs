@@ -1,7 +1,8 @@
 //! Runs 400 fixed seeds of the default swarm; `make soak` runs new ones.
 //!
-//! The first 200 seeds must also reach every counted situation often enough; the rest only need to
-//! be free of violations. A failing seed is printed with the command that reproduces it.
+//! Together, the first 200 seeds must also reach each rare situation in `Counters` often enough;
+//! the rest only need to be free of violations. A failing seed is printed with the command that
+//! reproduces it.
 
 use std::ops::Range;
 
@@ -11,7 +12,7 @@ use strata_sim::swarm::{Failure, Plan};
 
 /// Number of seeds per test.
 const SEEDS: u64 = 200;
-/// How often the fixed seeds together must reach each counted situation.
+/// How often the fixed seeds together must reach each rare situation in `Counters`.
 const REACHED_MIN: u64 = 100;
 /// Maximum average time between two faults, in simulated seconds.
 const SECONDS_BETWEEN_FAULTS: f64 = 5.0;
@@ -65,8 +66,8 @@ fn default_swarm_finds_no_violation_in_additional_seeds() {
     run_seeds(seeds_or(SEEDS..2 * SEEDS));
 }
 
-/// In seed 719, a leader reports while it steps down. In seed 7581, a leader removes itself and
-/// commits with the remaining voters.
+/// In seed 719, a leader sends a report to the scheduler while it steps down. In seed 7581, a
+/// leader removes itself and commits with the remaining voters.
 #[test]
 fn previously_failing_seeds_now_pass() {
     for seed in [719, 7581] {
@@ -75,7 +76,7 @@ fn previously_failing_seeds_now_pass() {
 }
 
 #[test]
-fn default_swarm_reaches_every_counted_situation() {
+fn default_swarm_reaches_every_rare_situation() {
     let (counters, acknowledged, seconds) = run_seeds(0..SEEDS);
     let missed = counters
         .rows()

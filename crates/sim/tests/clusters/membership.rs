@@ -16,7 +16,7 @@ use strata_sim::{Cluster, FaultKind, Scenario};
 
 /// The default seeds.
 const SEEDS: std::ops::Range<u64> = 1..21;
-/// IDs of new peers start above the IDs in the layout.
+/// IDs of new peers start here, above all IDs that the cluster is bootstrapped with.
 const FIRST_NEW_ID: u64 = 1_000_000;
 
 fn scenario(seed: u64) -> Scenario {
@@ -80,7 +80,8 @@ fn swap_roles_under_faults(seed: u64) -> (u64, u64) {
 }
 
 /// Replaces peers under faults, so that every new peer needs a snapshot. Reads go to any replica
-/// and wait a long time for their reader, so their data may be cleared in the meantime.
+/// and wait a long time for a reader thread, so the replica's data may be cleared before a read is
+/// served.
 fn replace_peers_under_faults(seed: u64) -> (u64, u64) {
     let mut scenario = Scenario {
         clerks: seed.is_multiple_of(2),
@@ -169,7 +170,7 @@ fn peer_on(cluster: &Cluster, store: u64) -> Option<Peer> {
 /// A member is removed, and a new member is added on the same store. The store holds the data only
 /// while it has a member.
 #[test]
-fn basic_conf_change_removes_a_member_and_adds_a_new_one() {
+fn basic_conf_change_replaces_a_member() {
     let mut cluster = started(5, 302);
     cluster.options.membership_changes = true;
     cluster.put("k", "1");

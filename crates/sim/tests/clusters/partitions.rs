@@ -78,8 +78,8 @@ fn leader_in_minority(seed: u64) -> (Cluster, Vec<u64>, Vec<u64>) {
     let majority = others.split_off(1);
     let minority = vec![leader, others[0]];
     cluster.network.partition(&[&minority, &majority]);
-    // Wait for the old leader's lease to expire. Until then it may serve reads, because no other
-    // leader can exist.
+    // Wait for the old leader's lease to expire, because until then it may legitimately serve
+    // reads.
     cluster.run_for(SECOND);
     (cluster, majority, minority)
 }
@@ -145,7 +145,8 @@ fn blocked_operations_run_to_completion_after_healing() {
     let done = cluster.run_until(10 * SECOND, Cluster::clients_are_idle);
     assert!(done, "the clerks do not finish");
     assert_eq!(cluster.get("k").as_deref(), Some(&b"15"[..]));
-    // The clerk has sent its put many times, but it must have been executed only once.
+    // The final checks verify that the put was executed only once, although the clerk sent it many
+    // times.
     cluster.finish_clean();
 }
 

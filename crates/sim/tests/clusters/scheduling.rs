@@ -163,10 +163,10 @@ fn peer_can_return_to_a_store_that_is_still_clearing_its_data() {
     });
 }
 
-/// None of the members that the store knows remain to report its removal, so it must ask the
-/// scheduler.
+/// While store 1 is down, all the other members that it knows leave the cluster. No peer can then
+/// tell it that its replicas were removed, so it must ask the scheduler.
 #[test]
-fn removed_store_drops_its_replicas_after_all_known_peers_left() {
+fn removed_store_drops_its_replicas_even_if_all_its_peers_are_gone() {
     scenario(3, |cluster| {
         wait_state(cluster, 1, NodeState::Serving);
         cluster.crash_store(1, Crash::Power);

@@ -150,8 +150,8 @@ fn in_session(
     }
 }
 
-/// Reads the key at its leader. The read is not added to the history, because the history lacks the
-/// writes that were sent directly.
+/// Reads the key at its leader without recording the read in the history. A recorded read would
+/// look like a violation, because the history lacks the writes that `in_session` sent.
 fn value_at(cluster: &mut Cluster, leader: u64) -> Option<Bytes> {
     get_at(cluster, leader, "k", false).expect("the leader reads")
 }
@@ -159,7 +159,7 @@ fn value_at(cluster: &mut Cluster, leader: u64) -> Option<Bytes> {
 /// A replica learns of a session only from a snapshot, and then becomes leader. It must return the
 /// original response to a repeated operation, without executing it again.
 #[test]
-fn session_table_in_a_snapshot_deduplicates_on_the_next_leader() {
+fn new_leader_deduplicates_retries_using_sessions_from_a_snapshot() {
     let mut cluster = started_with(ClusterOptions {
         store: short_logs(10),
         ..ClusterOptions::new(3, 59)
@@ -180,7 +180,7 @@ fn session_table_in_a_snapshot_deduplicates_on_the_next_leader() {
         Some(&append("a")),
     );
     assert_eq!(outcome, CommandOutcome::Done);
-    // Executing this swap a second time would give a different result.
+    // A compare-and-swap reveals a duplicate execution, because it would fail the second time.
     let swap = ClientOperation::CompareAndSwap {
         key: "k".into(),
         expected: Some("a".into()),

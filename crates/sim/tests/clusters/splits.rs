@@ -1,5 +1,5 @@
-//! Region splits: automatic splits by load, how splits determine the API v1 mode, and splits under
-//! faults.
+//! Region splits: automatic splits by load, how splits determine the API v1 mode (raw or
+//! transactional keys), and splits under faults.
 //!
 //! The scenarios with faults come from TinyKV project 3B.
 
@@ -88,7 +88,8 @@ fn load_split_never_sets_the_api_v1_mode() {
     assert_eq!(cluster.counters().splits, 0);
     assert_undecided(&cluster);
 
-    // A manual split at a plain key in another region sets the mode to raw.
+    // A manual split at a raw key in another region sets the API v1 mode to raw, after which the
+    // busy region can be split by load.
     cluster.split_region(cluster.region_of(b"user").id, vec!["user".into()]);
     let is_split = |cluster: &Cluster| {
         cluster.region_of(b"long/prefix/00").id != cluster.region_of(b"long/prefix/99").id

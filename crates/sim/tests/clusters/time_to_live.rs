@@ -1,5 +1,5 @@
-//! Values expire at a position in the log, so they expire identically on every replica and never
-//! reappear.
+//! Values expire by the region clock, which advances only through log entries. They therefore
+//! expire at the same log position on every replica, and never reappear.
 
 use crate::common::{SECOND, get_at, leader_at, move_leader, ms, started_with};
 use bytes::Bytes;
@@ -71,7 +71,7 @@ fn ttl_expires_by_the_region_clock() {
 }
 
 #[test]
-fn swap_checks_ttl_against_the_region_clock() {
+fn compare_and_swap_checks_ttl_against_the_region_clock() {
     let mut cluster = with_equal_clocks(3, 2);
     put_expiring(&mut cluster, "k", "short", 1);
     cluster.run_for(2 * SECOND);

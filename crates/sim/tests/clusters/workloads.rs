@@ -23,8 +23,8 @@ fn results_stay_linearizable_on_an_unreliable_network() {
     run_clients(3, |scenario| scenario.unreliable = true);
 }
 
-/// An operation takes at most a third of a heartbeat interval, so replication does not wait for
-/// heartbeats.
+/// On average, an operation takes less than a third of a heartbeat interval, which shows that
+/// replication does not wait for heartbeats.
 #[test]
 fn ops_complete_fast_enough_without_waiting_for_heartbeats() {
     let mut cluster = started(3, 44);

@@ -117,7 +117,8 @@ pub fn replace_for(cluster: &mut Cluster, turns: usize, new_ids: &mut u64) -> u6
 pub fn settle(cluster: &mut Cluster, new_ids: &mut u64) -> bool {
     let end = cluster.now() + Duration::from_secs(60);
     loop {
-        // An earlier change that timed out may still be applied after the first pass.
+        // Repeat until a pass needs no change, because an earlier change that timed out may still
+        // be applied later.
         match settle_once(cluster, new_ids, end) {
             Some(true) => {}
             Some(false) => return true,
@@ -126,7 +127,8 @@ pub fn settle(cluster: &mut Cluster, new_ids: &mut u64) -> bool {
     }
 }
 
-/// Returns whether any change was needed, or `None` if the regions did not settle in time.
+/// Makes one pass over all regions, adding missing voters. Returns whether any change was needed,
+/// or `None` if the regions did not settle in time.
 fn settle_once(cluster: &mut Cluster, new_ids: &mut u64, end: Duration) -> Option<bool> {
     cluster.run_for(2 * SECOND);
     let stores = cluster.store_ids();

@@ -11,8 +11,8 @@ use strata_proto::stratapb::SnapshotMeta;
 use strata_sim::Cluster;
 use strata_storage::snapshot::{Offered, snapshot_id, to_raft};
 
-/// Returns a forged version of a message, or `None` if it does not decode, in which case a
-/// transport would drop it.
+/// Returns a forged version of a message, or `None` if the forged bytes cannot be decoded. A real
+/// transport would drop such a message.
 pub fn forge(mutator: &mut Mutator, real: &RaftMessage) -> Option<RaftMessage> {
     let mut message = real.clone();
     match rand::Rng::random_range(mutator.rng(), 0..8) {

@@ -1,12 +1,10 @@
 //! Old and forged Raft messages, sent to running stores.
 //!
-//! * Repeated messages: a message may arrive at any time, and any number of times. Messages are
-//!   repeated seconds later, while leaders change and stores lose power. No checker may report a
-//!   violation.
+//! * Repeated messages: real messages are delivered again seconds later, while leaders change and
+//!   stores lose power. Raft must tolerate this, so no checker may report a violation.
 //! * Forged messages: real messages with some fields changed are sent to running stores. They may
-//!   corrupt their region, but must not stop a store. A store may stop only if it has committed an
-//!   entry that it cannot decode, and must report that reason. It never panics, and can restart
-//!   from its disk.
+//!   corrupt their region, but a store may stop only if it has committed an entry that it cannot
+//!   decode, and must then report that reason. A store never panics, and can restart from its disk.
 //!
 //! `FUZZ_CASES=N` runs more seeds.
 
@@ -122,8 +120,8 @@ fn working_cluster(seed: u64) -> Cluster {
     let options = ClusterOptions {
         replicas: 3,
         store: store_options(),
-        // With more than three stores, each store lacks some regions, so a message may name a
-        // region that it does not know.
+        // Use three to five stores. With more than three, each store lacks some regions, so a
+        // message may name a region that the store does not know.
         ..ClusterOptions::new(3 + seed % 3, seed)
     };
     let mut cluster = Cluster::new(options);

@@ -39,7 +39,7 @@ planted_faults! {
     planted_fault_apply_before_the_local_sync_is_detected AppliedBeforeOwnSync 1,
     planted_fault_lease_forgotten_after_restart_is_detected LeaseForgottenAfterRestart 23,
     planted_fault_lease_starting_at_the_response_is_detected LeaseFromAnswer 61,
-    planted_fault_burst_of_missed_ticks_is_detected TickBurst 9,
+    planted_fault_replaying_missed_ticks_in_a_burst_is_detected TickBurst 9,
     planted_fault_accepting_a_late_timeout_now_is_detected LateTimeoutNow 57,
     planted_fault_read_without_a_generation_recheck_is_detected ReadWithoutSecondCheck 26,
     planted_fault_proposal_past_its_deadline_is_detected ProposedPastDeadline 6,
@@ -52,16 +52,16 @@ planted_faults! {
     planted_fault_applied_index_ahead_of_the_data_is_detected AppliedAheadOfData 0,
     planted_fault_snapshot_index_taken_from_memory_is_detected SnapshotIndexFromMemory 5,
     planted_fault_resuming_from_the_wrong_snapshot_is_detected ResumeOntoForeignParts 30,
-    planted_fault_late_clear_of_a_new_peers_data_is_detected LateClear 26,
+    planted_fault_late_cleanup_erasing_a_new_peers_data_is_detected LateClear 26,
     planted_fault_read_index_before_the_first_commit_is_detected ReadIndexBeforeOwnTerm 1,
     planted_fault_vote_by_a_wiped_store_is_detected WipedStoreVotes 0,
     planted_fault_caching_of_truncated_entries_is_detected TruncatedKeptInMemory 0,
     planted_fault_region_clock_lost_in_a_split_is_detected ClockLostBySplit 58,
     planted_fault_peer_created_in_an_occupied_range_is_detected CoveredRangeIgnored 3,
     planted_fault_gap_in_the_region_directory_is_detected UncoveredRangeDropped 13,
-    planted_fault_promotion_before_catch_up_is_detected PromotedBeforeCatchUp 1,
-    planted_fault_removal_before_addition_is_detected RemovedBeforeAdded 1,
-    planted_fault_step_without_an_epoch_check_is_detected StepWithoutEpochCheck 117,
+    planted_fault_promoting_a_lagging_learner_is_detected PromotedBeforeCatchUp 1,
+    planted_fault_removing_a_peer_before_adding_its_replacement_is_detected RemovedBeforeAdded 1,
+    planted_fault_scheduler_step_without_an_epoch_check_is_detected StepWithoutEpochCheck 117,
     planted_fault_timestamp_without_a_lease_is_detected TimestampWithoutLease 9,
     planted_fault_proposal_in_another_term_is_detected ChangesInAnotherTerm 18,
     planted_fault_latch_release_at_the_deadline_is_detected LatchesReleasedAtDeadline 60,
@@ -89,12 +89,12 @@ fn every_fault_has_a_test() {
     assert_eq!(TESTED, Fault::ALL);
 }
 
-/// Number of seeds that are run without a planted fault. Most faults are detected within fewer
+/// Number of seeds that are run without a planted fault. Most faults are detected by one of these
 /// seeds.
 const CLEAN_SEEDS: u64 = 60;
 
 #[test]
-fn seeds_that_find_planted_faults_are_clean_without_them() {
+fn first_seeds_have_no_violations_without_planted_faults() {
     let _nothing = plant(None);
     for seed in 0..CLEAN_SEEDS {
         if let Err(failure) = Plan::draw(seed).run() {

@@ -183,7 +183,7 @@ async fn deferred_write_error_is_returned_to_the_connection() {
 }
 
 #[tokio::test]
-async fn a_failed_write_wakes_the_connection_once() {
+async fn failed_write_wakes_the_connection_only_once() {
     let (socket, _far) = pair().await;
     let mut writer = socket.clone();
     // After the shutdown, writes fail, but the socket can still be read.

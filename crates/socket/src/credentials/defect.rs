@@ -20,7 +20,8 @@ const UNSUPPORTED_SIGNATURES: [(&[u8], &str); 3] = [
 ];
 const OTHER_SIGNATURE: &str = "an unusual hash or CA key, such as P-521";
 
-/// Why a certificate is rejected. Messages omit the current time, so that they are logged only once.
+/// Why a certificate is rejected. The messages omit the current time, so that repeated checks
+/// produce the same message, which is then logged only once.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(super) enum Defect {
     #[error("it expired at {} (renew it)", date(*.0))]
@@ -64,7 +65,7 @@ pub(super) enum Defect {
 }
 
 impl Defect {
-    /// Compares two defects, ignoring their dates.
+    /// Returns whether two defects are of the same kind, ignoring details such as dates.
     pub(super) fn is_same_kind(&self, other: &Defect) -> bool {
         match self {
             Defect::Other(_) => self == other,
@@ -86,7 +87,8 @@ impl From<&CertificateError> for Defect {
                 ExtendedKeyPurpose::ClientAuth => Defect::NoClientAuth,
                 _ => Defect::NoServerAuth,
             },
-            // A different CA with the same name yields a bad signature.
+            // A bad signature also means untrusted: it occurs when a different CA has the same name
+            // as a trusted CA.
             E::UnknownIssuer | E::BadSignature => Defect::Untrusted,
             E::UnsupportedSignatureAlgorithmContext {
                 signature_algorithm_id: id,
@@ -99,7 +101,7 @@ impl From<&CertificateError> for Defect {
             E::UnsupportedSignatureAlgorithmForPublicKeyContext { .. } => {
                 Defect::UnsupportedSignature(OTHER_SIGNATURE)
             }
-            // `Expired` without a date means that the validity ends before it begins.
+            // rustls returns `Expired` without a date if the validity period ends before it begins.
             E::BadEncoding | E::Expired => Defect::Malformed,
             E::Other(other) => match other.0.downcast_ref() {
                 Some(webpki::Error::UnsupportedCertVersion) => Defect::OldVersion,

@@ -11,8 +11,8 @@ use super::CertificateFiles;
 
 /// A certificate is due for renewal two weeks before it expires.
 const WARNING_SECONDS: u64 = 14 * 24 * 3600;
-/// A short-lived certificate is due only in the last fifth of its lifetime, or it would always be
-/// due.
+/// A short-lived certificate is due for renewal only in the last fifth of its lifetime. With the
+/// two-week rule alone, it would always be due.
 const WARNING_LIFETIME_DIVISOR: u64 = 5;
 
 type Fields = TbsCertificateInner<Raw>;
@@ -44,8 +44,8 @@ impl Lifetime {
 /// Returns the lifetimes of the first certificate in `chain` and of its issuers, or nothing if that
 /// certificate cannot be parsed.
 ///
-/// The CA is included: rustls ignores its dates, but other TLS libraries do not. Unrelated
-/// certificates in a bundle are excluded.
+/// The CA's lifetime is included, because other TLS libraries check its dates even though rustls
+/// does not. Unrelated certificates in a bundle are excluded.
 pub(super) fn lifetimes(
     files: &CertificateFiles,
     chain: &[CertificateDer<'_>],
@@ -79,8 +79,8 @@ fn parse(der: &CertificateDer<'_>) -> Option<Fields> {
     Some(certificate.tbs_certificate().clone())
 }
 
-/// Removes and returns the issuer of `issued`. If a bundle has both a CA and its renewal, the later
-/// expiry wins.
+/// Removes the issuer of `issued` from `candidates` and returns it. If several candidates match,
+/// such as a CA and its renewal, returns the one that expires last.
 fn take_issuer(candidates: &mut Vec<Fields>, issued: &Fields) -> Option<Fields> {
     candidates
         .extract_if(.., |candidate| candidate.subject() == issued.issuer())

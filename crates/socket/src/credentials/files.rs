@@ -3,7 +3,7 @@
 //! Servers request a client certificate but also accept connections without one; the caller limits
 //! what those may access. Clients present their certificate and verify the server's host name.
 //!
-//! Every connection makes a full handshake: a resumed session would outlive its certificate.
+//! Session resumption is disabled, because a resumed session could outlive its certificate.
 
 use std::fmt;
 use std::os::unix::fs::MetadataExt;
@@ -80,7 +80,8 @@ pub(crate) struct Configs {
     pub(crate) client: Arc<ClientConfig>,
 }
 
-/// Inode, modification time and size of each file; `None` if it is missing.
+/// The inode, modification time and size of each file, used to detect changes. `None` for a missing
+/// file.
 pub(super) type Stamps = [Option<(u64, i64, i64, u64)>; 3];
 
 impl CertificateFiles {
@@ -107,7 +108,8 @@ impl CertificateFiles {
             .allow_unauthenticated()
             .build()
             .map_err(|error| unusable(&self.ca, &error))?;
-        // Loaded separately, so that the error names the key file.
+        // Validate the key on its own first, so that an error names the key file and not the
+        // certificate file.
         provider
             .key_provider
             .load_private_key(key.clone_key())

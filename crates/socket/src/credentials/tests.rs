@@ -10,13 +10,15 @@ use super::*;
 
 const SECOND: Duration = Duration::from_secs(1);
 const DAY: Duration = Duration::from_secs(24 * 3600);
-/// The year of the checks. Certificates are valid from 2000 to 2020 unless a test changes that.
+/// The year in which the tests check certificates. Certificates are valid from 2000 to 2020 unless
+/// a test changes that.
 const NOW: i32 = 2010;
 
 type Ca = CertifiedIssuer<'static, KeyPair>;
 type Change = fn(&mut CertificateParams);
 
-/// Mutually independent defects, each with a part of its message.
+/// Certificate defects that can be combined freely, each with a substring of its expected error
+/// message.
 const DEFECTS: [(Change, &str); 3] = [
     (
         |leaf| leaf.not_after = date_time_ymd(2005, 1, 1),
@@ -83,7 +85,8 @@ impl Setup {
         changes.iter().for_each(|change| change(&mut leaf));
         let key = KeyPair::generate().unwrap();
         let chain = leaf.signed_by(&key, ca).unwrap().pem() + &ca.pem();
-        // A new inode makes the change visible even if the file's timestamp is the same.
+        // Replace the file by renaming, because the new inode reveals the change even if the
+        // modification time is the same.
         let staged = self.files.certificate.with_extension("new");
         std::fs::write(&staged, chain).unwrap();
         std::fs::rename(staged, &self.files.certificate).unwrap();
@@ -111,7 +114,7 @@ fn in_use(credentials: &Credentials) -> Vec<u8> {
 }
 
 #[test]
-fn defect_is_reported_at_startup_and_rejected_in_a_renewal() {
+fn defective_certificate_is_reported_at_startup_and_rejected_on_reload() {
     let more: [(Change, &str); 3] = [
         (
             |leaf| leaf.not_before = date_time_ymd(2015, 1, 1),
@@ -146,7 +149,7 @@ fn defect_is_reported_at_startup_and_rejected_in_a_renewal() {
 }
 
 #[test]
-fn shared_defect_neither_blocks_a_renewal_nor_hides_a_new_defect() {
+fn renewed_certificate_is_rejected_only_for_new_defects() {
     for (shared, shared_cause) in DEFECTS {
         let setup = Setup::new();
         setup.issue(&[shared]);
@@ -174,7 +177,7 @@ fn shared_defect_neither_blocks_a_renewal_nor_hides_a_new_defect() {
 }
 
 #[test]
-fn early_renewal_is_reported_once_and_loaded_when_it_becomes_valid() {
+fn not_yet_valid_certificate_is_loaded_once_it_becomes_valid() {
     let setup = Setup::new();
     setup.issue(&[]);
     let (sender, reloads) = std::sync::mpsc::channel();
@@ -217,7 +220,7 @@ fn expiry_warning_starts_later_for_short_lived_certificates() {
 }
 
 #[test]
-fn expiry_covers_issuers_but_not_other_certificates_in_a_bundle() {
+fn expiry_check_includes_issuers_but_not_unrelated_certificates() {
     let setup = Setup::new();
     let [unrelated, superseded] = ["other", "root"].map(|name| authority(name, 2001, None).pem());
     std::fs::write(&setup.files.ca, unrelated + &superseded + &setup.ca.pem()).unwrap();
@@ -237,9 +240,10 @@ fn expiry_covers_issuers_but_not_other_certificates_in_a_bundle() {
     }
 }
 
-/// Reading a named pipe blocks like a file on an unresponsive volume.
+/// The certificate file is replaced by a named pipe, whose reads block like those of a file on an
+/// unresponsive volume.
 #[test]
-fn hanging_certificate_file_blocks_no_handshake() {
+fn hanging_certificate_file_read_does_not_block_handshakes() {
     let setup = Setup::new();
     setup.issue(&[]);
     let credentials = Arc::new(setup.start());
@@ -257,7 +261,7 @@ fn hanging_certificate_file_blocks_no_handshake() {
 
     let monitor = credentials.clone();
     let check = std::thread::spawn(move || monitor.check(year(NOW)));
-    // This returns when the check has opened the pipe.
+    // Opening the pipe for writing blocks until the check has opened it for reading.
     let writer = std::fs::File::create(path).unwrap();
     assert!(handshake_ends(), "it has waited for the check");
     drop(writer);

@@ -6,7 +6,8 @@ use rustls::{AlertDescription, Error};
 
 use super::defect::Defect;
 
-/// A TLS error in plain language. It has no `source`, because callers display the innermost cause.
+/// Describes a TLS error in plain language. It deliberately has no `source`, because callers
+/// display only the innermost cause and would skip this description.
 #[derive(Debug)]
 pub(crate) struct TlsError(pub(crate) Error);
 
@@ -37,7 +38,8 @@ impl fmt::Display for TlsError {
     }
 }
 
-/// Returns the likely cause of a certificate alert, because an alert carries no details.
+/// Returns the likely reason why the remote side rejected the certificate. The alert itself carries
+/// no details.
 fn rejection(alert: AlertDescription) -> Option<&'static str> {
     Some(match alert {
         AlertDescription::CertificateExpired => "it has expired or is not yet valid",

@@ -9,11 +9,12 @@ use rustls::server::ParsedCertificate;
 use super::defect::Defect;
 use super::files::Loaded;
 
-/// Returns the certificate's defects at `now` (Unix seconds) as a client and, given a `host`, as a
-/// server.
+/// Returns the defects that the certificate has at `now` (Unix seconds) when it is used as a client
+/// certificate and, if `host` is given, as a server certificate.
 ///
-/// A verifier stops at the first defect. Dates, roles and name are therefore checked separately, so
-/// that a tolerated defect does not hide a new one in a renewal.
+/// The dates, roles and host name are checked separately, because a rustls verifier stops at the
+/// first defect. A defect that is already tolerated could otherwise hide a new defect in a renewed
+/// certificate.
 pub(super) fn defects(loaded: &Loaded, host: Option<&str>, mut now: u64) -> Vec<Defect> {
     let Some((leaf, intermediates)) = loaded.chain.split_first() else {
         return vec![Defect::Malformed];
@@ -23,7 +24,8 @@ pub(super) fn defects(loaded: &Loaded, host: Option<&str>, mut now: u64) -> Vec<
         Err(error) => return vec![error.into()],
     };
     let mut defects = Vec::new();
-    // The other checks run at the nearest time at which the dates are valid.
+    // If the certificate is outside its validity period, record that, and run the other checks at
+    // the nearest valid time.
     if let Some(lifetime) = loaded.lifetimes.first() {
         if now > lifetime.not_after {
             now = lifetime.not_after;
@@ -52,7 +54,7 @@ pub(super) fn defects(loaded: &Loaded, host: Option<&str>, mut now: u64) -> Vec<
             defects.push(Defect::WrongName(host.to_owned()));
         }
     }
-    // A broken chain fails in both roles.
+    // Remove duplicates, because a broken chain fails both the client and the server check.
     defects.dedup();
     defects
 }

@@ -1,9 +1,10 @@
 //! Host name resolution that tolerates a slow resolver.
 //!
-//! If the first name server is down, every lookup takes five seconds, which is longer than a
-//! connection attempt may take. A lookup therefore outlives the attempt that started it, and later
-//! attempts fall back on its result. Every attempt still starts or joins a lookup, so that a fast
-//! resolver's address changes take effect immediately.
+//! If the first name server is down, every lookup takes five seconds, which is longer than the
+//! timeout of a connection attempt. A lookup therefore keeps running after the attempt that started
+//! it has timed out, and later attempts fall back on its result. Every attempt still starts a new
+//! lookup or joins a pending lookup, so that address changes take effect immediately when the
+//! resolver is fast.
 
 #[cfg(test)]
 mod tests;
@@ -18,18 +19,19 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-/// How long to wait for a lookup before falling back on the previous result. It is below the shortest
-/// connection timeout that a node can be configured with.
+/// How long to wait for a lookup before falling back on the previous result. This is shorter than
+/// the shortest connection timeout that a node can be configured with.
 const FALLBACK_DELAY: Duration = Duration::from_millis(50);
 /// Maximum age of a result that is used as a fallback.
 const RESULT_AGE_MAX: Duration = Duration::from_secs(60);
-/// Maximum number of remembered names, and thus of lookup threads.
+/// Maximum number of cached host names, which also bounds the number of lookup threads.
 const NAMES_MAX: usize = 4096;
 
 type Addresses = Vec<SocketAddr>;
 type Lookup = dyn Fn(&str) -> io::Result<Addresses> + Send + Sync;
 
-/// Resolves `HOST:PORT`. The caller sets the timeout; a cancelled call still benefits later ones.
+/// Resolves `HOST:PORT`. The caller must apply its own timeout. If the call is cancelled, the
+/// lookup continues, and later calls can use its result.
 ///
 /// # Errors
 /// The address is malformed, or the resolver reports an error.
@@ -75,7 +77,8 @@ impl Resolver {
 
     async fn resolve(&self, name: &str, now: Instant) -> io::Result<Addresses> {
         let mut entry = self.start(name)?;
-        // If the lookup takes longer, the previous result is used below.
+        // Wait briefly for a fresh result. If the lookup takes longer, the loop below uses the
+        // previous result, if there is one.
         let _ = timeout(FALLBACK_DELAY, entry.changed()).await;
         loop {
             if let Some(result) = entry.borrow_and_update().result(now) {
@@ -85,7 +88,8 @@ impl Resolver {
         }
     }
 
-    /// Starts a lookup unless one is pending. The receiver is notified when it ends.
+    /// Starts a lookup of `name`, unless one is already pending. The returned receiver is notified
+    /// when the lookup ends.
     fn start(&self, name: &str) -> io::Result<watch::Receiver<Entry>> {
         let mut names = self.names.lock();
         if names.len() >= NAMES_MAX && !names.contains_key(name) {
@@ -99,7 +103,8 @@ impl Resolver {
         let mut was_pending = false;
         entry.send_if_modified(|entry| {
             was_pending = std::mem::replace(&mut entry.is_pending, true);
-            // Receivers are notified only of results.
+            // Return false so that setting the flag does not notify receivers, which wait only for
+            // results.
             false
         });
         if was_pending {
@@ -113,7 +118,8 @@ impl Resolver {
                 latest: Some((Instant::now(), result)),
             });
         };
-        // Not `spawn_blocking`: the runtime would wait for the lookup when the process exits.
+        // Use a plain thread, because with `spawn_blocking` the runtime would wait for a slow
+        // lookup when the process exits.
         if let Err(error) = std::thread::Builder::new()
             .name("resolver".into())
             .spawn(run)

@@ -50,7 +50,7 @@ impl Scripted {
 }
 
 #[tokio::test]
-async fn cancelled_attempts_share_a_lookup_that_serves_the_next_attempt() {
+async fn lookup_survives_cancellation_and_is_reused() {
     let (dns, now) = (Scripted::new(), Instant::now());
     dns.assert_waits(now).await;
     dns.assert_waits(now).await;
@@ -61,7 +61,7 @@ async fn cancelled_attempts_share_a_lookup_that_serves_the_next_attempt() {
 }
 
 #[tokio::test]
-async fn fallback_follows_the_latest_result_and_expires() {
+async fn slow_lookup_falls_back_on_the_latest_unexpired_result() {
     let (dns, now) = (Scripted::new(), Instant::now());
     dns.assert_waits(now).await;
     dns.complete(Err(io::Error::other("unknown host"))).await;
@@ -77,7 +77,7 @@ async fn fallback_follows_the_latest_result_and_expires() {
 }
 
 #[test]
-fn remembered_names_are_bounded() {
+fn number_of_cached_host_names_is_bounded() {
     let dns = Scripted::new();
     for is_pending in [true, false] {
         let entry = watch::Sender::new(Entry {

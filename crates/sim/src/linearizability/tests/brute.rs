@@ -41,7 +41,8 @@ fn step(operation: &Operation, state: &State) -> Option<State> {
     Some(after)
 }
 
-/// Returns the value after a touch, or `None` if `held` is inconsistent with the response.
+/// Returns the key's value after the action in `touch`, or `None` if the previous value `held` is
+/// inconsistent with the response.
 fn value_after(touch: &Touch, held: Option<&Bytes>) -> Option<Option<Bytes>> {
     match (&touch.action, &touch.outcome) {
         (Action::Get, Some(Outcome::Value(seen))) => (seen.as_ref() == held).then(|| held.cloned()),
@@ -77,8 +78,8 @@ fn brute_force(operations: &[Operation]) -> bool {
 const VALUES: [&str; 4] = ["a", "b", "ab", ""];
 
 fn some_value(rng: &mut ChaCha8Rng) -> Option<Bytes> {
-    // The empty value is a rare edge case: appending to it gives the same result as appending to an
-    // absent key.
+    // Occasionally pick the empty value. It is an edge case, because appending to it gives the same
+    // result as appending to an absent key.
     let index = rng.random_range(0..=9);
     VALUES
         .get(index / 2)
@@ -273,7 +274,7 @@ fn search_agrees_with_brute_force_on_mutated_histories() {
 }
 
 #[test]
-fn histories_of_real_registers_are_accepted() {
+fn generated_linearizable_histories_are_accepted() {
     for seed in 0..60 {
         let options = BenchOptions {
             seed,
@@ -323,7 +324,7 @@ fn wrong_read_in_a_long_history_yields_a_short_report() {
         let end = start + 1 + lines[line][start + 1..].find('"').expect("a string ends") + 1;
         lines[line].replace_range(start..end, "null");
         let history = History::from_text(&lines.join("\n")).expect("still well-formed");
-        // A concurrent delete may explain the changed read.
+        // The history may still be linearizable, if a concurrent delete explains the changed read.
         if let Err(Fault::NotLinearizable(violation)) = check(&history) {
             found += 1;
             assert!(violation.operations.len() <= 12, "seed {seed}: {violation}");

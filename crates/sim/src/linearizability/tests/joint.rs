@@ -2,7 +2,7 @@
 
 use super::*;
 
-/// Builds a history from steps that name their keys.
+/// Builds a history of multi-key operations.
 struct HistoryBuilder(Vec<Operation>);
 
 impl HistoryBuilder {
@@ -99,7 +99,8 @@ fn scan_that_sees_half_a_batch_is_detected() {
             .scan(2, 3, &[("a", None), ("b", Some("1"))])
             .is_linearizable()
     );
-    // Each key is linearizable on its own.
+    // Checking each key separately would miss the violation, because each key alone is
+    // linearizable.
     for key in ["a", "b"] {
         let seen = if key == "a" { Some("1") } else { None };
         let alone = HistoryBuilder::new()
@@ -111,7 +112,7 @@ fn scan_that_sees_half_a_batch_is_detected() {
 
 #[test]
 fn batch_across_two_regions_is_atomic_only_per_region() {
-    // The call consists of one operation per region.
+    // A batch that spans two regions is recorded as one operation per region.
     let call = || {
         HistoryBuilder::new()
             .puts(1, 10, &[("a", "1"), ("b", "1")])
@@ -213,7 +214,7 @@ fn range_delete_must_be_atomic() {
 }
 
 #[test]
-fn real_time_order_holds_over_several_keys() {
+fn scans_must_see_writes_to_different_keys_in_a_consistent_order() {
     // x is written after the write of y has returned, so a scan that sees x must see y.
     let writes = || {
         HistoryBuilder::new()

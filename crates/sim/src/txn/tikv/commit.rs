@@ -12,8 +12,8 @@ use super::{is_pessimistic, keys_in};
 use crate::txn::backend::SimBackend;
 
 impl SimBackend {
-    /// Rolls back the keys region by region, in the given order, and continues after errors, as the
-    /// Rust client does. Returns whether any store reported a successful rollback.
+    /// Rolls back the keys region by region, in the given order, and continues after errors, as
+    /// TiKV's Rust client does. Returns whether any store reported a successful rollback.
     pub(in crate::txn) async fn roll_back_all(
         &self,
         start_version: u64,
@@ -53,7 +53,8 @@ impl SimBackend {
         is_rolled_back
     }
 
-    /// Makes the production client write this key like Go's `Set`, which takes no pessimistic lock.
+    /// Makes the production client write this key without taking a pessimistic lock, like `Set` in
+    /// TiKV's Go client.
     pub(in crate::txn) fn skip_lock(&self, start_ts: u64, key: Bytes) {
         self.unlocked.lock().insert((start_ts, key));
     }
@@ -100,7 +101,8 @@ impl SimBackend {
             return Ok(response);
         };
         if has_unlocked && self.is_live(lock).await == Some(true) {
-            // Go's pessimistic prewrite never aborts because of a live lock; it retries.
+            // Like TiKV's Go client, retry a pessimistic prewrite that meets a live lock instead of
+            // aborting.
             self.journal.lock().counters.unlocked_retries += 1;
             return Err(Failure::Retry("an unlocked key is locked".to_owned()));
         }

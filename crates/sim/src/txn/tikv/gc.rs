@@ -1,4 +1,4 @@
-//! Imitates client-side garbage collection: Go's `GC` and the Rust client's `gc`.
+//! Imitates client-side garbage collection: `GC` in TiKV's Go client, and `gc` in its Rust client.
 //!
 //! The client scans each region for old locks, and checks their primary keys with the maximum
 //! timestamp, which in TiKV also rolls back live transactions. It then resolves the region's locks
@@ -20,12 +20,12 @@ use crate::txn::system::advance_safe_point;
 /// The client whose garbage collection is imitated.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Collector {
-    /// Stops at the safe point that AdvanceTxnSafePoint returns.
+    /// The Go client, which stops at the safe point that AdvanceTxnSafePoint returns.
     Go,
-    /// Ignores the returned safe point, as Go 2.0.7 does.
+    /// Version 2.0.7 of the Go client, which ignores the returned safe point.
     EarlierGo,
-    /// Ignores the returned safe point, treats every live lock as an async commit, and does not
-    /// distinguish pessimistic locks.
+    /// The Rust client, which ignores the returned safe point, treats every live lock as an async
+    /// commit, and does not distinguish pessimistic locks.
     Rust,
 }
 
@@ -154,7 +154,7 @@ impl SimBackend {
             else {
                 return None;
             };
-            // Neither client checks the response's error.
+            // Ignore the response's error, as both the Go and Rust clients do.
             if checked.commit_ts != 0 || (is_careful && checked.locks.is_empty()) {
                 return Some(checked.commit_ts);
             }

@@ -1,8 +1,8 @@
-//! Leftover pessimistic locks, and the Rust client's reaction to them.
+//! Creates leftover pessimistic locks, and imitates how TiKV's Rust client reacts to them.
 //!
-//! That client treats the release of an expired pessimistic lock as the rollback of its
-//! transaction. But a leftover lock names a former primary key, so the transaction may be live or
-//! committed.
+//! That client assumes that the whole transaction was rolled back when an expired pessimistic lock
+//! is released. This is wrong for a leftover lock: it names a former primary key, so its
+//! transaction may still be live or committed.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -78,8 +78,9 @@ impl SimBackend {
         Some(primary.is_some_and(|primary| !has_expired(&primary, now)))
     }
 
-    /// Applies the status of a pessimistic lock's primary key to all locks of its transaction in
-    /// its region.
+    /// Checks the transaction's status at the primary key that a pessimistic lock names. If that
+    /// key is no longer locked, resolves all of the transaction's locks in the pessimistic lock's
+    /// region accordingly.
     pub(super) async fn resolve_region(&self, lock: &LockInfo) -> Option<()> {
         let now = self.timestamp(ATTEMPT_TIMEOUT).await.ok()?;
         let status = self.status(lock, now, false).await;

@@ -1,5 +1,5 @@
-//! Behaviors of the published TiKV clients that the production client lacks. The stores must stay
-//! correct with these clients too.
+//! Imitates behaviors of the published TiKV clients (Go and Rust) that our own production client
+//! does not have. The stores must stay correct with these clients too.
 //!
 //! | module | behavior |
 //! |---|---|
