@@ -25,13 +25,15 @@ pub(crate) struct Cluster {
 /// Pairs in ascending order. A page may be empty.
 pub(crate) struct Page {
     pub(crate) pairs: Vec<StoredPair>,
-    /// Values that have expired by this time are omitted.
+    /// The store's clock when it read the page. The page omits values that had expired by then.
     pub(crate) clock_ms: u64,
 }
 
 impl Cluster {
+    /// Creates the clients, and waits until the cluster level supports backups.
+    ///
     /// # Errors
-    /// Some node cannot serve backups.
+    /// Some node runs a version that does not support backups.
     pub(crate) async fn new(client: &RawClient) -> Result<Self> {
         let deadline = Instant::now() + LEVEL_WAIT;
         loop {
@@ -48,7 +50,8 @@ impl Cluster {
                 .iter()
                 .filter(|store| store.last_report_ago_ms.is_some());
             let is_outdated = reporting.any(|store| (1..RESTORE_LEVEL).contains(&store.level));
-            // Earlier releases do not report the API v1 mode.
+            // Fail if waiting cannot help. A status without the API v1 mode comes from an earlier
+            // release.
             if is_outdated || status.api_v1.is_none() || Instant::now() >= deadline {
                 return Err(Error::OldCluster(status.level));
             }

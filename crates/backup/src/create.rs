@@ -32,7 +32,7 @@ pub struct CreateOptions {
     pub progress: Arc<dyn Progress>,
 }
 
-/// Pairs for the writer thread. `None` means that everything has been read.
+/// A message to the writer thread: a page of pairs, or `None` once everything has been read.
 type Queued = Option<(Space, Vec<StoredPair>)>;
 
 /// Writes an archive of a cluster.
@@ -75,7 +75,8 @@ pub async fn create(
     let writer = snapshot.await?;
     copy.space(Space::RawV1).await?;
     copy.space(Space::RawV2).await?;
-    // The send fails if the thread has exited, and then the thread's result gives the reason.
+    // The send fails only if the writer thread has exited. Its result, awaited below, gives the
+    // reason.
     let _ = copy.queue.send(None).await;
     let written = writer.await;
     Ok(written.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))?)
@@ -87,7 +88,8 @@ async fn header(
     timestamp: Timestamp,
 ) -> Result<ArchiveHeader> {
     let mut api_v1 = cluster.api_v1().await?;
-    // A deposed leader of region 1 may not know that the API v1 mode has been decided.
+    // A deposed leader of region 1 may report the API v1 mode as undecided although it has been
+    // decided, so check for transactional data as well.
     if api_v1 == Version1Use::Undecided
         && cluster
             .has_data((Space::TxnV1, &options.prefix), timestamp)

@@ -25,7 +25,8 @@ pub enum Error {
         needed = strata_raftstore::RESTORE_LEVEL
     )]
     OldCluster(u64),
-    /// The snapshot is no longer protected.
+    /// The service safe point has expired, so garbage collection may have removed data from the
+    /// snapshot.
     #[error(
         "the backup's service safe point has expired, so the snapshot may \
          be incomplete: start the backup again"
@@ -70,9 +71,9 @@ pub enum Error {
     Mismatch {
         /// The first key space that differs.
         space: Space,
-        /// Number of its keys in the archive.
+        /// Number of keys that the archive has in that key space.
         expected: u64,
-        /// Number of its keys in the cluster.
+        /// Number of keys that the cluster has in that key space.
         found: u64,
     },
     /// A data directory cannot be salvaged.

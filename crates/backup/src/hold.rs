@@ -1,8 +1,8 @@
-//! Keeps a snapshot readable with a service safe point.
+//! Keeps a snapshot readable with a service safe point, called a hold here.
 //!
-//! Safe points only advance, and never pass an active hold. So confirming the hold after the last
-//! read proves that nothing was garbage collected during any read, even if renewals failed in
-//! between.
+//! The cluster's safe point only advances, and never passes an active hold. So if the hold is still
+//! valid after the last read, no version in the snapshot was garbage collected during any read,
+//! even if some renewals failed in between.
 
 use std::time::Duration;
 
@@ -12,10 +12,10 @@ use tokio::time::{Instant, sleep};
 use crate::cluster::{Cluster, RETRY_PAUSE};
 use crate::{Error, Result};
 
-/// How long a killed command continues to block garbage collection.
+/// TTL of the service safe point, and so how long a killed command still blocks garbage collection.
 const HOLD_TTL: Duration = Duration::from_secs(300);
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(5);
-/// Timeout for releasing the hold. Releasing only saves waiting for the TTL.
+/// Timeout for releasing the hold. A failed release is harmless, because the hold expires anyway.
 const RELEASE_TIME: Duration = Duration::from_secs(3);
 
 pub(crate) struct Hold {
@@ -53,8 +53,8 @@ impl Hold {
         };
         let result = match result {
             Ok(value) => self.confirm().await.map(|()| value),
-            // A store refuses to read below its safe point, possibly before a renewal has noticed
-            // that the hold lapsed.
+            // A store refuses to read below its safe point. The cause may be an expired hold that
+            // no renewal has noticed yet, so check the hold.
             Err(Error::Txn(strata_client::TxnError::Refused(_)))
                 if matches!(self.set(HOLD_TTL).await, Ok(false)) =>
             {
@@ -78,7 +78,8 @@ impl Hold {
             match self.set(HOLD_TTL).await {
                 Ok(true) => return Ok(()),
                 Ok(false) => return Err(Error::HoldLapsed),
-                // A leader that is deposed during the call reports that as a refusal.
+                // Retry every error, even a refusal: a leader that is deposed during the call
+                // refuses it.
                 Err(_) if Instant::now() < deadline => sleep(RETRY_PAUSE).await,
                 Err(error) => return Err(error.into()),
             }

@@ -12,7 +12,8 @@
 //! Invariants
 //! * An archive gets its trailer only if all data was read, and an archive without a trailer is
 //!   rejected.
-//! * A cluster has a restore marker from before the first write of a restore until the comparison has passed.
+//! * A restore records a marker in the target cluster before its first write. The marker stays
+//!   until the restored data has been compared with the archive and matches.
 //! * Memory does not depend on the size of the data, except for a few bytes per block of a file being restored.
 
 pub mod archive;

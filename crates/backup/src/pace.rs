@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep_until};
 
-/// Maximum unused time that the rate limiter makes up for after a stall.
+/// Limits the burst after a stall: the rate limiter credits at most this much idle time.
 const BURST: Duration = Duration::from_millis(250);
 
 /// A part of a command that passes over the data once.
@@ -42,7 +42,7 @@ impl Progress for () {
 pub(crate) struct Pace {
     pub(crate) progress: Arc<dyn Progress>,
     bytes_per_second: Option<NonZeroU64>,
-    /// The time at which the rate limit allows all bytes counted so far.
+    /// The earliest time by which all bytes counted so far fit within the rate limit.
     due: Instant,
 }
 
@@ -55,7 +55,7 @@ impl Pace {
         }
     }
 
-    /// Counts bytes, and waits until the rate allows them.
+    /// Reports `bytes` as progress, and sleeps as long as the rate limit requires.
     pub(crate) async fn pass(&mut self, bytes: u64) {
         self.progress.advance(bytes);
         if let Some(rate) = self.bytes_per_second {

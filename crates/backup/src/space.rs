@@ -60,7 +60,7 @@ impl Space {
         (start.into(), end.into())
     }
 
-    /// Converts a key to the form that is compared with region boundaries.
+    /// Encodes a key like a region boundary, so that the two can be compared.
     pub(crate) fn compared(self, key: &Bytes) -> Bytes {
         match self {
             Space::RawV1 => key.clone(),

@@ -1,5 +1,5 @@
-//! Salvages simulated clusters whose stores all lose power in the middle of faults, splits and
-//! moves.
+//! Salvages simulated clusters after all their stores have lost power at once, while faults, splits
+//! and replica moves were in progress.
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -61,7 +61,7 @@ fn salvage_stores(cluster: &mut Cluster, ids: &[u64]) -> Salvaged {
     salvage_with_snapshots(cluster, ids, MemFiles::kill)
 }
 
-/// As [`salvage_stores`], with what `surviving` leaves of each store's snapshot files.
+/// Like [`salvage_stores`], but `surviving` selects which of each store's snapshot files survive.
 fn salvage_with_snapshots(
     cluster: &mut Cluster,
     ids: &[u64],
@@ -153,7 +153,7 @@ fn salvage_of_all_stores_keeps_every_acknowledged_write() {
 }
 
 #[test]
-fn bad_input_lost_files_of_a_snapshot_install_skip_only_that_replica() {
+fn bad_input_replica_with_missing_snapshot_files_is_skipped() {
     let mut installs = 0;
     for seed in 0..60 {
         let mut plan = Plan::draw(seed);

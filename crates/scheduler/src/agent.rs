@@ -19,9 +19,10 @@ use strata_raftstore::{KNOWN_LEVEL, PeerChange, PeerChangeKind, RequestBody};
 
 use crate::loads::LoadMeter;
 
-/// How long a manual leader transfer is protected from balancing.
+/// How long a manual leader transfer pins its region, which keeps balancing from undoing it.
 pub(crate) const PIN_TIME: Duration = Duration::from_secs(600);
-/// Pause between messages while steps or decisions are expected. It doubles while nothing changes.
+/// Pause between messages to the scheduler while operator steps or cluster decisions are expected.
+/// Otherwise, the pause doubles with each message.
 const PAUSE_MIN: Duration = Duration::from_millis(50);
 /// The maximum pause, which bounds how long an operator's first step waits to reach its store.
 const PAUSE_MAX: Duration = Duration::from_secs(1);
@@ -35,7 +36,7 @@ pub enum Action {
     Request {
         /// The target region.
         region_id: u64,
-        /// The epoch at which the request applies.
+        /// The region epoch that the request requires.
         epoch: RegionEpoch,
         /// The leader transfer or membership change.
         body: RequestBody,
@@ -50,17 +51,19 @@ pub struct Agent {
     waiting: BTreeMap<u64, RegionHeartbeatRequest>,
     /// The leader of region 1 to which all regions were reported, and its term if known.
     reported_to: Option<(u64, u64)>,
-    /// The term in the last response, or 0 if unknown.
+    /// The term of region 1 in the scheduler's last response, or 0 if unknown.
     term: u64,
     next_at: Duration,
     pause: Duration,
     decisions: Option<ClusterDecisions>,
     sent: StoreCondition,
-    /// Regions whose leader a user has moved away from this store, and when each pin expires.
+    /// Regions whose leadership a user has transferred away from this store, and until when
+    /// balancing must leave each of them alone.
     pins: BTreeMap<u64, Duration>,
     has_sent_pins: bool,
     loads: LoadMeter,
-    /// The lagging region named in the last response. Stays 0 once the store has caught up.
+    /// A region in which this store lags, according to the scheduler's last response. `None` before
+    /// the first response, and permanently `Some(0)` once the store has caught up.
     lagging_region: Option<u64>,
 }
 
@@ -168,8 +171,9 @@ impl Agent {
         interval: Duration,
         reply: RegionReportsReply,
     ) -> Vec<Action> {
-        // Report quickly while the level is rising, so that a new cluster reaches it at once. Back
-        // off when it stalls, because an upgrade may take days.
+        // Report quickly while the cluster level is rising, so that a new cluster reaches the
+        // highest level at once. Back off if the level stops rising, because a rolling upgrade may
+        // take days.
         let is_rising = reply.decisions != self.decisions
             && reply
                 .decisions
@@ -184,8 +188,8 @@ impl Agent {
         if self.sent.catching_up {
             self.lagging_region = Some(reply.lagging_region_id);
         }
-        // A store without a peer of region 1 has no other way to see that the leader was
-        // re-elected.
+        // Report all regions again if the response has a new term. A store without a peer of region
+        // 1 has no other way to see that the scheduler's leader was re-elected.
         let is_new_term = ![0, reply.term].contains(&std::mem::replace(&mut self.term, reply.term));
         let steps = reply.steps.into_iter().filter_map(request);
         let mut actions: Vec<_> = steps
@@ -305,7 +309,7 @@ mod tests {
     }
 
     #[test]
-    fn a_store_lags_until_it_has_caught_up_once() {
+    fn store_stops_reporting_lag_once_it_has_caught_up() {
         let mut agent = Agent::default();
         assert!(agent.lag().is_some());
         for (lagging_region_id, lags) in [(5, true), (0, false), (5, false)] {

@@ -1,16 +1,20 @@
 //! The cluster ID that clients see.
 //!
-//! Nodes identify their cluster by a hash of its bootstrap flags, which a recreated cluster shares with the old one.
-//! Clients of a new cluster get a random ID instead. It is part of the first store list, so it is written once,
-//! and every store persists it with the list. A list without it keeps the hashed ID permanently.
+//! Nodes identify their cluster by a hash of its bootstrap flags, so a recreated cluster has the
+//! same hashed ID as the old one. To tell the two apart, clients of a new cluster are given a
+//! random ID instead. The random ID is written once, as part of the first store list, and every
+//! store persists it with that list. If the first list has no random ID, clients see the hashed ID
+//! permanently.
 //!
-//! Until it has a list, a store shows the hashed ID if `is_new_cluster` is cleared, and no ID
-//! otherwise. A random ID is generated only if no store has cleared that flag:
-//! * A store sets the flag at bootstrap. It clears the flag when it meets a store without it, such
-//!   as one that runs an earlier version.
-//! * Every report carries the flag, so a leader has seen all stores' flags when it enables a level.
-//!   Its decisions pass both the level and the flag on to later leaders.
-//! * Once [`CLIENT_CLUSTER_ID_LEVEL`] is in use, all stores refuse earlier versions.
+//! Until a store has a store list, it shows clients no ID if its `is_new_cluster` flag is set, and
+//! the hashed ID otherwise. The ID must never change, so a random ID is generated only if no store
+//! has cleared that flag:
+//! * A store sets the flag at bootstrap. It clears the flag when it connects with a store that
+//!   lacks the flag, such as a store that runs an earlier version.
+//! * Every report carries the flag, so the scheduler's leader has seen all stores' flags by the
+//!   time it enables a cluster level. Later leaders learn both the level and the flag from its
+//!   decisions.
+//! * Once [`CLIENT_CLUSTER_ID_LEVEL`] is in use, all stores refuse to talk to earlier versions.
 
 use strata_proto::stratapb::ClusterDecisions;
 use strata_raftstore::CLIENT_CLUSTER_ID_LEVEL;
@@ -28,7 +32,7 @@ pub fn client_cluster_id(known: &ClusterDecisions, hashed_id: u64) -> Option<u64
 }
 
 impl LeaderState {
-    /// Returns whether the first store list gets a random ID.
+    /// Returns whether the first store list may contain a random cluster ID for clients.
     pub(crate) fn may_generate_cluster_id(&self, known: &ClusterDecisions) -> bool {
         known.in_use >= CLIENT_CLUSTER_ID_LEVEL && known.is_new_cluster && !self.has_old_store
     }

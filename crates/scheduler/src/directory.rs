@@ -26,8 +26,8 @@ use crate::records::SYSTEM_REGION_ID;
 pub struct RegionDirectory {
     /// The regions as last reported.
     by_id: BTreeMap<u64, Region>,
-    /// Disjoint ranges by start key, each with its region. A region may have several, all within
-    /// the range that it reported.
+    /// Disjoint ranges by start key, each with its region. A region has several ranges if newer
+    /// regions have cut pieces out of the range that it reported.
     ranges: BTreeMap<Bytes, Region>,
 }
 
@@ -261,7 +261,8 @@ impl RegionDirectory {
         for other in overlapped {
             self.ranges.remove(&other.start_key);
             changes.push(Change::Range(other.start_key.clone(), None));
-            // Keep the parts that the report does not cover. The planted fault drops them.
+            // Keep the parts of the older range that the report does not cover, so that no gap
+            // appears. The planted fault drops these parts.
             let left =
                 remaining_parts(&other, &region).filter(|_| !planted!(UncoveredRangeDropped));
             for part in left {
@@ -289,8 +290,8 @@ impl RegionDirectory {
         changes
     }
 
-    /// Removes a region and its range. Only for records below level 2, where a region has one
-    /// range.
+    /// Removes a region and its range. Use this only for records written below cluster level 2,
+    /// where each region has exactly one range.
     pub(crate) fn remove(&mut self, region_id: u64) {
         if let Some(region) = self.by_id.remove(&region_id)
             && self
@@ -312,7 +313,7 @@ impl RegionDirectory {
         self.by_id.insert(region.id, region);
     }
 
-    /// Adds a region without its range.
+    /// Adds a region to the index by ID, but not to the index by key.
     pub(crate) fn insert_by_id(&mut self, region: Region) {
         if region.id != SYSTEM_REGION_ID {
             self.by_id.insert(region.id, region);

@@ -58,8 +58,9 @@ fn set_service(state: &mut GcState, now_ms: u64, service: ServiceSafePoint) -> R
     }
     let is_removal = service.expires_ms <= now_ms;
     if !is_removal && service.safe_point < state.txn_safe_point {
-        // Too late: the caller sees this from the safe point in the response. Its earlier service
-        // safe point is kept.
+        // Ignore the request, because the transaction safe point has already passed it. The caller
+        // detects this from the safe point in the response. The service keeps its previous safe
+        // point.
         return Ok(());
     }
     state
@@ -91,7 +92,7 @@ mod tests {
     }
 
     #[test]
-    fn services_hold_the_safe_point_until_they_expire_or_are_removed() {
+    fn service_safe_point_blocks_gc_until_expired_or_removed() {
         let mut state = GcState::default();
         for (now_ms, change, expected) in [
             (0, service("backup", 50, 100), (0, 0, 1)),
@@ -117,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn bad_input_services_are_bounded() {
+    fn bad_input_service_id_length_and_service_count_are_limited() {
         let mut state = GcState::default();
         for id in [String::new(), "x".repeat(SERVICE_ID_BYTES_MAX + 1)] {
             apply(state.clone(), 0, service(&id, 1, 1)).unwrap_err();

@@ -54,7 +54,8 @@ pub enum Update {
     V1Mode(Version1Use),
     /// The next store list.
     Stores(StoreList),
-    /// Allocates one peer ID per element. Each element is an operator's region ID and number.
+    /// Allocates IDs for new peers, one per element. Each element identifies the operator that
+    /// needs the ID, by region ID and operator number.
     PeerIds(Vec<(u64, u64)>),
 }
 
@@ -97,7 +98,7 @@ pub struct ReportOutcome {
     pub fresh: Vec<RegionHeartbeatRequest>,
     /// The updates to replicate.
     pub updates: Vec<Update>,
-    /// The decisions for all stores.
+    /// The cluster-wide decisions, such as the cluster level, which are sent to all stores.
     pub decisions: ClusterDecisions,
     /// The response, to which the driver adds the decisions and its term.
     pub reply: RegionReportsReply,
@@ -124,14 +125,15 @@ pub struct LeaderState {
     pub(crate) reports: Reports,
     pub(crate) loads: Loads,
     pub(crate) schedule: Schedule,
-    /// The cluster level that each store has reported following.
+    /// The cluster level that each store has acknowledged in its reports.
     followed: BTreeMap<u64, u64>,
-    /// A store has reported that the cluster is not new, and so may have shown the hashed ID to clients.
+    /// Whether any store has reported that the cluster is not new. Such a store may already have
+    /// shown clients the hashed cluster ID, which rules out a random ID.
     pub(crate) has_old_store: bool,
     /// The replicated API v1 mode.
     v1: Version1Use,
-    /// The first mode that a store requested in this term. The outcome of its write may be unknown,
-    /// so no other mode is ever written.
+    /// The first API v1 mode that a store requested in this term. A failed write of this mode may
+    /// still have been replicated, so retries never write a different mode.
     proposed_v1: Version1Use,
     writing_v1: bool,
     /// Regions and stores with an update in flight.
@@ -165,8 +167,8 @@ impl LeaderState {
         }
     }
 
-    /// Handles the reports of one store. `members` lists all known stores, with or without a
-    /// record, and `known` holds the decisions that this store knows.
+    /// Handles the reports of one store. `members` lists all known stores, even those without a
+    /// replicated record. `known` holds the cluster decisions as the leader's own store knows them.
     pub fn on_reports(
         &mut self,
         now: Duration,
@@ -196,8 +198,8 @@ impl LeaderState {
         {
             let before = self.stores().get(&store_id);
             let record = record_of(before, store, known.level);
-            // If the store may have been removed, rewrite its record, because it is evidently
-            // alive.
+            // If the store's removal has an unknown outcome, rewrite its record to undo the
+            // removal, because this report shows that the store is alive.
             let has_changed = before != Some(&record) || self.leaving.contains(&store_id);
             if has_changed && self.writing_stores.insert(store_id) {
                 updates.push(Update::Store(Box::new(record)));
@@ -266,8 +268,8 @@ impl LeaderState {
             .then(|| ids.find(|id| self.reports.region(*id).is_none()))?
     }
 
-    /// Handles the inquiry of a leaderless peer: returns it as stale if a newer membership excludes
-    /// it.
+    /// Handles a leaderless peer's inquiry about whether it is still a member. Returns the peer as
+    /// stale if the directory has a newer membership that excludes it.
     fn stale_peer(&self, inquiry: &RegionHeartbeatRequest) -> Option<StalePeer> {
         let asked = inquiry
             .region
@@ -343,7 +345,8 @@ impl LeaderState {
                 }
             }
             Update::V1Mode(requested) => {
-                // The mode has at most one write in flight, and none after a write has succeeded.
+                // At most one write of the API v1 mode is in flight, and none starts after one has
+                // succeeded.
                 assert!(
                     self.writing_v1 && self.v1 == Version1Use::Undecided,
                     "the API v1 mode is {:?}, but {requested:?} was written",
@@ -371,8 +374,8 @@ impl LeaderState {
         Some(Update::V1Mode(self.proposed_v1))
     }
 
-    /// Returns an update for those of `ids` whose latest report differs from the directory and is
-    /// not being written.
+    /// Returns an update for the regions in `ids` that were reported with further changes while
+    /// they were being written. Skips regions that have another write in flight.
     fn reported_meanwhile(&mut self, ids: &[u64]) -> Option<Update> {
         let mut changed = Vec::new();
         for id in ids {
@@ -387,7 +390,8 @@ impl LeaderState {
         (!changed.is_empty()).then_some(Update::Regions(changed))
     }
 
-    /// Marks a region as being written. Returns false if it already is, or if it has not changed.
+    /// Marks a region as being written. Returns false if a write is already in flight, or if the
+    /// report would not change the directory.
     fn begin_region(&mut self, region: &Region) -> bool {
         let verdict = self.directory.check(region);
         matches!(verdict, Ok(ReportVerdict::Changed { .. }))

@@ -9,10 +9,10 @@
 //! 3. Use: once all stores follow the level, its commands may be sent, because every store
 //!    understands them.
 //!
-//! A store that is downgraded before the cluster level has risen lowers the level in its record.
+//! If a store is downgraded before the cluster level has risen, the level in its record drops too.
 //!
-//! The level is stored in a label of the record. All releases replicate labels unchanged, so
-//! records are identical on all replicas even if their binaries differ.
+//! A store's level is kept in a label of its record. All releases replicate labels unchanged, so
+//! the records are identical on all replicas of region 1, even if these run different versions.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -46,8 +46,9 @@ pub fn is_removed_store(store: &Store) -> bool {
     store.state == StoreState::Tombstone as i32
 }
 
-/// Builds a store's new record from its report. A record that has reached the cluster's `level`
-/// never drops below it, even if the store is downgraded, and a removed store stays removed.
+/// Builds a store's new record from its report. Once the level in a record has reached the cluster
+/// `level`, it never drops below that, even if the store is downgraded. A removed store stays
+/// removed.
 #[must_use]
 pub fn record_of(known: Option<&Store>, reported: &Store, level: u64) -> Store {
     let mut record = Store {
@@ -65,7 +66,8 @@ pub fn record_of(known: Option<&Store>, reported: &Store, level: u64) -> Store {
 }
 
 /// Derives the cluster-wide decisions from the store records. `members` lists all known stores,
-/// with or without a record, and `followed` holds the level that each has reported following.
+/// even those without a record. `followed` holds the cluster level that each store has
+/// acknowledged.
 #[must_use]
 pub fn decisions(
     members: impl IntoIterator<Item = u64>,

@@ -17,7 +17,7 @@
 //! Invariants
 //! * The directory starts as the bootstrap layout, so it covers the key space before the first
 //!   report, and no report leaves a gap. It never contains region 1.
-//! * All logic is stepped: the caller passes in the time, and nothing blocks.
+//! * The logic is driven by its caller, which passes in the current time. Nothing blocks.
 //!
 //! The client-facing RPCs, and forwarding them to the leader, are in the `server` crate.
 

@@ -1,6 +1,7 @@
 //! The load of hot regions: each store measures it, and the leader of region 1 keeps it for balancing.
 //!
-//! Load belongs to a region, not to a store, so it follows a leader transfer without a new measurement.
+//! Load is recorded per region, not per store. After a leader transfer, it therefore counts towards
+//! the new leader's store at once, without a new measurement.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -12,7 +13,7 @@ const PERIOD: Duration = Duration::from_secs(30);
 const LIFETIME: Duration = Duration::from_secs(75);
 /// Minimum load of a hot region, in keys per second.
 const LOAD_MIN: u64 = 100;
-/// Keeps sums of reported loads from overflowing.
+/// Upper limit on a reported load, which keeps sums of loads from overflowing.
 const LOAD_MAX: u64 = 1 << 32;
 /// Maximum number of regions that a store reports per period.
 const REGIONS_MAX: usize = 256;
@@ -62,8 +63,8 @@ pub(crate) struct Loads(BTreeMap<u64, Reported>);
 
 impl Loads {
     pub(crate) fn on_report(&mut self, at: Duration, region_id: u64, store_id: u64, load: u64) {
-        // A new leader has measured only part of its first period. Its low figure would attract
-        // more load to its store.
+        // Do not let a new leader's first report lower the load. The report covers only part of a
+        // period, and too low a figure would attract more load to that store.
         let inherited = self
             .0
             .get(&region_id)
@@ -98,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn load_survives_a_partial_period_and_then_expires() {
+    fn region_load_survives_a_leader_change_until_it_expires() {
         let mut loads = Loads::default();
         for (store_id, reported, kept) in [
             (1, u64::MAX, LOAD_MAX),

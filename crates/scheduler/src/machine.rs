@@ -1,8 +1,9 @@
 //! The scheduler's state machine, which turns each command into record writes and a response.
 //!
-//! Every replica of region 1 runs it, so it depends only on the records, the command and the
-//! bootstrap layout, which all replicas share. A refused command writes nothing, and its response
-//! gives the reason. A command of a newer version terminates the process.
+//! Every replica of region 1 runs this state machine, so its results must depend only on inputs
+//! that all replicas share: the records, the command and the bootstrap layout. A refused command
+//! writes nothing, and its response gives the reason. A command that only a newer version
+//! understands terminates the process.
 
 use bytes::Bytes;
 use prost::Message;
@@ -100,7 +101,8 @@ impl SchedulerMachine {
             return Ok(refused("the report holds no region"));
         };
         let directory = if has_ranges(view)? {
-            // The sender is a leader that does not know yet that the cluster is at level 2.
+            // Range records exist, so the cluster is at level 2. This single-region command comes
+            // from a leader that has not learned of that level yet.
             load_neighbours(view, &self.bootstrap, std::slice::from_ref(&region))?
         } else {
             load_directory(view, &self.bootstrap)?
@@ -455,7 +457,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn a_replaced_region_stays_gone_after_a_reload() {
+    fn replaced_region_does_not_reappear_after_a_reload() {
         let mut replica = Replica::new();
         replica
             .run(command::report_region(region(2, "", "", 1, 2)))
@@ -473,7 +475,8 @@ pub(crate) mod tests {
         assert!(replica.records.0.is_empty());
     }
 
-    /// Refusing the command would make this replica diverge from those that execute it.
+    /// A replica that merely refused an unknown command would diverge from the replicas that
+    /// execute it.
     #[test]
     fn command_of_a_newer_version_stops_the_replica() {
         let replica = Replica::new();

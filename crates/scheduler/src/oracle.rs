@@ -4,9 +4,9 @@
 //! of region 1 allocates timestamps only below a replicated high-water mark. A new leader starts at
 //! that mark, above all earlier timestamps.
 //!
-//! The physical part follows the wall clock. While it is ahead of that clock, after a failover or after a wrong
-//! clock was corrected, it advances at half the rate of the monotonic clock. Lock TTLs are measured in timestamps,
-//! so locks still expire, and the wall clock still catches up.
+//! The physical part follows the wall clock. It can get ahead of the wall clock after a failover,
+//! or after a wrong clock was corrected. It then advances at half the rate of the monotonic clock:
+//! it must keep advancing for lock TTLs to expire, and the lower rate lets the wall clock catch up.
 //!
 //! The leader has one [`TimestampOracle`] for each term. Requests that have arrived together form a
 //! [`TimestampRound`], which tells the driver what to read from and write to region 1.
@@ -14,11 +14,12 @@
 //! Invariants
 //! * Every timestamp is greater than all earlier ones, including those of former leaders.
 //! * All timestamps of one batch share a physical part, which is below the mark.
-//! * A timestamp is allocated only after a linearizable read of region 1 that started after its
-//!   request arrived. So no later leader can have allocated a timestamp before that request.
-//! * That read, and the write of a mark, count only in the oracle's term. A store that has lost and
-//!   regained leadership can still read and write region 1, but another leader may have allocated
-//!   timestamps in between.
+//! * A timestamp is allocated only after a linearizable read of region 1 that started after the
+//!   request arrived. This proves that no later leader had allocated a timestamp by the time of the
+//!   request.
+//! * Such a read, or the write of a new mark, is valid only if it completes in the oracle's term. A
+//!   store that has lost and regained leadership can still read and write region 1, but another
+//!   leader may have allocated timestamps in between.
 
 use std::time::Duration;
 
@@ -44,7 +45,7 @@ enum Grant {
         /// The logical part of the last timestamp.
         logical: u64,
     },
-    /// This mark must be replicated first.
+    /// A higher mark must be replicated before the timestamps can be allocated.
     Reserve {
         /// The new mark, in Unix milliseconds.
         until_ms: u64,
@@ -108,8 +109,9 @@ impl TimestampRound {
     }
 
     /// Handles the response to a call, or `None` if the call failed. `term` is the term of this
-    /// store's peer of region 1, read after the response. That is safe because terms never
-    /// decrease, and a term is published before any response from it is delivered.
+    /// store's peer of region 1, read after the response arrived. If it equals the oracle's term,
+    /// the call ran in that term, because terms never decrease and a peer publishes a new term
+    /// before it responds in that term.
     ///
     /// # Errors
     /// Returns `NotLeading` if the call failed or the term has changed.
@@ -142,16 +144,16 @@ pub struct TimestampOracle {
     logical: u64,
     /// The replicated high-water mark. All allocated timestamps are below it.
     reserved_until_ms: u64,
-    /// The last wall clock reading that a timestamp used (initially the mark), and the monotonic
-    /// time of that reading. It stays fixed while timestamps are ahead, so that rounding errors do
-    /// not accumulate.
+    /// The point from which timestamps advance while they are ahead of the wall clock: the last
+    /// wall clock reading that a timestamp used (initially the mark), and the monotonic time of
+    /// that reading. Measuring from a fixed point keeps rounding errors from accumulating.
     anchor: (u64, Duration),
 }
 
 impl TimestampOracle {
-    /// Starts at the mark that was read from region 1 in this term. No timestamp is allocated until
-    /// a higher mark is replicated. Each new mark is set `window_ms` ahead, at least 1 ms. `now` is
-    /// the monotonic time.
+    /// Creates an oracle that starts at `reserved_until_ms`, the mark read from region 1 in this
+    /// term. It allocates no timestamp until a higher mark is replicated. Each new mark is
+    /// `window_ms` (at least 1 ms) ahead of the current timestamp. `now` is the monotonic time.
     #[must_use]
     pub fn new(term: u64, window_ms: u64, reserved_until_ms: u64, now: Duration) -> Self {
         TimestampOracle {
@@ -282,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn batch_returns_its_last_timestamp_and_stays_in_one_millisecond() {
+    fn timestamp_batch_never_spans_two_milliseconds() {
         let mut oracle = leading(0);
         assert_eq!(take(&mut oracle, 64, 10_000), (10_000, 64));
         assert_eq!(take(&mut oracle, 1, 10_000), (10_000, 65));
@@ -309,8 +311,8 @@ mod tests {
     }
 
     #[test]
-    fn timestamps_advance_at_half_rate_until_a_corrected_clock_catches_up() {
-        // From several requests per millisecond to a long idle period.
+    fn timestamps_advance_at_half_rate_while_ahead_of_the_wall_clock() {
+        // The pauses range from a fraction of a millisecond to a long idle period.
         for pause_us in [300, 1_000, 7_000, 25_000_000] {
             let mut oracle = leading(0);
             let mut last = take_at(&mut oracle, 1, at(0, DAY_MS + 20_000));
@@ -357,8 +359,8 @@ mod tests {
         }
     }
 
-    /// A store that has regained leadership can write to region 1, but another store led in
-    /// between.
+    /// A store that has regained leadership can write a mark to region 1, but its old oracle must
+    /// not use that mark, because another store led in between.
     #[test]
     fn mark_written_in_a_later_term_is_ignored() {
         let mut oracle = leading(0);

@@ -15,9 +15,9 @@
 //! A region without a record is unchanged from the bootstrap layout. IDs in keys are 8 bytes,
 //! big-endian. The storage layer adds checksums.
 //!
-//! Ranges have their own records, so that a report reads and writes only its neighbours. The first
-//! report at level 2 writes all range records. Until then, each region has the range that it
-//! reported.
+//! Ranges have their own records, so that applying a report touches only the records around the
+//! reported range. The first report at cluster level 2 writes all range records. Until then, a
+//! region's range is the one in its region record.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;

@@ -141,7 +141,8 @@ impl Reports {
             if report.term < known.term || older_epoch {
                 return false;
             }
-            // A new leader has not measured the region yet.
+            // A size of 0 means that a new leader has not measured the region yet, so keep the
+            // previous size.
             if kept.approximate_size == 0 && epoch.version == known_epoch.version {
                 kept.approximate_size = known.approximate_size;
             }
@@ -196,8 +197,8 @@ impl Reports {
             .filter(|(_, at)| now.saturating_sub(*at) <= self.down_time)
     }
 
-    /// Returns a region whose leader has not confirmed, since the store restarted, that the store
-    /// has caught up.
+    /// Returns a region in which the store may still lag: either its peer is pending, or the
+    /// region's leader has not reported since the store restarted.
     pub(crate) fn lagging_region(&self, now: Duration, store_id: u64) -> Option<u64> {
         let restarted_at = self.stores.get(&store_id)?.restarted_at;
         let includes = |peers: &[Peer]| {
@@ -293,7 +294,7 @@ mod tests {
     }
 
     #[test]
-    fn the_newest_term_and_epoch_win() {
+    fn report_with_an_older_term_or_epoch_is_ignored() {
         let mut reports = Reports::new(Duration::ZERO, 10 * SECOND);
         let mut take = |report: RegionHeartbeatRequest, from| {
             reports
@@ -314,7 +315,7 @@ mod tests {
     }
 
     #[test]
-    fn region_1_and_malformed_reports_are_not_kept() {
+    fn region_1_and_malformed_reports_are_hidden_from_clients() {
         let mut reports = Reports::new(Duration::ZERO, 10 * SECOND);
         let mut no_leader = heartbeat(2, 1, 6, 1);
         no_leader.leader = None;
@@ -334,7 +335,7 @@ mod tests {
     }
 
     #[test]
-    fn region_only_report_keeps_the_stores_earlier_details() {
+    fn report_without_store_details_keeps_the_previous_details() {
         let mut reports = Reports::new(Duration::ZERO, 10 * SECOND);
         let store = Store {
             id: 1,

@@ -68,7 +68,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn marker_changes_only_for_its_archive_and_latest_run() {
+    fn only_the_latest_run_can_advance_or_remove_the_marker() {
         let marker = |(archive_id, owner, blocks_done)| RestoreMarker {
             archive_id,
             owner,

@@ -10,12 +10,14 @@ use crate::timestamp::Timestamp;
 /// Maximum number of key bytes shown in a message.
 const SHOWN_KEY_BYTES: usize = 128;
 
-/// A call was not served. Unless the store's error is `Undetermined`, it has had no effect.
+/// Why a call was not served. The call has had no effect, unless the store's error is
+/// `Undetermined`.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Refusal {
     /// A region error: most make the client look the region up again and retry.
     Store(Box<strata_raftstore::Error>),
-    /// Region 1 cannot be reached, or has not decided yet. The client retries.
+    /// Region 1 cannot be reached, or has not yet made a decision that the call needs. The client
+    /// retries.
     Unavailable(String),
     /// Stale reads are not served. The client retries with an ordinary read.
     StaleRead,
@@ -30,7 +32,8 @@ pub(crate) enum Error {
     Keys(Vec<KeyError>),
     /// The command must be repeated on a thread that may wait for the disk.
     NotCached,
-    /// The command must be repeated once the transactions of these locks, which are in key order, are settled.
+    /// The service must first determine the outcomes of the transactions that hold these locks, and
+    /// then repeat the command. The locks are in key order.
     Unsettled(Vec<LockInfo>),
 }
 
@@ -151,7 +154,8 @@ pub(crate) fn write_conflict(
     retryable_conflict(conflict, &cause)
 }
 
-/// Applications retry on the words "write conflict".
+/// Builds a retryable conflict error. Its text must contain "write conflict", because applications
+/// match on that to retry.
 pub(crate) fn retryable_conflict(conflict: WriteConflict, cause: &str) -> KeyError {
     KeyError {
         retryable: format!(
@@ -164,7 +168,8 @@ pub(crate) fn retryable_conflict(conflict: WriteConflict, cause: &str) -> KeyErr
     }
 }
 
-/// Applications retry on the word "TxnLockNotFound".
+/// Builds the error for a commit that finds no lock. Its text must contain "TxnLockNotFound",
+/// because applications match on that to retry.
 pub(crate) fn lock_not_found(key: &Bytes, start_ts: Timestamp) -> KeyError {
     KeyError {
         retryable: format!(

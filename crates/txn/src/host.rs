@@ -80,8 +80,8 @@ pub trait Host: Send + Sync + 'static {
     ) -> BoxFuture<'_, Option<Response>>;
 }
 
-/// Returns the future's output, or `None` at the deadline. Most futures here are ready immediately,
-/// and then need no timer.
+/// Returns the future's output, or `None` at the deadline. The timer is created lazily, because
+/// most futures here are ready immediately.
 pub(crate) async fn within<T>(
     host: &dyn Host,
     deadline: Duration,

@@ -1,7 +1,8 @@
 //! Reads the latest committed values from the data of stopped stores.
 //!
-//! No client finishes the transactions that hold locks, so each lock is decided from the records of its transaction,
-//! as a reader would decide it. A lock whose transaction cannot be shown to have committed is ignored.
+//! No client is left to finish the transactions that hold locks, so each lock is resolved from the
+//! records of its transaction, as a reader would resolve it. A lock is ignored unless these records
+//! prove that its transaction committed.
 
 use std::cell::Cell;
 use std::ops::ControlFlow::{self, Continue};

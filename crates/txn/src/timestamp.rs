@@ -49,9 +49,10 @@ impl fmt::Display for Timestamp {
 /// The safe points of garbage collection, as a store knows them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SafePoints {
-    /// Transactions that started at or before this point cannot acquire locks, so they need no
-    /// rollback records.
+    /// Transactions that started at or before this point can no longer acquire locks, so rolling
+    /// them back needs no rollback record.
     pub txn: Timestamp,
-    /// Versions visible only to reads before this point may be deleted. Never greater than `txn`.
+    /// Versions that only reads before this point could see may be deleted. Never greater than
+    /// `txn`.
     pub gc: Timestamp,
 }

@@ -22,12 +22,14 @@ pub(super) const HEADER: u8 = b'H';
 pub(super) const BLOCK: u8 = b'B';
 pub(super) const TRAILER: u8 = b'T';
 
-/// Returns the seed of a frame's checksums. The header is frame 0, and holds the archive's id.
+/// Returns the seed of a frame's checksums. The header (frame 0) uses seed 0 instead, because a
+/// reader learns the archive's id only from the header.
 pub(super) fn seed(archive_id: u64, frame_number: u64) -> u64 {
     archive_id.wrapping_add(frame_number)
 }
 
-/// Appends a checksum, so that a corrupt version or length can be distinguished from a real one.
+/// Returns `fields` followed by their checksum, so that a reader can detect a corrupt version or
+/// length.
 fn checked(fields: &[u8], seed: u64) -> Vec<u8> {
     let check = xxh3_64_with_seed(fields, seed) as u32;
     [fields, &check.to_be_bytes()].concat()

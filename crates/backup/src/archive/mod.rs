@@ -42,7 +42,7 @@ pub enum ArchiveError {
         "the archive has format {0}, but this version reads only format {VERSION}: use a newer version"
     )]
     Newer(u32),
-    /// The input ends before the trailer does.
+    /// The input ends before the end of the trailer.
     #[error("the archive is truncated after byte {0}: use another copy")]
     Truncated(u64),
     /// A checksum does not match, or the archive violates a rule of the format.
@@ -83,7 +83,7 @@ impl Summary {
     }
 }
 
-/// Adds a pair to totals, which do not depend on the order of the pairs.
+/// Adds a pair to `totals`. The result does not depend on the order in which pairs are added.
 pub(crate) fn count(totals: &mut ArchiveTotals, pair: &StoredPair) {
     let hash = xxh3_64_with_seed(
         &pair.value,

@@ -8,7 +8,7 @@ use strata_proto::stratapb::{ArchiveTrailer, Version1Use};
 use super::frame::{BLOCK, Frames, HEADER, TRAILER};
 use super::*;
 
-/// A kind and a payload.
+/// A frame's kind and payload.
 type Frame = (u8, Vec<u8>);
 
 fn header(id: u64) -> ArchiveHeader {
@@ -96,7 +96,7 @@ fn format_1_archive_stays_readable() {
 }
 
 #[test]
-fn pairs_round_trip_and_a_large_value_has_its_own_block() {
+fn pairs_round_trip_across_block_boundaries() {
     assert_eq!(pairs(&write(header(1), &[])), []);
     assert_eq!(pairs(&write(header(1), &sample())), sample());
     let value_bytes = |number| if number == 10_000 { 8 << 20 } else { 1 };
@@ -150,7 +150,7 @@ fn bad_input_archive_with_any_flipped_bit_is_rejected() {
 }
 
 #[test]
-fn bad_input_newer_foreign_extended_or_spliced_archive_is_rejected() {
+fn bad_input_unknown_format_or_spliced_archive_is_rejected() {
     assert!(error(&frame::preamble(VERSION + 1)).contains("use a newer version"));
     assert!(error(b"{\"key\":\"k\",\"value\":\"v\"}\n").contains("not a StrataKV archive"));
     let (one, other) = (write(header(1), &sample()), write(header(99), &sample()));
@@ -203,7 +203,8 @@ fn writer_rejects_unordered_keys_and_reports_write_errors() {
     }
 }
 
-/// Checksums would catch every mutation, so they are computed after mutating.
+/// Mutates frames before their checksums are computed, because the checksums would otherwise catch
+/// every mutation.
 #[test]
 fn fuzz_archive_reader() {
     let intact = frames(&write(header(1), &sample()));

@@ -10,7 +10,8 @@ use super::frame::{self, BLOCK, HEADER, PREAMBLE_BYTES, TRAILER};
 use super::{ArchiveError, Summary, Tally, VERSION};
 use crate::Space;
 
-/// Writes an archive. The archive is truncated unless [`Writer::finish`] is called.
+/// Writes an archive. Until [`Writer::finish`] is called, the output has no trailer, and readers
+/// reject it as truncated.
 pub struct Writer<W> {
     output: W,
     header: ArchiveHeader,

@@ -1,8 +1,9 @@
 //! Compares the restored data with the archive, ignoring keys that expire during the restore.
 //!
-//! The expiry cutoff is known only after the cluster has been read, and a pipe cannot be read
-//! again. So both sides sum their keys in buckets by expiry time, and only the buckets after the
-//! cutoff are compared.
+//! Which keys have expired is known only after the cluster has been read back. By then the archive
+//! cannot be read again, because it may come from a pipe. The keys of the archive and of the
+//! cluster are therefore both summed in buckets by expiry time, and only the buckets in which no
+//! key has expired are compared.
 
 use std::collections::BTreeMap;
 
@@ -14,18 +15,20 @@ use crate::cluster::Cluster;
 use crate::pace::Pace;
 use crate::{Error, Result, Space};
 
-/// A bucket spans at most `1 / 2^PRECISION_BITS` of its distance from the start time. This gives
-/// fewer than 2,000 buckets per key space.
+/// Precision of the expiry buckets. A bucket's width is at most `1 / 2^PRECISION_BITS` of the time
+/// between the start of the restore and the bucket. This gives fewer than 2,000 buckets per key
+/// space.
 const PRECISION_BITS: u32 = 5;
 
-/// Totals by key space and bucket.
+/// Totals of pairs, grouped by key space and by expiry time.
 pub(super) struct Sums {
     pub(super) start_ms: u64,
     buckets: BTreeMap<(Space, u64), ArchiveTotals>,
 }
 
 impl Sums {
-    /// Keys that have expired by `start_ms` are not restored.
+    /// Creates empty totals for a restore that starts at `start_ms`. Keys that have expired by then
+    /// are not restored.
     pub(super) fn new(start_ms: u64) -> Self {
         Sums {
             start_ms,
@@ -33,8 +36,8 @@ impl Sums {
         }
     }
 
-    /// Returns the time since the start, rounded down. Bucket 0 holds the keys that had expired at
-    /// the start.
+    /// Returns the bucket for an expiry time: the milliseconds since the start of the restore,
+    /// rounded down. Bucket 0 holds the keys that had already expired at the start.
     fn bucket(&self, time_ms: u64) -> u64 {
         let after = time_ms.saturating_sub(self.start_ms);
         let dropped = after.max(1).ilog2().saturating_sub(PRECISION_BITS);

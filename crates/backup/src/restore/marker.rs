@@ -1,4 +1,5 @@
-//! A run's claim on the target's restore marker.
+//! Records, advances and removes the marker that shows an incomplete restore in the target cluster.
+//! One run of the restore command owns the marker at a time.
 
 use strata_client::{Admin, RawClient};
 use strata_proto::stratapb::update_restore::Action;
@@ -47,7 +48,7 @@ impl Marker {
         self.record.blocks_done
     }
 
-    /// Records the progress. Fails if this run has lost the marker.
+    /// Records the progress. Fails if another command has taken over or removed the marker.
     pub(super) async fn advance(&self, blocks_done: u64) -> Result<()> {
         match update(
             &self.admin,
@@ -72,8 +73,8 @@ impl Marker {
     }
 }
 
-/// Removes the marker of an incomplete restore, and returns its archive's id. The data stays, and a
-/// run that is still active stops at its next update.
+/// Removes the marker of an incomplete restore, and returns the id of its archive. The restored
+/// data stays. If the restore is still running, it stops when it next updates the marker.
 ///
 /// # Errors
 /// The cluster does not respond, or the restore was resumed meanwhile.

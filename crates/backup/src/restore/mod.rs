@@ -1,11 +1,14 @@
 //! Restores an archive into a cluster.
 //!
-//! Verify   A file is read completely first (`source`). A pipe is checked block by block, as it is written.
-//! Check    The target has this archive's marker, or no data in the archive's range. Nothing has changed so far.
-//! Begin    The target adopts the archive's mode of API v1, and records the marker.
-//! Write    The range is split (`split`), and blocks are written concurrently (`write`). Writing a block again
-//!          changes nothing, so the marker needs only a lower bound of the progress.
-//! Compare  The target is read back (`compare`), and the marker is removed.
+//! 1. Verify: a file is read completely before anything is written (`source`). A pipe can be read
+//!    only once, so each of its blocks is checked just before it is written.
+//! 2. Check: the target must have this archive's restore marker, or no data in the archive's range.
+//!    The target is unchanged up to this point.
+//! 3. Begin: the target adopts the archive's API v1 mode, and records the restore marker.
+//! 4. Write: the range is split (`split`), and blocks are written concurrently (`write`). Writing a
+//!    block is idempotent, so the progress in the marker may lag behind the writes.
+//! 5. Compare: the target is read back and compared with the archive (`compare`). Then the marker
+//!    is removed.
 
 mod compare;
 mod marker;
@@ -42,7 +45,7 @@ pub struct RestoreOptions {
     pub progress: Arc<dyn Progress>,
 }
 
-/// The result of a restore whose comparison has passed.
+/// The result of a successful restore.
 #[derive(Debug)]
 pub struct Restored {
     /// Summary of the archive.
@@ -58,7 +61,8 @@ pub struct Restored {
 /// Restores an archive, or resumes its restore.
 ///
 /// # Errors
-/// If the target has a marker afterwards, the call can be repeated with the same archive.
+/// The archive or the target is unsuitable, or a step failed. If the failed call has left a restore
+/// marker in the target, calling again with the same archive resumes the restore.
 pub async fn restore(
     client: &RawClient,
     input: Input,
@@ -70,7 +74,8 @@ pub async fn restore(
         return Err(Error::Salvaged);
     }
     let cluster = Cluster::new(client).await?;
-    // Check before the verification as well, because verifying may take an hour.
+    // Check the target now to fail early, because verifying the archive may take an hour. The check
+    // is repeated afterwards.
     check_target(&cluster, &header).await?;
     let start_ms = cluster.txn.timestamp().await?.physical as u64;
     let source = source.verify(start_ms, options.progress.clone()).await?;
@@ -123,7 +128,8 @@ async fn complete(
     })
 }
 
-/// Returns whether an earlier restore of this archive is incomplete.
+/// Checks that the archive can be restored into the target. Returns whether this resumes an
+/// incomplete restore of the same archive.
 async fn check_target(cluster: &Cluster, header: &ArchiveHeader) -> Result<bool> {
     match cluster
         .raw

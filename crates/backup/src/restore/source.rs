@@ -1,8 +1,8 @@
 //! Feeds the blocks of an archive to a restore, from a thread that reads and decompresses them.
 //!
-//! Consecutive blocks belong to one region, whose leader would be the bottleneck. For a file, the
-//! block offsets are known from the verification, so the blocks of several future regions are
-//! interleaved.
+//! Consecutive blocks belong to one region, so writing them in order would make that region's
+//! leader the bottleneck. If the archive is a file, verifying it has found the offset of every
+//! block, so blocks for several regions are read and written in turn.
 
 use std::fs::File;
 use std::io::Read;
@@ -44,7 +44,8 @@ pub(super) enum Verified {
 pub(super) struct Index {
     summary: Summary,
     sums: Sums,
-    /// Numbers and offsets of the blocks, by future region.
+    /// The number and offset of each block, grouped by the region that will hold it after
+    /// splitting.
     regions: Vec<Vec<(u64, u64)>>,
     boundaries: Vec<Bytes>,
     /// Bytes of keys and values in each block.
@@ -55,7 +56,7 @@ pub(super) struct Index {
 pub(super) enum Step {
     Split(Vec<Bytes>),
     Write(Block),
-    /// Skip this many bytes, which an earlier run has written.
+    /// Count this many bytes as progress without writing them, because an earlier run wrote them.
     Skip(u64),
 }
 
@@ -82,7 +83,8 @@ impl Source {
         self.reader.header()
     }
 
-    /// Verifies a file, and passes a stream through. For `start_ms`, see [`Sums::new`].
+    /// Verifies and indexes a file. A stream is returned unverified, because it can be read only
+    /// once. Keys that have expired by `start_ms` will not be restored.
     pub(super) async fn verify(
         self,
         start_ms: u64,
@@ -137,8 +139,8 @@ impl Verified {
         }
     }
 
-    /// Sends the steps for all blocks from number `first` on, and returns the totals of all blocks.
-    /// Blocks the thread.
+    /// Sends the steps that restore block `first` and all later blocks. Returns the totals of the
+    /// whole archive, including skipped blocks. Blocks the calling thread.
     pub(super) fn feed(
         self,
         first: u64,

@@ -1,5 +1,5 @@
-//! Splits the target before it is written, so that the load is spread and no region grows large
-//! enough to split by size.
+//! Pre-splits the target's regions before data is written to them. This spreads the load, and
+//! avoids size-based splits during the restore.
 
 use bytes::Bytes;
 use strata_client::RawClient;
@@ -11,18 +11,19 @@ use crate::archive::{Block, bytes_of};
 use crate::cluster::is_expired;
 use crate::{Result, Space};
 
-/// Bytes of keys and values for each region: well below the default of `store.region-split-size`.
+/// Target size of a region, in bytes of keys and values. It is well below the default of
+/// `store.region-split-size`.
 const REGION_BYTES: u64 = 48 << 20;
 /// Maximum attempts for one split. A split fails if the region has just changed.
 const SPLIT_ATTEMPTS: usize = 3;
 
 /// Chooses region boundaries between the blocks of an archive.
 pub(super) struct Boundaries {
-    /// Whether boundaries may be raw keys. Unless the API v1 mode is raw, a split at a raw key
-    /// would decide the mode or be refused.
+    /// Whether the API v1 mode is raw, which allows unencoded keys as boundaries. In any other
+    /// mode, a split at such a key would either be refused or set the undecided mode to raw.
     is_raw: bool,
     now_ms: u64,
-    /// The last key seen, in the form that is compared with boundaries.
+    /// The last key seen and its key space. The key is encoded like a region boundary.
     last: Option<(Space, Bytes)>,
     bytes: u64,
 }
@@ -93,8 +94,8 @@ pub(super) async fn split(client: &RawClient, mut boundaries: Vec<Bytes>) -> Res
     Ok(())
 }
 
-/// Waits for the new regions to report, because the scheduler ignores them until then, and scatters
-/// them. If scattering fails, balancing spreads them later.
+/// Scatters the new regions. First waits for them to be reported, because the scheduler ignores
+/// unreported regions. If scattering fails, balancing spreads the regions later.
 async fn scatter(client: &RawClient, region_ids: &[u64]) {
     for _ in 0..SPLIT_ATTEMPTS {
         if client.scheduler().region_by_id(region_ids[0]).await.is_ok() {
@@ -136,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn boundaries_count_live_bytes_and_never_decide_the_api_v1_mode() {
+    fn split_keys_depend_on_unexpired_bytes_and_the_api_v1_mode() {
         let keys = ["one/prefix/2", "one/prefix/4"];
         assert_eq!(boundaries(Version1Use::Raw, Space::RawV1, 0), keys);
         let encoded = keys.map(|key| memcomparable::encode(key.as_bytes()));

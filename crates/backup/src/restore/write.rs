@@ -21,7 +21,8 @@ use crate::{Error, Result};
 /// Maximum total size of the blocks in flight, in MiB. Each block counts as at least 1 MiB, and a
 /// block above the limit is written alone.
 const IN_FLIGHT_MIB_MAX: u32 = 12;
-/// How often the progress is recorded. This is also when a run notices that it has lost the marker.
+/// How often the progress is recorded in the restore marker. The same call detects that another
+/// command has taken over the restore.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The blocks that have been written: all blocks before `leading`, and those in `later`.
@@ -66,7 +67,8 @@ pub(super) async fn write(
                     let bytes = block.bytes();
                     let mib = bytes.div_ceil(1 << 20).clamp(1, IN_FLIGHT_MIB_MAX.into());
                     let permit = capacity.acquire_many(mib as u32).await;
-                    // The send fails only after a write has failed, which cancels this future too.
+                    // The send fails only after a block write has failed. That error cancels this
+                    // future too, so the result can be ignored.
                     let _ = admitted.unbounded_send((block, permit));
                     pace.pass(bytes).await;
                 }

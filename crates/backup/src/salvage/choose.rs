@@ -24,7 +24,7 @@ pub(super) enum Quality {
     Whole,
     /// The replica's locks are unreadable, so it is read as if no key were locked.
     WithoutLocks,
-    /// All data of a store whose list of regions is unreadable.
+    /// The store's region list is unreadable, so all of its data is treated as one replica.
     Unlisted,
 }
 
@@ -39,13 +39,15 @@ impl Replica {
 pub(super) struct Part<'a> {
     pub(super) range: KeyRange,
     pub(super) replica: &'a Replica,
-    /// Whether a more advanced replica has this range, but cannot read it.
+    /// Whether a more advanced replica covers this range, but its data there is unreadable.
     pub(super) is_behind: bool,
 }
 
-/// Returns the parts in ascending order, and the ranges that no replica can read. A replica that
-/// has missed a split can still fill the gaps between newer replicas. `unreadable` returns the
-/// disjoint, ascending gaps within a range of a replica.
+/// Chooses the most advanced readable replica for each range. Returns the chosen parts in key
+/// order, and the ranges that are readable on no replica. A replica that has missed a split is
+/// still used for ranges that no newer replica covers.
+///
+/// `unreadable` returns the damaged subranges of a range on one replica, disjoint and in key order.
 pub(super) fn choose(
     replicas: &[Replica],
     mut unreadable: impl FnMut(&Replica, &KeyRange) -> Vec<KeyRange>,
@@ -136,7 +138,8 @@ mod tests {
 
     use super::*;
 
-    /// Range, version, `conf_ver` and last entry.
+    /// A replica: start key, end key, epoch version, `conf_ver`, and term and index of the last
+    /// entry.
     type Case = (&'static str, &'static str, u64, u64, (u64, u64));
 
     /// Formats the chosen parts. Each replica is on its own store.
@@ -224,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn older_replica_fills_gaps_and_uncovered_ranges_are_missing() {
+    fn older_replica_fills_the_gaps_between_newer_replicas() {
         let replicas = [
             ("b", "x", 1, 1, (9, 99)),
             ("d", "f", 2, 1, (5, 5)),

@@ -1,9 +1,9 @@
 //! Finds the key ranges of a replica that cannot be read.
 //!
-//! A scan ends at the first damaged block, and no error says which keys that block holds. So the
-//! first key at which a scan can start again is found by search. A damaged block may hold the
-//! newest version or the tombstone of any key in its range, so that range is unreadable even where
-//! other tables have values.
+//! A scan fails at the first damaged SST block, and the error does not say which keys that block
+//! holds. This module therefore searches for the next key at which a scan succeeds. A damaged block
+//! may hold the newest version or the tombstone of any key in its range, so the whole range counts
+//! as unreadable, even where other SST files have values.
 
 use std::ops::ControlFlow::{Break, Continue};
 
@@ -11,8 +11,8 @@ use bytes::Bytes;
 use strata_proto::kvrpcpb::KeyRange;
 use strata_storage::{Cf, Direction, EngineError, ReadView, Visitor, keys, memcomparable};
 
-/// Maximum number of bytes that the search appends to the last readable key. With longer keys, the
-/// search skips more than necessary.
+/// Maximum number of bytes that the search for the end of the damage appends to the last readable
+/// key. If keys are longer, the search may skip some readable keys.
 const SEARCH_BYTES_MAX: usize = 256;
 
 /// Returns the unreadable parts of a range in one column family, in ascending order, with their
@@ -41,7 +41,8 @@ pub(super) fn unreadable(
         let Err(error) = scanned else { break };
         let (mut lost_from, mut search_from) = (start.clone(), start);
         if !last.is_empty() {
-            // A scan reads ahead, so one that includes the last key may fail as well.
+            // Check whether all versions of the last user key are readable on their own. Scans read
+            // ahead, so even this scan may reach the damaged block.
             let (first, after) = versions_of(cf, &last);
             let is_whole = view
                 .scan_once(cf, &first, Some(&after), &mut |_, _| Continue(()))
@@ -54,7 +55,8 @@ pub(super) fn unreadable(
             (first, _) if first == resumed && resumed > lost_from => resumed,
             (_, after) => after,
         };
-        // The error may lie beyond the last key of the range.
+        // Reading ahead may have hit damage beyond the end of the range. In that case, report the
+        // last user key as unreadable.
         let lost_from = if lost_from < end {
             lost_from
         } else {
@@ -85,14 +87,14 @@ fn after_prefix(prefix: &[u8]) -> Vec<u8> {
     [&prefix[..last], &[prefix[last] + 1]].concat()
 }
 
-/// Returns a key at or soon after `from` at which a scan can start. All keys beyond the data keys
-/// are readable.
+/// Returns a key at or soon after `from` at which a scan succeeds. Such a key always exists,
+/// because a scan that starts after all data keys succeeds.
 fn next_readable(from: &[u8], is_readable: impl Fn(&[u8]) -> bool) -> Vec<u8> {
     if is_readable(from) {
         return from.to_vec();
     }
-    // Find a prefix within whose keys the damage ends. The longest such prefix skips the fewest
-    // readable blocks.
+    // Shorten the prefix until a scan succeeds just after all keys with that prefix. The longest
+    // such prefix skips the fewest readable blocks.
     let mut prefix = from.to_vec();
     while prefix.len() > 1 && !is_readable(&after_prefix(&prefix)) {
         prefix.pop();

@@ -13,8 +13,8 @@ use super::{OUTDATED, Survivor, salvage};
 use crate::archive::Summary;
 use crate::{Error, Progress, Result, Stage};
 
-/// The directories of distinct stores of one cluster. They stay locked until this value is dropped,
-/// so no node can start on them.
+/// The data directories to salvage, each from a different store of the same cluster. They stay
+/// locked until this value is dropped, so no node can start on them.
 pub struct Directories {
     opened: Vec<Directory>,
     /// A message for each directory that could not be opened.
@@ -28,8 +28,8 @@ struct Directory {
     decisions: ClusterDecisions,
 }
 
-/// Returns small memory limits, because every block is read once and the engines of all directories
-/// are open at the same time.
+/// Returns engine options with small memory limits, because every block is read only once and the
+/// engines of all directories are open at the same time.
 fn engine_options() -> EngineOptions {
     EngineOptions {
         block_cache_bytes: 4 << 20,
@@ -134,7 +134,7 @@ impl Directories {
         Ok(Directories { opened, skipped })
     }
 
-    /// Writes an archive with this id and time.
+    /// Writes an archive of the directories' data, with this archive id and creation time.
     ///
     /// # Errors
     /// See [`salvage`].
@@ -190,7 +190,7 @@ impl Directories {
     }
 }
 
-/// Applies [`with_original`] to warnings, for each copy and its original.
+/// Forwards progress, and replaces the paths of scratch copies in warnings with the original paths.
 struct WithOriginals<'a>(&'a dyn Progress, Vec<(&'a Path, &'a Path)>);
 
 impl Progress for WithOriginals<'_> {

@@ -1,13 +1,17 @@
 //! Writes an archive from the data directories of stopped nodes.
 //!
-//! Copy     Each data engine is opened in scratch space, and the Raft engines are only read (`directories`).
-//! Replay   Interrupted snapshot installs are finished, and the logs are applied to their ends (`replay`).
-//! Choose   Each range of each key space comes from the most advanced replica that can read it (`choose`, `damage`).
-//!          That takes a pass of its own, because the archive begins with the list of missing ranges.
-//! Read     Raw values are copied, and locks are decided as far as the surviving records allow.
+//! 1. Copy: each data engine is copied to scratch space and opened there. The Raft engines are only
+//!    read (`directories`).
+//! 2. Replay: interrupted snapshot installs are finished, and each log is applied to its end
+//!    (`replay`).
+//! 3. Choose: for each range of each key space, the most advanced replica with readable data is
+//!    chosen (`choose`, `damage`). This needs a separate pass over the data, because the archive's
+//!    header lists the missing ranges.
+//! 4. Read: raw values are copied. Locks are resolved if the surviving records show the outcome of
+//!    their transactions.
 //!
-//! Invariant: a key that was lost to damage lies in a missing range, or a warning says that values
-//! may be outdated.
+//! Invariant: data loss is never silent. Either the lost key lies in a range that the archive lists
+//! as missing, or a warning says that values may be outdated.
 
 mod choose;
 mod damage;
@@ -33,7 +37,7 @@ use choose::{Part, Quality, Replica, choose, merged};
 use damage::WithoutLocks;
 pub use directories::Directories;
 
-/// Ends a warning about writes that a directory has lost.
+/// Suffix of every warning that a data directory has lost writes.
 const OUTDATED: &str = "unless another directory has its latest writes, the archive may hold outdated or deleted values";
 
 /// The state of a stopped store.
@@ -81,7 +85,8 @@ pub fn salvage<E: SnapshotEngine>(
     let mut missing = Vec::new();
     let ranges = Space::ALL.map(|space| plan(space, &replicas, &sources, &mut missing, progress));
     (header.salvaged, header.missing) = (true, merged(missing));
-    // A follower may have applied transactions before it learned the API v1 mode.
+    // Infer the API v1 mode from the data: if there is a transactional key, the mode is
+    // transactional. A follower may have applied transactions before it recorded the mode.
     read_txn(&ranges[Space::TxnV1 as usize], ApiVersion::V1, &mut |_| {
         header.set_api_v1(Version1Use::Transactional);
         ControlFlow::Break(())
@@ -145,8 +150,8 @@ fn plan<'a>(
     };
     let mut candidates = replicas.to_vec();
     if matches!(space.api(), Api::Txn(_)) {
-        // Few locks hold a committed value, so unreadable locks should not make the whole range
-        // missing.
+        // As a fallback, also consider each replica without its lock column family. Few locks hold
+        // a committed value, so unreadable locks are no reason to drop the whole range.
         let whole = replicas
             .iter()
             .filter(|replica| replica.quality == Quality::Whole);
@@ -179,7 +184,8 @@ fn plan<'a>(
                         is_behind,
                     }: Part<'_>| {
         match replica.quality {
-            // There is no record of which ranges the store held.
+            // The store's region list is lost, so its data may not cover this range. Read it
+            // anyway, but list the range as missing.
             Quality::Unlisted => missing.push(range.clone()),
             Quality::WithoutLocks => warn(
                 replica,

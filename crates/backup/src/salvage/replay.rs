@@ -32,8 +32,9 @@ const BATCH_ENTRIES_MAX: usize = 1024;
 
 type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
 
-/// Replays the store at index `place`, and returns its replicas of user regions. Damage is confined
-/// to as few replicas as possible, because this store may hold the last copy.
+/// Replays the logs of `stores[place]`, and returns that store's replicas of user regions. Corrupt
+/// data affects as few replicas as possible instead of failing the salvage, because this store may
+/// hold the last copy of the others.
 pub(super) fn replay<E: SnapshotEngine>(
     place: usize,
     stores: &[Survivor<'_, E>],
@@ -48,7 +49,7 @@ pub(super) fn replay<E: SnapshotEngine>(
         ));
     };
     let unreplayed = |region: Region, quality| {
-        // Reading a region needs its apply state.
+        // Write a default apply state, because a region cannot be read without one.
         let mut batch = WriteBatch::new();
         write_apply_state(&mut batch, region.id, &RaftApplyState::default());
         store
@@ -130,7 +131,8 @@ pub(super) fn replay<E: SnapshotEngine>(
     Ok(replicas)
 }
 
-/// Returns an error message without its advice, which applies only to running nodes.
+/// Returns an error's message without the advice after the semicolon, which applies only to running
+/// nodes.
 fn cause_of(error: &dyn std::fmt::Display) -> String {
     let message = error.to_string();
     message.split("; ").next().unwrap_or_default().to_owned()
@@ -171,8 +173,8 @@ fn replay_region<E: SnapshotEngine>(
     let (store, region_id) = (&stores[replica.store], replica.region.id);
     let raft = read_raft_state(store.raft, region_id)?.unwrap_or_default();
     let commit = raft.hard_state.unwrap_or_default().commit;
-    // An install that was interrupted between its two batches leaves the log from before the
-    // snapshot.
+    // A snapshot install writes the data engine before the Raft engine. If it was interrupted in
+    // between, the log predates the snapshot and must not be replayed.
     let is_obsolete =
         commit < state.truncated_index && state.applied_index == state.truncated_index;
     let last_index = if is_obsolete { 0 } else { raft.last_index };
@@ -198,8 +200,9 @@ fn replay_region<E: SnapshotEngine>(
             return Err(format!("entry {next} is obsolete").into());
         }
         next += entries.len() as u64;
-        // A later leader may have replaced an uncommitted entry that changes the epoch. Applying it
-        // would make this replica outrank that leader's writes.
+        // Stop before an uncommitted entry that changes the epoch if a later leader may have
+        // replaced it. Its higher epoch would get this replica chosen over those with the later
+        // leader's writes.
         let is_doubtful =
             |entry: &Entry| is_superseded && entry.index > commit && changes_epoch(entry);
         if let Some(doubtful) = entries.iter().position(is_doubtful) {
@@ -231,7 +234,8 @@ fn replay_region<E: SnapshotEngine>(
                             region: Some(changed),
                             ..
                         } => replica.region = (*changed).clone(),
-                        // The replica's data has not been cleared, and may be the last copy.
+                        // Stop replaying, but keep the removed replica: its data is intact, and may
+                        // be the last copy.
                         RegionChange::Removed { .. } => is_removed = true,
                         _ => {}
                     }
@@ -268,7 +272,8 @@ fn read_entries<E: SnapshotEngine>(
     for index in (first..=last).take(BATCH_ENTRIES_MAX) {
         let entry = match read_entry(store, region_id, index) {
             Ok(Some(entry)) => entry,
-            // The next call reports the error, after the preceding entries have been applied.
+            // Return the entries read so far, so that they are applied. The next call reports the
+            // error.
             _ if !entries.is_empty() => break,
             Ok(None) => return Err(format!("entry {index} is missing").into()),
             Err(error) => return Err(error),

@@ -51,7 +51,7 @@ fn receive(leader_state: &mut LeaderState, message: RegionReports) -> ReportOutc
     leader_state.on_reports(NOW, message, [1, 2, 3], &ClusterDecisions::default())
 }
 
-/// Creates a state in which all stores are recorded and follow `SPLIT_LEVEL`.
+/// Creates a state in which all stores are recorded and have acknowledged `SPLIT_LEVEL`.
 pub(crate) fn at_split_level() -> LeaderState {
     let mut leader_state = leader_state();
     for store_id in 1..=3 {
@@ -67,7 +67,7 @@ fn parts() -> Vec<Region> {
 }
 
 #[test]
-fn split_is_replicated_once_before_lookups_see_it() {
+fn lookups_see_a_split_only_after_it_is_replicated() {
     let mut leader_state = at_split_level();
     let outcome = receive(&mut leader_state, reports(1, parts()));
     assert_eq!(outcome.updates, [Update::Regions(parts())]);
@@ -102,7 +102,7 @@ fn split_is_replicated_once_before_lookups_see_it() {
 }
 
 #[test]
-fn region_split_again_during_its_write_is_rewritten() {
+fn second_split_is_replicated_after_the_write_in_flight() {
     let mut leader_state = at_split_level();
     let first = receive(&mut leader_state, reports(1, parts())).updates;
     let again = vec![region(10, "f", "h", 1, 3), region(2, "h", "m", 1, 3)];
@@ -168,7 +168,7 @@ fn first_request_decides_the_api_v1_mode() {
         [],
         "in flight"
     );
-    // The failed write may still have been replicated.
+    // The failed write may still have been replicated, so the retry writes the same mode.
     assert_eq!(
         leader_state.written(Update::V1Mode(raw), false),
         UpdateOutcome::default()
@@ -185,7 +185,7 @@ fn first_request_decides_the_api_v1_mode() {
     assert_eq!((outcome.updates, outcome.decisions.v1()), (vec![], raw));
 }
 
-/// The outcome of the write that removes the store is unknown.
+/// The write that removes the store fails with an unknown outcome.
 #[test]
 fn possibly_removed_store_counts_as_removed_until_it_reports() {
     let mut leader_state = at_split_level();

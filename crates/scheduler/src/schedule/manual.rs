@@ -1,8 +1,8 @@
-//! Replicas that a user adds, removes or moves.
+//! Handles a user's requests to add, remove or move a replica.
 //!
-//! A request describes the desired result, and the caller repeats it until that result is reached.
-//! It therefore survives a cancelled operator and a new leader of region 1. Its steps follow the
-//! same rules as a repair.
+//! A request describes the desired result, and the caller repeats the request until that result is
+//! reached. The request therefore survives a cancelled operator and a new leader of region 1. It is
+//! carried out under the same safety rules as a repair.
 
 use std::time::Duration;
 
@@ -163,7 +163,8 @@ fn plan(
         (Some(from), Some(_)) if !votes(from) => {
             return Err(format!("has no replica on store {from}"));
         }
-        // A group of two voters is twice as likely to become unavailable as a single voter.
+        // Refuse to grow from one voter to two: a quorum would then need both, which doubles the
+        // risk of unavailability.
         (None, Some(_)) if voters == 1 => {
             return Err("would need both of its two replicas: use `strata region move-peer` or `strata cluster set replicas 3`".into());
         }

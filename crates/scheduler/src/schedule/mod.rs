@@ -42,9 +42,9 @@ const TRANSFERS_MAX: usize = 32;
 const OPERATORS_MAX: usize = 1024;
 /// Maximum regions that one round examines for repair, and separately for balancing.
 const SEARCHES_MAX: usize = 4096;
-/// How long balancing leaves a region's replicas alone after a move.
+/// How long balancing does not move a region's replicas after a completed move.
 const MOVE_COOLDOWN: Duration = Duration::from_secs(600);
-/// How long balancing leaves a region's replicas and leader alone after a cancelled operator.
+/// How long balancing moves neither a region's replicas nor its leader after a cancelled operator.
 const FAILURE_COOLDOWN: Duration = Duration::from_secs(10);
 /// An operator that runs for longer than this is reported as slow.
 const SLOW_OPERATOR: Duration = Duration::from_secs(120);
@@ -68,20 +68,20 @@ pub struct Settings {
     pub random_cluster_id: u64,
 }
 
-/// The times until which balancing leaves a region alone.
+/// The times until which a region is exempt from each kind of balancing.
 #[derive(Debug, Default)]
 struct Cooldown {
     replicas: Duration,
     leader: Duration,
-    /// Applies only to leader transfers that balance load.
+    /// Until this time, the leader is not transferred to balance load.
     load: Duration,
-    /// Applies only to transfers that balance leader counts, and only while `scattered_to` leads
-    /// the region.
+    /// Until this time, the leader is not transferred to balance leader counts, provided that it is
+    /// still on the store `scattered_to`.
     scattered: Duration,
     scattered_to: u64,
     /// A peer that a user has added does not count as surplus before this time.
     surplus: Duration,
-    /// Targets of a move that timed out.
+    /// The target stores of the last move that timed out.
     failed: Vec<u64>,
 }
 
@@ -92,7 +92,8 @@ pub(crate) struct Schedule {
     cooldowns: BTreeMap<u64, Cooldown>,
     scatter: Scatter,
     next_round: Duration,
-    /// Where the next round's searches begin.
+    /// Index of the region at which a round starts searching. It rotates, so that all regions get
+    /// examined.
     cursor: usize,
     stuck: Option<String>,
     ended: Vec<OperatorStatus>,
@@ -177,7 +178,8 @@ impl Schedule {
                 continue;
             };
             match operator.advance(now, view, &regions[index]) {
-                // Drop the operator. The repair reuses its learner if it can.
+                // The region needs a repair, which is more urgent, so drop this operator. The
+                // repair reuses the operator's learner if it can.
                 Progress::Running
                     if operator.plan.reason > Reason::Surplus
                         && !operator.plan.moves_leader()
@@ -206,7 +208,8 @@ impl Schedule {
                 Progress::Cancelled | Progress::TimedOut => {
                     self.extend_cooldown(id, now + FAILURE_COOLDOWN, now + FAILURE_COOLDOWN);
                     if operator.plan.reason == Reason::Manual {
-                        // Keep the learner, so that the retried request can reuse it.
+                        // Delay removing the learner as surplus, so that the retried request can
+                        // reuse it.
                         let cooldown = self.cooldowns.entry(id).or_default();
                         cooldown.surplus = cooldown.surplus.max(now + FAILURE_COOLDOWN);
                     }
@@ -249,8 +252,8 @@ impl Schedule {
         let mut needs: Vec<_> = regions
             .filter_map(|region| Some((self.need(now, view, region)?, region)))
             .collect();
-        // Regions with a learner go first, so that snapshots started by a lost operator keep their
-        // slots within the limits.
+        // Regions that already have a learner go first. A lost operator may have started a snapshot
+        // for that learner, which must be counted against the limits before new snapshots start.
         needs.sort_by_key(|(reason, region)| {
             (
                 !region.is_system(),

@@ -1,10 +1,11 @@
 //! An operator: the steps that change one region.
 //!
-//! A move adds a learner, waits until it has caught up, swaps it with the old voter by joint consensus, and
-//! removes the old one. Only reports advance an operator; a step may be lost or executed late.
+//! A move adds a learner and waits for it to catch up. It then promotes the learner and demotes the
+//! old voter by joint consensus, and removes the demoted peer. A step may be lost or executed late,
+//! so an operator advances only when a report shows the step's effect.
 //!
 //! Invariants
-//! * Each step applies at one epoch. Any other change of the region cancels the operator.
+//! * Each step is valid at only one region epoch. Any unexpected epoch change cancels the operator.
 //! * No step lowers the number of healthy voters, unless all remaining voters are healthy.
 
 use std::collections::VecDeque;
@@ -20,9 +21,10 @@ use strata_raftstore::is_joint;
 use super::view::{RegionView, View};
 
 const RESEND_INTERVAL: Duration = Duration::from_secs(1);
-/// Each attempt stalls the region's writes, so a failing transfer is abandoned quickly.
+/// Timeout of a leader transfer. It is short, because each attempt stalls the region's writes.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(5);
-/// Maximum leader transfers during a move. After that, the leader is demoted in place if possible.
+/// Maximum attempts to transfer leadership away from the replica that is being moved. After that,
+/// the replica is demoted while it still leads, if possible.
 const TRANSFERS_MAX: u32 = 3;
 /// A move is cancelled after this time, plus the time to copy its data at
 /// [`MOVE_BYTES_PER_SECOND`].
@@ -115,8 +117,8 @@ impl Step {
         }
     }
 
-    /// Returns how much the step raises `conf_ver`. A joint change counts on both entering and
-    /// leaving.
+    /// Returns how much the step raises `conf_ver`. With joint consensus, each changed peer counts
+    /// twice: on entering and on leaving the joint configuration.
     fn conf_changes(&self) -> u64 {
         match self {
             Step::TransferLeader(_) => 0,
@@ -208,7 +210,8 @@ impl Operator {
         if region.leader == 0 || !self.plan.to.iter().all(is_usable) {
             return Progress::Cancelled;
         }
-        // The region's leader leaves a joint configuration by itself.
+        // Wait if the region's report is outdated or its configuration is joint. The region's
+        // leader leaves a joint configuration by itself.
         if !region.is_current || is_joint(region.region) {
             return Progress::Running;
         }
@@ -278,7 +281,9 @@ impl Operator {
                 {
                     return Err(Progress::Cancelled);
                 }
-                // Without a successor, the leader steps down when the joint configuration ends.
+                // Before the leader is demoted, try to transfer its leadership to a successor. If
+                // there is no suitable successor, the leader steps down when the joint
+                // configuration ends.
                 let is_worth = |to: &u64| {
                     promote.is_empty() || (view.store(*to).is_fit && self.transfers < TRANSFERS_MAX)
                 };
@@ -344,7 +349,8 @@ fn steps_of(region: &RegionView, plan: &Plan) -> VecDeque<Step> {
         });
     }
     if demote.is_some() && region.voters().count() == 1 {
-        // A sole voter needs a second one to hand its leadership to.
+        // A sole voter has no follower to hand its leadership to, so promote the new voter in a
+        // separate step first.
         steps.push_back(Step::ChangeVoters {
             promote: std::mem::take(&mut promote),
             demote: None,

@@ -18,10 +18,10 @@ const WAIT_MAX: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Default)]
 pub(super) struct Scatter {
-    /// Deadlines by region.
+    /// The regions that wait to be scattered, each with its deadline.
     waiting: BTreeMap<u64, Duration>,
     turn: u64,
-    /// The turn in which each store was last assigned a leader.
+    /// For the round-robin order: the value of `turn` when each store was last assigned a leader.
     last_turns: BTreeMap<u64, u64>,
 }
 
@@ -57,7 +57,8 @@ impl Schedule {
                 self.scatter.waiting.remove(&id);
                 continue;
             }
-            // The followers of a new region need a moment to respond to their leader.
+            // Wait until the followers are healthy. Just after a split, they have not responded to
+            // their leader yet, and so would be ruled out as targets.
             let is_forming = region
                 .voters()
                 .any(|id| view.store(id).takes_leaders && !view.is_healthy(region, id));

@@ -34,7 +34,8 @@ struct Model {
     machine: SchedulerMachine,
     records: Records,
     level: u64,
-    /// Stores that have cleared `is_new_cluster`. Store 1 leads.
+    /// Stores whose `is_new_cluster` flag is cleared. The scheduler's leader uses the flag of store
+    /// 1.
     old: BTreeSet<u64>,
     stores: BTreeMap<u64, (Store, StoreCondition)>,
     down: BTreeSet<u64>,
@@ -303,7 +304,7 @@ impl Model {
             .collect()
     }
 
-    /// Counts the promotions in user regions.
+    /// Counts the replica moves in user regions, by counting promotions to voter.
     fn moves(&self) -> usize {
         let changes = self
             .executed

@@ -14,10 +14,11 @@ use crate::stores::{PLACEMENT_LABELS, find_record};
 
 /// Minimum size assumed for a region, so that empty regions are balanced by count.
 const REGION_BYTES_MIN: u64 = 1 << 20;
-/// Keeps sums of reported sizes from overflowing.
+/// Upper limit on a reported region size, which keeps sums of sizes from overflowing.
 const REGION_BYTES_MAX: u64 = 1 << 40;
 
-/// A store, with figures that treat running operators as complete.
+/// A store as the policies see it. Its sizes and counts assume that running operators have
+/// completed.
 #[derive(Clone, Debug, Default)]
 pub(super) struct StoreView {
     pub id: u64,
@@ -48,7 +49,8 @@ pub(super) struct StoreView {
 impl StoreView {
     /// Returns whether the store can accept a voter of the region.
     pub fn has_space_for(&self, region: &RegionView) -> bool {
-        // A snapshot's files and the installed data may exist side by side.
+        // Require twice the region's size, because the snapshot files and the installed data may
+        // exist side by side.
         self.takes_replicas
             && (self.spare_bytes >= 2 * region.bytes || region.peer_on(self.id).is_some())
     }
@@ -59,7 +61,7 @@ pub(super) struct RegionView<'a> {
     pub region: &'a Region,
     /// The leader's store according to a recent report, or 0 if there is none.
     pub leader: u64,
-    /// Whether that report has the same epoch as the replicated directory.
+    /// Whether the leader's recent report has the same epoch as the replicated directory.
     pub is_current: bool,
     pub pending: &'a [Peer],
     pub bytes: u64,
@@ -183,7 +185,8 @@ impl View {
         let is_draining = stores.iter().any(|store| store.is_draining);
         let replicas = list.map(|list| match list.replicas as usize {
             replicas if staying >= 5 => (replicas, 5),
-            // Losing one of three stores must not leave region 1 with a single copy.
+            // Region 1 keeps three replicas even if one of three stores is lost, so that it does
+            // not shrink to a single copy.
             replicas if staying >= 3 || replicas >= 3 || (up >= 3 && !is_draining) => (replicas, 3),
             replicas => (replicas, 1),
         });
@@ -237,7 +240,8 @@ impl View {
         })
     }
 
-    /// Adds a region to the figures of its stores. Region 1 is not balanced, so it has no weight.
+    /// Adds a region's size, leader and load to the totals of its stores. Region 1 is not balanced,
+    /// so it is not counted.
     pub fn count_region(&mut self, region: &RegionView) {
         if !region.is_system() {
             self.change(region.leader, |store| {
@@ -250,7 +254,8 @@ impl View {
         }
     }
 
-    /// Adds the remaining effects of a plan. The region must already have been counted.
+    /// Updates the stores' totals as if the plan had completed. The region must already have been
+    /// counted.
     pub fn count_plan(&mut self, region: &RegionView, plan: &Plan) {
         let weight = if region.is_system() { 0 } else { region.bytes };
         for &to in &plan.to {

@@ -4,7 +4,8 @@
 //! [`PERIODS`] successive periods. It is split between its busy keys into up to [`PARTS`] parts of about the
 //! same load, which several threads and stores can share.
 //!
-//! A request counts once, at its first key. A split would only turn a large batch into several smaller ones.
+//! A request is counted once, at its first key, because splitting within a batch would only turn
+//! one large request into several smaller ones.
 //!
 //! Splitting does not help if the load is on a single key, or on a moving range such as ascending
 //! keys. A split key therefore qualifies only if both of its sides were busy in both halves of the
@@ -19,7 +20,8 @@ use strata_raftstore::{KeySample, SAMPLED_EVERY};
 use strata_storage::keys;
 use strata_storage::memcomparable::is_encoding;
 
-/// Successive calls of [`BusyRegions::observe`] in which the region must be too busy.
+/// Number of successive periods (calls of [`BusyRegions::observe`]) for which a region must be too
+/// busy before it is split.
 const PERIODS: usize = 10;
 /// Maximum number of parts in a split. A part may get slightly more than its share.
 const PARTS: u64 = 4;
@@ -45,7 +47,8 @@ pub struct BusyRegion {
     pub requests: u64,
     /// The split keys in ascending order. Empty if the region is not to be split.
     pub cuts: Vec<Bytes>,
-    /// A split would help, but only at plain keys, which are not allowed.
+    /// Whether a split would help, but only at unencoded keys, which the API v1 mode does not
+    /// allow.
     pub needs_plain_keys: bool,
     /// The key with the most requests, in the format of region boundaries.
     pub busiest_key: Bytes,
@@ -53,8 +56,8 @@ pub struct BusyRegion {
     pub busiest_share: f64,
 }
 
-/// Detects a region that is too busy. It must receive all of a store's samples, at regular
-/// intervals.
+/// Detects a region that is too busy. The caller must pass in all of the store's key samples, at
+/// regular intervals.
 #[derive(Debug, Default)]
 pub(super) struct BusyRegions {
     periods: VecDeque<Vec<KeySample>>,
@@ -86,7 +89,8 @@ impl BusyRegions {
         let mut found = self.busiest(requests_max, allows_plain_keys)?;
         let pause = (PAUSE << self.cuts.min(32)).min(PAUSE_MAX);
         if self.now - self.busy_at > pause {
-            // The last split has helped.
+            // No region was too busy for a whole pause, so the last split helped. Reset the
+            // backoff.
             self.cuts = 0;
         }
         self.busy_at = self.now;
@@ -230,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn busy_key_in_the_middle_gets_a_part_of_its_own() {
+    fn hot_key_is_split_into_its_own_region() {
         let half = |_: usize, place: usize| match place % 2 {
             0 => "m".to_owned(),
             _ => format!("{}{place:02}", if place < 50 { 'a' } else { 'x' }),
@@ -331,7 +335,7 @@ mod tests {
     }
 
     #[test]
-    fn splitting_within_a_long_common_prefix_needs_plain_keys() {
+    fn splitting_within_a_long_common_prefix_needs_unencoded_keys() {
         let key = |place| format!("usertable:{place:03}");
         let found = observe(key, true, true).unwrap();
         assert_eq!((found.cuts.len(), found.needs_plain_keys), (3, false));

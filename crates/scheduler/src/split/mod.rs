@@ -2,8 +2,9 @@
 //!
 //! 1. Request: users and clients request splits directly. The store's own proposals, by size or by
 //!    load (`load`), are queued in [`AutoSplits`], and the driver runs them one at a time.
-//! 2. Filter: if API v1 is transactional, a proposal keeps only its encoded keys. If none remain,
-//!    the region is reported as oversized.
+//! 2. Filter: if the API v1 mode is transactional, only memcomparable-encoded keys may be
+//!    boundaries, so a proposal's other ("plain") keys are dropped. If no key remains, the region
+//!    is reported as oversized.
 //! 3. Split: a [`Split`] guides the driver through each step (`procedure`).
 
 mod load;
@@ -24,11 +25,11 @@ pub use procedure::{IdBlock, Split, SplitStep};
 
 /// Timeout of an automatic split. The store proposes the split again while its cause persists.
 const SPLIT_TIME: Duration = Duration::from_secs(8);
-/// How many seconds a busy region that cannot usefully be split is still reported. After one quiet
-/// second, detecting it again takes ten.
+/// For how many seconds the store keeps reporting a busy region that a split would not help. This
+/// bridges pauses: after one quiet second, it takes ten seconds to detect the region again.
 const HOT_RANGE_SECONDS: u64 = 20;
-/// How long a region that cannot be split is reported. Its leader proposes the split again every
-/// ten seconds.
+/// How long the store reports an oversized region that cannot be split. The region's leader
+/// proposes the split again every ten seconds, which renews the report.
 const OVERSIZED_TIME: Duration = Duration::from_secs(30);
 
 /// The splits that a store proposes by itself.
@@ -39,7 +40,7 @@ pub struct AutoSplits {
     busy: BusyRegions,
     /// The busy region that is not being split, and for how many more seconds it is reported.
     hot_range: Option<(BusyRegion, u64)>,
-    /// For each oversized region: until when it is reported, and one of its plain split keys.
+    /// For each oversized region: until when it is reported, and one of its unencoded split keys.
     oversized: BTreeMap<u64, (Duration, Bytes)>,
 }
 
@@ -59,8 +60,9 @@ impl AutoSplits {
         v1: Version1Use,
         led: impl Fn(u64) -> Option<Region>,
     ) {
-        // Never choose the API v1 mode here: it is permanent, and a burst of load is no reason to
-        // rule out transactions.
+        // Allow unencoded split keys only if the API v1 mode is already raw. Such a split would
+        // otherwise set the mode permanently, and a burst of load is no reason to rule out
+        // transactions.
         let allows_plain_keys = v1 == Version1Use::Raw;
         let found = match requests_max {
             0 => None,
@@ -124,8 +126,8 @@ impl AutoSplits {
         self.hot_range.as_ref().map(|(region, _)| region)
     }
 
-    /// Iterates over the regions that are too large but have only plain split keys, each with one
-    /// such key.
+    /// Iterates over the regions that are too large, but cannot be split because none of their
+    /// split keys is memcomparable-encoded. Yields each region's ID and one such key.
     pub fn oversized(&self, now: Duration) -> impl Iterator<Item = (u64, &Bytes)> {
         let current = self
             .oversized
@@ -168,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn size_split_drops_plain_keys_only_if_v1_is_transactional() {
+    fn size_split_drops_unencoded_keys_only_in_transactional_mode() {
         let keys = [encode(b"a").into(), PLAIN, encode(b"z").into()];
         for (v1, expected) in [
             (Version1Use::Undecided, keys.to_vec()),
@@ -186,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn region_with_only_plain_split_keys_is_reported_as_oversized() {
+    fn region_with_only_unencoded_split_keys_is_reported_as_oversized() {
         let (mut splits, v1) = (AutoSplits::default(), Version1Use::Transactional);
         let encoded = vec![Bytes::from(encode(b"z"))];
         propose(&mut splits, 2, &[PLAIN]);

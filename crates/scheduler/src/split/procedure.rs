@@ -1,7 +1,8 @@
 //! The steps of one split, from the requested keys to the resulting regions.
 //!
-//! 1. Check: the store validates each group of keys in a request without IDs. A bad key therefore
-//!    causes no split, uses no IDs, and does not set the API v1 mode.
+//! 1. Check: the keys are divided into groups, and each group is first sent to the store without
+//!    new region IDs, so that the store only validates it. A bad key therefore causes no split,
+//!    uses no IDs, and does not set the API v1 mode.
 //! 2. Decide: transactional clients can decode only boundaries that are encoded keys. Before a
 //!    split at any other key, region 1 must have set the API v1 mode to raw.
 //! 3. Split: each group gets its IDs and is one atomic split. The last part is split again at the
@@ -23,7 +24,8 @@ use strata_storage::memcomparable::is_encoding;
 const ID_BLOCK: u32 = 4096;
 /// Interval between checks of whether region 1 has set the API v1 mode.
 const DECISION_POLL: Duration = Duration::from_millis(50);
-/// Maximum attempts per group. A retry with more IDs is needed if the region has gained a member.
+/// Maximum attempts to split at one group of keys. If the region has gained a peer meanwhile, an
+/// attempt fails and is retried with more IDs.
 const ATTEMPTS: usize = 3;
 
 /// A store's unused IDs. They are lost when its process exits.
@@ -49,11 +51,12 @@ pub enum SplitStep {
 pub struct Split {
     header: RequestHeader,
     keys: Vec<Bytes>,
-    /// The number of keys that the store has checked, and the number at which it has split.
+    /// The number of keys that the store has validated. `done` counts the keys at which it has
+    /// split.
     checked: usize,
     done: usize,
     attempt: usize,
-    /// The size of the allocation in flight.
+    /// The number of IDs requested by the allocation in flight.
     allocating: u32,
     parts: Vec<Region>,
     failure: Option<Error>,
@@ -179,7 +182,8 @@ fn busy(reason: &'static str) -> Error {
     }
 }
 
-/// Sorts the keys, and checks their count and uniqueness, which the store cannot do across groups.
+/// Sorts the keys, and checks their count and uniqueness. The store cannot check this, because it
+/// sees only one group of keys at a time.
 fn sort_keys(keys: &mut [Bytes], limit: usize) -> Result<(), SplitFault> {
     match keys.len() {
         0 => return Err(SplitFault::NoKey),
@@ -267,7 +271,7 @@ mod tests {
     }
 
     #[test]
-    fn split_checks_all_key_groups_and_allocates_ids_once() {
+    fn split_validates_all_keys_before_allocating_ids() {
         let (steps, parts) = drive(encoded(20), Version1Use::Undecided, Some(100));
         let checks = ["16 keys 0..0", "4 keys 0..0"];
         assert_eq!(steps[..2], checks);
@@ -291,7 +295,7 @@ mod tests {
     }
 
     #[test]
-    fn split_at_a_plain_key_requires_the_raw_api_v1_mode() {
+    fn split_at_an_unencoded_key_requires_the_raw_api_v1_mode() {
         let drive = |v1| drive(vec!["plain".into()], v1, Some(100));
         let (steps, result) = drive(Version1Use::Undecided);
         assert_eq!(steps[1..], ["request raw"]);

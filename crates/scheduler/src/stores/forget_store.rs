@@ -1,8 +1,8 @@
 //! Removes a permanently lost store from the cluster (`strata store forget`).
 //!
-//! Such a store would block every upgrade, because it cannot report a newer level. Its replicas
-//! remain members of their regions until repair replaces them, so each region must have a majority
-//! without it.
+//! Unless it is removed, a lost store blocks every upgrade, because it cannot report a newer level.
+//! The replicas of a removed store remain members of their regions until repair replaces them, so
+//! the removal is allowed only if each region has a majority without the store.
 
 use std::time::Duration;
 
@@ -12,7 +12,8 @@ use super::set_state;
 use crate::leader_state::{LeaderState, Update};
 use crate::level::is_removed_store;
 
-/// Maximum number of removed stores. Every handshake lists all of them.
+/// Maximum number of removed stores. The limit exists because every handshake between stores lists
+/// all of them.
 pub const REMOVED_STORES_MAX: usize = 256;
 
 /// Why a store cannot be forgotten.
@@ -56,8 +57,8 @@ impl LeaderState {
     }
 
     /// Returns the update that removes a lost store, or `None` if it is already removed. `address`
-    /// is its address from the command line, used if it has no record. `system` is region 1, which
-    /// is not in the directory.
+    /// is the store's address from the command line, which is used if the store has no record.
+    /// `system` is region 1, passed separately because it is not in the directory.
     ///
     /// # Errors
     /// Returns [`ForgetRefused`] if the store cannot be removed now.

@@ -8,10 +8,12 @@
 //! In PD's terms: `Preparing`, `Serving`, `Removing`, `Removed`. In any state a store may also be *lost*:
 //! it was silent for too long, or another store has joined at its address.
 //!
-//! Below cluster level 3, each store has its own record. These seed the store list, which replaces them.
+//! Below cluster level 3, each store has its own replicated record. At level 3, the store list is
+//! created from these records and replaces them.
 //!
 //! Invariants
-//! * One change is in flight at a time, and applies only to the version that it was checked against.
+//! * At most one change of the list is in flight. It applies only to the list version that it was
+//!   checked against.
 //! * A joining store has no replica. A removed store stays removed.
 
 mod forget_store;
@@ -31,7 +33,7 @@ use crate::level::is_removed_store;
 pub use forget_store::{ForgetRefused, REMOVED_STORES_MAX};
 pub use requests::ChangeRefused;
 
-/// The labels that keep replicas apart, starting with the wider failure domain.
+/// The labels that define the failure domains across which replicas are spread, widest first.
 pub const PLACEMENT_LABELS: [&str; 2] = ["zone", "host"];
 const LABEL_BYTES_MAX: usize = 63;
 
@@ -93,7 +95,7 @@ pub(crate) struct Stores {
     /// The proposed list, which is rewritten until its outcome is known.
     proposed: Option<StoreList>,
     is_writing: bool,
-    /// The silence of each store, as counted by earlier leaders.
+    /// How long each store had been silent, as recorded by earlier leaders of region 1.
     inherited_silence: BTreeMap<u64, Duration>,
 }
 
@@ -135,8 +137,8 @@ impl Stores {
         self.by_id.insert(store.id, store);
     }
 
-    /// Returns whether to accept a store's reports: not if it was removed, or if a different data
-    /// directory uses its ID.
+    /// Returns whether to accept a store's reports. They are rejected if the store was removed, or
+    /// if they come from a different data directory than the one registered for this store ID.
     pub(crate) fn accepts(&self, store_id: u64, condition: Option<StoreCondition>) -> bool {
         let incarnation = condition.unwrap_or_default().incarnation;
         let is_same = |list| {
@@ -151,7 +153,8 @@ impl Stores {
         self.list().filter(|_| self.proposed.is_none()).cloned()
     }
 
-    /// Proposes the modified copy. Returns `None` if it is unchanged.
+    /// Proposes `list` as the next version of the store list. Returns `None` if nothing has
+    /// changed.
     fn propose(&mut self, mut list: StoreList) -> Option<Update> {
         assert_eq!(self.proposed, None, "{list:?} is a second change");
         if self.list() != Some(&list) {

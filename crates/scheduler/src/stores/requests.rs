@@ -1,7 +1,8 @@
-//! Requested changes of the store list.
+//! Handles requests that change the store list: joins, drains and cluster settings.
 //!
-//! Each call returns the update to replicate, or `None` once the list is as requested. Callers repeat it until
-//! then, which also covers a lost response and a change of leader.
+//! Each method returns the update to replicate, or `None` once the list is as requested. Callers
+//! repeat the call until it returns `None`, which also recovers from a lost response or a change of
+//! leader.
 
 use std::time::Duration;
 
@@ -20,7 +21,8 @@ use crate::records::FIRST_ID;
 /// whole list.
 const RECORDS_MAX: usize = 768;
 const RECORD_BYTES_MAX: usize = 1200;
-/// How long after a join a request that needs the new store waits for its first report.
+/// How long after a store has joined a request that needs this store still waits for its first
+/// report.
 const JOIN_WAIT_MAX: Duration = Duration::from_secs(30);
 
 /// Why a change to the store list was refused.
@@ -192,9 +194,10 @@ impl LeaderState {
         Ok(())
     }
 
-    /// Called for a request that needs `missing` more stores. Fails if enough stores that
-    /// `would_help` are joining, because advising the user to add a node would then be wrong: a
-    /// node appears healthy before its first report arrives.
+    /// Checks whether the `missing` stores that a request still needs are already joining. If
+    /// enough joining stores satisfy `would_help`, returns an error that says so. The caller would
+    /// otherwise tell the user to add a node, although the node is running and only its first
+    /// report is outstanding.
     pub(crate) fn check_joining(
         &self,
         now: Duration,
@@ -244,8 +247,8 @@ impl LeaderState {
                 );
             }
         }
-        // A joining or lost store that has just reported is usable only after the next tick, so
-        // wait for it.
+        // A joining or lost store that has just reported becomes usable only at the next tick.
+        // Until then, return `Busy`, so that the request is not judged without that store.
         let is_arriving = |(store, record): (&Store, &StoreRecord)| {
             let is_back =
                 record.lost && !is_removed_store(store) && !self.reports.is_silent(now, store.id);

@@ -11,7 +11,8 @@ use crate::leader_state::{LeaderState, Update};
 use crate::level::{is_removed_store, record_of};
 use crate::schedule::Settings;
 
-/// A store's silence is replicated in this many steps, so a leader change loses at most one step.
+/// The duration of a store's silence is replicated in this many increments of the maximum down
+/// time. A leader change therefore loses at most one increment.
 const SILENCE_STEPS: u32 = 10;
 
 impl LeaderState {
@@ -102,8 +103,9 @@ impl LeaderState {
         }
     }
 
-    /// A learner is promoted only after the directory has replicated it, so a voter is never missed here,
-    /// not even one that an earlier leader's step creates.
+    /// Returns whether the store has no replicas left. A learner is recorded in the directory
+    /// before it is promoted, so this sees every voter, even a voter that a delayed step of an
+    /// earlier leader creates.
     fn is_drained(&self, now: Duration, store_id: u64) -> bool {
         let mut regions = self.system.iter().chain(self.directory.ranges());
         !self.schedule.involves(store_id)

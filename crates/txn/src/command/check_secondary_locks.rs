@@ -9,7 +9,8 @@ use crate::error::Result;
 use crate::mvcc::{Batch, Reader};
 use crate::timestamp::{SafePoints, Timestamp};
 
-/// Checks the keys. The response contains all their locks, a commit timestamp, or neither.
+/// Checks the transaction's keys. The response contains all their locks if all are prewritten, the
+/// commit timestamp if the transaction has committed, and neither if it is rolled back.
 pub(crate) fn check_secondary_locks(
     reader: &Reader<'_>,
     keys: &[Bytes],

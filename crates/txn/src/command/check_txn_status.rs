@@ -38,9 +38,10 @@ fn check_lock(
         Timestamp(request.caller_start_ts),
         Timestamp(request.current_ts),
     );
-    // The caller found a leftover pessimistic lock that names a former primary key. Rolling this
-    // key back could undo part of a committed transaction. If only this key's lock is pessimistic,
-    // then this lock is the outdated one.
+    // This key is not the primary key: the caller got it from a leftover pessimistic lock that
+    // names a former primary. Rolling this key back could undo part of a committed transaction. The
+    // exception is a pessimistic lock here while the caller's lock is prewritten: then the lock
+    // here is the outdated one.
     if lock.primary != key && (request.resolving_pessimistic_lock || !lock.is_pessimistic()) {
         if request.verify_is_primary || !request.resolving_pessimistic_lock {
             let lock_info = Some(lock.into_info(key.clone()));
@@ -50,14 +51,15 @@ fn check_lock(
             }
             .into());
         }
-        // Older clients do not know that error. This action makes them release the pessimistic
-        // lock, which is safe.
+        // Older clients do not understand `PrimaryMismatch`. Once the lock has expired, respond
+        // with an action that makes them release their pessimistic lock, which is always safe.
         return Ok(match lock.is_expired(current_ts) {
             true => decided(Action::LockNotExistDoNothing),
             false => live(request, lock, Action::NoAction),
         });
     }
-    // Only the secondary locks can tell whether an async commit has succeeded.
+    // Report an async commit as live even if its lock has expired, because only its secondary locks
+    // show whether it has succeeded.
     if lock.use_async_commit && !request.force_sync_commit {
         return Ok(live(request, lock, Action::NoAction));
     }
@@ -66,7 +68,8 @@ fn check_lock(
             batch.unlock(key);
             return Ok(decided(Action::TtlExpirePessimisticRollback));
         }
-        // The caller claims that the transaction has fallen back to two-phase commit.
+        // The caller claims that this async commit has fallen back to two-phase commit. Unless the
+        // caller is a store, have the service verify that before the lock is rolled back.
         if lock.use_async_commit && !request.strata_settles {
             return Err(Error::Unsettled(vec![lock.into_summary(key.clone())]));
         }
@@ -78,7 +81,8 @@ fn check_lock(
         lock.min_commit_ts = caller_ts.next().max(current_ts);
         batch.put_lock(key, lock.clone());
     }
-    // With this action the caller may read past the transaction's locks.
+    // `MinCommitTsPushed` tells the caller that it may ignore the transaction's locks when it
+    // reads.
     let is_later = caller_ts == Timestamp::MAX
         || (caller_ts != Timestamp::ZERO && lock.min_commit_ts > caller_ts);
     Ok(live(
@@ -105,7 +109,8 @@ fn check_records(
             ..CheckTxnStatusResponse::default()
         }),
         TxnStatus::RolledBack => Ok(decided(Action::NoAction)),
-        // The primary's prewrite may still arrive, unless the safe point already rules it out.
+        // Report the transaction as not found, because the primary's prewrite may still arrive. At
+        // or below the safe point, that prewrite would be rejected.
         TxnStatus::NotFound if !request.rollback_if_not_exist && start_ts > safe.txn => {
             let txn_not_found = Some(TxnNotFound {
                 start_ts: start_ts.0,
@@ -117,7 +122,8 @@ fn check_records(
             }
             .into())
         }
-        // The transaction may have chosen another primary key, and still be live.
+        // Write no rollback record: the transaction may have chosen another primary key, and still
+        // be live.
         TxnStatus::NotFound if request.resolving_pessimistic_lock => {
             Ok(decided(Action::LockNotExistDoNothing))
         }
@@ -137,7 +143,7 @@ fn decided(action: Action) -> CheckTxnStatusResponse {
 
 fn live(request: &CheckTxnStatusRequest, lock: Lock, action: Action) -> CheckTxnStatusResponse {
     CheckTxnStatusResponse {
-        // Clients read a TTL of 0 as a rollback.
+        // Report a TTL of at least 1, because clients interpret 0 as a rollback.
         lock_ttl: lock.ttl_ms.max(1),
         lock_info: Some(lock.into_info(request.primary_key.clone())),
         ..decided(action)

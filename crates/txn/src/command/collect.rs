@@ -1,8 +1,9 @@
-//! One slice of garbage collection: deletes records that no read at or after the safe point can see.
+//! One slice (a bounded step) of garbage collection: deletes records that no read at or after the
+//! safe point can see.
 //!
 //! The scan runs backward, so it sees a key's versions oldest first. A put is deleted once a later
-//! change hides it, and a delete marker only after all versions that it hides. So a slice leaves a
-//! correct state wherever it ends.
+//! change hides it. A delete marker is deleted only after all versions that it hides. The state is
+//! therefore correct wherever a slice ends.
 //!
 //! GC needs no latches, because no command writes a record at or before the safe point.
 
@@ -34,8 +35,8 @@ pub(crate) struct Pass {
     prefix: Vec<u8>,
     /// The key's newest put so far.
     visible: Option<(Timestamp, Write)>,
-    /// The oldest record after the safe point. Until the safe point reaches it, another pass would
-    /// delete nothing.
+    /// The timestamp of the oldest record after the safe point. Another pass would delete nothing
+    /// until the safe point reaches this timestamp.
     pub oldest_kept: Option<Timestamp>,
     pub deleted: u64,
     /// The number of keys whose remaining versions were skipped because of a corrupt record.
@@ -82,8 +83,9 @@ pub(crate) fn collect(
 }
 
 impl Pass {
-    /// Handles the next newer record at or before the safe point. Returns false if it is corrupt,
-    /// in which case it is unknown which versions are hidden.
+    /// Handles the key's next record at or before the safe point, in order of age. Returns false if
+    /// the record is corrupt. The caller then skips the key, because it is unknown which versions
+    /// are hidden.
     fn visit(&mut self, batch: &mut Batch, ts: Timestamp, stored: &[u8]) -> bool {
         let Some(write) = Write::decode(stored) else {
             self.corrupt += 1;

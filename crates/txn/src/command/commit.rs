@@ -24,7 +24,8 @@ pub(crate) fn commit(
         }
         match reader.txn_status(key, start_ts)? {
             TxnStatus::Committed(_) => {}
-            // GC may have deleted the commit record, so the client must not retry the transaction.
+            // The transaction may have committed, and GC may have deleted the record. Return an
+            // error that is not retryable, so that the client does not run the transaction twice.
             TxnStatus::NotFound if start_ts < safe.gc => {
                 return Err(Error::abort(format!(
                     "the outcome of transaction {start_ts} is unknown: it started before the GC safe point {}",
@@ -47,7 +48,8 @@ pub(crate) fn commit_lock(
     commit_ts: Timestamp,
 ) -> Result<()> {
     if commit_ts < lock.min_commit_ts && !lock.is_pessimistic() {
-        // A reader has relied on the transaction committing later.
+        // Reject a commit below `min_commit_ts`, because a reader has relied on the transaction
+        // committing later.
         let expired = CommitTsExpired {
             start_ts: lock.start_ts.0,
             attempted_commit_ts: commit_ts.0,
@@ -61,10 +63,12 @@ pub(crate) fn commit_lock(
         .into());
     }
     let existing = reader.write_at(key, commit_ts)?;
-    // A leftover pessimistic lock changes nothing, and must not replace another transaction's record.
+    // Committing a leftover pessimistic lock changes no value, so skip its write record if that
+    // would overwrite another transaction's record.
     if !(lock.is_pessimistic() && existing.is_some()) {
-        // Rollback records can gain pointers while a pessimistic lock is held, so its `pointer_ts`
-        // is not reliable.
+        // Remove rollback pointers that would hide this commit. A pessimistic lock always needs
+        // this check, because pointers can be written while it is held, and its `pointer_ts` does
+        // not reflect them.
         if commit_ts < lock.pointer_ts || lock.is_pessimistic() {
             remove_pointers(reader, batch, key, commit_ts)?;
         }
@@ -75,9 +79,9 @@ pub(crate) fn commit_lock(
     Ok(())
 }
 
-/// Removes the pointers of later rollback records that would make reads skip this commit. Such
-/// pointers exist only if the commit timestamp predates the prewrite, or a rollback has a future
-/// timestamp.
+/// Removes the pointers that would make reads skip this commit. A pointer leads from a rollback
+/// record directly to the preceding commit. Such a record can lie after `commit_ts` only if
+/// `commit_ts` predates the prewrite, or if a rollback has a future timestamp.
 fn remove_pointers(
     reader: &Reader<'_>,
     batch: &mut Batch,

@@ -1,10 +1,11 @@
 //! Prevents rollback and resolve requests from breaking a transaction's atomicity.
 //!
 //! Clients can be wrong: they may roll back after a commit with an unknown outcome, or mistake a
-//! leftover pessimistic lock for proof of a rollback. So a command resolves a prewritten lock as
-//! requested only if its snapshot shows that outcome at the primary key, or if it decides the
-//! primary key in the same batch. Otherwise it fails and returns the locks, and the service settles
-//! their transactions first (`service::settle`).
+//! leftover pessimistic lock for proof of a rollback. A command therefore resolves a prewritten
+//! lock as requested only if its snapshot shows that outcome at the primary key, or if the command
+//! resolves the primary key in the same batch. Otherwise the command fails and returns the locks.
+//! The service then settles their transactions, that is, determines their real outcomes
+//! (`service::settle`).
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -18,13 +19,13 @@ use crate::error::{Error, Result};
 use crate::mvcc::{Batch, Lock, Reader, TxnStatus};
 use crate::timestamp::Timestamp;
 
-/// Checks the locks of one command, which requests the same resolution for all locks of a
-/// transaction.
+/// Checks that one command may resolve its locks. The command must request the same resolution for
+/// all locks of a transaction.
 pub(super) struct Guard<'a> {
     reader: &'a Reader<'a>,
     /// The command's keys, sorted.
     keys: &'a [Bytes],
-    /// The verdicts so far, by start timestamp and primary key.
+    /// Caches whether the requested resolution is safe, by start timestamp and primary key.
     verdicts: BTreeMap<(Timestamp, Bytes), bool>,
     unsettled: Vec<LockInfo>,
 }
@@ -63,7 +64,7 @@ impl<'a> Guard<'a> {
         Ok(is_safe)
     }
 
-    /// Defers a lock to the service, which settles its transaction.
+    /// Leaves a lock for the service, which determines the outcome of its transaction.
     pub(super) fn defer(&mut self, key: &Bytes, lock: &Lock) {
         self.unsettled.push(lock.clone().into_summary(key.clone()));
     }

@@ -7,7 +7,7 @@ use crate::error::Result;
 use crate::mvcc::{Batch, Reader};
 use crate::timestamp::Timestamp;
 
-/// Returns the lock's TTL, which never decreases.
+/// Raises the primary lock's TTL to at least `ttl_ms`, and returns the resulting TTL.
 pub(crate) fn heartbeat(
     reader: &Reader<'_>,
     primary: &Bytes,

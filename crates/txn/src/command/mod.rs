@@ -1,8 +1,9 @@
 //! One file per command. Each is a pure function from a snapshot and a request to a response and a
 //! [`Batch`](crate::mvcc::Batch) of changes.
 //!
-//! A command that fails changes nothing. Every command can be repeated: clients send it again when a response is lost.
-//! The service has validated the request, and holds the latches of the keys that a command writes.
+//! A command that fails changes nothing. Every command is idempotent, because clients resend it
+//! when a response is lost. Commands assume that the service has validated the request, and holds
+//! the latches of the keys that they write.
 
 pub(crate) mod check_secondary_locks;
 pub(crate) mod check_txn_status;
@@ -22,8 +23,9 @@ pub(crate) mod scan_lock;
 use crate::error::Result;
 use crate::mvcc::Reader;
 
-/// Counts the bytes of a response. An oversized response fails, because clients would mistake a
-/// truncated one for complete. A single item always fits, so that every value can be read.
+/// Enforces the size limit of a response. An oversized response fails instead of being truncated,
+/// because clients would mistake it for complete. The first item is always accepted, so that any
+/// value can be read.
 pub(crate) struct ResponseSize {
     region_id: u64,
     bytes: usize,

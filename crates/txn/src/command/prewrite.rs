@@ -1,16 +1,16 @@
 //! KvPrewrite, the first phase of a commit: locks keys and stores their new values.
 //!
-//! [`check`] reads the snapshot and stages the locks. For async commit and 1PC, the service then enters them in its
-//! table of in-flight locks and obtains a timestamp above all reads. [`Staged::finish`] writes the locks, or with 1PC
-//! the commit records.
+//! [`check`] reads the snapshot and stages the locks. For async commit and 1PC, the service then
+//! adds the locks to its table of in-flight locks, and obtains a timestamp above that of every read
+//! so far. [`Staged::finish`] writes the locks or, with 1PC, the commit records.
 //!
 //! Invariants
 //! * A transaction locks a key only if it has not been rolled back on that key, and no other
 //!   transaction has committed the key since its snapshot or pessimistic lock. A pessimistic client
-//!   that exempts keys from that check is responsible for them.
+//!   may skip this check for some keys, and must then prevent conflicts on them itself.
 //! * A repeated request gets the same timestamps. The client and lock resolvers derive an async
-//!   commit's timestamp independently, so the response is exactly the highest `min_commit_ts` of
-//!   the request's locks.
+//!   commit's timestamp independently and must agree, so the response carries exactly the highest
+//!   `min_commit_ts` of the request's locks.
 
 use bytes::Bytes;
 use prost::Message;
@@ -37,11 +37,13 @@ pub(crate) struct Staged {
     pub keys: Vec<StagedKey>,
     /// The lowest timestamp at which the staged keys may be committed.
     pub floor: Timestamp,
-    /// The newest commit of the staged keys. It is after the transaction's snapshot only where a check was skipped.
+    /// The newest commit timestamp of the staged keys. It can be later than the transaction's start
+    /// only if a conflict check was skipped.
     pub last_commit_ts: Timestamp,
-    /// Locks of an earlier attempt: whether all use async commit, and their highest `min_commit_ts`.
+    /// Set if an earlier attempt of this request has left locks: whether all of them use async
+    /// commit, and their highest `min_commit_ts`.
     earlier: Option<(bool, Timestamp)>,
-    /// An earlier attempt has already led to a commit at this timestamp.
+    /// The commit timestamp, if the transaction has already committed after an earlier attempt.
     committed: Option<Timestamp>,
 }
 
@@ -136,9 +138,10 @@ pub(crate) fn check(
     }
 }
 
-/// Returns whether a mutation is only a check and leaves no lock. The Rust client lists a checked
-/// key among the secondary keys of an async commit, where a missing lock means a rollback. The Go
-/// client does not, and is recognized by always setting `max_commit_ts`.
+/// Returns whether a mutation is a `CheckNotExists` that needs no lock. The Rust client lists such
+/// a key among the secondary keys of an async commit, where a missing lock means a rollback, so its
+/// keys are locked. The Go client does not list the key. It is recognized because it always sets
+/// `max_commit_ts`.
 fn only_checks(request: &PrewriteRequest, mutation: &Mutation) -> bool {
     mutation.op() == Op::CheckNotExists && !(request.use_async_commit && request.max_commit_ts == 0)
 }
@@ -148,8 +151,9 @@ fn requested_floor(request: &PrewriteRequest) -> Timestamp {
     read_ts.next().max(Timestamp(request.min_commit_ts))
 }
 
-/// Returns a mutation's pessimistic action, or `None` in an optimistic transaction. The Rust client
-/// sends the actions of the whole transaction with each batch.
+/// Returns a mutation's pessimistic action, or `None` in an optimistic transaction. The number of
+/// actions need not match the number of mutations, because the Rust client sends the actions of the
+/// whole transaction with each batch.
 fn action_of(request: &PrewriteRequest, index: usize) -> Option<PessimisticAction> {
     let action = request
         .pessimistic_actions
@@ -158,7 +162,7 @@ fn action_of(request: &PrewriteRequest, index: usize) -> Option<PessimisticActio
     (request.for_update_ts != 0).then(|| action.unwrap_or(PessimisticAction::DoPessimisticCheck))
 }
 
-/// The checks of one key that the transaction has neither prewritten nor committed.
+/// The inputs for checking one key that the transaction has neither prewritten nor committed.
 struct KeyCheck<'a> {
     request: &'a PrewriteRequest,
     mutation: &'a Mutation,
@@ -221,8 +225,9 @@ impl KeyCheck<'_> {
         }))
     }
 
-    /// Computes [`Lock::pointer_ts`]. The history ends at the last commit, so older records may
-    /// have pointers too.
+    /// Computes [`Lock::pointer_ts`]. The history reaches back only to the last commit. Older
+    /// rollback records may have pointers too, so that commit's timestamp serves as their upper
+    /// bound.
     fn pointer_ts(&self) -> Timestamp {
         let newest = self.history.pointer_ts.max(self.history.last_commit_ts());
         match newest > self.start_ts() {
@@ -260,8 +265,9 @@ impl KeyCheck<'_> {
                 };
             }
             Some(_) if expects_lock => return lock_is_lost(),
-            // TiKV reports a TTL of 0 to pessimistic transactions, which makes them roll the holder back. That
-            // assumes TiDB's row locks; here the holder may be live, so the service looks for a deadlock instead.
+            // Report the lock with its real TTL. TiKV reports 0 to a pessimistic transaction, which
+            // then rolls the holder back, but that is safe only with TiDB's row locks. Here the
+            // holder may be live, so the service checks for a deadlock instead.
             Some(other) => return Err(locked(other.into_info(key.clone())).into()),
             None => {}
         }
@@ -326,8 +332,9 @@ impl Staged {
         request.use_async_commit && self.earlier.is_none_or(|(is_async, _)| is_async)
     }
 
-    /// Builds the changes and the response. If [`Staged::needs_timestamp`], `computed` is at least
-    /// `floor` and above all reads.
+    /// Builds the changes and the response. If [`Staged::needs_timestamp`] is true, `computed` is
+    /// the commit timestamp from the store: at least `floor`, and above the timestamp of every read
+    /// so far.
     pub(crate) fn finish(
         self,
         api: Api,
@@ -338,8 +345,8 @@ impl Staged {
             needs_space: true,
             ..Batch::new(api)
         };
-        // Without new locks, the timestamp must not depend on this attempt, because no resolver
-        // could learn it.
+        // If this attempt writes no locks, derive the timestamp from the request alone. A computed
+        // timestamp would be stored in no lock, so a lock resolver could not learn it.
         let commit_ts = computed.unwrap_or(requested_floor(request));
         let fits = computed.is_none()
             || request.max_commit_ts == 0

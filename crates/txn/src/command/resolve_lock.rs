@@ -40,7 +40,7 @@ pub(crate) type Resolutions = BTreeMap<Timestamp, Resolution>;
 /// Where resolutions come from, which determines how far they are trusted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Source {
-    /// This store has settled the transactions.
+    /// This store, which has determined the outcomes itself.
     Store,
     /// A client that may be wrong about the outcome.
     Client,
@@ -88,7 +88,8 @@ pub(crate) fn find(
 pub(crate) fn step_len(keys: &[Bytes], entry_bytes: usize) -> usize {
     let mut bytes = 0;
     let fits = |key: &&Bytes| {
-        // Up to three encoded keys, and a write record with a short value.
+        // Estimate the bytes that resolving a key writes: up to three encoded keys, and a write
+        // record with a short value.
         bytes += 4 * key.len() + 2 * SHORT_VALUE_BYTES_MAX;
         bytes < entry_bytes.min(8 * STEP_KEY_BYTES)
     };
@@ -123,15 +124,15 @@ pub(crate) fn resolve(
         if !is_allowed {
             continue;
         }
-        // Ignore `min_commit_ts` where the outcome is decided elsewhere: by the primary key, or by
-        // a committed secondary key of an async commit. Otherwise this lock would block GC rounds
-        // forever.
+        // Ignore `min_commit_ts` if the outcome is decided elsewhere: by the primary key, or by a
+        // committed secondary key of an async commit. Refusing the commit would leave this lock in
+        // place and block GC rounds forever.
         if lock.use_async_commit || lock.primary != key {
             lock.min_commit_ts = Timestamp::ZERO;
         }
         match resolution {
-            // A commit record could be mistaken for the outcome of a transaction that never
-            // prewrote this key.
+            // Release a pessimistic lock without a commit record. The transaction never prewrote
+            // this key, so such a record could be mistaken for its outcome.
             Resolution::Commit(_) if lock.is_pessimistic() => batch.unlock(key),
             Resolution::Commit(commit_ts) => commit_lock(reader, &mut batch, key, lock, commit_ts)?,
             Resolution::Rollback => rollback_lock(reader, &mut batch, key, &lock, safe)?,

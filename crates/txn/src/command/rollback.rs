@@ -2,8 +2,9 @@
 //! again.
 //!
 //! A prewrite may still be in flight, so a rollback leaves a record even where there is no lock.
-//! The record is kept until the safe point rejects such a prewrite instead. Records in a long run
-//! get pointers to the preceding commit, so that reads can skip the run.
+//! The record is kept until the safe point has passed it, after which the prewrite is rejected as
+//! too old. In a long run of rollback records, some records get a pointer to the preceding commit,
+//! so that reads can skip the run.
 
 use bytes::Bytes;
 use strata_raft::planted;
@@ -14,7 +15,8 @@ use crate::error::{Error, Result, locked, shown};
 use crate::mvcc::{Batch, Lock, Reader, TxnStatus, Write};
 use crate::timestamp::{SafePoints, Timestamp};
 
-/// Stepping over this many consecutive rollback records costs about as much as following a pointer.
+/// A run of this many rollback records gets a pointer to the preceding commit. Stepping over them
+/// costs about as much as following the pointer.
 const RUN_MAX: usize = 8;
 
 /// Rolls back a transaction on the sorted `keys`.
@@ -101,7 +103,8 @@ fn record_rollback(
     start_ts: Timestamp,
     safe: SafePoints,
 ) -> Result<()> {
-    // GC takes no latches, and may be deleting the record at this timestamp: rewriting it would revive it.
+    // Write no record at or before the safe point. GC takes no latches and may be deleting the
+    // record at this timestamp, which a rewrite would bring back.
     if start_ts <= safe.txn && !planted!(RollbackBelowSafePoint) {
         return Ok(());
     }
@@ -119,7 +122,8 @@ fn record_rollback(
     Ok(())
 }
 
-/// Writes a new record. If the key's newest records are a long run of rollbacks, the newest one gets a pointer.
+/// Writes a new rollback record. If the key's newest records are a long run of rollbacks, the
+/// newest of them gets a pointer to the preceding commit.
 fn append_rollback(
     reader: &Reader<'_>,
     batch: &mut Batch,
@@ -127,13 +131,15 @@ fn append_rollback(
     start_ts: Timestamp,
 ) -> Result<()> {
     let mut record = Write::rollback(start_ts);
-    // A corrupt record must not keep a lock in place.
+    // Ignore errors from reading the history, so that a corrupt record does not prevent the
+    // rollback.
     let history = match reader.writes_pointers.then(|| reader.history(key)) {
         Some(Err(Error::NotCached)) => return Err(Error::NotCached),
         history => history.and_then(Result::ok).unwrap_or_default(),
     };
-    // Write no pointer while another transaction has prewritten the key, because it may still
-    // commit inside the run. A later prewrite records the pointer in its lock.
+    // Write no pointer while another transaction has prewritten the key, because its commit may
+    // land inside the run, where the pointer would hide it. A later prewrite is safe, because it
+    // notes the pointer in its lock's `pointer_ts`.
     let may_commit = |lock: Lock| lock.start_ts != start_ts && !lock.is_pessimistic();
     if history.rollbacks >= RUN_MAX && !reader.lock(key)?.is_some_and(may_commit) {
         let newest_ts = history.newest_ts.max(start_ts);

@@ -71,7 +71,8 @@ pub(crate) fn scan(
     let mut pairs = Vec::new();
     reader.locks(&span, scan.direction, |key, lock| {
         let lock = lock?;
-        // Clients read a locked key again with a get, which can see a committed lock's value.
+        // Return the lock even if its transaction is known to be committed. The client then rereads
+        // the key with a get, which returns the lock's value.
         match lock.visibility(&key, read) {
             Visibility::Ignored => Ok(Continue(())),
             Visibility::Committed | Visibility::Blocks => add(&mut pairs, locked_pair(key, lock)),
@@ -81,7 +82,7 @@ pub(crate) fn scan(
         return Ok(values);
     }
     pairs.append(&mut values);
-    // The sort is stable, so a key's lock stays before its value.
+    // The sort is stable, so a key's lock stays before its value, and `dedup_by` keeps the lock.
     pairs.sort_by(|a, b| match scan.direction {
         Direction::Forward => a.key.cmp(&b.key),
         Direction::Backward => b.key.cmp(&a.key),

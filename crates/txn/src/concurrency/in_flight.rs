@@ -1,9 +1,11 @@
-//! `max_ts` and the locks that are computed but not applied yet. Together they make async commit and 1PC safe.
+//! Tracks `max_ts`, the highest read timestamp, and the in-flight locks, which are computed but not
+//! applied yet. Together they make async commit and 1PC safe.
 //!
-//! These modes take their commit timestamp from the store, not from region 1. A read at `T` must not be followed by a
-//! commit at or before `T` that it has not seen. So either the read raises `max_ts` first, and the prewrite gets a later
-//! timestamp; or the prewrite enters its locks first, and the read waits until they are in the snapshot. One mutex
-//! covers both sides, so there is no third order.
+//! These modes take their commit timestamp from the store, not from region 1. A read at `T` must
+//! not miss a commit at or before `T`. If the read comes first, it raises `max_ts`, and the
+//! prewrite gets a later timestamp. If the prewrite comes first, it adds its locks to this table,
+//! and the read waits until they are applied. One mutex covers both, so one of the two always comes
+//! first.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -34,8 +36,8 @@ pub(crate) struct InFlight(Arc<Mutex<Table>>);
 struct Table {
     /// The highest timestamp at which this store may have served a read.
     max_ts: Timestamp,
-    /// A key has two entries only during a split, when the prewrite in its former region is about
-    /// to be refused.
+    /// The in-flight locks, by API, key and prewrite number. A key has two entries only during a
+    /// split, when the prewrite sent to its former region is about to be refused.
     locks: BTreeMap<(Api, Bytes, u64), Arc<Prewrite>>,
     last_number: u64,
 }
@@ -47,11 +49,12 @@ struct Prewrite {
     ended: Shared<oneshot::Receiver<()>>,
 }
 
-/// A prewrite's locks in the table. Dropping it removes them, and wakes the reads that wait.
+/// A guard for a prewrite's in-flight locks. Dropping it removes them from the table, and wakes the
+/// reads that wait for them.
 pub(crate) struct Entered {
     table: Arc<Mutex<Table>>,
     keys: Vec<(Api, Bytes, u64)>,
-    /// A timestamp above all reads so far.
+    /// The locks' `min_commit_ts`, which is above the timestamp of every read so far.
     pub min_commit_ts: Timestamp,
     _ended: oneshot::Sender<()>,
 }
@@ -59,13 +62,15 @@ pub(crate) struct Entered {
 /// A lock that a read must wait for.
 pub(crate) struct Blocker {
     pub lock: LockInfo,
-    /// Completes with an error when the lock has left the table.
+    /// Completes when the lock is removed from the table. The result is always an error, because
+    /// the sender is dropped.
     pub ended: Shared<oneshot::Receiver<()>>,
 }
 
 impl Table {
     fn raise(&mut self, ts: Timestamp) {
-        // A read at `Timestamp::MAX` does not promise a repeatable result.
+        // Ignore `Timestamp::MAX`: such a read asks for the latest version, and need not be
+        // repeatable.
         if ts != Timestamp::MAX {
             self.max_ts = self.max_ts.max(ts);
         }
@@ -103,7 +108,9 @@ impl InFlight {
             for ((_, key, number), prewrite) in
                 later.take_while(|((of, key, _), _)| *of == api && contains(key))
             {
-                // A range may reach beyond its region. Changes of a region's former range are applied or refused.
+                // Ignore locks of other regions, which a scan's range may reach into. That includes
+                // locks from before a split, because their prewrites have either been applied
+                // already or will be refused.
                 if prewrite.region_id == region_id && prewrite.lock.min_commit_ts <= ts.0 {
                     blockers.entry(*number).or_insert_with(|| Blocker {
                         lock: LockInfo {
@@ -125,7 +132,8 @@ impl InFlight {
     }
 
     /// Adds a prewrite's locks and computes their `min_commit_ts`, which is at least
-    /// `lock.min_commit_ts`. `stale_max_ts` is only for a planted fault.
+    /// `lock.min_commit_ts`. Only a planted fault passes `stale_max_ts`, which then replaces
+    /// `max_ts`.
     pub(crate) fn enter(
         &self,
         (api, region_id): (Api, u64),

@@ -4,8 +4,8 @@
 //! A command joins the queues of all its keys in one step, so commands cannot deadlock, and they run in the order of
 //! their arrival. A command on a whole region waits for all earlier commands, and all later ones wait for it.
 //!
-//! Each region has its own table. That is safe across a split: changes are applied only in the range version of their
-//! snapshot.
+//! Each region has its own latch table. That is safe across a split, because a command's changes
+//! are refused if the region's epoch version has changed since the command took its snapshot.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::future::poll_fn;
@@ -119,7 +119,7 @@ impl RegionLatches {
         }
     }
 
-    /// Removes a command, and returns the wakers of those that may run now.
+    /// Removes a command, and returns the wakers of the commands that may now run.
     fn remove(&mut self, ticket: u64) -> Vec<Waker> {
         let command = self
             .commands
@@ -242,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn a_command_runs_exactly_when_no_earlier_one_conflicts() {
+    fn command_runs_exactly_when_no_earlier_command_conflicts() {
         strata_fuzz::run("latches", 300, |random| {
             let (latches, mut queue) = (Latches::default(), Vec::<Queued>::new());
             for _ in 0..60 {

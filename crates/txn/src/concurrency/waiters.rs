@@ -1,13 +1,14 @@
 //! Pessimistic lock requests that wait for another transaction's lock.
 //!
-//! A waiter enqueues while it holds the key's latch, so it cannot miss the release. A release wakes
-//! the whole queue in turn, oldest transaction first: each waiter retries and then passes the
-//! [`Turn`] on. All of them retry, because the losers then wait for a new holder, which deadlock
-//! detection must learn about.
+//! A waiter enqueues while it holds the key's latch, so it cannot miss the release of the lock. A
+//! release wakes the waiters one after another, oldest transaction first: each retries and then
+//! passes the [`Turn`] on. Every waiter retries even if an earlier one got the lock, because it
+//! then waits for a new holder, and must report that to deadlock detection.
 //!
-//! A client cannot withdraw a request, so it sends a rollback instead. The rollback cancels the
-//! request before queuing for the latches, and the request checks for cancellation once it holds
-//! them. So either the request fails, or its lock is written before the rollback looks for it.
+//! A client cannot withdraw a lock request, so it sends a rollback instead. The rollback cancels
+//! the request before it queues for the latches, and the request checks for cancellation once it
+//! holds the latches. So either the request fails, or its lock is written before the rollback looks
+//! for that lock.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -27,13 +28,14 @@ const WAITERS_MAX: usize = 16 << 10;
 #[derive(Clone, Default)]
 pub(crate) struct Waiters(Arc<Mutex<Table>>);
 
-/// The API, the key, the waiting transaction, and the number of its request.
+/// Identifies a waiter: the API, the key, the transaction's start timestamp and the request number.
 type Place = (Api, Bytes, u64, u64);
 
 #[derive(Default)]
 struct Table {
     waiters: BTreeMap<Place, Waiter>,
-    /// The requests in progress that are not cancelled, by transaction and number. Each belongs to a running call.
+    /// The lock requests in progress that are not cancelled, by start timestamp and request number.
+    /// The map needs no size limit, because each entry belongs to a running call.
     requests: BTreeMap<(u64, u64), Wanted>,
     last_number: u64,
 }
@@ -46,7 +48,7 @@ pub(crate) struct Wanted {
     pub for_update_ts: Timestamp,
 }
 
-/// A request in progress, whether it waits or not.
+/// Registers a lock request for as long as it is in progress, so that a rollback can cancel it.
 pub(crate) struct Ticket {
     table: Waiters,
     api: Api,
@@ -59,14 +61,14 @@ struct Waiter {
     wake: oneshot::Sender<Turn>,
 }
 
-/// A place in a queue. Dropping it leaves the queue.
+/// A waiter's place in a key's queue. Dropping it removes the waiter from the queue.
 pub(crate) struct Wait {
     table: Waiters,
     place: Place,
     pub woken: oneshot::Receiver<Turn>,
 }
 
-/// The right to retry. Dropping it wakes the next waiter.
+/// A waiter's turn to retry its lock request. Dropping it wakes the next waiter.
 pub(crate) struct Turn(VecDeque<oneshot::Sender<Turn>>);
 
 impl Waiters {
@@ -191,7 +193,7 @@ impl Drop for Turn {
         while let Some(next) = self.0.pop_front() {
             match next.send(Turn(std::mem::take(&mut self.0))) {
                 Ok(()) => return,
-                // That waiter has stopped waiting.
+                // The next waiter has stopped waiting, so pass the turn to the waiter after it.
                 Err(mut returned) => self.0 = std::mem::take(&mut returned.0),
             }
         }

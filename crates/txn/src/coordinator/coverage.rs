@@ -1,4 +1,4 @@
-//! A union of key ranges, in the form of region boundaries: an empty end is unbounded.
+//! A union of key ranges. Keys are encoded like region boundaries, and an empty end is unbounded.
 
 use std::collections::BTreeMap;
 

@@ -57,7 +57,7 @@ impl Coordinator {
         }
     }
 
-    /// Responds to a store.
+    /// Handles a store's request: a sync, a GC report, or the start or end of a lock wait.
     pub fn coordinate<'a>(
         &'a self,
         system: &'a dyn SystemHost,
@@ -114,8 +114,8 @@ impl Coordinator {
             .await
     }
 
-    /// Returns the requested safe point, or the earlier point at which a service or a live
-    /// transaction holds it back, with a description of that hold.
+    /// Returns how far the safe point can advance towards the point that a client has requested. If
+    /// a service or a live transaction holds it back, also returns a description of that holder.
     #[must_use]
     pub fn reachable_point(&self, now_ts: Timestamp, state: &GcState) -> (Timestamp, String) {
         let requested = Timestamp(state.requested);

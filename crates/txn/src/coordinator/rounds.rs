@@ -17,8 +17,8 @@ use crate::timestamp::{SafePoints, Timestamp};
 
 /// Maximum time for which heartbeats can hold the safe point back.
 const HEARTBEAT_HOLD_MAX: Duration = Duration::from_secs(24 * 3600);
-/// For how many report intervals a report stays valid, and a new leader waits to learn of live
-/// transactions.
+/// A store's report stays valid for this many report intervals. A new leader waits equally long
+/// before its first round, so that it learns of all live transactions.
 const REPORT_INTERVALS: u32 = 5;
 
 /// The state of garbage collection, for operators.
@@ -56,7 +56,8 @@ pub(super) struct Rounds {
     resolved: Coverage,
     opened: Duration,
     attempted: Option<Duration>,
-    /// The requested point in effect, and a later request with the time at which it takes effect.
+    /// The client-requested safe point that is in effect, and a newer requested point, if any, with
+    /// the time at which that takes effect.
     requested: (u64, Option<(u64, Duration)>),
     stores: BTreeMap<u64, StoreReport>,
     held_by: String,
@@ -95,7 +96,7 @@ impl Rounds {
         self.stores
             .retain(|_, latest| now < latest.at + interval * REPORT_INTERVALS);
         if txn_point < self.safe.txn {
-            // Another report has overtaken this one since it read the state.
+            // `state` is stale: a concurrent report has already seen a newer safe point.
             return Step::Wait;
         }
         if txn_point > self.safe.txn {
@@ -131,8 +132,9 @@ impl Rounds {
         Step::Begin
     }
 
-    /// Records a requested point. It may be recent, so it takes effect only once the stores have
-    /// had time to report the transactions that were live when it was requested.
+    /// Records a safe point that a client has requested. The point may be very recent, so it takes
+    /// effect only once the stores have had time to report the transactions that were live at the
+    /// request.
     fn note_request(&mut self, now: Duration, point: u64) {
         let (counted, waiting) = &mut self.requested;
         if let Some((due, _)) = waiting.take_if(|(_, from)| now >= *from) {
@@ -151,8 +153,8 @@ impl Rounds {
         (point.0 > state.txn_safe_point).then_some(point)
     }
 
-    /// Returns how far the safe point can advance towards `point`, and the hold that stops it, if
-    /// any.
+    /// Returns how far the safe point can advance towards `point`, and a description of the service
+    /// or transaction that holds it back, if any.
     pub(super) fn held_back(
         &self,
         mut point: Timestamp,
@@ -168,8 +170,8 @@ impl Rounds {
                 held_by = format!("transaction {start_ts}, which still sends heartbeats");
             }
         }
-        // The state machine also enforces service safe points, because one may be set before this
-        // command is applied.
+        // Apply the service safe points. The state machine checks them again, because a service may
+        // register before the command that begins the round is applied.
         for service in &state.services {
             if service.expires_ms > now_ts.physical_ms() && service.safe_point < point.0 {
                 point = Timestamp(service.safe_point);
@@ -228,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn only_reports_of_the_open_round_complete_it() {
+    fn gc_round_ignores_reports_of_other_rounds() {
         let mut rounds = Rounds::new(OPTIONS, Duration::ZERO);
         for (open, round, start, end, completes) in [
             (20, 20, "", "m", false),

@@ -10,7 +10,7 @@ use strata_proto::deadlock::WaitForEntry;
 
 /// Maximum wait for a lock. The Rust client allows two seconds for the whole call.
 pub(crate) const LOCK_WAIT_MAX: Duration = Duration::from_secs(1);
-/// Maximum number of waits in the graph. Further waits are checked, but not recorded.
+/// Maximum number of waits in the graph. Further waits are checked for deadlock, but not recorded.
 const WAITS_MAX: usize = 16 << 10;
 
 #[derive(Default)]
@@ -75,7 +75,8 @@ mod tests {
         }
     }
 
-    /// The waits of the model never form a cycle, so the recursion ends.
+    /// Returns the length of the shortest chain of waits from `from` to `to`. The model never
+    /// contains a cycle, so the recursion ends.
     fn distance(waits: &[(WaitForEntry, Duration)], from: u64, to: u64) -> Option<usize> {
         if from == to {
             return Some(0);
@@ -127,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn full_graph_still_finds_cycles_and_drops_expired_waits() {
+    fn full_wait_graph_still_detects_deadlocks() {
         let mut graph = WaitGraph::default();
         for txn in 1..=WAITS_MAX as u64 + 10 {
             graph.begin(Duration::ZERO, wait(txn, 0, 0));

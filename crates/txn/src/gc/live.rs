@@ -8,8 +8,8 @@ use parking_lot::Mutex;
 use super::GcOptions;
 use crate::timestamp::Timestamp;
 
-/// Maximum time for which one heartbeat counts, regardless of its TTL. Clients send one every ten
-/// seconds.
+/// Maximum time for which one heartbeat keeps a transaction live, regardless of its TTL. Clients
+/// send a heartbeat every ten seconds.
 const HOLD_MAX: Duration = Duration::from_secs(120);
 /// Maximum number of tracked transactions. The oldest ones are kept.
 const TRANSACTIONS_MAX: usize = 64 << 10;
@@ -19,8 +19,8 @@ const TRANSACTIONS_MAX: usize = 64 << 10;
 pub(crate) struct LiveTransactions(Mutex<BTreeMap<Timestamp, Duration>>);
 
 impl LiveTransactions {
-    /// Records a heartbeat. `recent_ts` is any timestamp from region 1; an old one only lengthens
-    /// the hold.
+    /// Records a heartbeat. `recent_ts` is any timestamp from region 1, and serves as the current
+    /// time. If it is stale, the transaction merely counts as live for longer.
     pub(crate) fn on_heartbeat(
         &self,
         now: Duration,
@@ -34,8 +34,8 @@ impl LiveTransactions {
             .saturating_add(ttl_ms)
             .saturating_sub(recent_ts.physical_ms());
         let mut live = self.0.lock();
-        // The next heartbeat may go to a new leader, which needs time to report it before this hold
-        // ends.
+        // Add two report intervals to the TTL. The next heartbeat may go to a new leader, which
+        // needs time to report the transaction before it expires here.
         let hold = Duration::from_millis(left_ms) + options.report_interval() * 2;
         live.insert(start_ts, now + hold.min(HOLD_MAX));
         if live.len() > TRANSACTIONS_MAX {

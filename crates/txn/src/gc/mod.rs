@@ -9,8 +9,9 @@
 //!   a crash would see data that depends on what the filter had dropped.
 //! * Sweep: independently of the rounds, the store resolves expired locks (`sweep`).
 //!
-//! Invariant: versions are deleted only up to a point at which no lock is left anywhere. Otherwise a secondary lock
-//! could outlive the primary's commit record, and be rolled back.
+//! Invariant: versions are deleted only up to a timestamp before which no lock remains anywhere in
+//! the cluster. Otherwise a secondary lock could outlive the primary's commit record, and be
+//! wrongly rolled back.
 
 mod live;
 mod resolve;
@@ -36,7 +37,7 @@ use crate::mvcc::Api;
 use crate::service::{Target, TxnService};
 use crate::timestamp::Timestamp;
 
-/// Timeout for one report, one step of lock resolution, or one slice.
+/// Timeout for one step of GC: a report, a batch of lock resolution, or a batch of deletions.
 const STEP_TIME: Duration = Duration::from_secs(5);
 
 /// Settings of garbage collection.
@@ -59,8 +60,8 @@ impl GcOptions {
         (self.life_time / 360).clamp(Duration::from_millis(200), Duration::from_secs(30))
     }
 
-    /// Time between two searches for expired locks: 15 seconds, which is longer than clients take for their first
-    /// heartbeat, unless the life time is below a minute.
+    /// Time between two searches for expired locks. It is 15 seconds, so that a client sends its
+    /// first heartbeat in between, but less if the life time is below a minute.
     #[must_use]
     pub fn sweep_interval(self) -> Duration {
         (self.life_time / 4).clamp(Duration::from_millis(200), Duration::from_secs(15))
@@ -183,14 +184,15 @@ impl TxnService {
                 true => progress.lock().round,
                 false => safe.gc,
             };
-            // A region that is not yet synchronized in its term is skipped until the next round has
-            // synchronized it.
+            // Skip a region without garbage. Also skip a region whose leader has not synced with
+            // region 1 in its term yet; resolving the next round's locks will sync it.
             if safe_point == Timestamp::ZERO || !self.synced.begin_pass(region_id, safe_point) {
                 continue;
             }
             self.metrics.gc_passes.increment();
             for api in Api::ALL {
-                // After a failure the pass starts again.
+                // After a failure, pretend that a record at timestamp 0 was kept, so that the pass
+                // is repeated.
                 let kept = self
                     .collect_region(region_id, api, safe_point)
                     .await

@@ -1,7 +1,7 @@
 //! Resolves a region's locks up to the transaction safe point, as a client would, but regardless of their TTL.
 //!
-//! The result is permanent. Every later leader learns the safe point before it serves, so the range never gets such
-//! a lock again.
+//! A resolved range stays free of such locks, because every later leader learns the safe point
+//! before it serves requests, and rejects locks up to that point.
 
 use std::sync::Arc;
 
@@ -19,15 +19,16 @@ use crate::service::{Target, TxnService, groups};
 use crate::timestamp::Timestamp;
 
 impl TxnService {
-    /// Resolves a region's locks up to `safe_point`, at which the store already refuses new ones.
-    /// Returns the region whose range is now free of them.
+    /// Resolves a region's locks up to `safe_point`. The store must already be refusing new locks
+    /// up to that point. Returns the region as last seen, whose range is now free of such locks.
     pub(super) async fn resolve_region(
         &self,
         region_id: u64,
         safe_point: Timestamp,
     ) -> Result<Arc<Region>> {
         let target = |api| Target::local(region_id, api, self.host.now() + STEP_TIME);
-        // Commands that checked an earlier safe point hold their latches until their locks are applied.
+        // Latch the whole region as a barrier. This waits for commands that were checked against an
+        // earlier safe point, because they hold their latches until their locks are applied.
         let mut region = match planted!(RoundWithoutBarrier) {
             true => self.snapshot(&target(Api::V1)).await?.store.region,
             false => {
@@ -42,7 +43,8 @@ impl TxnService {
             let mut next = Some(Bytes::new());
             while let Some(start) = next {
                 let snapshot = self.snapshot(&target(api)).await?;
-                // A region's range only shrinks, so every step has covered its final range.
+                // Return the region from the last snapshot. A region's range only shrinks, so all
+                // earlier steps have covered that range too.
                 region = snapshot.store.region.clone();
                 let found = self.compute(
                     &snapshot,

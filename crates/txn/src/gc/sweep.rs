@@ -1,9 +1,10 @@
 //! Resolves abandoned locks soon after they expire, so that they do not slow reads down until a GC round.
 //!
-//! A leader searches a region once per term, and afterwards only while the region may hold locks.
-//! It settles the transactions that it finds in two consecutive searches, as a reader would: by
-//! comparing the primary lock's TTL with a fresh timestamp. So a short transaction is never
-//! checked, and a long one has had time for its first heartbeat.
+//! A leader searches a region for locks once per term, and afterwards only while the region may
+//! hold locks. If it finds a transaction in two consecutive searches, it resolves the transaction
+//! as a reader would, by comparing the primary lock's TTL with a fresh timestamp. Waiting for the
+//! second search means that a short transaction is never checked, and that a long transaction has
+//! had time for its first heartbeat.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -21,7 +22,8 @@ use crate::mvcc::Api;
 use crate::service::{Snapshot, Target, TxnService, groups};
 use crate::timestamp::Timestamp;
 
-/// Maximum number of transactions remembered per region. Any others are settled when first seen.
+/// Maximum number of transactions that a region remembers between searches. Further transactions
+/// are checked as soon as they are first seen.
 const TRANSACTIONS_MAX: usize = 4096;
 /// Maximum number of regions searched at once, and of transactions settled at once in each. A
 /// transaction whose records are unreachable takes seconds to fail, and must not delay the others.
@@ -43,13 +45,14 @@ impl LockedRegions {
 /// The result of a region's last search.
 #[derive(Default)]
 struct Searched {
-    /// The term of the search, if it left no locks.
+    /// The term in which the search ran, if the region had no locks afterwards.
     clean_in: Option<u64>,
-    /// The start timestamps of the locks that the search left.
+    /// The start timestamps of the locks that remained after the search.
     left: BTreeSet<u64>,
 }
 
-/// The transactions that could not be settled in this sweep. Other regions do not retry them.
+/// The transactions whose outcome could not be determined in this sweep. The searches of other
+/// regions skip them.
 type Failed = Mutex<BTreeSet<u64>>;
 
 impl TxnService {
@@ -75,7 +78,7 @@ impl TxnService {
             let searches = stream::iter(due).map(|(region_id, term, seen)| async move {
                 let mut left = BTreeSet::new();
                 let result = self.sweep_region(region_id, &seen, &mut left, failed).await;
-                // After a failure, the next search starts again.
+                // A region whose search failed does not count as clean, so it is searched again.
                 let clean_in = (result.is_ok() && left.is_empty()).then_some(term);
                 (region_id, Searched { clean_in, left })
             });
@@ -84,7 +87,8 @@ impl TxnService {
         }
     }
 
-    /// Settles the transactions in `seen`, and adds those that keep locks to `left`.
+    /// Resolves the expired locks of the transactions in `seen`, which the previous search found.
+    /// Adds the transactions that still hold locks to `left`.
     async fn sweep_region(
         &self,
         region_id: u64,
@@ -102,7 +106,8 @@ impl TxnService {
                 for group in groups(&mut found.locks) {
                     let (start_ts, has_space) =
                         (group[0].lock_version, left.len() < TRANSACTIONS_MAX);
-                    // One status check is enough for a large transaction that is still alive.
+                    // Skip a transaction that is seen for the first time, or that this search has
+                    // already found alive. A large transaction thus gets only one status check.
                     if left.contains(&start_ts) || (has_space && !seen.contains(&start_ts)) {
                         left.insert(start_ts);
                         continue;
@@ -122,7 +127,8 @@ impl TxnService {
         Ok(())
     }
 
-    /// Tries to settle the transaction of these locks. Returns its start timestamp if they remain.
+    /// Tries to resolve these locks of one transaction. Returns the transaction's start timestamp
+    /// if the locks remain.
     async fn sweep_group(
         &self,
         group: &[LockInfo],
@@ -149,8 +155,8 @@ impl TxnService {
         Some(start_ts)
     }
 
-    /// Finds the next locks without calling region 1, so a region without locks causes no load
-    /// there.
+    /// Finds the next batch of locks. Does not sync with region 1, so searching a region without
+    /// locks puts no load on region 1.
     async fn find_locks(&self, target: &Target, start: Bytes) -> Result<Found> {
         let snapshot = Snapshot {
             store: self.store_snapshot(target).await?,

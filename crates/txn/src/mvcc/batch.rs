@@ -13,14 +13,15 @@ pub(crate) struct Batch {
     pub changes: Vec<EngineChange>,
     /// The total size of the keys and values.
     pub bytes: usize,
-    /// Whether the batch writes a lock, which its client may abandon.
+    /// Whether the batch writes a lock. If so, the region is later searched for abandoned locks.
     pub adds_locks: bool,
     /// Keys whose locks are removed: their waiters are woken.
     pub unlocked: Vec<Bytes>,
-    /// The lowest timestamp of a new write record: GC has work once its safe point reaches that.
+    /// The lowest timestamp of a new write record. GC has work in the region once the safe point
+    /// reaches this timestamp.
     pub oldest_write_ts: Option<Timestamp>,
-    /// False if the batch only finishes or removes something, so that it is accepted on a nearly
-    /// full disk.
+    /// Whether the batch is refused on a nearly full disk. False for batches that only finish
+    /// transactions or remove data.
     pub needs_space: bool,
 }
 

@@ -29,8 +29,9 @@ pub(crate) struct Lock {
     pub secondaries: Vec<Bytes>,
     /// See [`Write::last_change_ts`](super::Write::last_change_ts).
     pub last_change_ts: Option<Timestamp>,
-    /// An upper bound on the timestamps of rollback records with pointers after `start_ts`. A
-    /// commit before this bound must remove the pointers that would hide it.
+    /// An upper bound on the timestamps of the key's rollback records that have a pointer and are
+    /// later than `start_ts`. A pointer lets reads skip to the preceding commit, so a commit below
+    /// this bound must remove the pointers that would hide it.
     pub pointer_ts: Timestamp,
 }
 
@@ -187,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn locks_survive_their_encoding() {
+    fn lock_encoding_round_trips() {
         for lock in [
             full_lock(),
             Lock {

@@ -26,7 +26,8 @@ use strata_proto::stratapb::ChangedFamily;
 /// Longest value that is stored in its lock and write records, which saves a lookup.
 pub(crate) const SHORT_VALUE_BYTES_MAX: usize = 255;
 
-/// Each API version has its own column families, so that no range of one reaches the keys of the other.
+/// The API version of a request. Each version has its own column families, so that a range request
+/// in one version never reaches the keys of the other.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Api {
     V1,

@@ -14,7 +14,8 @@ use super::{Api, Batch, Lock, Write, WriteKind};
 use crate::error::{Error, Result, shown};
 use crate::timestamp::Timestamp;
 
-/// The number of `Lock` write records that a read steps over before it jumps to their last change.
+/// The number of consecutive `Lock` write records that a read steps over before it jumps to the
+/// last put or deletion.
 const LOCK_RUN_MAX: usize = 8;
 
 /// The engine keys in `[start, end)`.
@@ -64,7 +65,7 @@ pub(crate) struct History {
     pub newest_ts: Timestamp,
     /// The newest record that is not a rollback, with its commit timestamp.
     pub last_commit: Option<(Timestamp, Write)>,
-    /// The timestamp of the newest rollback record after `last_commit` that has a pointer, or zero.
+    /// The timestamp of the newest rollback record that points back to `last_commit`, or zero.
     pub pointer_ts: Timestamp,
     /// The number of rollback records after both `last_commit` and `pointer_ts`.
     pub rollbacks: usize,
@@ -82,9 +83,11 @@ pub(crate) struct Reader<'a> {
     view: &'a dyn ReadView,
     api: Api,
     pub region: &'a Region,
-    /// Whether the cluster level allows pointers in new rollback records.
+    /// Whether the cluster level allows new rollback records to carry a pointer to the preceding
+    /// commit.
     pub writes_pointers: bool,
-    /// Records that scans may still visit before they fail with `NotCached`.
+    /// How many more records scans may visit. After that they fail with `NotCached`, which moves
+    /// the command to a reader thread.
     steps_left: Cell<usize>,
 }
 
@@ -286,8 +289,8 @@ impl<'a> Reader<'a> {
         Ok(history)
     }
 
-    /// Like [`Reader::last_change`] at the latest timestamp. The history usually contains the
-    /// result already.
+    /// Like [`Reader::last_change`] at the latest timestamp, but usually takes the result from
+    /// `history` without another read.
     pub(crate) fn latest_change(
         &self,
         key: &[u8],

@@ -1,8 +1,8 @@
 //! Finds the version of each key in a span that a read sees. Locks are the caller's concern.
 //!
 //! Stepping to the next record is much cheaper than a seek. So the scanner steps through the
-//! versions of a key, and seeks past the key only if it has many. After a run of such keys, a
-//! forward scan seeks directly from key to key, for as many more keys as the run is long.
+//! versions of a key, and seeks past the key only if it has many. After a run of N consecutive keys
+//! with many versions, a forward scan finds the next N keys by seeking alone.
 
 use std::ops::ControlFlow::{self, Break, Continue};
 
@@ -120,7 +120,7 @@ fn seek_versions(
         if commit_ts > ts {
             return Ok(Some(mvcc_key(&key, Some(ts.0))));
         }
-        // Leave any other record to the stepping scan.
+        // Stop seeking at a lock, rollback or corrupt record. The caller handles it by stepping.
         let Some(write) = Write::decode(stored).filter(Write::is_change) else {
             return Ok(None);
         };

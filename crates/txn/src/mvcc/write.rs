@@ -36,13 +36,14 @@ pub(crate) struct Write {
     pub start_ts: Timestamp,
     /// The value of a put, or `None` if the value is long and stored separately.
     pub short_value: Option<Bytes>,
-    /// The transaction that *started* at this commit timestamp is rolled back. Async commit and 1PC compute commit
-    /// timestamps, so the two records can have the same key.
+    /// Whether this commit record also stands for the rollback of the transaction that *started* at
+    /// this commit timestamp. Async commit and 1PC compute their commit timestamps, so a commit and
+    /// a rollback can have the same engine key.
     pub has_overlapped_rollback: bool,
-    /// In a `Lock` record, the commit timestamp of the last put or deletion, or zero. Reads jump
-    /// there instead of stepping over a long run of locks. In a rollback record, this is the
-    /// *pointer*: the timestamp of the last record that is not a rollback. Only every few rollbacks
-    /// in a run have one.
+    /// Where a read can jump to skip a run of records that change nothing. In a `Lock` record, this
+    /// is the commit timestamp of the last put or deletion, or zero. In a rollback record, it is
+    /// called the *pointer*, and is the timestamp of the last record that is not a rollback. Only
+    /// some rollbacks in a run have a pointer.
     pub last_change_ts: Option<Timestamp>,
 }
 
@@ -118,7 +119,8 @@ impl Write {
         .concat()
     }
 
-    /// Returns the pointer of a rollback record.
+    /// Returns the timestamp of the preceding commit if this is a rollback record that points to
+    /// it.
     pub(crate) fn pointer(&self) -> Option<Timestamp> {
         self.last_change_ts
             .filter(|_| self.kind == WriteKind::Rollback)
@@ -187,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn write_records_survive_their_encoding() {
+    fn write_record_encoding_round_trips() {
         for write in corpus() {
             assert_eq!(Write::decode(&write.encode()), Some(write));
         }

@@ -15,17 +15,19 @@ use crate::error::{Error, Refusal, Result, shown};
 use crate::mvcc::{Api, ReadAt};
 use crate::timestamp::Timestamp;
 
-/// With more raw API v1 data than this, only an operator can make API v1 transactional, because raw
-/// keys that share their first eight bytes can then no longer be split apart.
+/// If the cluster has more raw API v1 data than this, only an operator can set the API v1 mode to
+/// transactional. That mode rules out splits between raw keys that share their first eight bytes.
 pub const RAW_V1_BYTES_MAX: u64 = 64 << 20;
-/// Interval between checks of whether region 1 has decided.
+/// Polling interval while a request waits for region 1 to raise the cluster level or set the API v1
+/// mode.
 const DECISION_POLL: Duration = Duration::from_millis(10);
-/// Maximum wait for a decision. The client then retries.
+/// Maximum wait for region 1 to raise the cluster level or set the API v1 mode. The client then
+/// retries.
 const DECISION_WAIT: Duration = Duration::from_millis(1500);
-/// The highest key size limit that a store can have. A stored key may have been written under that
-/// limit.
+/// The highest value to which the key size limit can be set. Existing keys are checked against this
+/// value, because they may have been written under a higher limit than the current one.
 const STORED_KEY_BYTES_MAX: usize = 64 << 10;
-/// The size of a change in an entry, excluding the client's key and value.
+/// The bytes that each change adds to a Raft entry, besides the client's key and value.
 const CHANGE_OVERHEAD_BYTES: usize = 24;
 
 /// How a command reached the store.
@@ -33,7 +35,7 @@ const CHANGE_OVERHEAD_BYTES: usize = 24;
 pub enum Call {
     /// As its own RPC. If the caller cancels it, its future is dropped.
     Unary,
-    /// In `BatchCommands`, where the store never learns that the caller has cancelled it.
+    /// In a `BatchCommands` stream. If the caller cancels the command, the store is not notified.
     Streamed,
 }
 
@@ -100,7 +102,7 @@ impl TxnService {
         context.resolved_locks.sort_unstable();
         context.committed_locks.sort_unstable();
         Ok(Target {
-            // Without `replica_read`, so that a follower responds with NotLeader.
+            // Clear `replica_read`, so that a follower responds with `NotLeader`.
             header: RequestHeader {
                 region_id: context.region_id,
                 peer: context.peer,
@@ -120,8 +122,8 @@ impl TxnService {
         })
     }
 
-    /// Waits for the transaction level. A new or just upgraded cluster reaches it within moments,
-    /// so only an outdated store causes a permanent error.
+    /// Waits until the cluster level supports transactions. A new or just upgraded cluster gets
+    /// there within moments, so the error is permanent only if a store runs an earlier version.
     async fn await_level(&self, deadline: Duration) -> Result<()> {
         let until = deadline.min(self.host.now() + DECISION_WAIT);
         if let Some(store_id) = self.host.outdated_store(until).await {
@@ -140,7 +142,9 @@ impl TxnService {
         }
     }
 
-    /// Before the first API v1 record is written, region 1 must rule out region boundaries that are not encoded keys.
+    /// Ensures that the API v1 mode is transactional before an API v1 record is written, and asks
+    /// region 1 to set the mode if necessary. This mode rules out region boundaries that are not
+    /// encoded keys.
     pub(super) async fn await_transactional_keys(&self, target: &Target) -> Result<()> {
         let is_decided = || self.host.v1_use() != Version1Use::Undecided;
         if target.api == Api::V2 {
@@ -198,7 +202,8 @@ impl TxnService {
 
     pub(super) fn check_key(&self, api: Api, key: &[u8]) -> Result<()> {
         self.check_size(key, STORED_KEY_BYTES_MAX)?;
-        // Only in these keyspaces are region boundaries always encoded keys (`keys::may_be_boundary`).
+        // Accept only keyspace IDs below 65536, because only in these keyspaces are region
+        // boundaries always encoded keys (`keys::may_be_boundary`).
         if api == Api::V2 && !matches!(key, [b'x', 0, _, _, ..]) {
             return Err(Error::abort(format!(
                 "{} is not an API v2 transactional key: it must start with `x` and a keyspace ID below 65536",
@@ -221,9 +226,9 @@ impl TxnService {
         Ok(keys)
     }
 
-    /// Like [`TxnService::distinct_keys`], for a command that writes all keys in one entry. Each
-    /// change adds at least `record_bytes` to its key, so a request that could never be replicated
-    /// is refused before it uses memory.
+    /// Like [`TxnService::distinct_keys`], for a command that writes all keys in one Raft entry.
+    /// `record_bytes` is the minimum size of the record written for each key. A request that cannot
+    /// fit in an entry is refused here, before it uses memory.
     pub(super) fn written_keys(
         &self,
         target: &Target,

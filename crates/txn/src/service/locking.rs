@@ -1,10 +1,11 @@
 //! Acquires and waits for pessimistic locks, and detects deadlocks, including those between
 //! commits.
 //!
-//! A woken waiter retries here instead of returning an error, which the Rust client would not
-//! retry. However, only a caller that is certainly still waiting may get the lock this way. The Go
-//! client cannot cancel a command on its stream, and does not always roll back after abandoning
-//! one. It therefore gets the released lock as an error, and retries by itself.
+//! A woken waiter retries inside the store instead of returning an error, which the Rust client
+//! would not retry. However, a lock may be granted this way only if the caller is certainly still
+//! waiting. The Go client cannot cancel a command on its stream, and does not always roll back
+//! after abandoning a command. A streamed request therefore gets a `locked` error when it is woken,
+//! and the client retries.
 
 use std::hash::{DefaultHasher, Hasher};
 use std::pin::pin;
@@ -32,9 +33,11 @@ use crate::error::{Error, Result, locked, retryable_conflict};
 use crate::host::within;
 use crate::timestamp::Timestamp;
 
-/// Most waits end sooner than this, and are never reported to region 1.
+/// How long a request waits for a lock before it is reported to region 1 for deadlock detection.
+/// Most waits end sooner.
 const DETECTION_DELAY: Duration = Duration::from_millis(20);
-/// Timeout for telling region 1 that a wait has ended. Otherwise the wait expires there.
+/// Timeout for notifying region 1 that a wait has ended. If the call fails, region 1 expires the
+/// wait by itself.
 const END_WAIT_TIME: Duration = Duration::from_millis(100);
 /// Maximum time by which deadlock detection delays a blocked prewrite's response. The client then
 /// retries.
@@ -51,7 +54,8 @@ impl TxnService {
                 "fair locking is not supported: only the normal wake_up_mode is supported",
             ));
         }
-        // Our protobuf definitions have no `Op` for shared locks.
+        // Reject unknown operations. The protocol's shared locks are among them, because our
+        // protobuf definitions omit that `Op`.
         if let Some(mutation) = request
             .mutations
             .iter()
@@ -84,8 +88,8 @@ impl TxnService {
             target.deadline(),
         )
         .await?;
-        // The response may contain values and existence as of this timestamp, so it counts as a
-        // read.
+        // Raise `max_ts` as for a read, because the response may reveal the keys' values or
+        // existence at this timestamp.
         self.raise_max_ts(read_ts);
         let mut reported = None;
         let result = self
@@ -95,8 +99,9 @@ impl TxnService {
         result
     }
 
-    /// Cancels a transaction's lock requests up to a `for_update_ts` for any of these sorted keys,
-    /// or for the whole region if `keys` is empty. Returns whether there were any.
+    /// Cancels a transaction's pending lock requests that have a `for_update_ts` of at most `up_to`
+    /// and include any of the sorted `keys`. Empty `keys` stand for the whole region. Returns
+    /// whether a request was cancelled.
     pub(super) fn cancel_lock_requests(
         &self,
         target: &Target,
@@ -117,8 +122,8 @@ impl TxnService {
         !planted!(WaiterSurvivesRollback) && self.waiters.cancel(start_ts, matches)
     }
 
-    /// Acquires the locks, waiting if necessary. `reported` is set to the wait that region 1 may
-    /// know of.
+    /// Acquires the locks, waiting if necessary. Sets `reported` to the last wait that was sent to
+    /// region 1, so that the caller can end it.
     async fn acquire(
         &self,
         target: &Target,
@@ -136,7 +141,8 @@ impl TxnService {
         let (mut turn, mut released): (Option<Turn>, Option<LockInfo>) = (None, None);
         loop {
             let latched = self.latch_keys(target, keys, request.encoded_len()).await?;
-            // The next waiter may queue for the latch now, because it will come after this one.
+            // This request holds the latches, so wake the next waiter, which queues for them behind
+            // it.
             drop(turn.take());
             if ticket.is_cancelled() {
                 let conflict = WriteConflict {
@@ -212,8 +218,8 @@ impl TxnService {
                 )
                 .await;
                 *reported = Some(entry.clone());
-                // Region 1 may be slow, and later waiters are blocked until this one takes its
-                // turn.
+                // Stop waiting for deadlock detection when woken. Region 1 may be slow, and later
+                // waiters are blocked until this request takes its turn.
                 match select(pin!(self.detect_deadlock(entry, until)), &mut wait.woken).await {
                     Either::Left((detected, _)) => detected?,
                     Either::Right((turn, _)) => woken = Some(turn),
@@ -260,18 +266,20 @@ impl TxnService {
         .into())
     }
 
-    /// Detects deadlocks between prewrites. A client whose prewrite is blocked only by locks waits
-    /// and retries, while its heartbeats keep its own locks alive. So this wait is reported too,
-    /// and left to expire. The prewrite that closes a cycle gets a write conflict instead of the
-    /// locks, because clients expect no deadlock error from a commit.
+    /// Detects deadlocks that involve a blocked prewrite. If only locks block a prewrite, its
+    /// client keeps retrying while heartbeats keep its own locks alive, so it can deadlock like a
+    /// lock request. The wait is therefore reported to region 1, where it later expires. A prewrite
+    /// that closes a cycle gets a write conflict instead of the locks, because clients expect no
+    /// deadlock error from a commit.
     pub(super) async fn break_commit_deadlock(
         &self,
         target: &Target,
         request: &PrewriteRequest,
         errors: Vec<KeyError>,
     ) -> Vec<KeyError> {
-        // An optimistic 1PC holds no lock. Other optimistic commits abort instead of waiting for a
-        // younger transaction, and reporting such a wait could fail the younger one too.
+        // Report only waits that can deadlock. An optimistic 1PC holds no lock. Other optimistic
+        // commits abort instead of waiting for a younger transaction, and reporting such a wait
+        // could make the younger transaction fail too.
         let waits_for = |lock: &LockInfo| {
             request.for_update_ts != 0
                 || (!request.try_one_pc && lock.lock_version < request.start_version)
@@ -308,8 +316,8 @@ impl TxnService {
         vec![retryable_conflict(conflict, &cause)]
     }
 
-    /// Tells region 1 that a wait has ended. This must precede the response, or the client's next
-    /// request could be mistaken for part of a cycle.
+    /// Notifies region 1 that a wait has ended. Call this before responding, or the stale wait
+    /// could form a false cycle with the client's next request.
     async fn end_wait(&self, target: &Target, reported: Option<WaitForEntry>) {
         if let Some(entry) = reported {
             let deadline = target.deadline().min(self.host.now() + END_WAIT_TIME);
@@ -321,7 +329,7 @@ impl TxnService {
 fn wait_entry(txn: u64, lock: &LockInfo) -> WaitForEntry {
     let mut hasher = DefaultHasher::new();
     hasher.write(&lock.key);
-    // Copy the key, because it shares its memory with the whole request.
+    // Copy the key, so that the entry does not keep the whole request's buffer alive.
     WaitForEntry {
         txn,
         wait_for_txn: lock.lock_version,

@@ -6,8 +6,8 @@
 //!   the latches when the outcome is known (`writes`, `locking`, `ranges`). The shared steps are in
 //!   `steps`.
 //!
-//! A caller may drop a future at any point, so state that must outlive it is owned by the store's
-//! reply callback.
+//! A caller may drop a command's future at any point. State that must outlive the future, such as
+//! its latches, is therefore owned by the store's reply callback.
 //!
 //! Other modules validate requests (`admit`), synchronize with region 1 (`sync`), build error
 //! responses (`wire`), call other stores (`remote`), and determine the outcome of other clients'
@@ -87,8 +87,8 @@ impl TxnService {
         }
     }
 
-    /// Executes a command for which [`call_name`] has a name. Locks, conflicts and other outcomes of the protocol are
-    /// part of the response.
+    /// Executes a transactional command, that is, a request for which [`call_name`] returns a name.
+    /// Locks, conflicts and other protocol outcomes are returned in the response, not as errors.
     ///
     /// # Panics
     /// If the command is not transactional.
@@ -128,8 +128,8 @@ impl TxnService {
         })
     }
 
-    /// Boxes each command's future separately, because a combined future would be as large as the
-    /// largest.
+    /// Starts the handler of a command. Each handler's future is boxed separately, because a
+    /// combined future would be as large as the largest of them.
     fn dispatch(
         &self,
         call: Call,

@@ -51,8 +51,8 @@ impl TxnService {
         let has_rolled_back = self
             .resolve(target, request.keys, resolutions, source, current_ts)
             .await?;
-        // A caller that requests a rollback only wants the locks gone, as does GC. A caller that
-        // requests a commit must learn that the transaction was rolled back.
+        // Fail if a client asked for a commit but the transaction was rolled back. Other callers,
+        // which are GC and clients that ask for a rollback, only need the locks to be gone.
         if has_rolled_back && source == Source::Client && request.commit_version != 0 {
             return Err(Error::abort(format!(
                 "transaction {} cannot be committed: it is rolled back",
@@ -74,8 +74,8 @@ impl TxnService {
         let keys = self.distinct_keys(target, request.keys)?;
         let has_cancelled = self.cancel_lock_requests(target, start_ts, &keys, up_to);
         if has_cancelled && keys.is_empty() {
-            // Wait for lock writes in flight, which would be missing from the snapshot that is
-            // searched.
+            // Wait for lock writes in flight, because the snapshot that is searched for locks below
+            // would miss them.
             self.latch(target, Scope::Region, 0).await?;
         }
         let release = Resolutions::from([(start_ts, Resolution::Release(up_to))]);
@@ -84,8 +84,9 @@ impl TxnService {
         Ok(PessimisticRollbackResponse::default())
     }
 
-    /// Resolves the locks of these keys, or of the whole region if `keys` is empty. It may fail
-    /// after some steps. Returns whether settling has rolled a lock back.
+    /// Resolves the locks of these keys, or of the whole region if `keys` is empty. A failure may
+    /// leave some of them resolved. Returns whether the store had to determine a transaction's
+    /// outcome, and found or caused a rollback.
     async fn resolve(
         &self,
         target: &Target,
@@ -108,7 +109,8 @@ impl TxnService {
                 ReadClass::Scan,
                 target.deadline(),
                 move |reader| {
-                    // Another transaction's corrupt lock must not keep these from being resolved.
+                    // Skip corrupt locks, so that another transaction's corrupt lock does not fail
+                    // this request.
                     resolve_lock::find(reader, &start, |lock| {
                         Ok(lock.ok().filter(|lock| wanted.contains_key(&lock.start_ts)))
                     })
@@ -157,7 +159,8 @@ impl TxnService {
         request: DeleteRangeRequest,
     ) -> Result<DeleteRangeResponse> {
         check_range(&request.start_key, &request.end_key)?;
-        // A prewrite that is computed before the deletion and applied after it would leave a lock without its value.
+        // Latch the whole region. Otherwise a prewrite that is computed before the deletion and
+        // applied after it would leave a lock without its value.
         let latched = self.latch(target, Scope::Region, 0).await?;
         let batch = self.compute(
             &latched.snapshot,

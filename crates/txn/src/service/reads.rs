@@ -23,8 +23,8 @@ use crate::mvcc::ReadAt;
 use crate::timestamp::Timestamp;
 
 impl TxnService {
-    /// Takes a snapshot for a read at `ts`. Any later commit in `keys` at or before `ts` has a lock
-    /// in it.
+    /// Takes a snapshot for a read at `ts`. If a transaction later commits one of `keys` at or
+    /// before `ts`, the snapshot already contains its lock.
     async fn snapshot_at(
         &self,
         target: &Target,
@@ -97,7 +97,8 @@ impl TxnService {
             get::get(reader, &keys, &read, need_commit_ts, bytes_max)
         });
         let pairs = pairs.await?;
-        // A key that was written under a higher limit stays readable.
+        // Reject an oversized key only if it does not exist, so that a key that was written under a
+        // higher size limit stays readable.
         if !oversized.is_empty() {
             let found: BTreeSet<&Bytes> = pairs.iter().map(|pair| &pair.key).collect();
             let mut missing = oversized.iter().filter(|key| !found.contains(key));
@@ -174,7 +175,8 @@ impl TxnService {
             )
             .await?;
         let region = &snapshot.store.region;
-        // The Go client sends a reverse scan without a bound to the first region. As in TiKV, it then ends at once.
+        // The Go client sends a reverse scan without a start key to the first region instead of the
+        // last. Return an empty result, as TiKV does.
         if request.reverse
             && first.is_empty()
             && region.start_key.is_empty()
@@ -273,7 +275,8 @@ impl TxnService {
     }
 }
 
-/// A scan that starts before its region would silently skip the keys in between. Its other bound is clipped.
+/// Fails if a scan starts outside its region in such a way that it would silently skip keys. The
+/// scan's end needs no check, because it is clipped to the region.
 fn check_scan_start(region: &Region, first: &Bytes, direction: Direction) -> Result<()> {
     let encoded = memcomparable::encode(first);
     let skips_keys = match direction {

@@ -1,13 +1,14 @@
 //! Settles the transaction of a lock: makes its outcome final, and then resolves the lock accordingly.
 //!
-//! The primary key decides the outcome, unless it holds an async commit lock, in which case the
-//! secondary keys do. These keys may be on other stores. Merely reading them would race with the
-//! commit, so an undecided transaction is rolled back there first. GC settles abandoned locks this
-//! way, and so do rollback and resolve requests for the locks that `command::guard` defers.
+//! The primary key decides the outcome. If the primary key holds an async commit lock, the
+//! secondary keys decide instead. These keys may be on other stores. Merely reading them would race
+//! with the commit, so the check also rolls an undecided transaction back on those keys. GC settles
+//! abandoned locks this way. So do rollback and resolve requests, for the locks that
+//! `command::guard` defers.
 //!
 //! Invariants
-//! * No latch is held while another key is checked, because that key may be in the same region, or
-//!   its command may be waiting for this key.
+//! * No latch is held while another key is checked, because the check may need that latch: the
+//!   other key may be in the same region, or a command on it may be waiting for the latched key.
 //! * Requests that a store sends never trigger further settling, so calls between stores cannot
 //!   form a cycle.
 //! * If the records cannot be reached, the lock stays, and the caller gets a region error before
@@ -45,9 +46,9 @@ pub(crate) fn groups(locks: &mut [LockInfo]) -> impl Iterator<Item = &[LockInfo]
 }
 
 impl TxnService {
-    /// Like [`TxnService::write_keys`], for a command that may find locks whose transactions must
-    /// be settled first, as of `current_ts`. Also returns whether settling rolled a transaction
-    /// back.
+    /// Like [`TxnService::write_keys`], for a command that may fail with `Error::Unsettled`. The
+    /// outcomes of those transactions are then determined, with expiry judged at `current_ts`, and
+    /// the command is repeated. Also returns whether any of these outcomes was a rollback.
     pub(super) async fn write_settled<T: Send + 'static>(
         &self,
         target: &Target,
@@ -59,8 +60,8 @@ impl TxnService {
         + 'static,
     ) -> Result<(T, bool)> {
         let mut has_rolled_back = false;
-        // A third attempt is needed only if a prewrite adds locks in between. The deadline ends the
-        // loop.
+        // Usually the second attempt succeeds, unless a prewrite has added locks in between. The
+        // request's deadline bounds the loop.
         loop {
             let mut locks = match self
                 .write_keys(target, keys.to_vec(), command.clone())
@@ -77,9 +78,9 @@ impl TxnService {
         }
     }
 
-    /// Settles the transaction of one of the [`groups`], and resolves these locks. Returns `None`
-    /// and changes nothing if the transaction is alive at `current_ts`. Each step gets its deadline
-    /// from `target`.
+    /// Determines the outcome of the transaction that holds `group`, one of the [`groups`], and
+    /// resolves these locks accordingly. Returns `None` and changes nothing if the transaction is
+    /// alive at `current_ts`. Each step gets its deadline from `target`.
     pub(crate) fn settle<'a>(
         &'a self,
         group: &'a [LockInfo],
@@ -114,8 +115,9 @@ impl TxnService {
         if !is_pessimistic(lock) {
             return self.outcome(lock, current_ts, target).await;
         }
-        // A pessimistic lock may name a former primary key, so it is released regardless of the
-        // outcome there. If the transaction has locked the key again since, its new lock stays.
+        // Release pessimistic locks once the transaction has ended, whatever its outcome, because
+        // they may name a former primary key. Locks that the transaction has since acquired with a
+        // newer `for_update_ts` stay.
         let newest = group.iter().map(|lock| lock.lock_for_update_ts).max();
         let release = Resolution::Release(Timestamp(newest.unwrap_or_default()));
         let has_ended =
@@ -123,7 +125,8 @@ impl TxnService {
         Ok(has_ended.then_some(release))
     }
 
-    /// Decides the outcome at the lock's primary key, unless the transaction is alive at `current_ts`.
+    /// Determines the transaction's outcome at the lock's primary key, rolling it back if it has
+    /// expired. Returns `None` if the transaction is alive at `current_ts`.
     async fn outcome(
         &self,
         lock: &LockInfo,
@@ -136,7 +139,8 @@ impl TxnService {
             primary_key: lock.primary_lock.clone(),
             lock_ts: lock.lock_version,
             current_ts: current_ts.0,
-            // Until the lock expires, the request for the primary key may still be in flight.
+            // Roll back a missing primary lock only once this lock has expired. Until then, the
+            // request that locks the primary key may still be in flight.
             rollback_if_not_exist: has_expired(lock),
             resolving_pessimistic_lock: is_pessimistic(lock),
             verify_is_primary: true,
@@ -158,7 +162,7 @@ impl TxnService {
             status = self.primary_status(&request, &target()).await?;
         }
         match status.error {
-            // A heartbeat has arrived in the meantime.
+            // The transaction is alive, because a heartbeat has extended its TTL in the meantime.
             None if status.lock_info.is_some() => Ok(None),
             None => Ok(Some(resolution_of(status.commit_version))),
             Some(error) if error.txn_not_found.is_some() => Ok(None),
@@ -192,7 +196,8 @@ impl TxnService {
         }
     }
 
-    /// Returns a deadline that leaves time to tell the caller why the call failed.
+    /// Returns the deadline for a call to another leader. It is earlier than the request's
+    /// deadline, which leaves time to return an error to the client.
     fn call_deadline(&self, target: &Target) -> Duration {
         let now = self.host.now();
         now + CALL_TIME.min(target.deadline().saturating_sub(now) * 3 / 4)

@@ -17,21 +17,23 @@ use crate::host::within;
 use crate::mvcc::{Api, Batch, Reader};
 use crate::timestamp::SafePoints;
 
-/// Maximum number of keys for a command to be tried on the calling thread, which also runs Raft.
+/// A command with at most this many keys is first tried on the calling thread. The limit is low
+/// because that thread also runs Raft.
 const INLINE_KEYS_MAX: usize = 16;
 /// Maximum number of records that a command's scans may visit on the calling thread.
 const INLINE_STEPS_MAX: usize = 256;
 
-/// A command with more keys latches its whole region, because the store's latch table is locked
-/// while keys are added and removed.
+/// A command with more keys than this latches its whole region instead. Adding and removing that
+/// many keys would hold the mutex of the store's latch table for too long.
 const LATCHED_KEYS_MAX: usize = 1024;
 
-/// A region's state on its synchronized leader.
+/// A region's snapshot, taken on a leader that has synchronized with region 1 in its term.
 #[derive(Clone)]
 pub(crate) struct Snapshot {
     pub store: RegionSnapshot,
     pub api: Api,
-    /// The safe points, read after the snapshot was taken so that they cover all deletions in it.
+    /// The safe points. They are read after the snapshot is taken, so the snapshot lacks no version
+    /// that is visible at the GC safe point.
     pub safe: SafePoints,
 }
 
@@ -54,7 +56,7 @@ fn stopping() -> Error {
 }
 
 impl TxnService {
-    /// Takes a linearizable snapshot. The leader does not have to be synchronized.
+    /// Takes a linearizable snapshot, without first synchronizing with region 1.
     pub(crate) async fn store_snapshot(&self, target: &Target) -> Result<RegionSnapshot> {
         let (reply, response) = oneshot::channel();
         let request = Request {
@@ -180,8 +182,9 @@ impl TxnService {
         Ok(output)
     }
 
-    /// Replicates changes. In-flight locks and latches are released only when the store reports the
-    /// outcome, even long after the caller's deadline, because the entry may be applied until then.
+    /// Replicates changes. In-flight locks and latches are held until the store reports the
+    /// outcome, even if that is long after the caller's deadline, because the entry may still be
+    /// applied.
     pub(crate) async fn replicate_latched(
         &self,
         target: &Target,

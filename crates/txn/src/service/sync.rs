@@ -28,9 +28,10 @@ const SYNC_TIME: Duration = Duration::from_secs(3);
 #[derive(Default)]
 pub(crate) struct Synced {
     state: Mutex<State>,
-    /// Number of requests sent so far.
+    /// Number of sync requests sent to region 1 so far.
     sent: AtomicU64,
-    /// Locked while a request is in flight. Holds the number of the last one that succeeded.
+    /// The sequence number of the last sync request that succeeded. The mutex is held while a
+    /// request is in flight.
     succeeded: futures::lock::Mutex<u64>,
 }
 
@@ -38,7 +39,8 @@ pub(crate) struct Synced {
 struct State {
     newest_ts: Timestamp,
     safe: SafePoints,
-    /// The regions that are synchronized. GC removes those that this store no longer leads.
+    /// The regions whose leader on this store has synchronized with region 1. GC removes the
+    /// regions that this store no longer leads.
     regions: BTreeMap<u64, Led>,
 }
 
@@ -71,8 +73,9 @@ impl Synced {
         }
     }
 
-    /// Returns whether a region may have garbage. If so, the caller must take a snapshot, and then
-    /// note the oldest record that its pass keeps.
+    /// Returns whether a region may have garbage, and if so, marks it as clean. The caller must
+    /// then run a GC pass on a new snapshot, and call `note_record` for the oldest record that the
+    /// pass keeps.
     pub(crate) fn begin_pass(&self, region_id: u64, safe_point: Timestamp) -> bool {
         let mut state = self.state.lock();
         let led = state
@@ -99,7 +102,8 @@ impl TxnService {
         }
     }
 
-    /// Synchronizes, unless this store has done so in the snapshot's term. Returns the safe points.
+    /// Synchronizes with region 1, unless the region's leader has already done so in the snapshot's
+    /// term. Returns the safe points.
     pub(super) async fn sync_leader(
         &self,
         snapshot: &RegionSnapshot,
@@ -168,8 +172,8 @@ impl TxnService {
         Ok(self.synced.newest_ts())
     }
 
-    /// Completes when a request that was sent after this call has succeeded. Concurrent callers
-    /// share that request.
+    /// Fetches a timestamp and the safe points from region 1, with a request that is sent after
+    /// this call begins. Concurrent callers share that request.
     async fn sync(&self, deadline: Duration) -> Result<()> {
         let deadline = deadline.min(self.host.now() + SYNC_TIME);
         let unavailable =

@@ -8,7 +8,7 @@ use crate::host::{Request, Response};
 
 type Responder = fn(Option<errorpb::Error>, Vec<KeyError>) -> Response;
 
-/// A command was not served.
+/// A refusal of a command, from which the command's error response can be built.
 #[derive(Debug)]
 pub struct Refused {
     /// Why the command was not served.
@@ -44,14 +44,15 @@ impl Refused {
         Refused::later(request)(refusal)
     }
 
-    /// Prepares to refuse a command after it has been consumed.
+    /// Returns a function that refuses this command. The function can be called after the request
+    /// has been consumed.
     ///
     /// # Panics
     /// If the command is not transactional.
     pub fn later(request: &Request) -> impl FnOnce(Refusal) -> Refused + use<> {
         let respond = error_responder(request);
-        // The Go client ignores this call's key error, and would mistake a response without locks
-        // for a rollback.
+        // Refuse KvCheckSecondaryLocks only with a region error. The Go client ignores this call's
+        // key error, and would mistake the response without locks for a rollback.
         let needs_region_error = matches!(request, Request::CheckSecondaryLocks(_));
         move |refusal| Refused {
             refusal: match refusal {
@@ -63,8 +64,8 @@ impl Refused {
     }
 }
 
-/// Repeats errors as pairs. In scans and batch gets, the Rust client reads only the errors of
-/// pairs, and would otherwise report no rows.
+/// Wraps each error in a `KvPair`. In scans and batch gets, the Rust client reads errors only from
+/// pairs, and would otherwise report an empty result.
 fn error_pairs(errors: &[KeyError]) -> Vec<KvPair> {
     let pair = |error: &KeyError| KvPair {
         key: error
@@ -98,7 +99,7 @@ macro_rules! commands {
             }
         }
 
-        // Some responses have no other field.
+        // For responses whose fields are all listed, `..Default::default()` is redundant.
         #[allow(clippy::needless_update)]
         pub(super) fn error_responder(request: &Request) -> Responder {
             match request {

@@ -1,4 +1,5 @@
-//! The commands of a commit, and those that decide the outcome of another client's transaction.
+//! Handlers for the commands that commit a transaction, roll it back, check its status or extend
+//! its TTL.
 
 use std::sync::Arc;
 
@@ -32,7 +33,7 @@ impl TxnService {
             target.deadline(),
         )
         .await?;
-        // Existence checks are reads.
+        // Raise `max_ts` as for a read, because a prewrite's existence checks read the keys.
         self.raise_max_ts(read_ts);
         let stale_max_ts = planted!(MaxTsBeforeInFlight).then(|| self.in_flight.max_ts());
 
@@ -57,9 +58,10 @@ impl TxnService {
             }
             staged => staged?,
         };
-        // A key without a conflict check can hold a computed commit timestamp that region 1 has not
-        // reached yet, so fetch a new timestamp first. Otherwise a commit above it would be
-        // invisible to the next transaction, and a two-phase commit could overwrite it.
+        // If the conflict check was skipped, the key's last commit may have a computed timestamp
+        // that region 1 has not reached yet. Make region 1 allocate a timestamp first. Otherwise
+        // this transaction's commit could be invisible to the next transaction or, with two-phase
+        // commit, overwrite that last commit.
         if staged.last_commit_ts > read_ts && staged.last_commit_ts > self.synced.newest_ts() {
             self.current_ts(target.deadline()).await?;
         }
@@ -120,7 +122,7 @@ impl TxnService {
                 mutation.op
             )));
         }
-        // Lock resolvers must be able to check the secondary keys.
+        // Validate the secondary keys now, because lock resolvers must later be able to check them.
         if request.use_async_commit {
             request
                 .secondaries
@@ -192,9 +194,10 @@ impl TxnService {
         Ok(())
     }
 
-    /// Returns the timestamp to use for expiry when a client sends `Timestamp::MAX`. A client's GC
-    /// sends it for every lock before its desired safe point, but only locks up to the actual safe
-    /// point are certainly abandoned.
+    /// Returns the timestamp at which to judge a lock's expiry when a client sends
+    /// `Timestamp::MAX`. A client's GC sends that value for every lock before the safe point that
+    /// it wants. Only locks up to the actual safe point are certainly abandoned, so later locks are
+    /// judged at the current timestamp.
     async fn gc_expiry_ts(&self, target: &Target, start_ts: Timestamp) -> Result<Timestamp> {
         let is_abandoned =
             || start_ts <= self.safe_points().txn || planted!(MaximumExpiresLiveLock);
@@ -251,7 +254,8 @@ impl TxnService {
         if request.current_ts == u64::MAX && !request.strata_settles {
             request.current_ts = self.gc_expiry_ts(target, start_ts).await?.0;
             is_gc = request.current_ts != u64::MAX;
-            // The primary key's prewrite may be in flight, and this store does not know the TTL.
+            // Do not let a client's GC roll back a missing primary lock. Its prewrite may be in
+            // flight, and without the lock this store does not know the TTL.
             request.rollback_if_not_exist &= !is_gc || request.resolving_pessimistic_lock;
         }
         let current_ts = Timestamp(request.current_ts);
@@ -259,8 +263,8 @@ impl TxnService {
             check_txn_status::check_txn_status(reader, &request, safe)
         });
         let result = checked.await.map(|(status, _)| status);
-        // Only an error stops a client's GC. If it got the lock instead, it would release or roll
-        // back the other keys.
+        // If the transaction may be alive, return an error, because nothing else stops a client's
+        // GC. Given the lock, it would release or roll back the transaction's other keys.
         let may_be_alive = match &result {
             Ok(status) => (status.lock_info.as_ref())
                 .is_some_and(|lock| !is_expired(start_ts, lock.lock_ttl, current_ts)),

@@ -24,7 +24,7 @@ fn assert_all_refused(cluster: &Cluster, lines: &[&str], expected: &str) {
 }
 
 #[test]
-fn bad_input_future_timestamps() {
+fn bad_input_future_timestamps_are_refused() {
     let cluster = Cluster::new();
     cluster.script("prewrite 10 a=1 --min-commit=11");
     let lines = [
@@ -91,7 +91,7 @@ fn bad_input_timestamps_below_the_safe_point_are_refused() {
 }
 
 #[test]
-fn bad_input_start_timestamp_zero() {
+fn bad_input_start_timestamp_zero_is_refused() {
     let cluster = Cluster::new();
     assert_all_refused(
         &cluster,
@@ -124,7 +124,7 @@ fn bad_input_commit_ts_not_after_start_ts_is_refused() {
 }
 
 #[test]
-fn bad_input_empty_primary_lock() {
+fn bad_input_empty_primary_lock_is_refused() {
     assert_all_refused(
         &Cluster::new(),
         &["prewrite 10 a=1 --primary=''", "lock 10 a --primary=''"],
@@ -133,7 +133,7 @@ fn bad_input_empty_primary_lock() {
 }
 
 #[test]
-fn bad_input_keys_outside_the_region() {
+fn bad_input_keys_outside_the_region_are_refused() {
     let cluster = Cluster::new();
     cluster.script("prewrite 10 h=1\nlock 10 i\nsplit g\nsplit m");
     for outside in ["f", "m"] {
@@ -165,7 +165,7 @@ fn bad_input_keys_outside_the_region() {
 }
 
 #[test]
-fn bad_input_duplicated_mutations() {
+fn bad_input_duplicated_mutations_are_refused() {
     let lines = [
         "prewrite 10 a=1 b=1 a=1",
         "prewrite 10 absent:a a=1",
@@ -179,7 +179,7 @@ fn bad_input_duplicated_mutations() {
 }
 
 #[test]
-fn bad_input_keys_that_are_too_large() {
+fn bad_input_keys_that_are_too_large_are_refused() {
     let cluster = Cluster::new();
     for line in [
         "prewrite 10 a=1 KEY=1",
@@ -238,7 +238,7 @@ fn a_lowered_key_limit_applies_only_to_new_keys() {
 }
 
 #[test]
-fn bad_input_mutations_that_exceed_an_entry() {
+fn bad_input_mutations_that_exceed_a_raft_entry_are_refused() {
     let cluster = Cluster::new();
     let keys: String = (0..300).map(|n| format!("k{n} ")).collect();
     let lines = [
@@ -265,7 +265,7 @@ fn bad_input_oversized_response_fails_instead_of_being_truncated() {
 }
 
 #[test]
-fn bad_input_unsupported_options() {
+fn bad_input_unsupported_options_are_refused() {
     assert_refused(
         &Cluster::new(),
         "prewrite 10 a=1 rollback:b => abort: operation 3 cannot be prewritten
@@ -282,7 +282,7 @@ fn bad_input_unsupported_options() {
 }
 
 #[test]
-fn bad_input_keys_without_the_prefix_of_api_v2() {
+fn bad_input_api_v2_keys_without_their_prefix_are_refused() {
     let lines = [
         "get 10 a --api=2",
         "prewrite 10 ~a=1 x=1 --api=2",
@@ -391,7 +391,7 @@ fn bad_input_missing_long_value_fails_the_read() {
 }
 
 #[test]
-fn bad_input_checks_accept_meaningful_extreme_values() {
+fn bad_input_validation_still_accepts_legal_extreme_values() {
     script(
         "prewrite 10 a=1 --async --max-commit=max --ttl=max => ok min_commit=11
          prewrite 10 b=1 --1pc --max-commit=999999ms => ok one_pc_commit=11

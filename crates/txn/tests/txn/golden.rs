@@ -1,5 +1,6 @@
-//! Golden scripts in `testdata/SUBJECT/NAME.txt`, in the form of the Raft core's scripts and the language of
-//! `harness::language`. Each line of a response starts with the verb and timestamp of its command.
+//! Golden scripts in `testdata/SUBJECT/NAME.txt`. They have the same file format as the Raft core's
+//! scripts, and use the commands of `harness::language`. Each line of a response starts with the
+//! verb and timestamp of its command.
 //!
 //! With `STRATA_REWRITE=1` in the environment the files are rewritten; read their diff line by line.
 
@@ -36,7 +37,8 @@ fn run_script(text: &str) -> String {
 }
 
 fn run_directory(subject: &str) {
-    // Read at run time: one target directory may serve several checkouts.
+    // Read the variable at run time instead of compile time, because several checkouts may share
+    // one target directory.
     let package = std::env::var_os("CARGO_MANIFEST_DIR").expect("run by cargo");
     let rewrites = std::env::var_os("STRATA_REWRITE").is_some_and(|value| value == "1");
     let listing = std::fs::read_dir(Path::new(&package).join("testdata").join(subject)).unwrap();

@@ -9,7 +9,8 @@ use strata_storage::Cf;
 
 use crate::harness::{CALL_TIME, Cluster, Line, bytes, ms};
 
-/// Keys that are prefixes of each other, both shorter and longer than an eight-byte encoding group.
+/// Test keys. Some are prefixes of others, and they are both shorter and longer than the eight-byte
+/// groups of the memcomparable encoding.
 const KEYS: [&str; 6] = ["a", "aaaaaaaa", "a*9", "ab", "b", "c"];
 
 fn below(random: &mut Mutator, bound: u64) -> u64 {
@@ -211,7 +212,7 @@ const REQUESTS: [&str; 22] = [
 
 /// Whatever clients have sent, each call ends by its deadline, and GC can resolve every lock that they have left.
 #[test]
-fn fuzz_requests_end_in_time_and_leave_only_locks_that_can_be_resolved() {
+fn fuzz_requests_neither_hang_nor_leave_unresolvable_locks() {
     let mut proposals = 0;
     strata_fuzz::run("txn requests", 400, |random| {
         let cluster = Cluster::new();

@@ -42,9 +42,9 @@ pub(in crate::schedule) fn by_load(view: &View, region: &RegionView) -> Option<P
         .then(|| Plan::transfer(Reason::BalanceLoad, region, to.id))
 }
 
-/// Orders the `targets` to try for each region, so that each target receives about the same number
-/// of leaders. A store uses this to transfer all its leaders away, which must work without region
-/// 1.
+/// Returns, for each region, the target stores to try as its next leader, in order. The order gives
+/// each of the `targets` about the same number of leaders. A store uses this to transfer all its
+/// leaders away, which must work even if the scheduler is unavailable.
 pub fn spread_leaders<'a>(
     regions: impl Iterator<Item = &'a Region>,
     targets: &BTreeSet<u64>,

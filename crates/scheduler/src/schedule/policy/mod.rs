@@ -9,8 +9,9 @@ use super::view::{RegionView, StoreView, View};
 /// A difference between two stores is ignored up to 1/`TOLERANCE` of the larger value.
 const TOLERANCE: u64 = 20;
 
-/// Returns whether moving `weight` narrows a significant gap. A move never reverses the gap, so
-/// balancing cannot oscillate.
+/// Returns whether moving `weight` from a store with total `from` to a store with total `to`
+/// narrows a significant gap between them. A move never reverses the gap, so balancing cannot
+/// oscillate.
 fn is_worth_moving(from: u64, to: u64, weight: u64) -> bool {
     let gap = from.saturating_sub(to);
     gap >= 2 * weight && gap > from / TOLERANCE
@@ -32,7 +33,8 @@ fn best_target<'a>(
                 .chain(staying.clone())
                 .all(|id| id != store.id)
     });
-    // Prefer a learner left by a lost operator, because it already has the data.
+    // Among equally well placed stores, prefer a store that still has a learner from an abandoned
+    // operator, because that learner already has the data.
     candidates.min_by_key(|store| {
         (
             is_avoided(store),

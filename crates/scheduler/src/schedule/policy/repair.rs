@@ -1,5 +1,5 @@
-//! Ensures that each region has the right number of voters, none on a lost or draining store, and
-//! no learners. This also cleans up after lost operators.
+//! Ensures that each region has the right number of voters, no voter on a lost or draining store,
+//! and no learners. This also removes learners that abandoned operators have left behind.
 
 use super::best_target;
 use crate::schedule::operator::{Plan, Reason, can_spare};
@@ -21,8 +21,8 @@ pub(in crate::schedule) fn need(view: &View, region: &RegionView) -> Option<Reas
     reasons.chain(missing).chain(surplus).min()
 }
 
-/// Plans the next change for a region with this [`need`], or returns why none is possible. `failed`
-/// lists targets on which the region did not catch up in time.
+/// Plans the next change for a region, given the `reason` that [`need`] returned, or returns why no
+/// change is possible. `failed` lists target stores on which the region did not catch up in time.
 pub(in crate::schedule) fn plan(
     view: &View,
     region: &RegionView,
@@ -65,7 +65,8 @@ pub(in crate::schedule) fn plan(
         });
         to.extend(target.map(|store| store.id));
     }
-    // A group of two voters is twice as likely to become unavailable as a single voter.
+    // Never grow from one voter to two: a quorum would then need both, which doubles the risk of
+    // unavailability.
     let makes_pair = from.is_none() && voters + to.len() == 2;
     if !to.is_empty() && !makes_pair {
         return Ok(Plan { reason, from, to });

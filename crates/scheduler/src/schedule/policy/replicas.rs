@@ -1,11 +1,12 @@
-//! Moves replicas of healthy regions: into distinct zones and hosts first, then to even out the stores' sizes.
+//! Moves replicas of healthy regions. The first goal is to place them in distinct zones and hosts,
+//! and the second is to even out the stores' sizes.
 
 use super::{best_target, is_worth_moving};
 use crate::schedule::operator::{Plan, Reason};
 use crate::schedule::view::{RegionView, View};
 
-/// Plans a move for the region. `smallest` is the size of the smallest store, which avoids most
-/// searches in a balanced cluster.
+/// Plans a replica move for the region. `smallest` is the size of the smallest store: if a move to
+/// that store would not help, the search for a target is skipped.
 pub(in crate::schedule) fn plan(view: &View, region: &RegionView, smallest: u64) -> Option<Plan> {
     view.wanted_voters(region)?;
     if !region.voters().all(|id| view.is_healthy(region, id)) {

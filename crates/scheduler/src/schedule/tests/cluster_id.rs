@@ -31,7 +31,7 @@ fn new_cluster_generates_its_id_once() {
 }
 
 #[test]
-fn id_from_an_earlier_leader_wins_only_if_written_first() {
+fn first_replicated_cluster_id_wins_after_a_leader_change() {
     for (is_late, expected) in [(false, 4711), (true, 5)] {
         let mut model = new_cluster();
         model.level = 0;
@@ -53,11 +53,12 @@ fn id_from_an_earlier_leader_wins_only_if_written_first() {
 }
 
 #[test]
-fn a_cluster_with_one_old_store_keeps_the_hashed_id() {
+fn cluster_with_a_legacy_store_keeps_the_hashed_id() {
     for old in [1, 3] {
         let mut model = new_cluster();
         model.old.insert(old);
-        // Releases below level 3 have no store list, however long they have run.
+        // Below cluster level 3 there is no store list, so only the flag shows that the cluster is
+        // old.
         model.level = 2;
         model.run(1);
         assert_eq!(shown(&model), Some(HASHED));

@@ -46,7 +46,8 @@ fn receive(model: &mut Model, report: RegionHeartbeatRequest) -> bool {
     has_changed
 }
 
-/// Asserts whether the last report is replicated, and the scheduler's resulting view of the region.
+/// Sends the reports. Asserts that the last one is replicated exactly if `is_replicated`, and that
+/// the scheduler's view of the region is then `known`.
 fn check(reports: &[RegionHeartbeatRequest], is_replicated: bool, known: &RegionHeartbeatRequest) {
     let mut model = model();
     let replicated: Vec<_> = reports
@@ -131,7 +132,7 @@ fn region_removes_pending_peers() {
 }
 
 #[test]
-fn region_changes_its_leader_and_the_old_one_is_ignored() {
+fn region_report_from_a_former_leader_is_ignored() {
     let elected = RegionHeartbeatRequest {
         leader: at(5, 5).region.unwrap().peers.pop(),
         term: 7,

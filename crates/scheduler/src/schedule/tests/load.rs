@@ -18,7 +18,7 @@ fn store_loads(model: &Model) -> [u64; 3] {
 }
 
 #[test]
-fn hot_leaders_spread_and_cold_ones_even_out_the_counts() {
+fn balancing_evens_out_both_load_and_leader_counts() {
     let model = loaded([(3, 5000), (6, 5000), (9, 5000)]);
     assert_eq!(store_loads(&model), [5000; 3]);
     assert_eq!(model.leaders(), [4; 3]);
@@ -26,7 +26,7 @@ fn hot_leaders_spread_and_cold_ones_even_out_the_counts() {
 }
 
 #[test]
-fn a_single_hot_region_and_light_load_move_nothing() {
+fn single_hot_region_or_light_load_causes_no_leader_transfer() {
     assert_eq!(loaded([(3, 50_000)]).executed, []);
     assert_eq!(loaded([(3, 300), (6, 300), (9, 300)]).executed, []);
 }

@@ -47,7 +47,7 @@ fn model() -> Model {
 }
 
 #[test]
-fn a_move_runs_while_paused_and_is_not_balanced_back() {
+fn manual_move_during_a_pause_is_not_undone_by_balancing() {
     let mut model = model();
     model.change(Change::Paused(true)).unwrap();
     model.finish(Some(5), Some(3)).unwrap();
@@ -57,7 +57,7 @@ fn a_move_runs_while_paused_and_is_not_balanced_back() {
 }
 
 #[test]
-fn a_move_survives_a_new_scheduler_at_every_step() {
+fn manual_move_survives_a_scheduler_failover_at_any_step() {
     for seconds in 0..12 {
         let mut model = model();
         model.request(4, Some(5), Some(3)).unwrap();
@@ -70,7 +70,7 @@ fn a_move_survives_a_new_scheduler_at_every_step() {
 }
 
 #[test]
-fn an_added_replica_waits_ten_minutes_for_the_removal_of_another() {
+fn manually_added_replica_is_kept_for_ten_minutes() {
     let mut model = model();
     model.finish(None, Some(3)).unwrap();
     model.run(500);
@@ -123,7 +123,7 @@ fn a_move_to_a_store_that_never_catches_up_fails() {
 }
 
 #[test]
-fn bad_input_moves_are_refused_and_change_nothing() {
+fn bad_input_invalid_move_requests_are_refused() {
     let mut model = model();
     model.stores.get_mut(&4).unwrap().1.spare_bytes = MIB;
     model.run(1);

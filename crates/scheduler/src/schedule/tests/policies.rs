@@ -89,7 +89,7 @@ fn leaders_return_to_a_restarted_store_after_the_delay() {
 }
 
 #[test]
-fn an_unfit_store_gets_no_leader() {
+fn unhealthy_store_receives_no_leaders() {
     let faults: [fn(&mut StoreCondition, &mut BTreeSet<u64>); 5] = [
         |store, _| store.stopping = true,
         |store, _| store.disk_slow = true,
@@ -134,7 +134,7 @@ fn stopping_store_spreads_its_leaders_evenly_over_the_targets() {
 }
 
 #[test]
-fn only_leaders_move_below_level_three() {
+fn replicas_are_not_moved_below_cluster_level_3() {
     let mut model = Model::new(5, 12, |_| vec![1, 2, 3]);
     model.level = 2;
     set_level(&mut model.stores.get_mut(&5).unwrap().0, 2);
@@ -198,7 +198,7 @@ fn balance_waits_to_replace_a_replica_of_a_pending_region() {
 }
 
 #[test]
-fn learners_are_limited_and_wait_for_their_data_across_terms() {
+fn lagging_learners_are_reused_after_a_scheduler_failover() {
     let mut model = Model::balanced(3);
     model.join(4);
     model.lagging.insert(4);
@@ -227,7 +227,7 @@ fn learners_are_limited_and_wait_for_their_data_across_terms() {
 }
 
 #[test]
-fn a_drain_says_why_it_is_stuck() {
+fn stuck_drain_reports_its_reason() {
     let mut model = Model::balanced(4);
     model.change(Change::Paused(true)).unwrap();
     model.change(Change::Drain(4)).unwrap();
@@ -290,7 +290,7 @@ fn repair_abandons_a_target_that_never_catches_up() {
 }
 
 #[test]
-fn a_lagging_voter_does_not_block_the_removal_of_surplus_ones() {
+fn lagging_voter_does_not_block_the_removal_of_surplus_voters() {
     let mut model = Model::new(5, 4, |_| vec![1, 2, 3, 4, 5]);
     model.lagging.insert(2);
     model.run(2);
@@ -304,7 +304,7 @@ fn a_lagging_voter_does_not_block_the_removal_of_surplus_ones() {
 }
 
 #[test]
-fn a_lost_store_does_not_block_a_drain_with_one_replica() {
+fn lost_store_does_not_block_a_drain_at_replication_factor_1() {
     let mut model = Model::new(4, 1, |id| if id == 1 { vec![1, 2, 3] } else { vec![1] });
     model.run(2);
     model.down.insert(4);
@@ -315,7 +315,7 @@ fn a_lost_store_does_not_block_a_drain_with_one_replica() {
 }
 
 #[test]
-fn balancing_stops_while_paused_but_continues_despite_an_unfit_store() {
+fn balancing_skips_a_slow_store_when_resumed_after_a_pause() {
     let mut model = Model::new(5, 12, |_| vec![1, 2, 3]);
     model.stores.get_mut(&4).unwrap().1.disk_slow = true;
     model.run(2);

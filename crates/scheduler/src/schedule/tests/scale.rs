@@ -31,9 +31,9 @@ fn region_view((region, leader): &(Region, u64)) -> RegionView<'_> {
     }
 }
 
-/// Runs the policies over all regions and completes each plan immediately. With the snapshot
-/// limits, the same moves would take simulated days. Returns each store's size and leader count
-/// before the pass, and the numbers of moves and transfers.
+/// Runs the policies over all regions and completes each plan immediately, because under the
+/// snapshot limits the moves would take days of simulated time. Returns each store's size and
+/// leader count before the pass, and the numbers of moves and transfers.
 fn pass(model: &Model, regions: &mut [(Region, u64)]) -> (Vec<[u64; 2]>, u64, u64) {
     let mut view = View::new(&model.leader_state, model.now, &model.settings);
     (regions.iter()).for_each(|region| view.count_region(&region_view(region)));
@@ -66,7 +66,7 @@ fn pass(model: &Model, regions: &mut [(Region, u64)]) -> (Vec<[u64; 2]>, u64, u6
 }
 
 #[test]
-fn policies_balance_a_hundred_stores_and_then_make_no_move() {
+fn balancing_converges_on_a_hundred_stores() {
     type Layout = fn(u64) -> [u64; 3];
     let layouts: [(&str, Layout); 3] = [
         ("all on three stores", |_| [1, 2, 3]),

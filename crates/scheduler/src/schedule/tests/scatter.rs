@@ -1,4 +1,5 @@
-//! Scattering in a cluster whose totals are even: store 1 leads the regions 2 to 301.
+//! Tests of scattering. All stores start with equal leader counts, so balancing has nothing to do,
+//! but store 1 leads all of the adjacent regions 2 to 301.
 
 use super::*;
 
@@ -14,7 +15,7 @@ fn model() -> Model {
 }
 
 #[test]
-fn more_regions_than_the_transfer_limit_are_spread_evenly() {
+fn scatter_spreads_more_regions_than_the_transfer_limit() {
     let mut model = model();
     assert!((2..302).all(|id| model.leader_state.scatter(model.now, id)));
     assert_eq!(

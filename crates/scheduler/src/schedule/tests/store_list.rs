@@ -3,7 +3,7 @@
 use super::*;
 
 #[test]
-fn silence_accumulates_across_terms_and_triggers_repair() {
+fn store_down_time_accumulates_across_scheduler_terms() {
     let mut model = Model::balanced(4);
     model.down.insert(4);
     for _ in 0..3 {
@@ -31,14 +31,15 @@ fn an_outage_of_the_whole_cluster_starts_no_repair() {
 }
 
 #[test]
-fn a_join_at_a_known_address_starts_repair_at_once() {
+fn join_at_an_existing_stores_address_starts_repair_at_once() {
     let mut model = Model::balanced(3);
     model.down.insert(3);
     let wiped = Store {
         id: 0,
         ..store(3).0
     };
-    // The first attempt is interrupted, and the second reuses its ID.
+    // The first join is interrupted, and the second reuses the store ID that the first was
+    // assigned.
     for incarnation in [77, 4] {
         let update = model
             .leader_state
@@ -59,7 +60,7 @@ fn a_join_at_a_known_address_starts_repair_at_once() {
 }
 
 #[test]
-fn store_that_never_starts_gets_no_replicas_and_its_id_is_not_reused() {
+fn store_drained_before_its_first_report_stays_removed() {
     let mut model = Model::balanced(3);
     model.join(4);
     model.down.insert(4);
@@ -106,9 +107,10 @@ fn requests_that_need_a_joining_store_wait_for_its_first_report() {
 }
 
 #[test]
-fn the_wait_for_a_joining_store_ends_with_a_refusal_that_names_it() {
+fn request_is_refused_if_a_joining_store_does_not_come_up_in_time() {
     let mut model = Model::balanced(3);
-    // The wait begins with the join, not with the term.
+    // Age the term, to show that the wait is measured from the join and not from the start of the
+    // term.
     model.run(700);
     model.join(4);
     model.down.insert(4);
@@ -151,7 +153,7 @@ fn the_wait_for_a_joining_store_ends_with_a_refusal_that_names_it() {
 }
 
 #[test]
-fn a_drain_waits_for_a_lost_store_that_has_reported_again() {
+fn drain_waits_until_a_returning_store_is_usable_again() {
     let mut model = Model::balanced(4);
     model.down.insert(4);
     model.run(700);
@@ -169,7 +171,7 @@ fn a_drain_waits_for_a_lost_store_that_has_reported_again() {
 }
 
 #[test]
-fn bad_input_second_drain_is_refused_even_if_the_first_has_an_unknown_outcome() {
+fn bad_input_second_drain_is_refused_while_the_first_is_in_doubt() {
     let mut model = Model::balanced(4);
     let first = model
         .leader_state
@@ -194,7 +196,7 @@ fn bad_input_second_drain_is_refused_even_if_the_first_has_an_unknown_outcome() 
 }
 
 #[test]
-fn a_late_change_of_an_earlier_leader_has_no_effect() {
+fn delayed_store_list_change_from_a_former_leader_is_ignored() {
     let mut model = Model::balanced(4);
     let late = model
         .leader_state
@@ -235,7 +237,7 @@ fn replicas_of_a_forgotten_store_are_replaced_at_any_level() {
 }
 
 #[test]
-fn forget_needs_both_majorities_of_a_joint_configuration() {
+fn forgetting_a_store_needs_both_majorities_of_a_joint_configuration() {
     let mut model = Model::balanced(4);
     model.down.insert(3);
     model.run(20);

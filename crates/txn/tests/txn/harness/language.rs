@@ -41,7 +41,8 @@ use strata_txn::{Request, Timestamp};
 use super::Cluster;
 
 pub const V2_PREFIX: &[u8] = b"x\0\0\0";
-/// Short enough for a lock to expire at a timestamp that is not in the future while the clock is at zero.
+/// Default lock TTL. It is short, so that tests can expire a lock without advancing the clock:
+/// stores accept timestamps up to one second ahead.
 const TTL_MS: u64 = 100;
 
 pub fn bytes(text: &str) -> Bytes {

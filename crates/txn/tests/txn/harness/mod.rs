@@ -152,7 +152,8 @@ impl Cluster {
         self.pool.borrow_mut().run_until_stalled();
     }
 
-    /// Moves the clock from timer to timer.
+    /// Advances the clock by `time`, firing each timer on the way and running the futures that it
+    /// wakes.
     pub fn advance(&self, time: Duration) {
         let until = self.now() + time;
         while self.world.fire_timer(until) {
@@ -160,7 +161,7 @@ impl Cluster {
         }
     }
 
-    /// Holds back all work of this kind from now on.
+    /// Closes a gate, so that all work that reaches it from now on is held back.
     pub fn hold(&self, gate: Gate) {
         self.state().closed.push(gate);
     }
@@ -208,8 +209,8 @@ impl Cluster {
         }
     }
 
-    /// Sends a request. An abort is part of the response; an `Err` is what a client sees as a
-    /// region error.
+    /// Sends a request. An `Err` result is what a client would see as a region error, whereas an
+    /// abort is returned inside the response.
     pub fn send(
         &self,
         store_id: u64,

@@ -1,8 +1,9 @@
 //! The fake environment of the services: regions, one engine for all replicas, region 1 and the
 //! clock.
 //!
-//! It provides the guarantees of `strata_raftstore::Changes`: changes are proposed only in their
-//! term and before their deadline, and applied only in their range version.
+//! It provides the guarantees of `strata_raftstore::Changes`: changes are proposed only in the term
+//! of their snapshot and before their deadline, and are applied only if the region's epoch version
+//! is unchanged.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -125,7 +126,8 @@ impl State {
         self.regions[place].term += 1;
     }
 
-    /// Returns the region that a request addresses, if this store leads it in that range version.
+    /// Returns the region that a request addresses. Fails unless this store leads the region and
+    /// the request's epoch matches.
     fn addressed(&self, store_id: u64, header: &RequestHeader) -> Result<&Replica, Error> {
         let region_id = header.region_id;
         let replica = self
@@ -317,8 +319,8 @@ impl SystemHost for World {
         Box::pin(ready(Ok(self.state.lock().gc.clone())))
     }
 
-    /// Unlike the scheduler, this does not lower a point that is too high, so tests see what was
-    /// requested.
+    /// Applies a GC update. Unlike the real scheduler, it does not cap a safe point that is too
+    /// high, so tests see what the coordinator requested.
     fn update_gc(&self, update: UpdateGc) -> BoxFuture<'_, Result<GcState, String>> {
         match update.change {
             Some(Change::BeginRound(point)) => self.state.lock().gc.txn_safe_point = point,

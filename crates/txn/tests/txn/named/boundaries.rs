@@ -61,7 +61,7 @@ fn reader_pushes_min_commit_ts_past_its_own_timestamp() {
 }
 
 #[test]
-fn a_lock_expires_after_its_last_millisecond() {
+fn lock_expires_only_after_its_full_ttl() {
     around(
         "prewrite 10 a=1\nstatus 10 a --current=MSms",
         ["live: ...", "live: ...", "rolled back (TtlExpireRollback)"],
@@ -112,7 +112,7 @@ fn a_write_conflicts_with_commits_after_its_snapshot() {
 }
 
 #[test]
-fn a_rollback_record_refuses_only_its_own_transaction() {
+fn rollback_record_blocks_only_its_own_transaction() {
     around("rollback 20 a\nprewrite TS a=1", ["ok", CONFLICT, "ok"]);
     around(
         "rollback 20 a\nlock TS a",
@@ -182,7 +182,7 @@ fn transaction_that_started_at_the_safe_point_is_too_old() {
 }
 
 #[test]
-fn the_gc_safe_point_is_still_readable() {
+fn read_at_the_gc_safe_point_succeeds() {
     around("safe_points 20 20\nget TS a", [TOO_OLD, "none", "none"]);
     let lost = "txn_lock_not_found: a";
     around(

@@ -3,7 +3,7 @@
 use crate::harness::script;
 
 #[test]
-fn a_lock_returns_values_and_existence_only_on_request() {
+fn pessimistic_lock_returns_values_and_existence_only_on_request() {
     script(
         "write 10 20 a=v*300 c=''
          lock 30 c b a
@@ -13,7 +13,7 @@ fn a_lock_returns_values_and_existence_only_on_request() {
 }
 
 #[test]
-fn a_lock_conflicts_only_with_commits_after_its_for_update_ts() {
+fn pessimistic_lock_conflicts_only_with_commits_after_its_for_update_ts() {
     script(
         "write 20 30 a=1
          lock 10 b a --for-update=29 => conflict: a PessimisticRetry with start=20 commit=30
@@ -23,7 +23,7 @@ fn a_lock_conflicts_only_with_commits_after_its_for_update_ts() {
 }
 
 #[test]
-fn locking_again_only_raises_for_update_ts() {
+fn relocking_a_key_never_lowers_for_update_ts() {
     script(
         "lock 10 a --for-update=20 --ttl=500
          lock 10 a --for-update=30
@@ -51,7 +51,7 @@ fn lock_for_an_insert_fails_if_the_key_exists() {
 }
 
 #[test]
-fn a_late_lock_request_fails() {
+fn lock_request_fails_after_rollback_prewrite_or_commit() {
     script(
         "rollback 10 a
          lock 10 a => abort: ... already rolled back
@@ -63,7 +63,7 @@ fn a_late_lock_request_fails() {
 }
 
 #[test]
-fn pessimistic_rollback_keeps_newer_prewritten_and_foreign_locks() {
+fn pessimistic_rollback_removes_only_matching_pessimistic_locks() {
     script(
         "lock 10 a b --for-update=20
          lock 10 c --for-update=30 --primary=a

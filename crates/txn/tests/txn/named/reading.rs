@@ -3,7 +3,7 @@
 use crate::harness::script;
 
 #[test]
-fn get_value_returns_its_commit_timestamp_on_request() {
+fn get_value_response_includes_the_commit_ts_on_request() {
     script(
         "write 50 54 a=1
          get max a => 1
@@ -55,7 +55,7 @@ fn get_returns_the_versions_visible_at_each_timestamp() {
 }
 
 #[test]
-fn get_misses_a_deleted_key_until_it_is_rewritten() {
+fn get_returns_none_for_a_deleted_key_until_it_is_rewritten() {
     script(
         "write 50 54 a=1
          write 60 66 del:a
@@ -180,7 +180,7 @@ fn scan_limit_counts_keys() {
 }
 
 #[test]
-fn scan_deleted_keys_are_skipped_and_not_counted() {
+fn scan_does_not_count_deleted_keys_towards_its_limit() {
     script(
         "write 10 20 a=1 b=2 c=3 d=4
          write 30 40 del:a del:c
@@ -226,8 +226,8 @@ fn scans_are_clipped_to_the_region_but_must_start_in_it() {
     );
 }
 
-/// The Go client sends such a scan to the first region, and would retry a region error for 40
-/// seconds.
+/// The Go client sends a reverse scan without a start key to the first region. If the store
+/// returned a region error, the client would retry for 40 seconds.
 #[test]
 fn unbounded_reverse_scan_in_the_first_region_returns_nothing() {
     script(

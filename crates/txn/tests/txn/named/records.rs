@@ -61,7 +61,7 @@ fn delete_value_removes_only_the_rolled_back_version() {
 }
 
 #[test]
-fn get_value_simple_read_returns_the_committed_value() {
+fn get_value_returns_the_committed_value_in_a_simple_read() {
     script(
         "write 40 42 a=1 b=v*300 c=''
          get 43 a => 1

@@ -83,7 +83,7 @@ fn cleanup_rolls_back_only_expired_locks() {
 }
 
 #[test]
-fn cleanup_reports_a_commit_and_leaves_live_async_locks() {
+fn cleanup_does_not_roll_back_a_committed_or_live_transaction() {
     script(
         "write 10 20 a=1
          cleanup 10 a => ok commit=20
@@ -142,7 +142,7 @@ fn check_txn_status_with_no_lock_and_no_write_rolls_back_on_request() {
 }
 
 #[test]
-fn zero_and_maximum_ttls_are_handled_correctly() {
+fn status_check_handles_zero_and_maximum_ttls() {
     script(
         "prewrite 10 a=1 --ttl=0
          status 10 a --current=11 => live: a Put start=10 primary=a ttl=0
@@ -250,9 +250,10 @@ fn resolve_accepts_several_transactions_or_a_list_of_keys() {
     );
 }
 
-/// The Rust client's GC ignores the primary lock's `min_commit_ts`.
+/// The Rust client's GC ignores the primary lock's `min_commit_ts`, and so may request a commit
+/// timestamp that is too low. The store must use the correct one.
 #[test]
-fn resolving_a_region_commits_an_async_transaction_at_its_own_timestamp() {
+fn resolve_corrects_a_too_low_commit_ts_of_an_async_transaction() {
     script(
         "prewrite 10 b=1 --async --primary=a --min-commit=20 => ok min_commit=20
          prewrite 10 a=1 --async --secondaries=b --min-commit=30 => ok min_commit=30
@@ -265,7 +266,8 @@ fn resolving_a_region_commits_an_async_transaction_at_its_own_timestamp() {
     );
 }
 
-/// The Rust client's GC asks for a commit if any secondary key is locked.
+/// The Rust client's GC requests a commit as soon as any secondary key is locked, even if other
+/// keys were never prewritten.
 #[test]
 fn resolve_cannot_commit_an_incomplete_async_transaction() {
     script(
@@ -281,7 +283,7 @@ fn resolve_cannot_commit_an_incomplete_async_transaction() {
 /// If a secondary key is missing, the Rust client's GC does not notice the fallback to two-phase
 /// commit, and requests a commit.
 #[test]
-fn resolve_cannot_commit_an_incomplete_transaction_after_fallback() {
+fn resolve_cannot_commit_an_incomplete_transaction_after_2pc_fallback() {
     for primary_is_resolved in ["", "rollback 10 a"] {
         script(&format!(
             "prewrite 10 a=1 --async --secondaries=b,c => ok min_commit=11

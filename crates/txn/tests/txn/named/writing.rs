@@ -136,9 +136,9 @@ fn one_phase_commit_writes_no_locks() {
     );
 }
 
-/// Otherwise the Rust client would commit at timestamp zero.
+/// Without a timestamp in the response, the Rust client would commit at timestamp zero.
 #[test]
-fn a_prewrite_that_only_checks_still_returns_a_timestamp() {
+fn prewrite_with_only_existence_checks_still_returns_a_timestamp() {
     script(
         "prewrite 10 absent:a --async --max-commit=max => ok min_commit=11
          prewrite 10 absent:a --1pc => ok one_pc_commit=11
@@ -239,7 +239,8 @@ fn commit_fails_if_the_prewrite_is_missing() {
     );
 }
 
-/// The prewrite's first attempt may have completed an async commit.
+/// The repeated prewrite must succeed, because its first attempt may have completed an async
+/// commit.
 #[test]
 fn repeated_prewrite_ignores_new_conflicts_on_check_only_keys() {
     script(

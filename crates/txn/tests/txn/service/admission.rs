@@ -46,7 +46,7 @@ fn call_waits_briefly_for_the_transaction_level() {
 }
 
 #[test]
-fn the_first_v1_write_waits_for_the_decision_of_region_1() {
+fn first_v1_write_waits_until_the_api_v1_mode_is_decided() {
     for (decision, expected, proposals) in [
         (Version1Use::Transactional, "ok", 1),
         (
@@ -146,7 +146,7 @@ fn only_commands_that_create_locks_need_disk_space() {
 }
 
 #[test]
-fn metrics_count_modes_conflicts_and_locks() {
+fn metrics_count_commit_modes_conflicts_and_locks() {
     let cluster = Cluster::new();
     cluster.script(
         "prewrite 10 a=1 --1pc --async => ok one_pc_commit=11

@@ -35,7 +35,7 @@ fn gc_deletes_only_versions_hidden_at_the_safe_point() {
 }
 
 #[test]
-fn both_apis_are_collected() {
+fn gc_collects_the_data_of_both_api_versions() {
     let cluster = Cluster::new();
     cluster.script("prewrite 10 ~a=v*300 --1pc --api=2 => ok ...\nprewrite 20 ~a=2 --1pc --api=2 => ok ...\nwrite 10 11 ~a=v1");
     cluster.start_gc();
@@ -61,7 +61,7 @@ pub(super) fn a_read_is_checked_against_the_safe_point_after_its_snapshot() {
 }
 
 #[test]
-fn every_slice_of_a_long_history_leaves_a_correct_state() {
+fn reads_stay_correct_between_gc_batches_of_a_long_history() {
     const VERSIONS: u64 = 100_000;
     let cluster = Cluster::new();
     cluster.plant_versions("deleted", VERSIONS);
@@ -122,7 +122,7 @@ fn gc_neither_scans_nor_writes_a_region_without_garbage() {
         cluster.collect(point);
     }
     let work = cluster.take_work();
-    // Each round looks for locks in both APIs.
+    // The only work is one seek for locks per API version in each of the three rounds.
     assert_eq!((work.seeks, work.write_scans, work.records), (3 * 2, 0, 0));
     assert!(cluster.state().proposals.is_empty());
     cluster.collect(91);
@@ -130,7 +130,7 @@ fn gc_neither_scans_nor_writes_a_region_without_garbage() {
 }
 
 #[test]
-fn garbage_that_appears_after_a_pass_is_found() {
+fn garbage_written_after_a_gc_pass_is_collected_later() {
     for (garbage, left) in [
         ("write 30 31 del:a", "empty"),
         ("rollback 30 a", "write a@11 ..."),
@@ -147,7 +147,7 @@ fn garbage_that_appears_after_a_pass_is_found() {
 }
 
 #[test]
-fn a_pass_seeks_past_versions_that_are_too_new() {
+fn gc_pass_seeks_past_versions_newer_than_the_safe_point() {
     let cluster = Cluster::new();
     cluster.plant_versions("a", 10_000);
     cluster.start_gc();

@@ -133,7 +133,7 @@ fn a_waiter_holds_none_of_its_keys_until_it_gets_all() {
 }
 
 #[test]
-fn a_waiter_that_is_dropped_passes_its_turn_on() {
+fn cancelled_waiter_wakes_the_next_waiter() {
     let cluster = Cluster::new();
     cluster.script("lock 10 a");
     let [in_queue, in_turn, last] =
@@ -206,7 +206,7 @@ fn finished_wait_does_not_count_towards_a_cycle() {
 }
 
 #[test]
-fn short_waits_and_first_locks_are_not_reported() {
+fn short_waits_and_first_locks_skip_deadlock_detection() {
     let cluster = Cluster::new();
     cluster.script("lock 10 a b");
     let [short, first] =
@@ -259,7 +259,7 @@ fn a_rollback_ends_the_waits_of_its_transaction() {
 }
 
 #[test]
-fn a_rollback_leaves_later_requests_and_other_keys_waiting() {
+fn rollback_does_not_cancel_unrelated_lock_requests() {
     let cluster = Cluster::new();
     cluster.script("split m\nlock 10 a");
     let waiter = cluster.start("lock 20 a --for-update=25 --wait=0");
@@ -277,8 +277,8 @@ fn a_rollback_leaves_later_requests_and_other_keys_waiting() {
 #[test]
 fn request_cancelled_at_any_stage_leaves_no_lock() {
     for rollback in ["unlock 20 a", "unlock 20"] {
-        // The request is woken but queued after another waiter, taking its snapshot, or writing its
-        // lock.
+        // Cancel the request at three stages: woken but queued behind another waiter, taking its
+        // snapshot, and writing its lock.
         for (gate, steps) in [(Gate::Snapshot, 0), (Gate::Snapshot, 1), (Gate::Apply, 0)] {
             let cluster = Cluster::new();
             cluster.script("prewrite 10 a=1");
@@ -302,7 +302,7 @@ fn request_cancelled_at_any_stage_leaves_no_lock() {
 }
 
 #[test]
-fn the_commit_that_closes_a_cycle_gets_a_write_conflict() {
+fn prewrite_that_would_deadlock_gets_a_write_conflict() {
     let cluster = Cluster::new();
     cluster.script(
         "split m
@@ -320,7 +320,7 @@ fn the_commit_that_closes_a_cycle_gets_a_write_conflict() {
 }
 
 #[test]
-fn commits_and_lock_requests_can_be_in_one_cycle() {
+fn deadlock_between_prewrites_and_lock_requests_is_detected() {
     let cluster = Cluster::new();
     cluster.script(
         "lock 10 a\nprewrite 20 b=1\nlock 30 c\nprewrite 20 c=1 --primary=b --for-update=20 --actions=skip => locked: c ...",
@@ -353,9 +353,10 @@ fn blocked_prewrite_without_a_cycle_returns_the_lock() {
     slow.expect("locked: a ...");
 }
 
-/// The caller may have abandoned the request without telling the store.
+/// A streamed request is not granted the lock when it is woken, because its caller may have
+/// abandoned it without notifying the store.
 #[test]
-fn woken_waiter_in_a_stream_must_retry() {
+fn streamed_lock_request_must_retry_after_being_woken() {
     let cluster = Cluster::new();
     cluster.script("lock 10 a --streamed");
     let [streamed, unary, last] = ["20 a --streamed", "30 a", "40 a --streamed"]

@@ -3,7 +3,7 @@
 use crate::harness::{CALL_TIME, Cluster, Gate, ms};
 
 #[test]
-fn a_writer_takes_its_snapshot_after_the_previous_one_is_applied() {
+fn write_takes_its_snapshot_after_earlier_writes_to_its_keys_apply() {
     let cluster = Cluster::new();
     cluster.hold(Gate::Apply);
     let calls = [
@@ -92,7 +92,7 @@ fn command_cancelled_before_proposing_leaves_the_latch_queue() {
 }
 
 #[test]
-pub(super) fn changes_are_proposed_only_in_the_term_and_range_version_of_their_snapshot() {
+pub(super) fn changes_are_refused_after_an_election_or_split_since_their_snapshot() {
     for (event, expected) in [("elect a 1", "StaleCommand"), ("split m", "EpochNotMatch")] {
         let cluster = Cluster::new();
         cluster.state().is_cold = true;
@@ -181,7 +181,7 @@ fn read_does_not_wait_for_writes_that_it_cannot_see() {
 }
 
 #[test]
-fn a_waiting_read_returns_the_lock_at_its_deadline() {
+fn read_blocked_by_an_in_flight_lock_returns_it_at_the_deadline() {
     let cluster = Cluster::new();
     cluster.hold(Gate::Apply);
     let _write = cluster.start("prewrite 10 b=1 --async --primary=p");
@@ -200,7 +200,7 @@ fn a_waiting_read_returns_the_lock_at_its_deadline() {
 }
 
 #[test]
-fn a_prewrite_reads_max_ts_only_after_its_checks() {
+fn prewrite_reads_max_ts_only_after_its_conflict_checks() {
     let cluster = Cluster::new();
     cluster.state().is_cold = true;
     cluster.hold(Gate::Job);

@@ -1,4 +1,4 @@
-//! The tests of the ordering rules fail when their rule is broken on purpose.
+//! Checks that the test of each ordering rule fails when a planted fault breaks that rule.
 
 use strata_raft::planted::{Fault, plant};
 
@@ -9,7 +9,7 @@ fn planted_fault_in_each_ordering_rule_fails_its_test() {
     let tests: [(Fault, fn()); 6] = [
         (
             Fault::ChangesInAnotherVersion,
-            ordering::changes_are_proposed_only_in_the_term_and_range_version_of_their_snapshot,
+            ordering::changes_are_refused_after_an_election_or_split_since_their_snapshot,
         ),
         (
             Fault::InFlightRemovedBeforeApply,

@@ -89,7 +89,7 @@ fn a_range_deletion_removes_all_records_of_its_keys_in_its_region() {
 }
 
 #[test]
-fn the_apis_and_raw_data_do_not_see_or_delete_each_other() {
+fn range_deletion_affects_neither_the_other_api_nor_raw_data() {
     for verb in ["delete_range", "destroy_range"] {
         let cluster = Cluster::new();
         for cf in [Cf::Raw, Cf::Raw2] {
@@ -116,7 +116,7 @@ fn the_apis_and_raw_data_do_not_see_or_delete_each_other() {
 }
 
 #[test]
-fn a_range_deletion_excludes_concurrent_writes() {
+fn range_deletion_is_serialized_with_concurrent_writes() {
     let cluster = Cluster::new();
     cluster.hold(Gate::Apply);
     let calls = ["prewrite 10 a=v*300", "delete_range", "prewrite 11 b=v*300"]
@@ -130,7 +130,7 @@ fn a_range_deletion_excludes_concurrent_writes() {
 }
 
 #[test]
-fn destroying_a_range_reaches_all_stores_and_skips_empty_regions() {
+fn destroy_range_writes_only_to_regions_with_data_on_any_store() {
     let cluster = Cluster::new();
     cluster.script("write 10 20 a=1 b=1 p=1 y=1\nsplit g\nsplit m\nsplit t\nsplit z\nelect m 2");
     take_sizes(&cluster);
@@ -156,7 +156,7 @@ fn destroying_a_range_reaches_all_stores_and_skips_empty_regions() {
 }
 
 #[test]
-fn destroying_a_range_retries_splits_and_elections() {
+fn destroy_range_retries_after_splits_and_elections() {
     let cluster = Cluster::new();
     cluster.script("write 10 20 a=1 p=1");
     cluster.hold(Gate::Apply);

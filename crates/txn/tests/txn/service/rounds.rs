@@ -141,7 +141,7 @@ fn heartbeats_hold_the_safe_point_for_24_hours_at_most() {
 }
 
 #[test]
-fn a_round_stays_open_and_deletes_nothing_until_reports_cover_all_keys() {
+fn gc_round_deletes_nothing_until_reports_cover_all_keys() {
     let cluster = Cluster::new();
     cluster.script("write 10 11 a=1\nwrite 12 13 a=2\nsplit m\nsplit t\nelect m 0");
     cluster.state().gc.requested = 20;
@@ -162,7 +162,7 @@ fn a_round_stays_open_and_deletes_nothing_until_reports_cover_all_keys() {
 }
 
 #[test]
-fn a_lock_that_cannot_be_resolved_is_named_and_keeps_the_round_open() {
+fn unresolvable_lock_is_reported_as_blocking_the_gc_round() {
     let cluster = Cluster::new();
     cluster.plant(Cf::Lock, [("b".to_owned(), None, b"\xff".to_vec())]);
     cluster.state().gc.requested = 20;
@@ -179,7 +179,7 @@ fn a_lock_that_cannot_be_resolved_is_named_and_keeps_the_round_open() {
 }
 
 #[test]
-fn a_round_resolves_older_locks_as_their_primary_keys_decide() {
+fn gc_round_resolves_old_locks_according_to_their_primary_keys() {
     let cluster = Cluster::new();
     cluster.script(
         "split m
@@ -203,7 +203,7 @@ fn a_round_resolves_older_locks_as_their_primary_keys_decide() {
 }
 
 #[test]
-fn round_commits_an_async_transaction_only_if_fully_prewritten() {
+fn gc_round_commits_an_async_transaction_only_if_fully_prewritten() {
     let cluster = Cluster::new();
     cluster.script(
         "split m
@@ -226,7 +226,7 @@ fn round_commits_an_async_transaction_only_if_fully_prewritten() {
 }
 
 #[test]
-fn round_checks_many_secondaries_in_several_requests() {
+fn gc_round_checks_many_secondaries_in_several_requests() {
     let cluster = Cluster::new();
     let keys: Vec<String> = (0..600).map(|n| format!("k{n:03}")).collect();
     cluster.script(&format!(
@@ -250,7 +250,7 @@ fn round_checks_many_secondaries_in_several_requests() {
 }
 
 #[test]
-fn round_waits_for_a_prewrite_admitted_under_the_old_safe_point() {
+fn gc_round_waits_for_a_prewrite_admitted_under_the_old_safe_point() {
     let cluster = Cluster::new();
     cluster.hold(Gate::Apply);
     let _write = cluster.start("prewrite 10 a=1 --ttl=max");
@@ -300,11 +300,12 @@ fn gc_does_not_run_below_the_transaction_level() {
 }
 
 #[test]
-fn a_requested_point_waits_for_the_reports_of_live_transactions() {
+fn requested_safe_point_waits_for_reports_of_live_transactions() {
     let cluster = Cluster::new();
     cluster.start_gc();
     cluster.advance(HOUR);
-    // Store 1 reports first, and knows nothing of this transaction.
+    // The transaction is on store 2. Store 1 reports first and does not know of it, so a round must
+    // not begin yet.
     cluster.script("elect a 2\nprewrite 10 a=1");
     cluster.state().gc.requested = 40;
     send_heartbeats(&cluster, 5 * MINUTE);
@@ -318,7 +319,8 @@ fn a_heartbeat_is_reported_even_if_its_ttl_ends_before_the_next_report() {
     cluster.start_gc();
     for _ in 0..30 {
         let ttl = cluster.now().as_millis() + 1;
-        // A new leader has a recent timestamp, so it knows how little of the TTL is left.
+        // Force an election each time. A new leader fetches a recent timestamp, and so sees that
+        // almost none of the TTL is left.
         cluster.script(&format!(
             "elect a 1\nlock 10 a\nheartbeat 10 a --ttl={ttl} => ttl=..."
         ));
@@ -328,7 +330,7 @@ fn a_heartbeat_is_reported_even_if_its_ttl_ends_before_the_next_report() {
 }
 
 #[test]
-fn round_commits_an_async_primary_at_its_secondarys_commit_ts() {
+fn gc_round_commits_an_async_primary_at_its_secondarys_commit_ts() {
     let cluster = Cluster::new();
     cluster.script(
         "prewrite 10 b=1 --ttl=max --async --primary=a --min-commit=20 => ok min_commit=20
@@ -343,7 +345,7 @@ fn round_commits_an_async_primary_at_its_secondarys_commit_ts() {
 /// After a read slightly ahead of region 1, an async commit that falls back to two phases can give
 /// its later locks a `min_commit_ts` above the eventual commit timestamp.
 #[test]
-fn round_commits_a_secondary_lock_below_its_min_commit_ts() {
+fn gc_round_commits_a_secondary_lock_even_below_its_min_commit_ts() {
     let cluster = Cluster::new();
     cluster.script(
         "prewrite 10 a=1 --min-commit=11

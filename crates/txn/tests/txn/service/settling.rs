@@ -12,7 +12,8 @@ const ROLLBACKS: [&str; 6] = [
     "resolve 10 0 --region=n",
     "resolve 0 0 --txns=10:0 --region=n",
 ];
-/// Keys `a` and `n` in one region, in two regions on one store, and on two stores.
+/// Three layouts for the keys `a` and `n`: in one region, in two regions on one store, and on two
+/// stores.
 const LAYOUTS: [&str; 3] = ["", "split m", "split m\nelect m 2"];
 
 const TWO_PHASES: &str = "prewrite 10 a=1\nprewrite 10 n=1 --primary=a";
@@ -84,7 +85,7 @@ fn a_rollback_of_an_undecided_transaction_keeps_it_from_committing() {
 }
 
 #[test]
-fn a_rollback_refuses_the_prewrites_that_are_still_in_flight() {
+fn prewrite_that_arrives_after_a_rollback_is_refused() {
     let incomplete = ASYNC.replace("--secondaries=n", "--secondaries=n,b");
     for (setup, late) in [("prewrite 10 n=1 --primary=a", "a"), (&incomplete, "b")] {
         for_each_rollback(setup, |cluster, request| {
@@ -153,7 +154,7 @@ fn resolve_with_commit_follows_the_outcome_at_the_primary_key() {
 }
 
 #[test]
-fn a_request_to_commit_leaves_no_record_for_a_pessimistic_lock() {
+fn resolve_with_commit_writes_no_record_for_a_pessimistic_lock() {
     Cluster::new().script(
         "split m
          lock 10 a
@@ -223,9 +224,10 @@ fn client_gc_rolls_back_any_transaction_up_to_the_safe_point() {
     }
 }
 
-/// The Rust client inserts and deletes `b`, and lists it as a secondary key.
+/// The Rust client sends `CheckNotExists` for a key that it has inserted and deleted (here `b`),
+/// but still lists that key as a secondary.
 #[test]
-fn an_async_commit_with_a_checked_secondary_key_is_complete() {
+fn async_commit_succeeds_with_a_check_not_exists_secondary_key() {
     Cluster::new().script(
         "prewrite 10 a=1 absent:b n=1 --async --secondaries=b,n => ok min_commit=11
          commit 10 11 n

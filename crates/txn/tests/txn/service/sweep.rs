@@ -53,8 +53,8 @@ fn a_transaction_survives_for_as_long_as_it_sends_heartbeats() {
         "lock 10 a\nlock 10 n --primary=a",
     ] {
         let cluster = start();
-        // The locks are already expired when they are written, and the first heartbeat arrives
-        // after a search.
+        // The locks are already expired when they are written, and the sweep finds them before the
+        // first heartbeat arrives. They must survive that first search.
         cluster.advance(MINUTE - ms(1000));
         cluster.script(setup);
         for _ in 0..60 {
@@ -70,7 +70,7 @@ fn a_transaction_survives_for_as_long_as_it_sends_heartbeats() {
 }
 
 #[test]
-fn a_lock_without_its_primary_lock_stays_until_its_own_ttl_ends() {
+fn secondary_lock_without_a_primary_stays_until_its_own_ttl_ends() {
     let cluster = start();
     cluster.script("prewrite 10 n=1 --primary=a --ttl=600000\nlock 11 o --primary=b --ttl=600000");
     cluster.advance(10 * MINUTE);
@@ -80,7 +80,7 @@ fn a_lock_without_its_primary_lock_stays_until_its_own_ttl_ends() {
 }
 
 #[test]
-fn regions_without_locks_cost_nothing() {
+fn sweep_skips_regions_without_locks() {
     let cluster = start();
     cluster.advance(MINUTE);
     assert_eq!(cluster.state().syncs, 0);
@@ -100,7 +100,8 @@ fn regions_without_locks_cost_nothing() {
 fn a_new_leader_finds_the_locks_that_its_predecessor_wrote() {
     let cluster = start();
     cluster.advance(MINUTE);
-    // Leadership moves away and back between two searches, so store 1's sweep never sees the loss.
+    // Leadership moves away and back between two searches, so store 1's sweep notices only that the
+    // term has changed.
     cluster.script("elect a 2\nprewrite 10 a=1\nelect a 1");
     cluster.script("prewrite 11 z=1\nsplit t");
     cluster.advance(MINUTE / 2);
@@ -118,8 +119,8 @@ fn sweep_checks_a_large_transaction_once_per_region() {
     cluster.advance(MINUTE);
     let before = cluster.state().snapshots;
     cluster.advance(MINUTE / 4);
-    // 40 steps in the large region, three in the other region and for API v2, and two status
-    // checks.
+    // One sweep takes 40 snapshots for the large region's locks, three for the other region and for
+    // API v2, and two for status checks.
     assert_eq!(cluster.state().snapshots - before, 40 + 3 + 2);
     cluster.script("commit 10 20 z");
     cluster.advance(MINUTE / 4);

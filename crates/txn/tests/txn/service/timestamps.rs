@@ -1,4 +1,5 @@
-//! `max_ts`, what a new leader learns from region 1, and timestamps that are ahead of it.
+//! Tests of `max_ts`, of what a new leader learns from region 1, and of timestamps that region 1
+//! has not allocated yet.
 
 use crate::harness::{CALL_TIME, Cluster, Gate, ms, script};
 
@@ -40,7 +41,7 @@ fn reading_the_latest_version_does_not_raise_max_ts() {
 }
 
 #[test]
-fn a_new_leader_commits_after_the_reads_of_its_predecessor() {
+fn new_leaders_commit_ts_exceeds_its_predecessors_read_ts() {
     for change in ["elect m 2", "split m\nelect m 2"] {
         let cluster = Cluster::new();
         cluster.state().last_ts = 50;
@@ -60,7 +61,7 @@ fn a_leader_synchronizes_once_for_each_term_and_region() {
 }
 
 #[test]
-fn a_new_leader_waits_for_a_timestamp_that_was_requested_after_it_won() {
+fn new_leader_waits_for_a_timestamp_requested_after_its_election() {
     let cluster = Cluster::new();
     cluster.script("split m\nelect m 2");
     cluster.hold(Gate::Sync);
@@ -123,8 +124,8 @@ fn timestamp_raises_max_ts_only_after_it_is_validated() {
     cluster.script("prewrite 20 a=1 --1pc => ok one_pc_commit=21");
 }
 
-/// Region 1's timestamps advance by only one while they are ahead of its clock, as after a
-/// failover.
+/// Here each timestamp from region 1 is only one higher than the last, as happens after a failover
+/// while its timestamps are ahead of its clock.
 #[test]
 fn commit_without_a_conflict_check_is_visible_at_the_next_timestamp() {
     for unchecked in ["--for-update=START --actions=skip", "--skip-check"] {
@@ -143,7 +144,7 @@ fn commit_without_a_conflict_check_is_visible_at_the_next_timestamp() {
 }
 
 #[test]
-fn unchecked_two_phase_commit_does_not_reuse_a_computed_commit_ts() {
+fn commit_without_a_conflict_check_does_not_reuse_a_1pc_commit_ts() {
     let cluster = Cluster::new();
     cluster.script("get 1 k => none");
     cluster.state().last_ts = 30;

@@ -9,7 +9,7 @@ fn work_of(cluster: &Cluster, line: &str) -> Work {
 }
 
 #[test]
-fn a_get_visits_one_of_100_000_versions() {
+fn get_reads_only_one_of_100_000_versions() {
     let cluster = Cluster::new();
     cluster.plant_versions("a", 100_000);
     for line in [
@@ -89,7 +89,7 @@ fn reads_and_writes_jump_over_a_long_run_of_rollbacks() {
     for order in [ascending.iter().copied().rev().collect(), ascending] {
         let cluster = Cluster::new();
         cluster.script("write 1 2 a=1");
-        // A pessimistic lock does not prevent pointers.
+        // The pessimistic lock on `b` must not keep its rollback records from getting pointers.
         cluster.script("lock 5 b");
         for start_ts in order {
             let work = work_of(&cluster, &format!("rollback {start_ts} a b"));
@@ -113,7 +113,7 @@ fn reads_and_writes_jump_over_a_long_run_of_rollbacks() {
 }
 
 #[test]
-fn a_pointer_never_hides_a_commit_with_a_lower_timestamp() {
+fn skipping_a_run_of_rollbacks_never_hides_a_commit() {
     let rollbacks = |range: std::ops::Range<u64>| -> String {
         range.map(|ts| format!("rollback {ts} a\n")).collect()
     };
@@ -145,7 +145,7 @@ fn a_pointer_never_hides_a_commit_with_a_lower_timestamp() {
 }
 
 #[test]
-fn rollbacks_get_no_pointers_below_the_pointer_level() {
+fn rollback_records_get_no_skip_pointers_at_older_cluster_levels() {
     let cluster = Cluster::new();
     cluster.state().level = strata_raftstore::ROLLBACK_POINTER_LEVEL - 1;
     cluster.script("write 1 2 a=1");
@@ -157,7 +157,8 @@ fn rollbacks_get_no_pointers_below_the_pointer_level() {
     assert!(!cluster.run("dump").concat().contains("last_change"));
 }
 
-/// The scanner seeks from key to key here, and must fall back to stepping for every unusual key.
+/// With such long histories the scanner seeks from key to key. It must fall back to stepping for
+/// keys whose newest record is a lock or a rollback.
 #[test]
 fn a_scan_over_many_keys_with_long_histories_agrees_with_gets() {
     let cluster = Cluster::new();
