@@ -4,7 +4,7 @@ use strata_sim::swarm::{Plan, trace_file};
 use strata_sim::{Counters, RunReport, TikvBehaviors, TxnCounters, TxnWorkload};
 
 /// Number of fixed seeds.
-const SEEDS: u64 = 64;
+const SEEDS: u64 = 128;
 /// How often the fixed seeds together must reach each rare situation in `TxnCounters`.
 const REACHED_MIN: u64 = 5;
 
