@@ -66,7 +66,7 @@ impl HistoryBuilder {
         self
     }
 
-    fn is_linearizable(mut self) -> bool {
+    fn finds_valid_order(mut self) -> bool {
         self.0.sort_by_key(|operation| operation.invoked);
         match verdict(&self.0) {
             Verdict::Linearizable => true,
@@ -82,22 +82,22 @@ fn scan_that_sees_half_a_batch_is_detected() {
     assert!(
         batch()
             .scan(2, 3, &[("a", None), ("b", None)])
-            .is_linearizable()
+            .finds_valid_order()
     );
     assert!(
         batch()
             .scan(2, 3, &[("a", Some("1")), ("b", Some("1"))])
-            .is_linearizable()
+            .finds_valid_order()
     );
     assert!(
         !batch()
             .scan(2, 3, &[("a", Some("1")), ("b", None)])
-            .is_linearizable()
+            .finds_valid_order()
     );
     assert!(
         !batch()
             .scan(2, 3, &[("a", None), ("b", Some("1"))])
-            .is_linearizable()
+            .finds_valid_order()
     );
     // Checking each key separately would miss the violation, because each key alone is
     // linearizable.
@@ -106,7 +106,7 @@ fn scan_that_sees_half_a_batch_is_detected() {
         let alone = HistoryBuilder::new()
             .puts(1, 10, &[(key, "1")])
             .scan(2, 3, &[(key, seen)]);
-        assert!(alone.is_linearizable());
+        assert!(alone.finds_valid_order());
     }
 }
 
@@ -123,10 +123,15 @@ fn batch_across_two_regions_is_atomic_only_per_region() {
         call()
             .scan(3, 5, &one)
             .scan(4, 6, &[("x", None), ("y", None)])
-            .is_linearizable()
+            .finds_valid_order()
     );
     let torn = [("x", None), ("y", Some("1"))];
-    assert!(!call().scan(3, 5, &one).scan(4, 6, &torn).is_linearizable());
+    assert!(
+        !call()
+            .scan(3, 5, &one)
+            .scan(4, 6, &torn)
+            .finds_valid_order()
+    );
 }
 
 #[test]
@@ -135,12 +140,12 @@ fn completed_batch_must_be_fully_visible() {
     assert!(
         !batch()
             .scan(3, 4, &[("a", None), ("b", None)])
-            .is_linearizable()
+            .finds_valid_order()
     );
     assert!(
         batch()
             .scan(3, 4, &[("a", Some("1")), ("b", Some("1"))])
-            .is_linearizable()
+            .finds_valid_order()
     );
 }
 
@@ -154,40 +159,40 @@ fn batch_with_unknown_outcome_takes_effect_fully_or_not_at_all() {
     assert!(
         batch()
             .scan(3, 4, &[("a", None), ("b", None)])
-            .is_linearizable()
+            .finds_valid_order()
     );
     assert!(
         batch()
             .scan(3, 4, &[("a", Some("1")), ("b", Some("1"))])
-            .is_linearizable()
+            .finds_valid_order()
     );
     assert!(
         !batch()
             .scan(3, 4, &[("a", Some("1")), ("b", None)])
-            .is_linearizable()
+            .finds_valid_order()
     );
     // The batch may take effect late.
     let late = batch()
         .scan(3, 4, &[("a", None), ("b", None)])
         .scan(5, 6, &[("b", Some("1"))])
         .scan(7, 8, &[("a", Some("1"))]);
-    assert!(late.is_linearizable());
+    assert!(late.finds_valid_order());
     // Once the batch is visible on one key, it must be visible on the other.
     let torn = batch()
         .scan(3, 4, &[("b", Some("1"))])
         .scan(5, 6, &[("a", None)]);
-    assert!(!torn.is_linearizable());
+    assert!(!torn.finds_valid_order());
     // Half of the batch may be overwritten before it is read.
     let covered =
         batch()
             .puts(3, 4, &[("a", "2")])
             .scan(5, 6, &[("a", Some("2")), ("b", Some("1"))]);
-    assert!(covered.is_linearizable());
+    assert!(covered.finds_valid_order());
     let under = batch()
         .puts(3, 4, &[("a", "2")])
         .scan(5, 6, &[("a", Some("2")), ("b", None)])
         .scan(7, 8, &[("a", Some("2")), ("b", Some("1"))]);
-    assert!(!under.is_linearizable());
+    assert!(!under.finds_valid_order());
 }
 
 #[test]
@@ -200,17 +205,17 @@ fn range_delete_must_be_atomic() {
     assert!(
         both()
             .scan(4, 5, &[("a", None), ("b", None)])
-            .is_linearizable()
+            .finds_valid_order()
     );
     assert!(
         !both()
             .scan(4, 5, &[("a", None), ("b", Some("1"))])
-            .is_linearizable()
+            .finds_valid_order()
     );
     let between = both()
         .puts(4, 5, &[("a", "2")])
         .scan(11, 12, &[("a", Some("2")), ("b", None)]);
-    assert!(between.is_linearizable());
+    assert!(between.finds_valid_order());
 }
 
 #[test]
@@ -224,7 +229,7 @@ fn scans_must_see_writes_to_different_keys_in_a_consistent_order() {
     assert!(
         !writes()
             .scan(5, 6, &[("x", Some("1")), ("y", None)])
-            .is_linearizable()
+            .finds_valid_order()
     );
     // Two scans may not disagree on the order of two writes.
     let racing = || {
@@ -234,13 +239,13 @@ fn scans_must_see_writes_to_different_keys_in_a_consistent_order() {
     };
     let one = [("x", Some("1")), ("y", None)];
     let other = [("x", None), ("y", Some("1"))];
-    assert!(racing().scan(3, 4, &one).is_linearizable());
-    assert!(racing().scan(3, 4, &other).is_linearizable());
+    assert!(racing().scan(3, 4, &one).finds_valid_order());
+    assert!(racing().scan(3, 4, &other).finds_valid_order());
     assert!(
         !racing()
             .scan(3, 10, &one)
             .scan(4, 11, &other)
-            .is_linearizable()
+            .finds_valid_order()
     );
 }
 
@@ -263,18 +268,18 @@ fn scans_must_reflect_earlier_swaps_and_appends() {
     assert!(
         history()
             .scan(7, 8, &[("a", Some("2")), ("b", Some("1+"))])
-            .is_linearizable()
+            .finds_valid_order()
     );
     assert!(
         !history()
             .scan(7, 8, &[("a", Some("1")), ("b", Some("1+"))])
-            .is_linearizable()
+            .finds_valid_order()
     );
     // A retried append in a session must take effect only once.
     assert!(
         !history()
             .scan(7, 8, &[("a", Some("2")), ("b", Some("1++"))])
-            .is_linearizable()
+            .finds_valid_order()
     );
 }
 
