@@ -24,32 +24,11 @@
 //! Algorithm (Extended Version)", and "the thesis" is Ongaro, "Consensus: Bridging Theory and
 //! Practice". A bare section number refers to the paper.
 
-/// Evaluates to whether the given fault from [`planted`](crate::planted) is active on this thread.
-/// Without the `planted-faults` feature, it is always false.
-#[cfg(feature = "planted-faults")]
-#[macro_export]
-macro_rules! planted {
-    ($fault:ident) => {
-        $crate::planted::is_planted($crate::planted::Fault::$fault)
-    };
-}
-
-/// Evaluates to false, because this build has no planted faults.
-#[cfg(not(feature = "planted-faults"))]
-#[macro_export]
-macro_rules! planted {
-    ($fault:ident) => {
-        false
-    };
-}
-
 mod conf_change;
 mod config;
 mod error;
 mod log;
 mod mem_storage;
-#[cfg(feature = "planted-faults")]
-pub mod planted;
 mod progress;
 mod quorum;
 mod raw_node;
@@ -77,3 +56,7 @@ pub use types::{
     EntryId, Index, NO_PEER, PeerId, ReadState, Role, SnapshotStatus, SoftState, Term,
     count_within, entry_bytes, limit_entries,
 };
+
+#[cfg(feature = "planted-faults")]
+pub use strata_planted as planted;
+pub use strata_planted::planted;

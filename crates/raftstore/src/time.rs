@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use strata_raft::planted;
+use strata_planted::planted;
 
 /// The time of an event.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -16,8 +16,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
 use bytes::Bytes;
+use strata_planted::planted;
 use strata_proto::metapb::{Region, RegionEpoch};
-use strata_raft::planted;
 
 use crate::records::SYSTEM_REGION_ID;
 

@@ -23,8 +23,8 @@
 
 use std::time::Duration;
 
+use strata_planted::planted;
 use strata_proto::pdpb::Timestamp;
-use strata_raft::planted;
 use strata_raftstore::{Now, RegionResponse, RequestBody};
 
 use crate::command::{read_response, reserve_timestamps};

@@ -6,9 +6,9 @@
 
 use bytes::Bytes;
 use prost::Message as _;
+use strata_planted::Fault;
 use strata_proto::raft_serverpb::PeerState;
 use strata_proto::stratapb::EntryCommand;
-use strata_raft::planted::Fault;
 use strata_raftstore::{
     ApplyTask, ApplyWork, DataWrite, JobDone, ReadTask, RegionJob, SYSTEM_REGION_ID,
 };

@@ -4,8 +4,8 @@ mod common;
 
 use common::peers::{change_peers, replace_for, settle};
 use common::{SECOND, leader_at, move_leader, ms, random_keys, short_logs, started, started_with};
+use strata_planted::{Fault, plant};
 use strata_proto::raft_serverpb::PeerState;
-use strata_raft::planted::{Fault, plant};
 use strata_raftstore::{PeerChange, PeerChangeKind, StoreOptions};
 use strata_sim::{
     ClientOperation, Cluster, ClusterOptions, Crash, FaultKind, Mix, Planted, RATE_ONE, Scenario,

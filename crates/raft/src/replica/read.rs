@@ -9,6 +9,7 @@
 //! reads (section 8). A leader that steps down drops its pending reads.
 
 use bytes::Bytes;
+use strata_planted::planted;
 use strata_proto::eraftpb::{Message, MessageType};
 
 use super::Replica;

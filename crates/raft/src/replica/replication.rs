@@ -8,6 +8,7 @@
 //!   entry of the leader's term (section 5.4.2, figure 8). A rejection gives the index and term at
 //!   which the logs may match, so that one round trip skips a whole term.
 
+use strata_planted::planted;
 use strata_proto::eraftpb::{Message, MessageType};
 
 use super::Replica;

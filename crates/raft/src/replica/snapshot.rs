@@ -7,6 +7,7 @@
 //! * Restore: the follower replaces its log and membership, unless it has already committed past
 //!   the snapshot or its log contains the snapshot's last entry.
 
+use strata_planted::planted;
 use strata_proto::eraftpb::{Message, MessageType};
 
 use super::Replica;

@@ -6,6 +6,7 @@
 //!   updates the sender (section 5.1). Votes and pre-votes have their own rules.
 //! * Dispatch by message type and role.
 
+use strata_planted::planted;
 use strata_proto::eraftpb::{Message, MessageType};
 
 use super::Replica;

@@ -14,6 +14,7 @@
 //! transferee has a new term and drops that message, so its commit index advances only when its own
 //! first entry commits.
 
+use strata_planted::planted;
 use strata_proto::eraftpb::{Message, MessageType};
 
 use super::Replica;

@@ -8,13 +8,13 @@
 //! response for retries.
 
 use bytes::{Bytes, BytesMut};
+use strata_planted::planted;
 use strata_proto::metapb::Region;
 use strata_proto::stratapb::{
     AppendCommand, CompareAndSwapCommand, DataCommand, DeleteRangeCommand, EngineChange,
     LoadCommand, Mutation, OpenSessionCommand, RawSpace, SessionOperation, SystemCommand,
     WriteCommand, data_command::Body,
 };
-use strata_raft::planted;
 use strata_storage::{Engine, keys, raw_value};
 
 use crate::apply::ApplyFault;

@@ -584,8 +584,8 @@ pub(crate) fn clock_of(state: &RaftApplyState) -> u64 {
     // Planted fault: uses the local clock instead of the region clock, which is the same on every
     // replica.
     #[cfg(feature = "planted-faults")]
-    if strata_raft::planted!(ExpiryByLocalClock) {
-        return strata_raft::planted::wall_ms();
+    if strata_planted::planted!(ExpiryByLocalClock) {
+        return strata_planted::wall_ms();
     }
     state.region_clock_ms
 }

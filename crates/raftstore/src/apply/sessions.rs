@@ -41,11 +41,11 @@ use std::ops::ControlFlow;
 
 use bytes::Bytes;
 use prost::Message as _;
+use strata_planted::planted;
 use strata_proto::stratapb::{
     ClientSession, CompareAndSwapVerdict, Executed, OpenSessionCommand, SessionAnswer,
     SessionOperation, ValueTooLarge, session_answer::Outcome,
 };
-use strata_raft::planted;
 use strata_storage::keys::SESSION_ID_BYTES;
 use strata_storage::{Cf, Direction, Engine, RecordKind, keys, record};
 

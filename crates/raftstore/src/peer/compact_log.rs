@@ -32,9 +32,10 @@
 //! that does not advance the truncated index has no effect.
 
 use prost::Message as _;
+use strata_planted::planted;
 use strata_proto::raft_cmdpb::{AdminCmdType, AdminRequest, CompactLogRequest};
 use strata_proto::stratapb::EntryCommand;
-use strata_raft::{Storage as _, planted};
+use strata_raft::Storage as _;
 use strata_storage::Engine;
 
 use crate::message::job::RegionJob;

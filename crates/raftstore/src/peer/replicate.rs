@@ -20,9 +20,10 @@
 //! * Committed entries stay in memory up to a size limit. Above the limit, only `applicable_index`
 //!   advances, and the entries are read back from the log once apply has caught up.
 
+use strata_planted::planted;
 use strata_proto::eraftpb::{Entry, MessageType};
 use strata_proto::raft_serverpb::RaftMessage;
-use strata_raft::{EntryId, Ready, Role, Storage as _, planted};
+use strata_raft::{EntryId, Ready, Role, Storage as _};
 use strata_storage::{Engine, FetchedLog};
 
 use crate::local_regions::find_peer;

@@ -31,10 +31,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use imbl::OrdMap;
+use strata_planted::planted;
 use strata_proto::eraftpb::MessageType;
 use strata_proto::metapb::{Peer as PeerMeta, Region};
 use strata_proto::raft_serverpb::RaftMessage;
-use strata_raft::planted;
 use strata_storage::snapshot::overlaps;
 use strata_storage::{Durability, Engine, PeerStorage, PeerStorageOptions};
 

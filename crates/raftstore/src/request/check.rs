@@ -9,9 +9,9 @@
 
 use bytes::Bytes;
 use prost::Message as _;
+use strata_planted::planted;
 use strata_proto::metapb::{Peer, Region};
 use strata_proto::stratapb::{DataCommand, RawSpace, SessionOperation, data_command::Body};
-use strata_raft::planted;
 use strata_storage::{keys, memcomparable, raw_value};
 
 use crate::error::{Error, InvalidRequest, SplitFault};

@@ -18,8 +18,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use strata_planted::planted;
 use strata_proto::metapb::Region;
-use strata_raft::planted;
 use strata_storage::{Cached, Engine, keys, raw_value};
 
 use crate::error::Error;

@@ -6,8 +6,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use strata_planted::planted;
 use strata_proto::metapb::Region;
-use strata_raft::planted;
 
 use crate::error::Error;
 use crate::local_regions::{PeerView, range_version};

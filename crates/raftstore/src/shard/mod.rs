@@ -24,8 +24,8 @@ pub(crate) mod emit;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use strata_planted::planted;
 use strata_proto::raft_serverpb::RaftMessage;
-use strata_raft::planted;
 use strata_storage::{Engine, Engines};
 
 use crate::error::{DiskShortage, Error};

@@ -15,7 +15,7 @@
 
 use std::collections::VecDeque;
 
-use strata_raft::planted;
+use strata_planted::planted;
 use strata_storage::snapshot::SnapshotError;
 use strata_storage::{
     Cf, Durability, Engine, Engines, Error, WriteBatch, keys, read_apply_state,

@@ -11,11 +11,11 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use strata_planted::planted;
 use strata_proto::eraftpb::ConfChangeType;
 use strata_proto::metapb::{Peer, PeerRole, RegionEpoch};
 use strata_proto::raft_cmdpb::ChangePeerRequest;
 use strata_proto::stratapb::{OperatorStatus, RegionStep};
-use strata_raft::planted;
 use strata_raftstore::is_joint;
 
 use super::view::{RegionView, View};

@@ -7,7 +7,7 @@
 mod search;
 
 use search::must_be_found;
-use strata_raft::planted::{Fault, plant};
+use strata_planted::{Fault, plant};
 use strata_sim::swarm::Plan;
 
 /// Declares a test for each fault, with a seed that detects it.

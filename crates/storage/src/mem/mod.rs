@@ -24,7 +24,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
 use rand::Rng;
-use strata_raft::planted;
+use strata_planted::planted;
 
 use crate::batch::{Change, WriteBatch};
 use crate::engine::{

@@ -29,11 +29,12 @@ use std::cell::RefCell;
 use std::collections::VecDeque;
 
 use prost::Message;
+use strata_planted::planted;
 use strata_proto::eraftpb::{ConfState, Entry, HardState};
 use strata_proto::metapb::Region;
 use strata_proto::raft_serverpb::{PeerState, RaftLocalState};
 use strata_proto::stratapb::RaftApplyState;
-use strata_raft::{EntryId, planted};
+use strata_raft::EntryId;
 
 use crate::batch::WriteBatch;
 use crate::engine::{Cf, Engine, Engines};

@@ -3,8 +3,8 @@
 //! Rule `same-snapshot` requires that an offer with a different ID discards the parts. This fault
 //! instead renames them for the new snapshot, and writes its ID into the progress record.
 
+use strata_planted::planted;
 use strata_proto::stratapb::{SnapshotMeta, SnapshotPart, SnapshotProgress};
-use strata_raft::planted;
 
 use super::error::SnapshotError;
 use super::files::{FileStore, read_record, write_record};

@@ -16,9 +16,9 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use crc32fast::Hasher;
+use strata_planted::planted;
 use strata_proto::raft_serverpb::PeerState;
 use strata_proto::stratapb::{SnapshotFile, SnapshotMeta};
-use strata_raft::planted;
 
 use super::content::Content;
 use super::error::SnapshotError;

@@ -22,11 +22,11 @@
 //! * Step 1 also deletes the replica's keys that neither the snapshot nor another replica covers,
 //!   because afterwards no record shows that they belonged to this replica.
 
+use strata_planted::planted;
 use strata_proto::eraftpb::HardState;
 use strata_proto::metapb::Region;
 use strata_proto::raft_serverpb::{PeerState, RaftLocalState, RegionLocalState};
 use strata_proto::stratapb::{RaftApplyState, SnapshotMeta};
-use strata_raft::planted;
 
 use super::clear::{clear_data, clear_region, overlaps, uncovered};
 use super::error::{MetaFault, SnapshotError};

@@ -19,10 +19,10 @@
 use std::sync::Arc;
 
 use crc32fast::Hasher;
+use strata_planted::planted;
 use strata_proto::stratapb::{
     SnapshotChunk, SnapshotFile, SnapshotMeta, SnapshotPart, SnapshotProgress,
 };
-use strata_raft::planted;
 
 use super::error::SnapshotError;
 use super::files::{FileStamp, FileStore, read_record, write_record};

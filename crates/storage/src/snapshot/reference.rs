@@ -4,9 +4,9 @@
 use std::sync::Arc;
 
 use crc32fast::Hasher;
+use strata_planted::planted;
 use strata_proto::metapb::Region;
 use strata_proto::stratapb::{SnapshotChunk, SnapshotMeta};
-use strata_raft::planted;
 
 use super::content::Content;
 use super::error::SnapshotError;

@@ -2,9 +2,9 @@
 //! value and never blocks a read.
 
 use bytes::Bytes;
+use strata_planted::planted;
 use strata_proto::kvrpcpb::write_conflict::Reason;
 use strata_proto::kvrpcpb::{Assertion, Op, PessimisticLockRequest, PessimisticLockResponse};
-use strata_raft::planted;
 
 use super::ResponseSize;
 use crate::error::{Error, Result, already_exists, locked, shown, write_conflict};

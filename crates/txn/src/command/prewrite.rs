@@ -14,13 +14,13 @@
 
 use bytes::Bytes;
 use prost::Message;
+use strata_planted::planted;
 use strata_proto::kvrpcpb::prewrite_request::PessimisticAction;
 use strata_proto::kvrpcpb::write_conflict::Reason;
 use strata_proto::kvrpcpb::{
     Assertion, AssertionFailed, AssertionLevel, KeyError, Mutation, Op, PrewriteRequest,
     PrewriteResponse,
 };
-use strata_raft::planted;
 
 use crate::error::{Error, Result, already_exists, locked, shown, write_conflict};
 use crate::mvcc::{

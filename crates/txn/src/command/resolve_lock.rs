@@ -8,8 +8,8 @@ use std::collections::BTreeMap;
 use std::ops::ControlFlow::{Break, Continue};
 
 use bytes::Bytes;
+use strata_planted::planted;
 use strata_proto::kvrpcpb::LockInfo;
-use strata_raft::planted;
 use strata_storage::Direction;
 
 use super::commit::commit_lock;

@@ -7,7 +7,7 @@
 //! so that reads can skip the run.
 
 use bytes::Bytes;
-use strata_raft::planted;
+use strata_planted::planted;
 
 use super::guard::Guard;
 use super::resolve_lock::Resolution;

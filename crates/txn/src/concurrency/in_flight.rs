@@ -16,8 +16,8 @@ use futures::FutureExt;
 use futures::channel::oneshot;
 use futures::future::Shared;
 use parking_lot::Mutex;
+use strata_planted::planted;
 use strata_proto::kvrpcpb::LockInfo;
-use strata_raft::planted;
 
 use crate::mvcc::Api;
 use crate::timestamp::Timestamp;

@@ -6,8 +6,8 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use strata_planted::planted;
 use strata_proto::metapb::Region;
-use strata_raft::planted;
 use strata_raftstore::ReadClass;
 
 use super::STEP_TIME;

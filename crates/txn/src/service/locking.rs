@@ -15,6 +15,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::{Either, select};
 use prost::Message;
+use strata_planted::planted;
 use strata_proto::deadlock::WaitForEntry;
 use strata_proto::kvrpcpb::write_conflict::Reason;
 use strata_proto::kvrpcpb::{
@@ -22,7 +23,6 @@ use strata_proto::kvrpcpb::{
     PrewriteRequest, WriteConflict,
 };
 use strata_proto::stratapb::coordinate_request::Body;
-use strata_raft::planted;
 
 use super::steps::class_of;
 use super::{Call, Target, TxnService};

@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
+use strata_planted::planted;
 use strata_proto::kvrpcpb::*;
 use strata_proto::metapb::Region;
-use strata_raft::planted;
 use strata_raftstore::ReadClass;
 use strata_storage::{Direction, memcomparable};
 

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use futures::channel::oneshot;
-use strata_raft::planted;
+use strata_planted::planted;
 use strata_raftstore::{
     Changes, CommandOutcome, Error as StoreError, ReadClass, RegionResponse, RegionSnapshot,
     Request, RequestBody, RequestHeader,

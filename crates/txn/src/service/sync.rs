@@ -9,9 +9,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use strata_planted::planted;
 use strata_proto::stratapb::coordinate_request::Body;
 use strata_proto::stratapb::{CoordinateResponse, SyncRequest};
-use strata_raft::planted;
 use strata_raftstore::RegionSnapshot;
 
 use super::TxnService;

@@ -4,8 +4,8 @@
 use std::sync::Arc;
 
 use prost::Message;
+use strata_planted::planted;
 use strata_proto::kvrpcpb::*;
-use strata_raft::planted;
 
 use super::admit::check_commit_order;
 use super::steps::class_of;

@@ -28,9 +28,10 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use strata_planted::planted;
 use strata_proto::raft_serverpb::RaftMessage;
 use strata_proto::stratapb::SnapshotMeta;
-use strata_raft::{Ready, planted};
+use strata_raft::Ready;
 use strata_storage::Engine;
 use strata_storage::snapshot::{MetaFault, SnapshotError, begin_install, check_install};
 

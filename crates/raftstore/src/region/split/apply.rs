@@ -8,11 +8,11 @@
 
 use std::sync::Arc;
 
+use strata_planted::planted;
 use strata_proto::metapb::{Peer as PeerMeta, Region};
 use strata_proto::raft_cmdpb::BatchSplitRequest;
 use strata_proto::raft_serverpb::{PeerState, RegionLocalState};
 use strata_proto::stratapb::{ClientSession, EntryCommand};
-use strata_raft::planted;
 use strata_storage::bootstrap::first_apply_state;
 use strata_storage::snapshot::clear_region;
 use strata_storage::{Cf, Engine, RecordKind, keys, record, write_apply_state, write_region_state};

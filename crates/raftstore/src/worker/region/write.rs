@@ -19,9 +19,9 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use strata_proto::metapb::Region;
 #[cfg(feature = "planted-faults")]
-use strata_raft::planted;
+use strata_planted::planted;
+use strata_proto::metapb::Region;
 use strata_storage::snapshot::{
     Installed, Installer, SnapshotEngine, SnapshotError, clear_region, total_bytes,
 };

@@ -1,6 +1,6 @@
 //! Checks that the test of each ordering rule fails when a planted fault breaks that rule.
 
-use strata_raft::planted::{Fault, plant};
+use strata_planted::{Fault, plant};
 
 use super::*;
 

@@ -1,0 +1,41 @@
+//! Deliberate bugs that verify that the checkers detect them.
+//!
+//! 1. A test plants one `Fault` and runs clusters in the simulator.
+//! 2. The code that enforces the rule checks [`planted!`], and breaks the rule if the fault is
+//!    planted. A comment next to the check names the rule.
+//! 3. The checkers that all runs share must report a violation within a few seeds.
+//!
+//! The faults exist only with the cargo feature `planted-faults`, which only the tests of
+//! `strata-sim` and `strata-txn` enable. Without the feature, the macro is the constant `false`, so
+//! release builds contain neither the faults nor the checks for them.
+//!
+//! The planted fault is thread-local state, although the project otherwise avoids globals. The
+//! faults are so deep in the call stack that passing a switch down would change the code under
+//! test. This is safe because the state exists only in test builds, and because a simulated cluster
+//! runs on one thread, so a fault affects only the clusters of the thread that planted it.
+//!
+//! Faults outside the core, such as disks that ignore syncs, are in `planted` in `strata-sim`.
+
+#[cfg(feature = "planted-faults")]
+mod faults;
+
+#[cfg(feature = "planted-faults")]
+pub use faults::{Fault, Planting, is_planted, plant, show_wall_ms, wall_ms};
+
+/// Evaluates to whether the given fault is planted on this thread.
+#[cfg(feature = "planted-faults")]
+#[macro_export]
+macro_rules! planted {
+    ($fault:ident) => {
+        $crate::is_planted($crate::Fault::$fault)
+    };
+}
+
+/// Evaluates to false, because this build has no planted faults.
+#[cfg(not(feature = "planted-faults"))]
+#[macro_export]
+macro_rules! planted {
+    ($fault:ident) => {
+        false
+    };
+}
