@@ -18,8 +18,11 @@
 //! * An entry is applied only once it is committed and synced to this store's Raft engine.
 //! * Every request receives exactly one response.
 
+mod admin;
 mod apply;
 mod error;
+mod fault;
+mod gate;
 mod held_logs;
 mod level;
 mod local_regions;
@@ -38,8 +41,11 @@ mod throttle;
 mod time;
 mod worker;
 
-pub use apply::{ApplyFault, ApplyShard};
+pub use admin::split::{MAX_SPLIT_KEYS, split_ids};
+pub use apply::ApplyShard;
 pub use error::{DiskShortage, Error, InvalidRequest, PeerChangeFault, SplitFault};
+pub use fault::{ApplyFault, ReadFault};
+pub use gate::{Gate, GateAction, ReadOutcome, serve_task};
 pub use held_logs::{HELD_LOG_BYTES_MAX, HeldLogs};
 pub use level::{
     CLIENT_CLUSTER_ID_LEVEL, ClusterLevel, EMPTY_KEY_LEVEL, KNOWN_LEVEL, MEMBERSHIP_LEVEL,
@@ -47,14 +53,17 @@ pub use level::{
 };
 pub use local_regions::{
     HeldFor, LaggingPeer, LocalRegion, LocalRegions, LocalRegionsCell, LogHold, PeerNumbers,
-    PeerView, SYSTEM_REGION_ID, find_peer, find_peer_on,
+    PeerView, SYSTEM_REGION_ID, find_peer, find_peer_on, is_joint,
 };
 pub use message::apply::{
     Applied, ApplyOutput, ApplyTask, EntriesTask, Proposal, RegionChange, SplitApplied, Waiting,
 };
 pub use message::job::{JobDone, RegionJob};
-pub use message::shard::{LogBatch, ShardAction, ShardEvent, apply_shard_of, shard_of};
-pub use message::store::{StoreRequest, StoreResponse};
+pub use message::shard::{
+    LogBatch, ShardAction, ShardEvent, StoreResponse, apply_shard_of, shard_of,
+};
+pub use message::split::{NewPeer, SplitCause, SplitProposal};
+pub use message::store::StoreRequest;
 pub use metrics::histogram::{Histogram, HistogramSnapshot};
 pub use metrics::key_samples::{KeySample, KeySamples, SAMPLED_EVERY};
 pub use metrics::samples::Samples;
@@ -62,13 +71,10 @@ pub use metrics::write_stages::{WriteSample, WriteStages, WriteTimes};
 pub use metrics::{Counter, StoreMetrics};
 pub use options::StoreOptions;
 pub use peer::Peer;
-pub use region::change_peers::region::is_joint;
-pub use region::split::{MAX_SPLIT_KEYS, NewPeer, SplitCause, SplitProposal, split_ids};
 pub use request::changes::{Changes, RegionSnapshot, family_cf};
 pub use request::dump::dump;
-pub use request::gate::{Gate, GateAction, ReadOutcome, serve_task};
 pub use request::pending::{Expiry, PendingRequest, ReadBody, ReadClass, ReadTask};
-pub use request::serve::{ReadFault, Served, serve};
+pub use request::serve::{Served, serve};
 pub use request::{
     Cancellation, CommandOutcome, PeerChange, PeerChangeKind, ReadCommand, RegionResponse, Reply,
     ReplyFn, Request, RequestBody, RequestHeader, RequestToken, RequestWatch,

@@ -23,7 +23,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use imbl::OrdMap;
 use parking_lot::{Mutex, RwLock};
-use strata_proto::metapb::{Peer, Region};
+use strata_proto::metapb::{Peer, PeerRole, Region};
 pub use strata_storage::bootstrap::SYSTEM_REGION_ID;
 use strata_storage::keys;
 use strata_storage::snapshot::overlaps;
@@ -368,6 +368,16 @@ pub fn find_peer(region: &Region, peer_id: u64) -> Option<Peer> {
 /// Returns the region's peer on the given store.
 pub fn find_peer_on(region: &Region, store_id: u64) -> Option<&Peer> {
     region.peers.iter().find(|peer| peer.store_id == store_id)
+}
+
+/// Returns whether a region has a joint membership.
+pub fn is_joint(region: &Region) -> bool {
+    region.peers.iter().any(|peer| {
+        matches!(
+            peer.role(),
+            PeerRole::IncomingVoter | PeerRole::DemotingVoter
+        )
+    })
 }
 
 /// An immutable copy of all regions on this store, indexed by ID and by key.

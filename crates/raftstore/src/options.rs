@@ -5,6 +5,10 @@ use std::time::Duration;
 use crate::held_logs::HELD_LOG_BYTES_MAX;
 use crate::level::ClusterLevel;
 
+/// Upper bound on the wait before a peer asks the scheduler whether it is still a member. The wait
+/// is short because a stale peer occupies disk space, and may block a new peer in its range.
+const STALE_TIME_MAX: Duration = Duration::from_secs(30);
+
 /// Settings of a store. Sizes are in bytes, and each tick lasts `tick_interval`.
 #[derive(Clone, Debug)]
 pub struct StoreOptions {
@@ -199,6 +203,12 @@ impl StoreOptions {
     /// Returns the minimum election timeout as a duration.
     pub fn election_timeout(&self) -> Duration {
         self.tick_interval * self.election_ticks as u32
+    }
+
+    /// Returns how long a peer goes without a leader before it asks the scheduler whether it is
+    /// still a member.
+    pub(crate) fn stale_time(&self) -> Duration {
+        self.peer_stale_time.min(STALE_TIME_MAX)
     }
 
     /// Checks that the settings are valid and consistent.

@@ -43,9 +43,9 @@ use tokio::runtime::Handle;
 
 use crate::error::{DiskShortage, Error};
 use crate::local_regions::{LaggingPeer, LogHold};
+use crate::message::split::SplitProposal;
 use crate::metrics::StoreMetrics;
 use crate::options::StoreOptions;
-use crate::region::split::SplitProposal;
 use crate::request::pending::ReadClass;
 use crate::request::{ReplyFn, Request, RequestToken};
 use crate::store::LoadError;

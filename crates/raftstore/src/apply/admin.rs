@@ -8,7 +8,7 @@
 use strata_proto::raft_cmdpb::{AdminCmdType, AdminRequest, CompactLogRequest};
 use strata_proto::stratapb::{EntryCommand, RaftApplyState};
 
-use crate::apply::ApplyFault;
+use crate::fault::ApplyFault;
 
 /// Region and apply state for an admin command.
 pub(crate) struct AdminContext<'a> {

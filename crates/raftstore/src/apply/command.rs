@@ -17,14 +17,14 @@ use strata_proto::stratapb::{
 };
 use strata_storage::{Engine, keys, raw_value};
 
-use crate::apply::ApplyFault;
 use crate::apply::overlay::Overlay;
 use crate::apply::sessions::{Admission, SessionContext, SessionTable, session_id};
+use crate::fault::{ApplyFault, ReadFault};
 use crate::local_regions::SYSTEM_REGION_ID;
 use crate::metrics::StoreMetrics;
 use crate::request::CommandOutcome;
 use crate::request::changes::{family_cf, fit_region};
-use crate::request::serve::{ReadFault, clip};
+use crate::request::serve::clip;
 use crate::system::{SystemStateMachine, SystemWrites};
 
 /// The state that a command needs in order to execute.

@@ -49,11 +49,11 @@ use crate::apply::command::{CommandContext, execute};
 use crate::apply::overlay::Overlay;
 use crate::apply::sessions::SessionTable;
 use crate::error::Error;
+use crate::fault::ApplyFault;
 use crate::local_regions::range_version;
 use crate::message::apply::{Applied, ApplyOutput, ApplyTask, EntriesTask, RegionChange, Waiting};
 use crate::metrics::StoreMetrics;
 use crate::metrics::write_stages::ExecutedWrite;
-use crate::request::serve::ReadFault;
 use crate::request::{CommandOutcome, RegionResponse};
 use crate::system::SystemStateMachine;
 
@@ -65,42 +65,6 @@ struct RegionProgress {
     changes: Vec<RegionChange>,
     /// The region was destroyed, so no apply state is written.
     destroyed: bool,
-}
-
-/// An error that prevents entries from being applied: the data is corrupt, or a newer version wrote
-/// it. The process must stop.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum ApplyFault {
-    /// An engine failed, or data on disk is corrupt.
-    #[error(transparent)]
-    Read(#[from] ReadFault),
-    /// The system region's records cannot be read.
-    #[error(transparent)]
-    System(#[from] crate::system::SystemViewError),
-    /// A session record is missing or has a format that this version does not write.
-    #[error("region {region_id}: the record of a client session is damaged: {detail}")]
-    CorruptSession {
-        /// The region.
-        region_id: u64,
-        /// Description of the problem.
-        detail: &'static str,
-    },
-    /// An entry cannot be decoded.
-    #[error("region {region_id}: entry {index} cannot be decoded")]
-    CorruptEntry {
-        /// The region.
-        region_id: u64,
-        /// Index of the entry.
-        index: u64,
-    },
-    /// An entry contains an unknown command, so a newer version must have written it.
-    #[error("region {region_id}: entry {index} needs a newer version of StrataKV")]
-    UnknownEntry {
-        /// The region.
-        region_id: u64,
-        /// Index of the entry.
-        index: u64,
-    },
 }
 
 /// The state that the apply shard keeps for a region.

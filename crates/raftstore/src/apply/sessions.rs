@@ -49,16 +49,11 @@ use strata_proto::stratapb::{
 use strata_storage::keys::SESSION_ID_BYTES;
 use strata_storage::{Cf, Direction, Engine, RecordKind, keys, record};
 
-use crate::apply::ApplyFault;
 use crate::apply::overlay::Overlay;
+use crate::fault::{ApplyFault, ReadFault};
 use crate::metrics::StoreMetrics;
 use crate::request::CommandOutcome;
-use crate::request::serve::ReadFault;
-
-/// Maximum total size of the responses that a region's sessions retain, excluding the latest one.
-/// Splits also enforce this limit. Changing it requires a new cluster level (`level`), or replicas
-/// would diverge.
-pub(crate) const MAX_RESPONSES_BYTES: u64 = 4 << 20;
+use crate::request::limits::MAX_RESPONSES_BYTES;
 
 /// Identifies a session: region ID, log index and position in the entry, all big-endian.
 pub(crate) type SessionId = [u8; SESSION_ID_BYTES];

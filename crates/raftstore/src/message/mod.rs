@@ -11,4 +11,5 @@
 pub(crate) mod apply;
 pub(crate) mod job;
 pub(crate) mod shard;
+pub(crate) mod split;
 pub(crate) mod store;

@@ -13,8 +13,8 @@ use crate::error::{DiskShortage, Error};
 use crate::local_regions::PeerView;
 use crate::message::apply::{Applied, ApplyTask};
 use crate::message::job::{JobDone, RegionJob};
+use crate::message::split::{NewPeer, SplitProposal};
 use crate::message::store::StoreRequest;
-use crate::region::split::{NewPeer, SplitProposal};
 use crate::request::pending::{PendingRequest, ReadTask};
 use crate::request::{RegionResponse, Reply};
 
@@ -122,6 +122,15 @@ pub enum ShardEvent {
         /// `Ok` if the range was free and the snapshot files exist.
         result: Result<(), SnapshotError>,
     },
+}
+
+/// The store FSM's response to a [`StoreRequest`]: an event for one shard.
+#[derive(Debug)]
+pub struct StoreResponse {
+    /// The Raft shard.
+    pub shard: usize,
+    /// The event to deliver.
+    pub event: ShardEvent,
 }
 
 /// An action that a shard requests from its driver. Actions must be executed in order, except that

@@ -1,20 +1,17 @@
-//! Requests from shards to the store FSM, which is the only writer of `LocalRegions`, and their
-//! responses.
+//! Requests from shards to the store FSM, which is the only writer of `LocalRegions`.
 //!
-//! A shard's requests are handled in order. Responses go to the region's shard.
+//! A shard's requests are handled in order. Responses go to the region's shard (`shard`).
 
 use std::sync::Arc;
 
 use strata_proto::metapb::{Peer, Region};
 use strata_proto::raft_serverpb::RaftMessage;
 
-use crate::message::shard::ShardEvent;
-
 /// A request that concerns more than one region.
 #[derive(Clone, Debug)]
 pub enum StoreRequest {
     /// Reserves the range of a snapshot that has arrived for a peer, unless it overlaps another
-    /// live region or reservation. Response: [`ShardEvent::Reserved`]. A granted reservation lasts
+    /// live region or reservation. Response: `ShardEvent::Reserved`. A granted reservation lasts
     /// until the region's `EndReservation` or `Destroyed`.
     Reserve {
         /// The region as described by the snapshot.
@@ -36,7 +33,7 @@ pub enum StoreRequest {
         peer: Peer,
     },
     /// Adds all parts of a split region to `LocalRegions` in one change. Response:
-    /// [`ShardEvent::New`] for each new region.
+    /// `ShardEvent::New` for each new region.
     Split {
         /// The region with its new range.
         region: Arc<Region>,
@@ -46,14 +43,14 @@ pub enum StoreRequest {
         campaign: bool,
     },
     /// A peer that was waiting for its first snapshot has been dropped (see
-    /// [`ShardEvent::Withdraw`]). There is no response.
+    /// `ShardEvent::Withdraw`). There is no response.
     Withdrawn {
         /// The region.
         region_id: u64,
     },
     /// A message for a region that the shard does not know. Response:
-    /// [`ShardEvent::UnknownHandled`]. If the message creates a peer or needs a reply,
-    /// [`ShardEvent::Create`] or [`ShardEvent::SendMessage`] is sent as well, possibly later.
+    /// `ShardEvent::UnknownHandled`. If the message creates a peer or needs a reply,
+    /// `ShardEvent::Create` or `ShardEvent::SendMessage` is sent as well, possibly later.
     Unknown {
         /// The message.
         message: Box<RaftMessage>,
@@ -64,13 +61,4 @@ pub enum StoreRequest {
         /// The region as recorded in its tombstone.
         region: Region,
     },
-}
-
-/// An event for one shard.
-#[derive(Debug)]
-pub struct StoreResponse {
-    /// The Raft shard.
-    pub shard: usize,
-    /// The event to deliver.
-    pub event: ShardEvent,
 }

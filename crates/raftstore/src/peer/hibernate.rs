@@ -20,11 +20,10 @@ use std::time::Duration;
 
 use strata_storage::Engine;
 
+use crate::local_regions::is_joint;
 use crate::options::StoreOptions;
 use crate::peer::Peer;
 use crate::peer::state::hibernation::Hibernation;
-use crate::region::change_peers::region::is_joint;
-use crate::region::stale_peer::stale_time;
 
 impl<E: Engine> Peer<E> {
     /// Wakes the peer before an event, and counts the skipped ticks up to `ticks`.
@@ -85,7 +84,7 @@ impl<E: Engine> Peer<E> {
         } else if self.log_gc.has_led() {
             None
         } else {
-            Some(self.leader_contact_at? + stale_time(options))
+            Some(self.leader_contact_at? + options.stale_time())
         }
     }
 }

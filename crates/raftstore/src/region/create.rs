@@ -39,8 +39,8 @@ use strata_storage::snapshot::overlaps;
 use strata_storage::{Durability, Engine, PeerStorage, PeerStorageOptions};
 
 use crate::local_regions::{LocalRegions, PeerView, find_peer, find_peer_on};
-use crate::message::shard::{ShardEvent, shard_of};
-use crate::message::store::{StoreRequest, StoreResponse};
+use crate::message::shard::{ShardEvent, StoreResponse, shard_of};
+use crate::message::store::StoreRequest;
 use crate::metrics::StoreMetrics;
 use crate::options::StoreOptions;
 use crate::peer::Peer;

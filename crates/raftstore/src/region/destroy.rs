@@ -42,32 +42,11 @@ use crate::message::job::RegionJob;
 use crate::message::store::StoreRequest;
 use crate::peer::Peer;
 use crate::peer::context::StepContext;
-use crate::shard::Shard;
+use crate::shard::{Destroying, Phase, Shard};
 
 /// A placeholder for the Ready number in `Outbox::logged`. It marks a write that deletes a
 /// destroyed peer's log.
 const LOG_DELETED: u64 = u64::MAX;
-
-/// The current phase of a peer's destruction.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Phase {
-    /// Waiting for the tombstone to be synced.
-    Tombstone,
-    /// Waiting for the deletion of the log to be synced.
-    Log,
-    /// The region worker is clearing the data.
-    Clear,
-}
-
-/// A peer that is being destroyed.
-#[derive(Debug)]
-pub(crate) struct Destroying {
-    /// The region as recorded in its tombstone.
-    region: Region,
-    /// False if the peer was still waiting for its first snapshot.
-    has_data: bool,
-    phase: Phase,
-}
 
 /// Returns a peer's tombstone, which contains the region as last known. The peer is added to the
 /// members if it is missing, so that its ID is recorded.

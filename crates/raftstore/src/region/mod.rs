@@ -2,9 +2,7 @@
 //! operation with all its steps across the peer, apply shard, store FSM and workers. The steps are
 //! methods of `Peer`, `Shard` and `StoreFsm`, which call them from their event dispatch.
 
-pub(crate) mod change_peers;
 pub(crate) mod create;
 pub(crate) mod destroy;
 pub(crate) mod snapshot;
-pub(crate) mod split;
 pub(crate) mod stale_peer;

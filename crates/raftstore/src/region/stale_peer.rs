@@ -18,9 +18,9 @@
 //! * Messages from removed peers do not reach the Raft core, so they cannot disrupt elections.
 //!
 //! Asking the other members may not be enough, because they may all have left the region while the
-//! peer was partitioned. After [`stale_time`], the peer therefore also asks the scheduler, by
-//! sending it a report without a leader. If the peer was removed, it receives a tombstone message
-//! from there.
+//! peer was partitioned. After `StoreOptions::stale_time`, the peer therefore also asks the
+//! scheduler, by sending it a report without a leader. If the peer was removed, it receives a
+//! tombstone message from there.
 
 use std::time::Duration;
 
@@ -31,19 +31,8 @@ use strata_proto::raft_serverpb::{ExtraMessage, ExtraMessageType, RaftMessage};
 use strata_storage::Engine;
 
 use crate::local_regions::find_peer;
-use crate::options::StoreOptions;
 use crate::peer::Peer;
 use crate::peer::context::StepContext;
-
-/// Upper bound on the wait before a peer asks the scheduler whether it is still a member. The wait
-/// is short because a stale peer occupies disk space, and may block a new peer in its range.
-const STALE_TIME_MAX: Duration = Duration::from_secs(30);
-
-/// Returns how long a peer goes without a leader before it asks the scheduler whether it is still a
-/// member.
-pub(crate) fn stale_time(options: &StoreOptions) -> Duration {
-    options.peer_stale_time.min(STALE_TIME_MAX)
-}
 
 /// Returns whether a message is a request rather than a response. Only the sender of a request is
 /// told that it was removed.
@@ -118,7 +107,7 @@ impl<E: Engine> Peer<E> {
             return;
         }
         let since = *self.leader_contact_at.get_or_insert(now);
-        if now < since + stale_time(context.options) {
+        if now < since + context.options.stale_time() {
             return;
         }
         self.leader_contact_at = Some(now);

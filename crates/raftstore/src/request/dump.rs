@@ -11,7 +11,8 @@ use strata_proto::metapb::Region;
 use strata_proto::stratapb::{DumpPage, RawSpace, StoredPair};
 use strata_storage::{Direction, ReadView, keys, raw_value, read_apply_state};
 
-use crate::request::serve::{Copies, ReadFault};
+use crate::fault::ReadFault;
+use crate::request::copies::Copies;
 
 /// Maximum size of the keys and values that a page covers, unless it has a single pair.
 const PAGE_BYTES_MAX: usize = 1 << 20;

@@ -5,10 +5,13 @@
 
 use strata_proto::stratapb::{DataCommand, data_command::Body};
 
-use crate::apply::sessions::MAX_RESPONSES_BYTES;
 use crate::level::SPLIT_LEVEL;
 use crate::options::StoreOptions;
 
+/// Maximum total size of the responses that a region's sessions retain, excluding the latest one.
+/// Splits also enforce this limit. Changing it requires a new cluster level (`level`), or replicas
+/// would diverge.
+pub(crate) const MAX_RESPONSES_BYTES: u64 = 4 << 20;
 /// Maximum number of bytes that [`attach_limits`] adds to a command's body: two fields, each with a
 /// tag byte and a varint, plus two bytes for each of the two enclosing length prefixes.
 const LIMITS_BYTES_MAX: usize = 2 * (1 + 10) + 2 * 2;

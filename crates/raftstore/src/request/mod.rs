@@ -6,8 +6,8 @@
 
 pub(crate) mod changes;
 pub(crate) mod check;
+mod copies;
 pub(crate) mod dump;
-pub(crate) mod gate;
 pub(crate) mod limits;
 pub(crate) mod pending;
 pub(crate) mod serve;

@@ -13,7 +13,7 @@ use std::cell::Cell;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use crc::{CRC_64_XZ, Crc, Digest};
 use strata_proto::metapb::Region;
 use strata_proto::stratapb::{RaftApplyState, RawSpace};
@@ -21,18 +21,15 @@ use strata_storage::{
     Cf, Direction, Engine, ReadView, RecordKind, Visitor, keys, raw_value, record,
 };
 
+use crate::fault::ReadFault;
 use crate::request::changes::RegionSnapshot;
+use crate::request::copies::Copies;
 use crate::request::dump::dump;
 use crate::request::pending::{Expiry, ReadBody};
 use crate::request::{ReadCommand, RegionResponse};
 use crate::system::SnapshotSystemView;
 
 static CRC64: Crc<u64> = Crc::<u64>::new(&CRC_64_XZ);
-
-/// Minimum and maximum size of the chunks that `Copies` allocates. Each chunk is twice as large as
-/// the previous one. A copy larger than an eighth of the maximum gets its own allocation.
-const COPIES_BYTES_MIN: usize = 512;
-const COPIES_BYTES_MAX: usize = 64 << 10;
 
 /// Result of a read.
 #[derive(Debug)]
@@ -45,35 +42,6 @@ pub enum Served {
     /// The pairs exceed the response size limit. Nothing is returned, because a client would
     /// mistake a truncated response for a complete one.
     TooLarge,
-}
-
-/// The engine failed, or data on disk is corrupt. The store must stop.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum ReadFault {
-    /// The engine failed or a record is corrupt.
-    #[error(transparent)]
-    Storage(#[from] strata_storage::Error),
-    /// A raw value is corrupt.
-    #[error("region {region_id}: raw value is corrupt: {fault}")]
-    RawValue {
-        /// The region.
-        region_id: u64,
-        /// The decoding error.
-        fault: raw_value::RawValueError,
-    },
-}
-
-impl ReadFault {
-    /// Returns whether the error is only a cache miss in a read that must not wait for the disk.
-    pub(crate) fn is_cache_miss(&self) -> bool {
-        *self == strata_storage::EngineError::NotCached.into()
-    }
-}
-
-impl From<strata_storage::EngineError> for ReadFault {
-    fn from(error: strata_storage::EngineError) -> Self {
-        ReadFault::Storage(error.into())
-    }
 }
 
 /// Serves a read. The keys and values in the response are limited to `bytes_max` bytes, unless
@@ -144,32 +112,6 @@ struct Reader<'a, V> {
     clock_behind: Cell<bool>,
     /// Maximum size of the keys and values in a response.
     bytes_max: usize,
-}
-
-/// Copies the keys and values of one response into shared chunks of memory. They are freed together
-/// anyway, and allocating each separately would cost as much as the lookup.
-#[derive(Default)]
-pub(super) struct Copies {
-    chunk: BytesMut,
-    /// Size of the most recent chunk.
-    chunk_bytes: usize,
-}
-
-impl Copies {
-    pub(super) fn copy(&mut self, bytes: &[u8]) -> Bytes {
-        // Allocate large copies separately. If one did not fit in the current chunk, the rest of
-        // that chunk would be wasted.
-        if bytes.is_empty() || bytes.len() > COPIES_BYTES_MAX / 8 {
-            return Bytes::copy_from_slice(bytes);
-        }
-        // Earlier copies were split off `chunk`, so its capacity is the space that is still free.
-        if self.chunk.capacity() < bytes.len() {
-            self.chunk_bytes = (self.chunk_bytes * 2).clamp(COPIES_BYTES_MIN, COPIES_BYTES_MAX);
-            self.chunk = BytesMut::with_capacity(self.chunk_bytes.max(bytes.len()));
-        }
-        self.chunk.extend_from_slice(bytes);
-        self.chunk.split().freeze()
-    }
 }
 
 /// Collects the pairs of a response, up to its size limit.
@@ -469,25 +411,4 @@ pub(crate) fn clip(
         last.min(keys::raw_key(space, upper))
     };
     (lower < upper).then_some((lower, upper))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn small_copies_are_packed_into_shared_chunks() {
-        let mut copies = Copies::default();
-        let originals: Vec<Vec<u8>> = (0..2000usize)
-            .map(|number| vec![number as u8; (number * 37) % 1500])
-            .chain([vec![7; COPIES_BYTES_MAX * 3]])
-            .collect();
-        let copied: Vec<Bytes> = originals.iter().map(|bytes| copies.copy(bytes)).collect();
-        assert_eq!(copied, originals);
-        let next_to_each_other = copied
-            .windows(2)
-            .filter(|pair| !pair[0].is_empty() && pair[0].as_ptr_range().end == pair[1].as_ptr())
-            .count();
-        assert!(next_to_each_other > 1800, "{next_to_each_other} of 2000");
-    }
 }

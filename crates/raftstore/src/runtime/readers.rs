@@ -16,9 +16,9 @@ use super::threads::stop_process;
 use super::{ReadJob, clock};
 use crate::apply::prefetch::{PREFETCH_KEYS_MAX, keys_to_read};
 use crate::error::Error;
+use crate::gate::{ReadOutcome, serve_task};
 use crate::message::apply::ApplyTask;
 use crate::message::shard::{ShardEvent, shard_of};
-use crate::request::gate::{ReadOutcome, serve_task};
 use crate::request::pending::{ReadBody, ReadClass, ReadTask};
 
 /// Maximum number of reads of one class that wait for a thread.

@@ -25,6 +25,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use strata_planted::planted;
+use strata_proto::metapb::Region;
 use strata_proto::raft_serverpb::RaftMessage;
 use strata_storage::{Engine, Engines};
 
@@ -38,7 +39,6 @@ use crate::options::StoreOptions;
 use crate::peer::Peer;
 use crate::peer::context::{Outbox, StepContext};
 use crate::peer::state::hibernation::Hibernation;
-use crate::region::destroy::Destroying;
 use crate::request::Reply;
 use crate::request::pending::{PendingRequest, ReadTask};
 use crate::shard::emit::{ApplyQueue, LogQueue};
@@ -70,6 +70,27 @@ pub struct Shard<E: Engine> {
     pub(crate) out: Outbox,
     pub(crate) log: LogQueue,
     pub(crate) apply: Vec<ApplyQueue>,
+}
+
+/// The current phase of a peer's destruction (`region::destroy`).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Phase {
+    /// Waiting for the tombstone to be synced.
+    Tombstone,
+    /// Waiting for the deletion of the log to be synced.
+    Log,
+    /// The region worker is clearing the data.
+    Clear,
+}
+
+/// A peer that is being destroyed.
+#[derive(Debug)]
+pub(crate) struct Destroying {
+    /// The region as recorded in its tombstone.
+    pub region: Region,
+    /// False if the peer was still waiting for its first snapshot.
+    pub has_data: bool,
+    pub phase: Phase,
 }
 
 impl<E: Engine> Shard<E> {

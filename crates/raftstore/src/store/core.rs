@@ -13,6 +13,7 @@ use strata_storage::Engines;
 use strata_storage::snapshot::{SnapshotEngine, SnapshotError, SnapshotManager};
 
 use crate::apply::ApplyShard;
+use crate::gate::{Gate, GateAction, ReadOutcome, serve_task};
 use crate::held_logs::HeldLogs;
 use crate::local_regions::LocalRegionsCell;
 use crate::message::apply::ApplyTask;
@@ -21,7 +22,6 @@ use crate::metrics::StoreMetrics;
 use crate::metrics::write_stages::BatchTimes;
 use crate::options::StoreOptions;
 use crate::region::snapshot::reservation::check_offer;
-use crate::request::gate::{Gate, GateAction, ReadOutcome, serve_task};
 use crate::request::pending::ReadTask;
 use crate::request::{Reply, Request, RequestToken};
 use crate::shard::Shard;

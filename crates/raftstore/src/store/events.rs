@@ -25,7 +25,7 @@ use crate::error::{DiskShortage, Error};
 use crate::message::apply::{ApplyOutput, ApplyTask};
 use crate::message::job::{JobDone, RegionJob};
 use crate::message::shard::LogBatch;
-use crate::region::split::SplitProposal;
+use crate::message::split::SplitProposal;
 use crate::request::pending::ReadTask;
 use crate::request::{RegionResponse, Reply, Request};
 

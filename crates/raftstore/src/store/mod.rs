@@ -35,15 +35,15 @@ use crate::held_logs::HeldLogs;
 use crate::local_regions::{
     LocalRegion, LocalRegions, LocalRegionsCell, PeerView, SYSTEM_REGION_ID, find_peer_on,
 };
-use crate::message::shard::{ShardEvent, apply_shard_of, shard_of};
-use crate::message::store::{StoreRequest, StoreResponse};
+use crate::message::shard::{ShardEvent, StoreResponse, apply_shard_of, shard_of};
+use crate::message::split::NewPeer;
+use crate::message::store::StoreRequest;
 use crate::metrics::StoreMetrics;
 use crate::options::StoreOptions;
 use crate::peer::Peer;
 use crate::region::create::{Covered, Creations, TombstoneOf};
 use crate::region::destroy::finish_destroy;
 use crate::region::snapshot::reservation::Reservations;
-use crate::region::split::NewPeer;
 use crate::shard::Shard;
 use crate::system::SystemStateMachine;
 use crate::time::Now;

@@ -1,4 +1,4 @@
-//! A region's measured size, for splits by size (`region::split`).
+//! A region's measured size, for splits by size (`admin::split`).
 
 use std::time::Duration;
 

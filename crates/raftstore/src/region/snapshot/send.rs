@@ -29,11 +29,11 @@ use strata_storage::snapshot::SnapshotError;
 
 use crate::local_regions::range_version;
 use crate::message::job::{JobDone, RegionJob};
+use crate::message::split::Measured;
 use crate::peer::Peer;
 use crate::peer::context::StepContext;
 use crate::peer::state::recovery::{Recovery, Sending};
 use crate::peer::state::snapshot_sends::{GeneratingSnapshot, SnapshotSends};
-use crate::region::split::Measured;
 
 /// Base delay after a failure to generate a snapshot. It doubles with each failure.
 const RETRY_BASE: Duration = Duration::from_millis(500);

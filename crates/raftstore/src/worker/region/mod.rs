@@ -26,10 +26,11 @@ use strata_proto::raft_serverpb::PeerState;
 use strata_storage::Error;
 use strata_storage::snapshot::{SnapshotEngine, SnapshotError, SnapshotManager};
 
+use crate::admin::split::measure;
 use crate::local_regions::{LocalRegionsCell, range_version};
 use crate::message::job::{JobDone, RegionJob};
+use crate::message::split::Measured;
 use crate::options::StoreOptions;
-use crate::region::split::{Measured, measure};
 use collect::Collector;
 use generate::Generators;
 use write::Writer;

@@ -19,13 +19,13 @@ use strata_storage::{Cf, Engine, RecordKind, keys, record, write_apply_state, wr
 
 use super::region::split_region;
 use crate::apply::sessions::{SessionContext, SessionId, SessionTable};
-use crate::apply::{ApplyBatch, ApplyFault, ApplyPeer, clock_of};
+use crate::apply::{ApplyBatch, ApplyPeer, clock_of};
 use crate::error::{Error, InvalidRequest};
+use crate::fault::{ApplyFault, ReadFault};
 use crate::local_regions::find_peer_on;
 use crate::message::apply::SplitApplied;
 use crate::message::apply::{RegionChange, Waiting};
 use crate::request::RegionResponse;
-use crate::request::serve::ReadFault;
 
 /// Maximum total number of sessions that a split copies: enough for 16 new regions with the default
 /// `max_sessions_per_region`. All replicas must use the same value, so changing it requires a new

@@ -37,11 +37,8 @@ mod apply;
 mod check;
 mod new;
 mod old;
-pub(crate) mod proposal;
 pub(crate) mod region;
 mod size;
 
-pub use new::NewPeer;
-pub use proposal::{SplitCause, SplitProposal};
 pub use region::{MAX_SPLIT_KEYS, split_ids};
-pub(crate) use size::{Measured, measure};
+pub(crate) use size::measure;

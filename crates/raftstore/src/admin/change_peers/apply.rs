@@ -17,8 +17,9 @@ use strata_raft::conf_change_of;
 use strata_storage::{Engine, write_region_state};
 
 use super::{change_region, changes_of, raft_change_of};
-use crate::apply::{ApplyBatch, ApplyFault, ApplyPeer};
+use crate::apply::{ApplyBatch, ApplyPeer};
 use crate::error::{Error, InvalidRequest};
+use crate::fault::ApplyFault;
 use crate::local_regions::find_peer_on;
 use crate::message::apply::{RegionChange, Waiting};
 use crate::region::destroy::tombstone_of;

@@ -18,8 +18,7 @@ use strata_proto::metapb::{Peer, Region, RegionEpoch};
 use strata_proto::raft_cmdpb::{BatchSplitRequest, SplitRequest};
 
 use crate::error::SplitFault;
-use crate::local_regions::SYSTEM_REGION_ID;
-use crate::region::change_peers::region::is_joint;
+use crate::local_regions::{SYSTEM_REGION_ID, is_joint};
 
 /// Maximum number of split keys in one split.
 pub const MAX_SPLIT_KEYS: usize = 16;

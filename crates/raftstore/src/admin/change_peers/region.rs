@@ -14,7 +14,7 @@
 use strata_proto::metapb::{Peer, PeerRole, Region, RegionEpoch};
 
 use crate::error::PeerChangeFault;
-use crate::local_regions::{find_peer, find_peer_on};
+use crate::local_regions::{find_peer, find_peer_on, is_joint};
 use crate::request::{PeerChange, PeerChangeKind};
 
 /// Maximum number of changes in one request.
@@ -42,16 +42,6 @@ pub(crate) fn check_changes(changes: &[PeerChange]) -> Result<(), PeerChangeFaul
         }
     }
     Ok(())
-}
-
-/// Returns whether a region has a joint membership.
-pub fn is_joint(region: &Region) -> bool {
-    region.peers.iter().any(|peer| {
-        matches!(
-            peer.role(),
-            PeerRole::IncomingVoter | PeerRole::DemotingVoter
-        )
-    })
 }
 
 /// Returns the region after `changes`. An empty list of changes makes the region exit its joint

@@ -15,6 +15,8 @@
 //! Invariant: the engine is read only after the lease has been validated against a time taken after
 //! the request arrived.
 
+mod form;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -23,12 +25,14 @@ use strata_proto::metapb::Region;
 use strata_storage::{Cached, Engine, keys, raw_value};
 
 use crate::error::Error;
+use crate::fault::ReadFault;
+use crate::gate::form::check_form;
 use crate::local_regions::{LocalRegion, LocalRegionsCell, range_version};
 use crate::metrics::StoreMetrics;
 use crate::options::StoreOptions;
-use crate::request::check::{PeerFacts, Route, check_address, check_form, check_store};
+use crate::request::check::{PeerFacts, Route, check_address, check_store};
 use crate::request::pending::{Expiry, PendingRequest, ReadBody, ReadClass, ReadTask};
-use crate::request::serve::{ReadFault, Served, serve, serve_raw};
+use crate::request::serve::{Served, serve, serve_raw};
 use crate::request::{ReadCommand, RegionResponse, Reply, Request, RequestBody, RequestToken};
 use crate::time::Now;
 

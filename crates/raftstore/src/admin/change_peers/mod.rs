@@ -42,7 +42,7 @@ use strata_raft::{ConfChangeError, Membership};
 use strata_storage::{Engine, conf_state_of};
 
 use crate::error::{Error, InvalidRequest, PeerChangeFault};
-use crate::local_regions::{find_peer, find_peer_on};
+use crate::local_regions::{find_peer, find_peer_on, is_joint};
 use crate::message::apply::Waiting;
 use crate::message::store::StoreRequest;
 use crate::peer::Peer;
@@ -52,7 +52,7 @@ use crate::request::check::check_epoch;
 use crate::request::pending::PendingRequest;
 use crate::request::{PeerChange, PeerChangeKind, Request, RequestBody};
 
-use region::{change_region, is_joint};
+use region::change_region;
 
 impl<E: Engine> Peer<E> {
     /// Queues a membership change or split to be proposed, or refuses it if another is already

@@ -1,28 +1,12 @@
 //! The peers of the regions that a split creates.
 
-use std::sync::Arc;
-
-use strata_proto::metapb::{Peer as PeerMeta, Region};
 use strata_storage::{Engine, PeerStorage, PeerStorageOptions};
 
-use crate::local_regions::PeerView;
 use crate::message::apply::ApplyTask;
+use crate::message::split::NewPeer;
 use crate::peer::Peer;
 use crate::shard::Shard;
 use crate::time::Now;
-
-/// A peer to be created after a split.
-#[derive(Debug)]
-pub struct NewPeer {
-    /// The new region.
-    pub region: Arc<Region>,
-    /// The peer.
-    pub peer: PeerMeta,
-    /// The peer's published state, which `LocalRegions` already refers to.
-    pub view: Arc<PeerView>,
-    /// Whether the peer campaigns immediately, because this store led the old region.
-    pub campaign: bool,
-}
 
 impl<E: Engine> Shard<E> {
     /// Creates the peer of a region that was split off. Its records are in the data engine. The

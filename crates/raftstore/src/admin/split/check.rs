@@ -12,11 +12,10 @@ use std::time::Duration;
 
 use strata_storage::Engine;
 
-use super::proposal::{SplitCause, SplitProposal};
-use super::size::Measured;
 use crate::level::SPLIT_LEVEL;
 use crate::local_regions::{SYSTEM_REGION_ID, range_version};
 use crate::message::job::RegionJob;
+use crate::message::split::{Measured, SplitCause, SplitProposal};
 use crate::options::StoreOptions;
 use crate::peer::Peer;
 use crate::peer::context::StepContext;

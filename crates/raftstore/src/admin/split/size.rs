@@ -15,6 +15,7 @@ use strata_proto::metapb::Region;
 use strata_storage::{Cf, Engine, EngineError, LiveSpan, keys, live_spans};
 
 use super::region::MAX_SPLIT_KEYS;
+use crate::message::split::Measured;
 
 /// Target size of the parts as a percentage of the limit, so that they do not need another split
 /// soon.
@@ -24,18 +25,6 @@ const PART_PERCENT: u64 = 75;
 const SMALLEST_PART: u64 = 4;
 /// Number of key spans that are measured for each part. More spans make the parts more even.
 const SPANS_PER_PART: u64 = 16;
-
-/// Size of a region.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Measured {
-    /// Approximate size on disk.
-    pub bytes: u64,
-    /// Split keys in ascending order. Empty if the region is small enough or cannot be split.
-    pub split_keys: Vec<Bytes>,
-    /// Whether the search was abandoned because of too many deleted keys. A split may still be
-    /// possible.
-    pub search_abandoned: bool,
-}
 
 /// Measures a region, and finds split keys if it is larger than `bytes_max`.
 pub(crate) fn measure<E: Engine>(

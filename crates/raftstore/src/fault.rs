@@ -1,0 +1,68 @@
+//! Errors of reads and of applying entries that stop the process.
+
+use strata_storage::raw_value;
+
+/// The engine failed, or data on disk is corrupt. The store must stop.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ReadFault {
+    /// The engine failed or a record is corrupt.
+    #[error(transparent)]
+    Storage(#[from] strata_storage::Error),
+    /// A raw value is corrupt.
+    #[error("region {region_id}: raw value is corrupt: {fault}")]
+    RawValue {
+        /// The region.
+        region_id: u64,
+        /// The decoding error.
+        fault: raw_value::RawValueError,
+    },
+}
+
+impl ReadFault {
+    /// Returns whether the error is only a cache miss in a read that must not wait for the disk.
+    pub(crate) fn is_cache_miss(&self) -> bool {
+        *self == strata_storage::EngineError::NotCached.into()
+    }
+}
+
+impl From<strata_storage::EngineError> for ReadFault {
+    fn from(error: strata_storage::EngineError) -> Self {
+        ReadFault::Storage(error.into())
+    }
+}
+
+/// An error that prevents entries from being applied: the data is corrupt, or a newer version wrote
+/// it. The process must stop.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ApplyFault {
+    /// An engine failed, or data on disk is corrupt.
+    #[error(transparent)]
+    Read(#[from] ReadFault),
+    /// The system region's records cannot be read.
+    #[error(transparent)]
+    System(#[from] crate::system::SystemViewError),
+    /// A session record is missing or has a format that this version does not write.
+    #[error("region {region_id}: the record of a client session is damaged: {detail}")]
+    CorruptSession {
+        /// The region.
+        region_id: u64,
+        /// Description of the problem.
+        detail: &'static str,
+    },
+    /// An entry cannot be decoded.
+    #[error("region {region_id}: entry {index} cannot be decoded")]
+    CorruptEntry {
+        /// The region.
+        region_id: u64,
+        /// Index of the entry.
+        index: u64,
+    },
+    /// An entry contains an unknown command, so a newer version must have written it.
+    #[error("region {region_id}: entry {index} needs a newer version of StrataKV")]
+    UnknownEntry {
+        /// The region.
+        region_id: u64,
+        /// Index of the entry.
+        index: u64,
+    },
+}

@@ -1,0 +1,65 @@
+//! The messages of a split: a region's size, the request to the driver, and the new peers.
+
+use std::fmt;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use strata_proto::metapb::{Peer as PeerMeta, Region, RegionEpoch};
+
+use crate::local_regions::PeerView;
+
+/// Size of a region.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Measured {
+    /// Approximate size on disk.
+    pub bytes: u64,
+    /// Split keys in ascending order. Empty if the region is small enough or cannot be split.
+    pub split_keys: Vec<Bytes>,
+    /// Whether the search was abandoned because of too many deleted keys. A split may still be
+    /// possible.
+    pub search_abandoned: bool,
+}
+
+/// A request to split a region.
+#[derive(Clone, Debug, PartialEq)]
+pub struct SplitProposal {
+    /// The region.
+    pub region_id: u64,
+    /// The region's epoch when it was measured.
+    pub epoch: Option<RegionEpoch>,
+    /// Split keys in ascending order. Each is the start key of a part.
+    pub keys: Vec<Bytes>,
+    /// The reason for the split.
+    pub cause: SplitCause,
+}
+
+/// The reason why the store itself requests a split.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SplitCause {
+    /// The region is too large.
+    Size,
+    /// The region is busier than all other regions on its store combined.
+    Load,
+}
+
+impl fmt::Display for SplitCause {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            SplitCause::Size => "it has grown",
+            SplitCause::Load => "it was the busiest region",
+        })
+    }
+}
+
+/// A peer to be created after a split.
+#[derive(Debug)]
+pub struct NewPeer {
+    /// The new region.
+    pub region: Arc<Region>,
+    /// The peer.
+    pub peer: PeerMeta,
+    /// The peer's published state, which `LocalRegions` already refers to.
+    pub view: Arc<PeerView>,
+    /// Whether the peer campaigns immediately, because this store led the old region.
+    pub campaign: bool,
+}
