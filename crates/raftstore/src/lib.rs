@@ -9,6 +9,15 @@
 //!   Otherwise the shard requests a read index, and the read is served once that index is applied.
 //! * Startup: the [`StoreFsm`] loads and checks every region, and passes its peer to a shard.
 //!
+//! Layers, from the bottom up. A module imports only from the modules before it:
+//! 1. Basics: `error`, `level`, `time`, `throttle`, `system`, `fault`, `held_logs`, `options`,
+//!    `local_regions` and `snapshot_transfer`.
+//! 2. What the components exchange and record: `request`, `metrics` and `message`.
+//! 3. State machines: `apply`, `peer` and `shard`.
+//! 4. Operations that span them: `region` and `admin`. Their steps are methods of the state
+//!    machines, which call them from their event dispatch.
+//! 5. The whole store: `gate`, `worker`, `store` and `runtime`.
+//!
 //! Invariants:
 //! * All logic is written as state machines without I/O ("stepped"): a driver passes in an event
 //!   and the time, and executes the actions that it gets back. The driver is the runtime module or

@@ -1,4 +1,258 @@
-//! Admin commands, which change a region through its log.
+//! Admin commands, which change a region through its log. Each command has a module, and this file
+//! dispatches to them at every step:
+//!
+//! 1. The gate validates a request (`check_admin_form`), which then waits in the `queue`.
+//! 2. The leader turns it into a command (`prepare_admin`), and proposes that in an entry of its
+//!    own (`propose_admin`). The leader's own commands, such as compactions, have no request.
+//! 3. Every replica applies the entry (`apply_admin`).
+//! 4. The shard handles the resulting change (`on_region_change`, `on_applied_without_peer`).
+//!
+//! Invariant: a command takes effect only if the entry's `conf_ver` and `version` both match the
+//! region's epoch. Every replica refuses the same commands, and a refused command changes nothing.
 
-pub(crate) mod change_peers;
+mod change_peers;
+mod compact_log;
+mod queue;
 pub(crate) mod split;
+
+use bytes::Bytes;
+use prost::Message as _;
+use strata_proto::eraftpb::{ConfChangeV2, Entry};
+use strata_proto::raft_cmdpb::{AdminCmdType, AdminRequest, BatchSplitRequest, CompactLogRequest};
+use strata_proto::stratapb::EntryCommand;
+use strata_raft::conf_change_of;
+use strata_storage::Engine;
+
+use crate::apply::{ApplyBatch, ApplyPeer};
+use crate::error::{Error, InvalidRequest};
+use crate::fault::ApplyFault;
+use crate::message::apply::{Applied, RegionChange, Waiting};
+use crate::options::StoreOptions;
+use crate::peer::Peer;
+use crate::peer::context::StepContext;
+use crate::request::{PeerChange, RegionResponse, RequestBody};
+use crate::shard::Shard;
+use change_peers::{changes_of, raft_change_of, request_of};
+
+/// A command that changes a region through its log.
+enum AdminCommand {
+    CompactLog(CompactLogRequest),
+    /// An empty list makes the region leave its joint membership.
+    ChangePeers(Vec<PeerChange>),
+    Split(BatchSplitRequest),
+}
+
+impl AdminCommand {
+    fn encode(&self) -> AdminRequest {
+        let mut admin = AdminRequest::default();
+        match self {
+            Self::CompactLog(request) => {
+                admin.set_cmd_type(AdminCmdType::CompactLog);
+                admin.compact_log = Some(*request);
+            }
+            Self::ChangePeers(changes) => {
+                admin.set_cmd_type(AdminCmdType::ChangePeerV2);
+                admin.change_peer_v2 = Some(request_of(changes));
+            }
+            Self::Split(split) => {
+                admin.set_cmd_type(AdminCmdType::BatchSplit);
+                admin.splits = Some(split.clone());
+            }
+        }
+        admin
+    }
+
+    /// Returns `None` if this version does not know the command in this kind of entry.
+    fn decode(admin: AdminRequest, is_conf_change: bool) -> Option<Self> {
+        Some(match (admin.cmd_type(), is_conf_change) {
+            (AdminCmdType::CompactLog, false) => Self::CompactLog(admin.compact_log?),
+            (AdminCmdType::ChangePeerV2, true) => {
+                Self::ChangePeers(changes_of(&admin.change_peer_v2?)?)
+            }
+            (AdminCmdType::BatchSplit, false) => {
+                Self::Split(admin.splits.filter(|split| split.right_derive)?)
+            }
+            _ => return None,
+        })
+    }
+}
+
+/// Validates an admin request as far as possible without knowing its region.
+pub(crate) fn check_admin_form(
+    options: &StoreOptions,
+    region_id: u64,
+    body: &RequestBody,
+) -> Result<(), Error> {
+    match body {
+        RequestBody::ChangePeers { changes } => change_peers::region::check_changes(changes)
+            .map_err(|fault| InvalidRequest::PeerChange { region_id, fault }.into()),
+        RequestBody::Split { keys, .. } => {
+            split::region::check_split_form(options, region_id, keys)
+        }
+        _ => unreachable!("not an admin request: {body:?}"),
+    }
+}
+
+impl<E: Engine> Peer<E> {
+    /// Returns the command for a request, if it is valid for the region as it is now.
+    fn prepare_admin(
+        &self,
+        context: &StepContext<'_>,
+        body: &RequestBody,
+    ) -> Result<AdminCommand, Error> {
+        let region_id = self.region.id;
+        Ok(match body {
+            RequestBody::ChangePeers { changes } => {
+                self.check_proposed_changes(context, changes)?;
+                AdminCommand::ChangePeers(changes.clone())
+            }
+            RequestBody::Split { keys, ids } => AdminCommand::Split(
+                split::region::prepare_split(&self.region, keys, ids.clone())
+                    .map_err(|fault| InvalidRequest::Split { region_id, fault })?,
+            ),
+            _ => unreachable!("not an admin request: {body:?}"),
+        })
+    }
+
+    /// Proposes a command and returns its index. Returns `None` if leadership is being transferred
+    /// or was just lost, if there are too many uncommitted bytes, or if the command changes the
+    /// epoch while an earlier such change is unapplied.
+    fn propose_admin(&mut self, context: &StepContext<'_>, admin: &AdminCommand) -> Option<u64> {
+        let command = EntryCommand {
+            leader_clock_ms: self.view.region_time_ms(context.now),
+            region_epoch: self.region.region_epoch,
+            commands: Vec::new(),
+            admin: Some(admin.encode()),
+        };
+        let (data, metrics) = (Bytes::from(command.encode_to_vec()), context.metrics);
+        let index;
+        match admin {
+            AdminCommand::CompactLog(_) => {
+                index = self.raft.propose(Bytes::new(), data).ok()?;
+                metrics.log_compactions_proposed.increment();
+            }
+            AdminCommand::ChangePeers(changes) => {
+                let change = ConfChangeV2 {
+                    context: data,
+                    ..raft_change_of(changes)
+                };
+                index = self.raft.propose_conf_change(Bytes::new(), change).ok()?;
+                if !changes.is_empty() {
+                    metrics.peer_change_proposals.increment();
+                }
+            }
+            AdminCommand::Split(_) => {
+                // The entry's context makes the Raft core treat it like a conf change, and so sync
+                // its commit index (rule `change-committed-for-good`).
+                index = self.raft.propose_change("split".into(), data).ok()?;
+                metrics.split_proposals.increment();
+                self.admin.begin_split(index);
+            }
+        }
+        Some(index)
+    }
+
+    /// Handles an applied change to the region itself.
+    pub(crate) fn on_region_change(&mut self, context: &mut StepContext<'_>, change: RegionChange) {
+        match change {
+            RegionChange::InstallBegun => self.on_install_begun(context),
+            RegionChange::Conf {
+                index,
+                change,
+                region,
+            } => self.on_conf_changed(context, index, &change, region),
+            RegionChange::Split(split) => self.on_split(context, split),
+            RegionChange::Removed { .. } => self.schedule_destroy(context),
+            RegionChange::Destroyed => {
+                panic!(
+                    "region {}: destroyed while its peer is running",
+                    self.region.id
+                )
+            }
+        }
+    }
+}
+
+impl<E: Engine> Shard<E> {
+    /// Handles apply progress for a region whose peer is being destroyed: entries were applied, or
+    /// the tombstone was synced.
+    pub(crate) fn on_applied_without_peer(&mut self, applied: Applied) {
+        let region_id = applied.region_id;
+        for change in applied.changes {
+            match change {
+                RegionChange::Split(split) => self.on_split_of_destroyed(split),
+                RegionChange::Destroyed => self.on_tombstone_synced(region_id),
+                RegionChange::Conf { .. }
+                | RegionChange::Removed { .. }
+                | RegionChange::InstallBegun => {}
+            }
+        }
+    }
+}
+
+impl<E: Engine> ApplyBatch<'_, E> {
+    /// Applies an admin entry, which the apply state already records as applied. `command` is
+    /// `None` for a conf change entry, which carries the command in its context.
+    pub(crate) fn apply_admin(
+        &mut self,
+        peer: &mut ApplyPeer,
+        entry: &Entry,
+        command: Option<EntryCommand>,
+        waiting: Vec<Waiting>,
+    ) -> Result<(), ApplyFault> {
+        let (region_id, index) = (peer.region.id, entry.index);
+        let corrupt = || ApplyFault::CorruptEntry { region_id, index };
+        let (command, conf) = match command {
+            Some(command) => (command, None),
+            None => {
+                let conf = conf_change_of(entry).ok().flatten().ok_or_else(corrupt)?;
+                let command = EntryCommand::decode(conf.context.clone()).map_err(|_| corrupt())?;
+                (command, Some(conf))
+            }
+        };
+        // Check for an unknown command before checking the epoch. Newer replicas may execute the
+        // command, so this replica must stop instead of just refusing it.
+        let admin = AdminCommand::decode(command.admin.ok_or_else(corrupt)?, conf.is_some())
+            .ok_or(ApplyFault::UnknownEntry { region_id, index })?;
+        if let (AdminCommand::ChangePeers(changes), Some(conf)) = (&admin, &conf) {
+            let expected = raft_change_of(changes);
+            if (expected.transition, &expected.changes) != (conf.transition, &conf.changes) {
+                // Applying both would give the Raft core and the region different memberships.
+                return Err(corrupt());
+            }
+        }
+        peer.state.region_clock_ms = peer.state.region_clock_ms.max(command.leader_clock_ms);
+        let result = match &admin {
+            _ if command.region_epoch != peer.region.region_epoch => {
+                let current = vec![(*peer.region).clone()];
+                Err(Error::EpochNotMatch { region_id, current })
+            }
+            AdminCommand::CompactLog(request) => compact_log::compact_log(&mut peer.state, request)
+                .then_some(RegionResponse::Done)
+                .ok_or(Error::StaleCommand { region_id }),
+            AdminCommand::ChangePeers(changes) => self.apply_change_peers(peer, changes),
+            AdminCommand::Split(split) => self.apply_split(peer, split)?,
+        };
+        let is_compaction = matches!(admin, AdminCommand::CompactLog(_));
+        if result.is_err() && is_compaction {
+            self.metrics.admin_refused.increment();
+        }
+        if let (Err(_), Some(change)) = (&result, conf) {
+            self.changes.push(RegionChange::Conf {
+                index,
+                change,
+                region: None,
+            });
+        }
+        for one in waiting {
+            match one {
+                Waiting::Admin { reply, .. } if !is_compaction => {
+                    let reply = reply.map(|reply| (reply, result.clone()));
+                    self.output.replies.extend(reply);
+                }
+                other => panic!("region {region_id}: {other:?} waits for admin entry {index}"),
+            }
+        }
+        Ok(())
+    }
+}

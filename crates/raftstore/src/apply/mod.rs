@@ -20,10 +20,10 @@
 //!   memory use and do not affect results.
 //! * A refused command changes nothing and does not affect the commands after it.
 //!
-//! See also: `message::apply` (input and output), `command` and `admin` (commands), `budget` (batch
-//! size), `overlay` (reading from the batch) and `sessions` (exactly-once execution).
+//! See also: `message::apply` (input and output), `command` (data commands), `crate::admin` (admin
+//! commands), `budget` (batch size), `overlay` (reading from the batch) and `sessions`
+//! (exactly-once execution).
 
-pub(crate) mod admin;
 pub(crate) mod budget;
 pub(crate) mod command;
 pub(crate) mod overlay;
@@ -38,12 +38,11 @@ use bytes::Bytes;
 use prost::Message as _;
 use strata_proto::eraftpb::{Entry, EntryType};
 use strata_proto::metapb::Region;
-use strata_proto::raft_cmdpb::{AdminCmdType, AdminRequest};
+use strata_proto::raft_serverpb::{PeerState, RegionLocalState};
 use strata_proto::stratapb::{DataCommand, EntryCommand, RaftApplyState};
 use strata_raft::EntryId;
-use strata_storage::{Cf, Durability, Engine, WriteBatch, keys, record};
+use strata_storage::{Cf, Durability, Engine, WriteBatch, keys, record, write_region_state};
 
-use crate::apply::admin::{AdminContext, AdminOutcome, execute_admin};
 use crate::apply::budget::BatchBudget;
 use crate::apply::command::{CommandContext, execute};
 use crate::apply::overlay::Overlay;
@@ -198,18 +197,7 @@ impl ApplyShard {
                     &progress.state,
                 );
             }
-            // A region change that comes from a log entry needs no sync, because the entry is
-            // replayed after a crash (rule `change-committed-for-good`). Any other change must be
-            // synced.
-            let is_by_log = |change: &RegionChange| {
-                matches!(
-                    change,
-                    RegionChange::Conf { .. }
-                        | RegionChange::Removed { .. }
-                        | RegionChange::Split(_)
-                )
-            };
-            if !progress.changes.iter().all(is_by_log) {
+            if progress.changes.iter().any(RegionChange::needs_sync) {
                 batch.output.durability = Durability::Synced;
             }
             batch.output.applied.push(Applied {
@@ -392,8 +380,10 @@ impl<E: Engine> ApplyBatch<'_, E> {
         );
         peer.state.applied_index = entry.index;
         peer.state.applied_term = entry.term;
-        if entry.entry_type() != EntryType::EntryNormal {
-            return self.apply_conf_change(peer, entry, waiting);
+        if entry.entry_type() != EntryType::EntryNormal
+            || command.as_ref().is_some_and(|one| one.admin.is_some())
+        {
+            return self.apply_admin(peer, entry, command, waiting);
         }
         let Some(command) = command else {
             // The empty entry of a new leader, which no client proposed.
@@ -404,14 +394,6 @@ impl<E: Engine> ApplyBatch<'_, E> {
             return Ok(());
         };
         peer.state.region_clock_ms = peer.state.region_clock_ms.max(command.leader_clock_ms);
-        if let Some(admin) = &command.admin {
-            return match (admin.cmd_type(), &admin.splits) {
-                (AdminCmdType::BatchSplit, Some(splits)) => {
-                    self.apply_split(peer, &command, splits, waiting)
-                }
-                _ => self.apply_admin(peer, &command, admin, &waiting),
-            };
-        }
         if !command.commands.is_empty() && range_version(&peer.region) != entry_version(&command) {
             let current = vec![(*peer.region).clone()];
             self.refuse(waiting, &Error::EpochNotMatch { region_id, current });
@@ -420,29 +402,6 @@ impl<E: Engine> ApplyBatch<'_, E> {
         let outcomes = self.execute_all(peer, entry.index, &command.commands)?;
         self.response_bytes += outcomes.iter().map(CommandOutcome::bytes).sum::<usize>();
         self.respond(waiting, outcomes, committed);
-        Ok(())
-    }
-
-    fn apply_admin(
-        &mut self,
-        peer: &mut ApplyPeer,
-        command: &EntryCommand,
-        admin: &AdminRequest,
-        waiting: &[Waiting],
-    ) -> Result<(), ApplyFault> {
-        assert!(
-            waiting.is_empty(),
-            "region {}: {} requests wait for an admin command",
-            peer.region.id,
-            waiting.len()
-        );
-        let mut context = AdminContext {
-            region: &peer.region,
-            state: &mut peer.state,
-        };
-        if execute_admin(&mut context, command, admin)? == AdminOutcome::Refused {
-            self.metrics.admin_refused.increment();
-        }
         Ok(())
     }
 
@@ -518,25 +477,17 @@ impl<E: Engine> ApplyBatch<'_, E> {
         );
     }
 
-    /// Responds to the request that proposed a change to region `region_id`.
-    pub(crate) fn respond_admin(
-        &mut self,
-        waiting: Vec<Waiting>,
-        region_id: u64,
-        response: &RegionResponse,
-    ) {
-        for one in waiting {
-            match one {
-                Waiting::Admin { reply, .. } => {
-                    let reply = reply.map(|reply| (reply, Ok(response.clone())));
-                    self.output.replies.extend(reply);
-                }
-                other => panic!("region {region_id}: {other:?} waits for a change of the region"),
-            }
-        }
+    /// Writes the record of a region that has a live peer on this store.
+    pub(crate) fn write_region(&mut self, region: &Region) {
+        let state = RegionLocalState {
+            state: PeerState::Normal.into(),
+            region: Some(region.clone()),
+            ..RegionLocalState::default()
+        };
+        write_region_state(self.overlay.batch_mut(), &state);
     }
 
-    pub(crate) fn refuse(&mut self, waiting: Vec<Waiting>, error: &Error) {
+    fn refuse(&mut self, waiting: Vec<Waiting>, error: &Error) {
         for one in waiting {
             one.refuse(error.clone(), &mut self.output.replies);
         }

@@ -1,5 +1,6 @@
 //! Tests for applying entries: outcomes, command order and fatal errors.
 
+mod admin;
 mod fuzz;
 
 use std::sync::mpsc::{Receiver, channel};

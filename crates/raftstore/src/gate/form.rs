@@ -3,16 +3,15 @@
 use bytes::Bytes;
 use prost::Message as _;
 use strata_proto::stratapb::{DataCommand, RawSpace, SessionOperation, data_command::Body};
-use strata_storage::{keys, memcomparable, raw_value};
+use strata_storage::{keys, raw_value};
 
-use crate::admin::change_peers::region::check_changes;
-use crate::admin::split::region::check_split_keys;
-use crate::error::{Error, InvalidRequest, SplitFault};
-use crate::level::{EMPTY_KEY_LEVEL, RESTORE_LEVEL, SPLIT_LEVEL, TRANSACTION_LEVEL};
+use crate::admin::check_admin_form;
+use crate::error::{Error, InvalidRequest};
+use crate::level::{EMPTY_KEY_LEVEL, RESTORE_LEVEL, TRANSACTION_LEVEL};
 use crate::local_regions::SYSTEM_REGION_ID;
 use crate::options::StoreOptions;
 use crate::request::limits::attached_bytes;
-use crate::request::{ReadCommand, RequestBody, RequestHeader};
+use crate::request::{ReadCommand, RequestBody, RequestHeader, admin_request};
 
 /// Size of an entry excluding its commands: clock, epoch and field headers.
 const ENTRY_OVERHEAD_BYTES: usize = 64;
@@ -46,13 +45,7 @@ pub(crate) fn check_form(
             check_entry_size(options, header.region_id, bytes).map(|()| bytes)
         }
         RequestBody::TransferLeader { .. } => Ok(0),
-        RequestBody::ChangePeers { changes } => {
-            let region_id = header.region_id;
-            check_changes(changes)
-                .map_err(|fault| InvalidRequest::PeerChange { region_id, fault })?;
-            Ok(0)
-        }
-        RequestBody::Split { keys, .. } => check_split(options, header, keys).map(|()| 0),
+        admin_request!() => check_admin_form(options, header.region_id, body).map(|()| 0),
         RequestBody::SystemRead | RequestBody::SystemWrite(_) if !of_system => {
             Err(InvalidRequest::WrongKindOfRegion.into())
         }
@@ -61,35 +54,6 @@ pub(crate) fn check_form(
             check_entry_size(options, header.region_id, request.len())?;
             Ok(request.len())
         }
-    }
-}
-
-/// Checks the keys of a split. Each must be a valid boundary: a raw key or an encoded key.
-fn check_split(
-    options: &StoreOptions,
-    header: &RequestHeader,
-    split_keys: &[Bytes],
-) -> Result<(), Error> {
-    let region_id = header.region_id;
-    let invalid = |fault| InvalidRequest::Split { region_id, fault };
-    if region_id == SYSTEM_REGION_ID {
-        return Err(invalid(SplitFault::SystemRegion).into());
-    }
-    if options.cluster_level.get() < SPLIT_LEVEL {
-        return Err(invalid(SplitFault::NotYet).into());
-    }
-    check_split_keys(split_keys).map_err(invalid)?;
-    if let Some(key) = split_keys.iter().find(|key| !keys::may_be_boundary(key)) {
-        return Err(invalid(SplitFault::NotEncoded { key: key.clone() }).into());
-    }
-    let limit_bytes = memcomparable::encoded_len(options.max_key_bytes);
-    match split_keys.iter().find(|key| key.len() > limit_bytes) {
-        None => Ok(()),
-        Some(key) => Err(InvalidRequest::KeyTooLarge {
-            bytes: key.len(),
-            limit_bytes,
-        }
-        .into()),
     }
 }
 

@@ -33,7 +33,9 @@ use crate::options::StoreOptions;
 use crate::request::check::{PeerFacts, Route, check_address, check_store};
 use crate::request::pending::{Expiry, PendingRequest, ReadBody, ReadClass, ReadTask};
 use crate::request::serve::{Served, serve, serve_raw};
-use crate::request::{ReadCommand, RegionResponse, Reply, Request, RequestBody, RequestToken};
+use crate::request::{
+    ReadCommand, RegionResponse, Reply, Request, RequestBody, RequestToken, admin_request,
+};
 use crate::time::Now;
 
 /// The driver's next step for a request.
@@ -189,8 +191,7 @@ impl<E: Engine> Gate<E> {
             RequestBody::Write(_)
             | RequestBody::Changes(_)
             | RequestBody::TransferLeader { .. }
-            | RequestBody::ChangePeers { .. }
-            | RequestBody::Split { .. }
+            | admin_request!()
             | RequestBody::SystemWrite(_) => None,
         };
         let Some(body) = body.filter(|_| route == Route::Here) else {

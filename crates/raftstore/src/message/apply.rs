@@ -120,7 +120,7 @@ pub enum Waiting {
         /// When the sender stops waiting.
         deadline: Duration,
     },
-    /// The request for the membership change or split that the entry contains.
+    /// The request for the admin command that the entry contains.
     Admin {
         /// Receives the changed region. `None` if the request has already timed out.
         reply: Option<Reply>,
@@ -168,9 +168,7 @@ impl Waiting {
     }
 }
 
-/// A change to a region's range, membership or existence. A change that comes from a log entry is
-/// not synced, because the entry is replayed after a crash (rule `change-committed-for-good`). Any
-/// other change is synced before the Raft shard is notified.
+/// A change to a region's range, membership or existence.
 #[derive(Clone, Debug, PartialEq)]
 pub enum RegionChange {
     /// A conf change entry was applied, or refused.
@@ -193,6 +191,18 @@ pub enum RegionChange {
     InstallBegun,
     /// The batch of [`ApplyTask::Destroy`] has been synced.
     Destroyed,
+}
+
+impl RegionChange {
+    /// Returns whether the change must be synced before the Raft shard is notified. A change that
+    /// comes from a log entry needs no sync, because the entry is replayed after a crash (rule
+    /// `change-committed-for-good`).
+    pub(crate) fn needs_sync(&self) -> bool {
+        match self {
+            Self::Conf { .. } | Self::Split(_) | Self::Removed { .. } => false,
+            Self::InstallBegun | Self::Destroyed => true,
+        }
+    }
 }
 
 /// Result of a split on this store.

@@ -3,7 +3,7 @@
 //! 1. Every `log_gc_tick_interval`, a leader checks its log ([`compact_to`]) and proposes a
 //!    CompactLog entry if enough entries can be removed.
 //! 2. Applying the entry writes the truncated index and term in the same batch as the applied index
-//!    (`apply::admin`).
+//!    (`admin::compact_log`).
 //! 3. The shard then frees the cached entries. The log GC worker deletes them from the Raft engine
 //!    once the truncated index is durable in the data engine (rule `truncate-before-delete`).
 //!
@@ -31,10 +31,7 @@
 //! Invariant: on every replica, the truncated index never exceeds the applied index. A CompactLog
 //! that does not advance the truncated index has no effect.
 
-use prost::Message as _;
-use strata_planted::planted;
-use strata_proto::raft_cmdpb::{AdminCmdType, AdminRequest, CompactLogRequest};
-use strata_proto::stratapb::EntryCommand;
+use strata_proto::raft_cmdpb::CompactLogRequest;
 use strata_raft::Storage as _;
 use strata_storage::Engine;
 
@@ -143,20 +140,23 @@ pub(crate) fn compact_to(limits: &LogLimits, facts: &LogFacts) -> Option<u64> {
 }
 
 impl<E: Engine> Peer<E> {
-    /// Proposes a compaction if a check is due and the policy calls for one.
-    pub(crate) fn maybe_compact_log(&mut self, context: &mut StepContext<'_>) {
+    /// Returns the compaction to propose, if a check is due and the policy calls for one.
+    pub(crate) fn due_compaction(
+        &mut self,
+        context: &StepContext<'_>,
+    ) -> Option<CompactLogRequest> {
         let now = context.now.monotonic;
         if !self.leads() {
             if self.log_gc.has_led() {
                 self.log_gc.next_at = None;
                 self.log_gc.contacts.clear();
             }
-            return;
+            return None;
         }
         let interval = context.options.log_gc_tick_interval;
         let due = *self.log_gc.next_at.get_or_insert(now + interval);
         if now < due {
-            return;
+            return None;
         }
         self.log_gc.next_at = Some(now + interval);
         let facts = self.log_facts(context);
@@ -164,11 +164,9 @@ impl<E: Engine> Peer<E> {
         if self.snapshots.leads_since.is_some() && followers.any(|f| f.live && f.matched == 0) {
             // This leader is new and does not know a follower's match index yet. Wait, because the
             // follower may be recovering from the previous leader's snapshot and need the log.
-            return;
+            return None;
         }
-        let Some(index) = compact_to(&log_limits(context.options), &facts) else {
-            return;
-        };
+        let index = compact_to(&log_limits(context.options), &facts)?;
         assert!(
             facts.truncated < index && index <= facts.applied,
             "region {}: compaction to {index}, truncated is {} and applied {}",
@@ -181,42 +179,11 @@ impl<E: Engine> Peer<E> {
             // the region goes to the back of the queue for disk space (`held_logs`).
             self.snapshots.since_ms = Some(context.now.wall_ms);
         }
-        let Ok(term) = self.raft.storage().term(index) else {
-            return;
-        };
-        let command = EntryCommand {
-            leader_clock_ms: self.view.region_time_ms(context.now),
-            region_epoch: self.region.region_epoch,
-            commands: Vec::new(),
-            admin: Some(AdminRequest {
-                cmd_type: AdminCmdType::CompactLog.into(),
-                compact_log: Some(CompactLogRequest {
-                    compact_index: index,
-                    compact_term: term,
-                    ..CompactLogRequest::default()
-                }),
-                ..AdminRequest::default()
-            }),
-        };
-        // Proposing fails during a leader transfer, or with too many uncommitted bytes. The next
-        // check retries.
-        if self
-            .raft
-            .propose(bytes::Bytes::new(), command.encode_to_vec().into())
-            .is_ok()
-        {
-            context.metrics.log_compactions_proposed.increment();
-            if planted!(CompactAboveApplied) {
-                // Planted fault: deletes the whole log without waiting for the compaction to be
-                // applied.
-                let (region_id, to_index) = (self.region.id, self.raft.storage().last().index);
-                let job = RegionJob::GcLog {
-                    region_id,
-                    to_index,
-                };
-                context.out.jobs.push(job);
-            }
-        }
+        Some(CompactLogRequest {
+            compact_index: index,
+            compact_term: self.raft.storage().term(index).ok()?,
+            ..CompactLogRequest::default()
+        })
     }
 
     /// Collects the input for the compaction policy.

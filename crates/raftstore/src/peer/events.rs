@@ -8,7 +8,7 @@ use crate::peer::context::StepContext;
 use crate::peer::{Peer, refuse_expired};
 use crate::request::check::{PeerFacts, Route, check_address};
 use crate::request::pending::PendingRequest;
-use crate::request::{Request, RequestBody};
+use crate::request::{Request, RequestBody, admin_request};
 
 impl<E: Engine> Peer<E> {
     /// Validates a request, and then queues or refuses it.
@@ -48,9 +48,7 @@ impl<E: Engine> Peer<E> {
                     let to_store_id = *to_store_id;
                     self.on_transfer(context, pending, to_store_id);
                 }
-                RequestBody::ChangePeers { .. } | RequestBody::Split { .. } => {
-                    self.on_change_peers(context, pending);
-                }
+                admin_request!() => self.on_admin_request(context, pending),
             },
         }
     }
@@ -88,7 +86,7 @@ impl<E: Engine> Peer<E> {
         self.expire_proposals(context);
         self.expire_reads(context);
         self.expire_transfer(context);
-        self.tick_changes(context);
+        self.tick_admin(context);
         if admitted {
             self.tick_stale(context);
         }
@@ -101,7 +99,7 @@ impl<E: Engine> Peer<E> {
             || self.raft.has_ready()
             || !self.writes.is_empty()
             || self.reads.needs_round()
-            || self.changes.is_due()
+            || self.admin.is_due()
     }
 
     fn expire_parked(&mut self, context: &mut StepContext<'_>) {
@@ -120,7 +118,7 @@ impl<E: Engine> Peer<E> {
     /// Proposes queued writes, starts read index rounds, processes Readys until none is left, and
     /// publishes the peer's state. Called once per `Shard::flush`, after all events.
     pub(crate) fn collect(&mut self, context: &mut StepContext<'_>) {
-        self.propose_changes(context);
+        self.propose_queued_admin(context);
         self.propose_writes(context);
         self.ask_reads(context);
         while self.raft.has_ready() && self.may_take_ready() {
@@ -132,7 +130,7 @@ impl<E: Engine> Peer<E> {
             }
             self.on_ready(context);
             // After a role change, requests that were waiting for a leader can be proposed.
-            self.propose_changes(context);
+            self.propose_queued_admin(context);
             self.propose_writes(context);
             self.ask_reads(context);
             if self.has_deferred() && self.fresh.is_empty() && !self.raft.has_messages() {
@@ -157,7 +155,7 @@ impl<E: Engine> Peer<E> {
         }
         // Stop counting the writes in flight, because they were proposed in an earlier term.
         self.window.clear();
-        self.changes.end_split(None);
+        self.admin.end_split(None);
         if self.leads() {
             self.lost_leadership_at = None;
             // Clear the list of lagging followers, because none has responded to this leader yet.
@@ -170,7 +168,7 @@ impl<E: Engine> Peer<E> {
         let mut waiting: Vec<PendingRequest> = self.parked.drain(..).collect();
         waiting.extend(self.writes.take());
         waiting.extend(self.reads.take_unconfirmed());
-        waiting.extend(self.changes.take());
+        waiting.extend(self.admin.waiting.take());
         for pending in waiting {
             self.on_request(context, pending);
         }

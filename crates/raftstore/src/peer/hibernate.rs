@@ -68,7 +68,7 @@ impl<E: Engine> Peer<E> {
             || self.lost_leadership_at.is_some()
             || self.campaigns_first()
             || self.is_installing()
-            || self.changes.is_due()
+            || self.admin.is_due()
             || self.snapshots.has_timers()
             || self.raft.storage().has_snapshot_request()
             || self.leads() && is_joint(&self.region)

@@ -4,9 +4,9 @@
 //! leader, queued writes, proposals, reads and a leader transfer.
 //!
 //! This file defines the peer, using the types in `state/`. Each operation has its own file of
-//! [`Peer`] methods: `peer/` contains the operations of a single replica, and `region/` those that
-//! change the region. In all of them, a flush means `Shard::flush`, which runs after each batch of
-//! events and is unrelated to engine flushes.
+//! [`Peer`] methods: `peer/` contains the operations of a single replica, and `region/` and
+//! `admin/` those that change the region. In all of them, a flush means `Shard::flush`, which runs
+//! after each batch of events and is unrelated to engine flushes.
 //!
 //! Invariants:
 //! * Every request is in exactly one queue, or its reply is in the outbox.
@@ -46,7 +46,7 @@ use crate::metrics::StoreMetrics;
 use crate::options::StoreOptions;
 use crate::peer::context::StepContext;
 use crate::peer::state::addresses::Addresses;
-use crate::peer::state::admin::{PeerChanges, Transfer};
+use crate::peer::state::admin::{AdminQueue, Transfer};
 use crate::peer::state::hibernation::Hibernation;
 use crate::peer::state::install::Install;
 use crate::peer::state::log_gc::LogGc;
@@ -111,7 +111,7 @@ pub struct Peer<E: Engine> {
     pub(crate) proposals: VecDeque<Proposal>,
     pub(crate) reads: Reads,
     pub(crate) transfer: Option<Transfer>,
-    pub(crate) changes: PeerChanges,
+    pub(crate) admin: AdminQueue,
     /// Store IDs of peers that are not in the region's peer list, so that this peer can still send
     /// them messages.
     pub(crate) addresses: Addresses,
@@ -203,7 +203,7 @@ impl<E: Engine> Peer<E> {
             proposals: VecDeque::new(),
             reads: Reads::new(nonce),
             transfer: None,
-            changes: PeerChanges::default(),
+            admin: AdminQueue::default(),
             addresses: Addresses::default(),
             parked: VecDeque::new(),
             lost_leadership_at: None,

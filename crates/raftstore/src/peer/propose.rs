@@ -127,7 +127,7 @@ impl<E: Engine> Peer<E> {
             && !self.writes.is_empty()
             // Hold writes back during a split. They would be applied after it, and then refused
             // because of their stale epoch.
-            && !self.changes.is_splitting()
+            && !self.admin.is_splitting()
             && self.apply_backlog_bytes <= context.options.max_apply_backlog_bytes
             && !self.has_deferred()
             && !self.window.is_full(context.now.monotonic)

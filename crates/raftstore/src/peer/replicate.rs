@@ -383,7 +383,7 @@ impl<E: Engine> Peer<E> {
         let now = context.now.monotonic;
         self.window.on_applied(applied.state.applied_index, now);
         let begun = applied.changes.contains(&RegionChange::InstallBegun);
-        self.changes.end_split(Some(applied.state.applied_index));
+        self.admin.end_split(Some(applied.state.applied_index));
         for change in applied.changes {
             self.on_region_change(context, change);
         }
@@ -404,26 +404,6 @@ impl<E: Engine> Peer<E> {
         self.ask_log_gc(context);
         self.resume_apply(context);
         self.serve_reads_up_to_applied(context);
-    }
-
-    /// Handles an applied change to the region itself.
-    fn on_region_change(&mut self, context: &mut StepContext<'_>, change: RegionChange) {
-        match change {
-            RegionChange::InstallBegun => self.on_install_begun(context),
-            RegionChange::Conf {
-                index,
-                change,
-                region,
-            } => self.on_conf_changed(context, index, &change, region),
-            RegionChange::Split(split) => self.on_split(context, split),
-            RegionChange::Removed { .. } => self.schedule_destroy(context),
-            RegionChange::Destroyed => {
-                panic!(
-                    "region {}: destroyed while its peer is running",
-                    self.region.id
-                )
-            }
-        }
     }
 
     /// Assigns each proposal since the last Ready the term of its entry. The term is read from the

@@ -36,8 +36,7 @@ use strata_storage::{
 
 use crate::error::Error;
 use crate::local_regions::find_peer_on;
-use crate::message::apply::SplitApplied;
-use crate::message::apply::{Applied, ApplyTask, RegionChange, Waiting};
+use crate::message::apply::{ApplyTask, SplitApplied, Waiting};
 use crate::message::job::RegionJob;
 use crate::message::store::StoreRequest;
 use crate::peer::Peer;
@@ -96,8 +95,8 @@ impl<E: Engine> Peer<E> {
         let mut waiting: Vec<_> = self.parked.drain(..).collect();
         waiting.extend(self.writes.take());
         waiting.extend(self.reads.take_unconfirmed());
-        waiting.extend(self.changes.take());
-        waiting.extend(self.transfer.take().map(|transfer| transfer.into_pending()));
+        waiting.extend(self.admin.waiting.take());
+        waiting.extend(self.transfer.take().map(|transfer| transfer.pending));
         let replies = waiting.into_iter().map(|pending| pending.reply);
         let reads = self.reads.take_confirmed().into_iter();
         let reads = reads.chain(self.needs_clock_entry.drain(..));
@@ -167,24 +166,9 @@ impl<E: Engine> Shard<E> {
         }
     }
 
-    /// Handles apply progress for a region whose peer is being destroyed: entries were applied, or
-    /// the tombstone was synced.
-    pub(crate) fn on_applied_without_peer(&mut self, applied: Applied) {
-        let region_id = applied.region_id;
-        for change in applied.changes {
-            match change {
-                RegionChange::Split(split) => self.on_split_of_destroyed(split),
-                RegionChange::Destroyed => self.on_tombstone_synced(region_id),
-                RegionChange::Conf { .. }
-                | RegionChange::Removed { .. }
-                | RegionChange::InstallBegun => {}
-            }
-        }
-    }
-
     /// Handles a split that was applied before the tombstone. The new regions and their data are
     /// kept.
-    fn on_split_of_destroyed(&mut self, split: SplitApplied) {
+    pub(crate) fn on_split_of_destroyed(&mut self, split: SplitApplied) {
         let region_id = split.region.id;
         let destroying = self.destroying.get_mut(&region_id);
         let destroying =
@@ -199,7 +183,7 @@ impl<E: Engine> Shard<E> {
     }
 
     /// Deletes the peer's log, now that its tombstone is synced (step 3).
-    fn on_tombstone_synced(&mut self, region_id: u64) {
+    pub(crate) fn on_tombstone_synced(&mut self, region_id: u64) {
         self.advance_destroy(region_id, Phase::Tombstone, Phase::Log);
         self.out.log.append(log_deletion_batch(region_id));
         self.out.log_sync = true;

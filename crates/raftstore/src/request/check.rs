@@ -10,7 +10,7 @@ use strata_proto::stratapb::{DataCommand, RawSpace, data_command::Body};
 use strata_storage::keys;
 
 use crate::error::Error;
-use crate::request::{ReadCommand, RequestBody, RequestHeader};
+use crate::request::{ReadCommand, RequestBody, RequestHeader, admin_request};
 
 /// The peer state that `check_address` compares a request with.
 pub(crate) struct PeerFacts<'a> {
@@ -89,24 +89,21 @@ pub(crate) fn check_store(store_id: u64, header: &RequestHeader) -> Result<(), E
     }
 }
 
-/// Checks the epoch. Data requests may have a stale `conf_ver`, but membership changes and splits
-/// may not. The error lists the current region and the regions that were split off.
+/// Checks the epoch. Data requests may have a stale `conf_ver`, but admin requests may not. The
+/// error lists the current region and the regions that were split off.
 pub(crate) fn check_epoch(
     header: &RequestHeader,
     body: &RequestBody,
     (region, split_off): (&Region, &[Region]),
 ) -> Result<(), Error> {
     let known = region.region_epoch.unwrap_or_default();
-    let of_peers = matches!(
-        body,
-        RequestBody::ChangePeers { .. } | RequestBody::Split { .. }
-    );
+    let is_admin = matches!(body, admin_request!());
     match &header.epoch {
         _ if planted!(StepWithoutEpochCheck) && matches!(body, RequestBody::ChangePeers { .. }) => {
             Ok(())
         }
         Some(epoch)
-            if epoch.version != known.version || (of_peers && epoch.conf_ver != known.conf_ver) =>
+            if epoch.version != known.version || (is_admin && epoch.conf_ver != known.conf_ver) =>
         {
             Err(Error::EpochNotMatch {
                 region_id: region.id,
@@ -153,8 +150,7 @@ fn check_keys(body: &RequestBody, region: &Region) -> Result<(), Error> {
         | RequestBody::Snapshot
         | RequestBody::Changes(_)
         | RequestBody::TransferLeader { .. }
-        | RequestBody::ChangePeers { .. }
-        | RequestBody::Split { .. }
+        | admin_request!()
         | RequestBody::SystemRead
         | RequestBody::SystemWrite(_) => Ok(()),
     }

@@ -99,6 +99,15 @@ pub enum RequestBody {
     SystemWrite(Bytes),
 }
 
+/// A pattern for the requests that become admin commands. Matches on [`RequestBody`] use it to stay
+/// exhaustive without listing these requests.
+macro_rules! admin_request {
+    () => {
+        RequestBody::ChangePeers { .. } | RequestBody::Split { .. }
+    };
+}
+pub(crate) use admin_request;
+
 /// One change to a region's membership.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct PeerChange {

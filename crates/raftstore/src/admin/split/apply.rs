@@ -12,10 +12,10 @@ use strata_planted::planted;
 use strata_proto::metapb::{Peer as PeerMeta, Region};
 use strata_proto::raft_cmdpb::BatchSplitRequest;
 use strata_proto::raft_serverpb::{PeerState, RegionLocalState};
-use strata_proto::stratapb::{ClientSession, EntryCommand};
+use strata_proto::stratapb::ClientSession;
 use strata_storage::bootstrap::first_apply_state;
 use strata_storage::snapshot::clear_region;
-use strata_storage::{Cf, Engine, RecordKind, keys, record, write_apply_state, write_region_state};
+use strata_storage::{Cf, Engine, RecordKind, keys, record, write_apply_state};
 
 use super::region::split_region;
 use crate::apply::sessions::{SessionContext, SessionId, SessionTable};
@@ -23,8 +23,7 @@ use crate::apply::{ApplyBatch, ApplyPeer, clock_of};
 use crate::error::{Error, InvalidRequest};
 use crate::fault::{ApplyFault, ReadFault};
 use crate::local_regions::find_peer_on;
-use crate::message::apply::SplitApplied;
-use crate::message::apply::{RegionChange, Waiting};
+use crate::message::apply::{RegionChange, SplitApplied};
 use crate::request::RegionResponse;
 
 /// Maximum total number of sessions that a split copies: enough for 16 new regions with the default
@@ -33,36 +32,18 @@ use crate::request::RegionResponse;
 const COPIED_SESSIONS_MAX: usize = 16 * 4096;
 
 impl<E: Engine> ApplyBatch<'_, E> {
-    /// Applies the command that splits a region.
+    /// Applies a split. The inner error refuses it.
     pub(crate) fn apply_split(
         &mut self,
         peer: &mut ApplyPeer,
-        command: &EntryCommand,
         split: &BatchSplitRequest,
-        waiting: Vec<Waiting>,
-    ) -> Result<(), ApplyFault> {
+    ) -> Result<Result<RegionResponse, Error>, ApplyFault> {
         let region_id = peer.region.id;
-        if !split.right_derive {
-            return Err(ApplyFault::UnknownEntry {
-                region_id,
-                index: peer.state.applied_index,
-            });
-        }
-        let parts = if command.region_epoch == peer.region.region_epoch {
-            split_region(&peer.region, split)
-                .map_err(|fault| InvalidRequest::Split { region_id, fault }.into())
-        } else {
-            let current = vec![(*peer.region).clone()];
-            Err(Error::EpochNotMatch { region_id, current })
-        };
-        let mut parts = match parts {
+        let mut parts = match split_region(&peer.region, split) {
             Ok(parts) => parts,
-            Err(error) => {
-                self.refuse(waiting, &error);
-                return Ok(());
-            }
+            Err(fault) => return Ok(Err(InvalidRequest::Split { region_id, fault }.into())),
         };
-        self.respond_admin(waiting, region_id, &RegionResponse::Regions(parts.clone()));
+        let response = RegionResponse::Regions(parts.clone());
         let rest = parts.pop().expect("a split leaves the old region");
         let (sessions, mut at) = self.sessions_of(peer);
         sessions.bound_for_split(&mut at)?;
@@ -71,13 +52,13 @@ impl<E: Engine> ApplyBatch<'_, E> {
         for part in parts {
             created.extend(self.create_part(peer, part, &copies)?);
         }
-        write_region_state(self.overlay.batch_mut(), &normal(&rest));
+        self.write_region(&rest);
         peer.region = Arc::new(rest);
         self.changes.push(RegionChange::Split(SplitApplied {
             region: peer.region.clone(),
             created,
         }));
-        Ok(())
+        Ok(Ok(response))
     }
 
     /// Writes the records of a new region. If this store's peer of that region has already been
@@ -118,7 +99,7 @@ impl<E: Engine> ApplyBatch<'_, E> {
             self.overlay.batch_mut().append(cleared);
             return Ok(None);
         }
-        write_region_state(self.overlay.batch_mut(), &normal(&part));
+        self.write_region(&part);
         let clock_ms = match planted!(ClockLostBySplit) {
             true => 0,
             false => peer.state.region_clock_ms,
@@ -131,9 +112,7 @@ impl<E: Engine> ApplyBatch<'_, E> {
         }
         Ok(Some((Arc::new(part), own)))
     }
-}
 
-impl<E: Engine> ApplyBatch<'_, E> {
     fn sessions_of<'a>(
         &'a mut self,
         peer: &'a mut ApplyPeer,
@@ -147,13 +126,5 @@ impl<E: Engine> ApplyBatch<'_, E> {
             index: peer.state.applied_index,
         };
         (&mut peer.sessions, context)
-    }
-}
-
-fn normal(region: &Region) -> RegionLocalState {
-    RegionLocalState {
-        state: PeerState::Normal.into(),
-        region: Some(region.clone()),
-        ..RegionLocalState::default()
     }
 }

@@ -3,8 +3,7 @@
 //! A leader measures its region as it grows, and requests a split if it is too large (`check`,
 //! `size`). The `scheduler` crate requests a split if a region is busier than all others combined.
 //!
-//! 1. The gate validates the request. It then waits like a membership change, one at a time per
-//!    region.
+//! 1. The gate validates the request. It then waits in the admin queue (`admin::queue`).
 //! 2. The leader computes the new regions (`region`), refuses an invalid split, and proposes one
 //!    command with all keys and IDs. The Raft core treats it like a conf change: no other change
 //!    may be unapplied, and followers are told immediately when it commits. Writes wait until the

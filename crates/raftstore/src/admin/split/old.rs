@@ -1,63 +1,15 @@
-//! The region that is being split. Its peer proposes the command, and stops serving the ranges of
-//! the new regions.
+//! The region that is being split. Its peer stops serving the ranges of the new regions.
 
-use std::ops::Range;
-
-use bytes::Bytes;
-use prost::Message as _;
 use strata_proto::pdpb::RegionHeartbeatRequest;
-use strata_proto::raft_cmdpb::{AdminCmdType, AdminRequest};
-use strata_proto::stratapb::EntryCommand;
 use strata_storage::Engine;
 use strata_storage::bootstrap::BOOTSTRAP_TERM;
 
-use super::region::{check_split, split_region, split_request};
-use crate::error::{Error, InvalidRequest};
 use crate::message::apply::SplitApplied;
 use crate::message::store::StoreRequest;
 use crate::peer::Peer;
 use crate::peer::context::StepContext;
 
-/// The context of a split entry. It tells the Raft core to treat the entry like a conf change.
-const CONTEXT: &[u8] = b"split";
-
 impl<E: Engine> Peer<E> {
-    /// Proposes a split. Returns `Ok(None)` if it must be retried later.
-    pub(crate) fn propose_split(
-        &mut self,
-        context: &StepContext<'_>,
-        keys: &[Bytes],
-        ids: Range<u64>,
-    ) -> Result<Option<u64>, Error> {
-        let region_id = self.region.id;
-        let invalid = |fault| InvalidRequest::Split { region_id, fault };
-        // Check the keys before the IDs, so that a caller can validate split keys by sending a
-        // request without IDs.
-        check_split(&self.region, keys).map_err(invalid)?;
-        let splits = split_request(&self.region, keys, ids).map_err(invalid)?;
-        split_region(&self.region, &splits).map_err(invalid)?;
-        let command = EntryCommand {
-            leader_clock_ms: self.view.region_time_ms(context.now),
-            region_epoch: self.region.region_epoch,
-            commands: Vec::new(),
-            admin: Some(AdminRequest {
-                cmd_type: AdminCmdType::BatchSplit.into(),
-                splits: Some(splits),
-                ..AdminRequest::default()
-            }),
-        };
-        let data = command.encode_to_vec().into();
-        let proposed = self.raft.propose_change(Bytes::from_static(CONTEXT), data);
-        // This fails while an earlier change is unapplied, during a leader transfer, or if this
-        // peer is not the leader.
-        let Ok(index) = proposed else {
-            return Ok(None);
-        };
-        context.metrics.split_proposals.increment();
-        self.changes.begin_split(index);
-        Ok(Some(index))
-    }
-
     /// Handles an applied split. From now on, this peer serves only the last part of the range.
     pub(crate) fn on_split(&mut self, context: &mut StepContext<'_>, split: SplitApplied) {
         let leads = self.leads();

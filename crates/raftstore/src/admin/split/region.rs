@@ -16,15 +16,46 @@ use std::ops::Range;
 use bytes::Bytes;
 use strata_proto::metapb::{Peer, Region, RegionEpoch};
 use strata_proto::raft_cmdpb::{BatchSplitRequest, SplitRequest};
+use strata_storage::{keys, memcomparable};
 
-use crate::error::SplitFault;
+use crate::error::{Error, InvalidRequest, SplitFault};
+use crate::level::SPLIT_LEVEL;
 use crate::local_regions::{SYSTEM_REGION_ID, is_joint};
+use crate::options::StoreOptions;
 
 /// Maximum number of split keys in one split.
 pub const MAX_SPLIT_KEYS: usize = 16;
 
+/// Checks the keys of a split. Each must be a valid boundary: a raw key or an encoded key.
+pub(crate) fn check_split_form(
+    options: &StoreOptions,
+    region_id: u64,
+    split_keys: &[Bytes],
+) -> Result<(), Error> {
+    let invalid = |fault| InvalidRequest::Split { region_id, fault };
+    if region_id == SYSTEM_REGION_ID {
+        return Err(invalid(SplitFault::SystemRegion).into());
+    }
+    if options.cluster_level.get() < SPLIT_LEVEL {
+        return Err(invalid(SplitFault::NotYet).into());
+    }
+    check_split_keys(split_keys).map_err(invalid)?;
+    if let Some(key) = split_keys.iter().find(|key| !keys::may_be_boundary(key)) {
+        return Err(invalid(SplitFault::NotEncoded { key: key.clone() }).into());
+    }
+    let limit_bytes = memcomparable::encoded_len(options.max_key_bytes);
+    match split_keys.iter().find(|key| key.len() > limit_bytes) {
+        None => Ok(()),
+        Some(key) => Err(InvalidRequest::KeyTooLarge {
+            bytes: key.len(),
+            limit_bytes,
+        }
+        .into()),
+    }
+}
+
 /// Validates split keys as far as possible without knowing their region.
-pub(crate) fn check_split_keys(keys: &[Bytes]) -> Result<(), SplitFault> {
+fn check_split_keys(keys: &[Bytes]) -> Result<(), SplitFault> {
     if keys.is_empty() {
         return Err(SplitFault::NoKey);
     }
@@ -49,8 +80,21 @@ pub fn split_ids(region: &Region, keys: usize) -> u64 {
     keys as u64 * (1 + region.peers.len() as u64)
 }
 
-/// Returns the command that splits a region at `keys`. `ids` must be unique in the cluster.
-pub(crate) fn split_request(
+/// Returns the command that splits a region at `keys`, if that split is valid.
+pub(crate) fn prepare_split(
+    region: &Region,
+    keys: &[Bytes],
+    ids: Range<u64>,
+) -> Result<BatchSplitRequest, SplitFault> {
+    // Check the keys before the IDs, so that a caller can validate split keys by sending a request
+    // without IDs.
+    check_split(region, keys)?;
+    let split = split_request(region, keys, ids)?;
+    split_region(region, &split).map(|_| split)
+}
+
+/// Builds the command for a split. `ids` must be unique in the cluster.
+fn split_request(
     region: &Region,
     keys: &[Bytes],
     ids: Range<u64>,
@@ -74,7 +118,7 @@ pub(crate) fn split_request(
 }
 
 /// Checks that a region can be split at these keys.
-pub(crate) fn check_split(region: &Region, keys: &[Bytes]) -> Result<(), SplitFault> {
+fn check_split(region: &Region, keys: &[Bytes]) -> Result<(), SplitFault> {
     if region.id == SYSTEM_REGION_ID {
         return Err(SplitFault::SystemRegion);
     }

@@ -1,5 +1,4 @@
-//! Administrative requests in progress: a leader transfer (`transfer_leader`), and a membership change or
-//! a split (`region`).
+//! A leader transfer in progress (`transfer_leader`), and queued admin commands (`admin::queue`).
 
 use crate::request::pending::PendingRequest;
 
@@ -11,17 +10,10 @@ pub(crate) struct Transfer {
     pub pending: PendingRequest,
 }
 
-impl Transfer {
-    /// Returns the request that waits for the transfer.
-    pub(crate) fn into_pending(self) -> PendingRequest {
-        self.pending
-    }
-}
-
-/// Pending changes to a peer's region.
+/// The admin commands that a leader has yet to propose, and the split that holds back its writes.
 #[derive(Debug, Default)]
-pub(crate) struct PeerChanges {
-    /// A membership change or split request that has not been proposed yet.
+pub(crate) struct AdminQueue {
+    /// An admin request that has not been proposed yet.
     pub waiting: Option<PendingRequest>,
     /// Whether the leader should propose the conf change that leaves the joint membership.
     pub leave_due: bool,
@@ -30,7 +22,7 @@ pub(crate) struct PeerChanges {
     splits_at: Option<u64>,
 }
 
-impl PeerChanges {
+impl AdminQueue {
     /// Returns whether there may be something to propose.
     pub(crate) fn is_due(&self) -> bool {
         self.leave_due || self.waiting.is_some()
@@ -52,10 +44,5 @@ impl PeerChanges {
     /// Returns whether writes are waiting for a split.
     pub(crate) fn is_splitting(&self) -> bool {
         self.splits_at.is_some()
-    }
-
-    /// Takes the waiting request.
-    pub(crate) fn take(&mut self) -> Option<PendingRequest> {
-        self.waiting.take()
     }
 }

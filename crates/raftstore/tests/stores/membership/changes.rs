@@ -102,6 +102,45 @@ fn queued_conf_change_is_refused_if_the_epoch_has_changed() {
 }
 
 #[test]
+fn compaction_is_proposed_while_one_change_is_unapplied_and_another_waits() {
+    let options = StoreOptions {
+        log_gc_threshold: 2,
+        park_time: Duration::from_secs(60),
+        ..StoreOptions::default()
+    };
+    let interval = options.log_gc_tick_interval;
+    let mut cluster = Cluster::new(3, options);
+    cluster.elect_all();
+    let (region_id, leader, others) = some_region(&cluster);
+    for value in ["1", "2", "3"] {
+        written(cluster.put("a", value));
+    }
+    cluster.nodes.get_mut(&leader).unwrap().apply_works = false;
+    let mut header = cluster.header(region_id);
+    header.deadline = cluster.now + 10 * interval;
+    let responses = others.map(|store_id| {
+        let peer = peer_on(&cluster, region_id, store_id);
+        let changes = vec![change(AddLearner, peer.id, store_id)];
+        cluster.send_with(leader, header.clone(), RequestBody::ChangePeers { changes })
+    });
+    let last_index = |cluster: &Cluster| {
+        let entry = cluster.nodes[&leader].core.local_regions().entry(region_id);
+        entry.unwrap().view.numbers().last
+    };
+    let before = last_index(&cluster);
+    cluster.run(2 * interval);
+    let metrics = cluster.nodes[&leader].core.metrics();
+    assert_eq!(metrics.peer_change_proposals.get(), 1);
+    assert!(responses.iter().all(|one| one.try_recv().is_err()));
+    assert!(last_index(&cluster) > before);
+
+    cluster.release_apply(leader);
+    for response in &responses {
+        assert!(cluster.wait(response).is_ok());
+    }
+}
+
+#[test]
 fn invalid_conf_change_is_refused_by_the_leader() {
     let mut cluster = cluster(3);
     let (region_id, leader, [other, third]) = some_region(&cluster);

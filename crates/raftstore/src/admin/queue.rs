@@ -1,0 +1,117 @@
+//! Decides when a leader proposes each admin command.
+//!
+//! A region has at most one waiting request. It is proposed once all earlier changes have been
+//! applied and the region has left any joint membership, or refused after `park_time`.
+//!
+//! Invariant: the leader's own commands neither wait for that request nor take its place. The
+//! request may be waiting for the region to leave its joint membership, and the log must be
+//! compacted however long a change takes.
+
+use strata_planted::planted;
+use strata_storage::Engine;
+
+use super::AdminCommand;
+use crate::error::Error;
+use crate::local_regions::is_joint;
+use crate::message::apply::Waiting;
+use crate::message::job::RegionJob;
+use crate::peer::Peer;
+use crate::peer::context::StepContext;
+use crate::peer::state::ready::FreshProposal;
+use crate::request::Request;
+use crate::request::check::check_epoch;
+use crate::request::pending::PendingRequest;
+
+impl<E: Engine> Peer<E> {
+    /// Queues an admin request, or refuses it if another is already waiting.
+    pub(crate) fn on_admin_request(
+        &mut self,
+        context: &mut StepContext<'_>,
+        pending: PendingRequest,
+    ) {
+        if self.admin.waiting.is_some() {
+            let busy = busy(context);
+            context.out.replies.push((pending.reply, Err(busy)));
+            return;
+        }
+        self.admin.waiting = Some(pending);
+    }
+
+    /// Runs on every tick. Schedules an attempt to leave a joint membership, and refuses a request
+    /// that has waited too long for an earlier change.
+    pub(crate) fn tick_admin(&mut self, context: &mut StepContext<'_>) {
+        self.admin.leave_due = self.leads() && is_joint(&self.region);
+        let now = context.now.monotonic;
+        let park_time = context.options.park_time;
+        if let Some(pending) = self.admin.waiting.take() {
+            let late = pending.arrived + park_time <= now;
+            match pending.abort_reason(now).or(late.then(|| busy(context))) {
+                None => self.admin.waiting = Some(pending),
+                Some(error) => {
+                    context.metrics.requests_dropped.increment();
+                    context.out.replies.push((pending.reply, Err(error)));
+                }
+            }
+        }
+    }
+
+    /// Proposes leaving a joint membership, or proposes the waiting request.
+    pub(crate) fn propose_queued_admin(&mut self, context: &mut StepContext<'_>) {
+        if !self.leads() {
+            return;
+        }
+        if std::mem::take(&mut self.admin.leave_due) && is_joint(&self.region) {
+            // This fails while the last change is unapplied. The next tick retries.
+            self.propose_admin(context, &AdminCommand::ChangePeers(Vec::new()));
+        }
+        // The request must wait until the region has left any joint membership.
+        let ready = !is_joint(&self.region);
+        let Some(pending) = self.admin.waiting.take_if(|_| ready) else {
+            return;
+        };
+        if let Some(error) = pending.abort_reason(context.now.monotonic) {
+            context.metrics.requests_dropped.increment();
+            context.out.replies.push((pending.reply, Err(error)));
+            return;
+        }
+        // Check the epoch again, because an earlier change may have been applied while the request
+        // waited.
+        let Request { header, body } = &pending.request;
+        let fits = check_epoch(header, body, (&self.region, &self.split_off));
+        let command = fits.and_then(|()| self.prepare_admin(context, body));
+        match command.map(|command| self.propose_admin(context, &command)) {
+            Ok(Some(index)) => {
+                let deadline = pending.request.header.deadline;
+                let reply = Some(pending.reply.proposed(self.region.id));
+                let waiting = vec![Waiting::Admin { reply, deadline }];
+                self.fresh.push(FreshProposal { index, waiting });
+            }
+            // Retry later, for at most `park_time`.
+            Ok(None) => self.admin.waiting = Some(pending),
+            Err(error) => context.out.replies.push((pending.reply, Err(error))),
+        }
+    }
+
+    /// Proposes a compaction if one is due. If proposing fails, the next check retries.
+    pub(crate) fn maybe_compact_log(&mut self, context: &mut StepContext<'_>) {
+        let Some(request) = self.due_compaction(context) else {
+            return;
+        };
+        let proposed = self.propose_admin(context, &AdminCommand::CompactLog(request));
+        if proposed.is_some() && planted!(CompactAboveApplied) {
+            // Planted fault: deletes the whole log before the compaction is applied.
+            let (region_id, to_index) = (self.region.id, self.raft.storage().last().index);
+            context.out.jobs.push(RegionJob::GcLog {
+                region_id,
+                to_index,
+            });
+        }
+    }
+}
+
+fn busy(context: &StepContext<'_>) -> Error {
+    Error::ServerIsBusy {
+        reason: "another change to the region is in progress",
+        backoff_ms: context.options.park_time.as_millis() as u64,
+    }
+}
