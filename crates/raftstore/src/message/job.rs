@@ -8,10 +8,11 @@
 //! Invariant: a shard has at most one outstanding job of each kind per region, so the number of
 //! regions bounds both queues.
 
-use bytes::Bytes;
 use strata_proto::metapb::Region;
 use strata_proto::stratapb::SnapshotMeta;
 use strata_storage::snapshot::SnapshotError;
+
+use crate::message::split::Measured;
 
 /// A job on a whole region. The response is the corresponding [`JobDone`] variant.
 #[derive(Clone, Debug, PartialEq)]
@@ -110,13 +111,8 @@ pub enum JobDone {
         region_id: u64,
         /// The region's epoch `version` when it was measured, or 0 if the region was not found.
         version: u64,
-        /// Approximate size on disk.
-        bytes: u64,
-        /// Split keys, in ascending order.
-        split_keys: Vec<Bytes>,
-        /// Whether the search for split keys was abandoned because of too many consecutive deleted
-        /// keys.
-        search_abandoned: bool,
+        /// The region's size and split keys.
+        measured: Measured,
     },
     /// Response to [`RegionJob::Install`]: the region is back in state Normal, and that state is
     /// synced. An install that cannot finish stops the process instead of responding.

@@ -10,7 +10,7 @@ use crate::local_regions::PeerView;
 
 /// Size of a region.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Measured {
+pub struct Measured {
     /// Approximate size on disk.
     pub bytes: u64,
     /// Split keys in ascending order. Empty if the region is small enough or cannot be split.

@@ -29,7 +29,6 @@ use strata_storage::snapshot::SnapshotError;
 
 use crate::local_regions::range_version;
 use crate::message::job::{JobDone, RegionJob};
-use crate::message::split::Measured;
 use crate::peer::Peer;
 use crate::peer::context::StepContext;
 use crate::peer::state::recovery::{Recovery, Sending};
@@ -61,20 +60,8 @@ impl<E: Engine> Peer<E> {
             JobDone::Generated { result, .. } => self.on_generated(context, result),
             JobDone::GeneratedChecked { id, exists, .. } => self.on_generated_checked(id, exists),
             JobDone::Measured {
-                version,
-                bytes,
-                split_keys,
-                search_abandoned,
-                ..
-            } => self.on_measured(
-                context,
-                version,
-                Measured {
-                    bytes,
-                    split_keys,
-                    search_abandoned,
-                },
-            ),
+                version, measured, ..
+            } => self.on_measured(context, version, measured),
             JobDone::Installed { index, .. } => self.on_installed(context, index),
             JobDone::LogDeleted { index, .. } => self.on_log_deleted(context, index),
             JobDone::Cleared { region_id } => {

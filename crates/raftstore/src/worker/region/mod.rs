@@ -222,7 +222,7 @@ impl<E: SnapshotEngine> RegionWorker<E> {
     fn measure(&self, region_id: u64, bytes_max: u64) -> Result<JobDone, WorkerFault> {
         let entry = self.shared.local_regions.entry(region_id);
         let region = entry.map(|entry| entry.region.clone()).unwrap_or_default();
-        let found = match region.id {
+        let measured = match region.id {
             0 => Measured::default(),
             _ => measure(&self.shared.kv, &region, bytes_max)
                 .map_err(|error| fault(region_id, "measuring a region", Error::from(error)))?,
@@ -230,9 +230,7 @@ impl<E: SnapshotEngine> RegionWorker<E> {
         Ok(JobDone::Measured {
             region_id,
             version: range_version(&region),
-            bytes: found.bytes,
-            split_keys: found.split_keys,
-            search_abandoned: found.search_abandoned,
+            measured,
         })
     }
 }
