@@ -55,7 +55,7 @@ pub use oracle::{OracleError, TimestampOracle, TimestampRound, TimestampStep};
 pub use records::{FIRST_ID, SYSTEM_REGION_ID, SystemState};
 pub use reports::{Reports, StoreReport};
 pub use restore::update_restore;
-pub use schedule::{MoveProgress, Settings, spread_leaders};
+pub use schedule::{EndedOperator, MoveProgress, OperatorOutcome, Settings, spread_leaders};
 pub use split::{AutoSplits, BusyRegion, IdBlock, Split, SplitStep};
 pub use stores::{
     ChangeRefused, ForgetRefused, PLACEMENT_LABELS, REMOVED_STORES_MAX, check_labels, find_record,

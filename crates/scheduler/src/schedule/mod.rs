@@ -68,6 +68,24 @@ pub struct Settings {
     pub random_cluster_id: u64,
 }
 
+/// How an operator ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum OperatorOutcome {
+    /// All of its steps took effect.
+    Finished,
+    /// It timed out, became impossible or gave way to a repair.
+    Cancelled,
+}
+
+/// An operator that is no longer running.
+#[derive(Clone, Debug, PartialEq)]
+pub struct EndedOperator {
+    /// How it ended.
+    pub outcome: OperatorOutcome,
+    /// Its status at that time.
+    pub status: OperatorStatus,
+}
+
 /// The times until which a region is exempt from each kind of balancing.
 #[derive(Debug, Default)]
 struct Cooldown {
@@ -96,7 +114,7 @@ pub(crate) struct Schedule {
     /// examined.
     cursor: usize,
     stuck: Option<String>,
-    ended: Vec<OperatorStatus>,
+    ended: Vec<EndedOperator>,
 }
 
 impl Schedule {
@@ -177,7 +195,8 @@ impl Schedule {
             let Ok(index) = regions.binary_search_by_key(&id, |region| region.region.id) else {
                 continue;
             };
-            match operator.advance(now, view, &regions[index]) {
+            let progress = operator.advance(now, view, &regions[index]);
+            match progress {
                 // The region needs a repair, which is more urgent, so drop this operator. The
                 // repair reuses the operator's learner if it can.
                 Progress::Running
@@ -216,7 +235,12 @@ impl Schedule {
                 }
             }
             if self.ended.len() < ENDED_MAX {
-                self.ended.push(operator.status(now, id));
+                let outcome = match progress {
+                    Progress::Done => OperatorOutcome::Finished,
+                    _ => OperatorOutcome::Cancelled,
+                };
+                let status = operator.status(now, id);
+                self.ended.push(EndedOperator { outcome, status });
             }
         }
     }
@@ -417,7 +441,7 @@ impl LeaderState {
 
     /// Returns the operators that have ended since the last call, except successful routine leader
     /// transfers.
-    pub fn take_ended(&mut self) -> Vec<OperatorStatus> {
+    pub fn take_ended(&mut self) -> Vec<EndedOperator> {
         std::mem::take(&mut self.schedule.ended)
     }
 

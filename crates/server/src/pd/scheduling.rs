@@ -32,11 +32,11 @@ impl SchedulerLeader {
         drop(leader_state);
         self.start_updates(updates, known.in_use);
         for operator in ended {
-            let outcome = if operator.step == "done" {
-                "finished"
-            } else {
-                "cancelled"
+            let outcome = match operator.outcome {
+                strata_scheduler::OperatorOutcome::Finished => "finished",
+                strata_scheduler::OperatorOutcome::Cancelled => "cancelled",
             };
+            let operator = operator.status;
             info!(self.logger, "operator {}", outcome; "region" => operator.region_id, "reason" => operator.reason,
                 "from" => ?operator.from_stores, "to" => ?operator.to_stores, "step" => operator.step,
                 "ms" => operator.age_ms);

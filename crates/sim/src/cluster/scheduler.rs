@@ -136,7 +136,7 @@ impl Cluster {
         if let Some(ended) = ended {
             self.counters.operators += ended
                 .iter()
-                .filter(|operator| operator.step == "done")
+                .filter(|operator| operator.outcome == strata_scheduler::OperatorOutcome::Finished)
                 .count() as u64;
             self.submit_store_changes(id, &settings);
         }

@@ -175,3 +175,24 @@ fn single_replica_can_be_moved_but_a_second_cannot_be_added() {
     model.finish(Some(1), Some(2)).unwrap();
     assert_eq!(model.placement(), [2]);
 }
+
+#[test]
+fn ended_operators_report_whether_they_finished() {
+    let ended = |model: &mut Model| {
+        let ended = model.leader_state.take_ended().into_iter();
+        let manual = ended.filter(|ended| ended.status.reason == "manual");
+        Vec::from_iter(manual.map(|ended| (ended.outcome, ended.status.step)))
+    };
+    let mut model = model();
+    model.finish(Some(5), Some(3)).unwrap();
+    assert_eq!(
+        ended(&mut model),
+        [(OperatorOutcome::Finished, "done".into())]
+    );
+    model.lagging.insert(4);
+    model.finish(Some(1), Some(4)).unwrap_err();
+    assert_eq!(
+        ended(&mut model),
+        [(OperatorOutcome::Cancelled, "catch-up-and-promote".into())]
+    );
+}
