@@ -12,8 +12,8 @@
 //! * Transactions: a transactional plan runs the production client and `strata-txn` on the stores,
 //!   and [`txn_history`] checks the resulting history.
 //!
-//! [`history`] and [`linearizability`] do not depend on the simulated stores, so tests with real
-//! processes use them too.
+//! [`history`], [`linearizability`] and [`txn_history`] do not depend on the simulated stores, so
+//! `strata check` and tests with real processes use them too.
 //!
 //! Invariant: the same seed always produces the same sequence of events ([`Trace::hash`]).
 

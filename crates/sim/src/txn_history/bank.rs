@@ -24,13 +24,14 @@ pub fn balance_of(value: Option<&Bytes>) -> Option<i64> {
 /// # Errors
 /// Returns the first wrong total.
 pub fn check_bank(history: &TxnHistory, accounts: usize) -> Result<(), Anomaly> {
-    let expected = OPENING_BALANCE * accounts as i64;
+    let expected = i128::from(OPENING_BALANCE) * accounts as i128;
     for txn in &history.transactions {
         let reads = txn.reads.iter().filter(|read| read.lock_ts.is_none());
         let balances: BTreeMap<&Bytes, Option<i64>> = reads
             .map(|read| (&read.key, balance_of(read.value.as_ref())))
             .collect();
-        let total: Option<i64> = balances.values().copied().sum();
+        // Corrupt balances must not overflow the sum.
+        let total: Option<i128> = balances.values().map(|one| one.map(i128::from)).sum();
         if balances.len() == accounts && total != Some(expected) {
             return Err(Anomaly::Total(format!(
                 "the total at {} is not {expected}: {balances:?}",

@@ -7,9 +7,13 @@
 //! | [`check_bank`] | only the values of a bank workload | a wrong total |
 //!
 //! The last two checks do not rely on the timestamps that the cluster under test has chosen.
+//!
+//! `strata check --txn` checks a live cluster, whose commit records it cannot observe. It derives
+//! them with [`infer_commits`].
 
 mod bank;
 mod cycles;
+mod infer;
 #[cfg(test)]
 mod tests;
 mod timestamps;
@@ -21,7 +25,8 @@ use bytes::Bytes;
 
 pub use bank::{OPENING_BALANCE, balance_of, check_bank};
 pub use cycles::{appended, check_cycles};
-pub use timestamps::check_timestamps;
+pub use infer::infer_commits;
+pub use timestamps::{check_timestamps, timestamp_anomalies};
 
 /// The transactions of one key space, whose keys all start without a value.
 #[derive(Clone, Debug, Default)]
@@ -44,8 +49,8 @@ pub struct TxnRecord {
     pub commit: Option<(Duration, Duration)>,
     /// Whether the transaction locks keys before its commit, at timestamps later than its snapshot.
     pub is_pessimistic: bool,
-    /// Whether the commit timestamp must be at least as high as that of every commit that returned
-    /// before `commit` was called.
+    /// Whether commits must follow real time. If so, this transaction's commit timestamp must not
+    /// be lower than any commit timestamp that was returned before its commit was called.
     pub has_strict_order: bool,
     /// Reads of keys that the transaction had not written.
     pub reads: Vec<Read>,
@@ -53,6 +58,13 @@ pub struct TxnRecord {
     pub writes: BTreeMap<Bytes, Write>,
     /// The outcome that was reported to the client.
     pub outcome: Outcome,
+}
+
+impl TxnRecord {
+    /// Returns the timestamp at which one of the transaction's reads was served.
+    fn read_ts(&self, read: &Read) -> u64 {
+        read.lock_ts.unwrap_or(self.start_ts)
+    }
 }
 
 /// The result of reading one key. A scan is recorded as a read of every key that it covers.
@@ -72,8 +84,8 @@ pub struct Read {
 pub struct Write {
     /// The change that the transaction makes to the key.
     pub change: Change,
-    /// No other transaction may commit the key between this timestamp and the commit. It is the
-    /// timestamp of the snapshot or of the pessimistic lock. `None` means that a pessimistic
+    /// The timestamp of the snapshot or of the pessimistic lock. No other transaction may commit
+    /// the key between this timestamp and the write's commit. `None` means that a pessimistic
     /// transaction wrote the key without locking it, so the write may follow any commit.
     pub since_ts: Option<u64>,
     /// Whether the write requires that the key did not exist.
@@ -150,8 +162,8 @@ pub enum CommitKind {
 /// A deviation from snapshot isolation. Transactions are named by their start timestamps.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Anomaly {
-    /// A transaction is committed partially, at two timestamps, or differently than was reported to
-    /// its client.
+    /// A transaction is committed partially or at two timestamps, or its commit records contradict
+    /// the outcome that was reported to its client.
     #[error("atomicity: {0}")]
     Atomicity(String),
     /// A read did not return the last commit at or before its timestamp.

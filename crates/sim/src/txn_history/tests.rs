@@ -63,7 +63,7 @@ impl TxnRecord {
         self.write(key, Change::Put(list(positions).expect("not empty")))
     }
 
-    /// Marks the key as locked at this timestamp, and the last read as made under that lock.
+    /// Records that the key was locked at `ts`, and that the last read was made under that lock.
     fn locked_at(mut self, key: &str, ts: u64) -> Self {
         self.is_pessimistic = true;
         self.reads.last_mut().expect("a read").lock_ts = Some(ts);
@@ -79,21 +79,7 @@ impl TxnRecord {
 
 /// Builds a history, including the commit records of its committed transactions.
 fn history<const N: usize>(transactions: [TxnRecord; N]) -> TxnHistory {
-    let mut commits = BTreeSet::new();
-    for txn in &transactions {
-        if let Outcome::Committed(commit_ts) = txn.outcome {
-            commits.extend(txn.writes.iter().map(|(key, write)| CommitRecord {
-                start_ts: txn.start_ts,
-                key: key.clone(),
-                commit_ts,
-                kind: write.change.kind(),
-            }));
-        }
-    }
-    TxnHistory {
-        transactions: transactions.into(),
-        commits,
-    }
+    infer_commits(transactions.into())
 }
 
 #[track_caller]
@@ -150,7 +136,7 @@ fn unlocked_write_may_only_commit_after_a_concurrent_writer() {
     };
     assert_eq!(check("a", 31), Ok(()));
     assert_finds(check("a", 30), "conflict");
-    // The other writer is still protected, and so are the transaction's other keys.
+    // Conflicts are still detected for the other writer, and on the transaction's other keys.
     assert_finds(check("a", 29), "conflict");
     assert_finds(check("b", 31), "conflict");
     let stale = history([unlocked(31), txn(40).read("a", None)]);
@@ -295,5 +281,97 @@ fn bank_total_is_checked_for_every_complete_snapshot() {
     assert_eq!(with(Some("  7 102")), Ok(()));
     for wrong in [None, Some("7 103"), Some("nonsense")] {
         assert_finds(with(wrong), "the total at 1");
+    }
+}
+
+/// The values of accounts `a` and `b`. Each holds its writer's start timestamp and a balance.
+type Balances = [Option<&'static str>; 2];
+
+const UNTOUCHED: Balances = [None, None];
+const AFTER_10: Balances = [Some("10 99"), Some("10 101")];
+const AFTER_30: Balances = [Some("30 98"), Some("30 102")];
+
+fn audit(start_ts: u64, [a, b]: Balances) -> TxnRecord {
+    txn(start_ts).read("a", a).read("b", b)
+}
+
+/// Builds a transaction that reads `balances` and moves one unit from `a` to `b`.
+fn transfer(start_ts: u64, balances: Balances, outcome: Outcome) -> TxnRecord {
+    let mut txn = audit(start_ts, balances);
+    for (key, old, change) in [("a", balances[0], -1), ("b", balances[1], 1)] {
+        let old = balance_of(old.map(bytes).as_ref()).expect("a balance");
+        txn = txn.put(key, &format!("{start_ts} {}", old + change));
+    }
+    match outcome {
+        Outcome::Committed(ts) => txn.committed(ts),
+        _ => TxnRecord { outcome, ..txn },
+    }
+}
+
+/// Adds transactions to a valid history without commit records, and returns the anomalies.
+fn inferred_anomalies(added: &[TxnRecord]) -> Vec<Anomaly> {
+    let valid = [
+        transfer(10, UNTOUCHED, Outcome::Committed(20)),
+        transfer(15, UNTOUCHED, Outcome::Aborted),
+        transfer(16, UNTOUCHED, Outcome::Unknown),
+        audit(19, UNTOUCHED),
+        audit(20, AFTER_10),
+        transfer(30, AFTER_10, Outcome::Unknown),
+        transfer(40, AFTER_30, Outcome::Committed(50)),
+    ];
+    let history = infer_commits([&valid, added].concat());
+    let mut found = timestamp_anomalies(&history);
+    found.extend(check_bank(&history, 2).err());
+    found
+}
+
+#[test]
+fn unknown_outcome_may_take_effect_between_any_two_reads() {
+    assert_eq!(inferred_anomalies(&[]), []);
+    for (ts, seen) in [(31, AFTER_30), (39, AFTER_10)] {
+        assert_eq!(inferred_anomalies(&[audit(ts, seen)]), []);
+    }
+    let reverted = inferred_anomalies(&[audit(33, AFTER_30), audit(35, AFTER_10)]);
+    let is_two_reads = matches!(reverted[..], [Anomaly::WrongRead(_), Anomaly::WrongRead(_)]);
+    assert!(is_two_reads, "{reverted:?}");
+}
+
+#[test]
+fn anomalies_are_detected_without_commit_records() {
+    let both = |a, b| [Some(a), Some(b)];
+    let committed = |start_ts, ts| transfer(start_ts, UNTOUCHED, Outcome::Committed(ts));
+    let late = TxnRecord {
+        begin: Some(at(51)),
+        ..audit(45, AFTER_30)
+    };
+    let before_lock = transfer(55, both("40 97", "40 103"), Outcome::Committed(56));
+    let huge = "10 9223372036854775807";
+    for (anomaly, expected) in [
+        // Stale reads.
+        (audit(21, UNTOUCHED), "wrong read"),
+        (audit(51, AFTER_10), "wrong read"),
+        (audit(51, AFTER_30), "wrong read"),
+        // Reads of a later commit.
+        (audit(18, AFTER_10), "wrong read"),
+        (audit(29, AFTER_30), "wrong record"),
+        // Reads of values that were aborted, never written or corrupt.
+        (audit(18, both("15 99", "15 101")), "wrong read"),
+        (audit(21, both("10 98", "10 102")), "wrong read"),
+        (audit(21, both("?", "10 101")), "wrong read"),
+        // Wrong totals.
+        (audit(35, both("30 98", "10 101")), "the total at 35"),
+        (audit(21, both(huge, huge)), "the total at 21"),
+        // Two transfers replace the same value.
+        (audit(18, both("16 99", "16 101")), "missed conflict"),
+        (committed(11, 21), "missed conflict"),
+        // Commits that are not later than their own reads.
+        (committed(5, 5), "wrong record"),
+        (before_lock.locked_at("b", 57), "wrong read"),
+        // A start timestamp below a commit timestamp that had been returned.
+        (late, "real-time"),
+    ] {
+        let found = inferred_anomalies(std::slice::from_ref(&anomaly));
+        let is_found = found.iter().any(|one| one.to_string().contains(expected));
+        assert!(is_found, "{expected}: {anomaly:?}: {found:?}");
     }
 }

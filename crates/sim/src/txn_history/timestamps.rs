@@ -1,7 +1,7 @@
 //! Checks a history against its timestamps, which determine the only correct result of every read.
 //!
-//! The commit records determine the outcome of transactions whose clients do not know it. The
-//! history must therefore be complete: no lock may remain.
+//! If a client does not know the outcome of its transaction, the commit records decide it. All
+//! locks must therefore be resolved before the history is checked.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -25,13 +25,22 @@ type Versions<'a> = BTreeMap<&'a Bytes, Vec<Version<'a>>>;
 /// # Errors
 /// Returns the first anomaly.
 pub fn check_timestamps(history: &TxnHistory) -> Result<(), Anomaly> {
-    check_real_time(&history.transactions)?;
-    let versions = committed_versions(history)?;
-    check_writers(&versions)?;
-    check_reads(&history.transactions, &versions)
+    let first = timestamp_anomalies(history).into_iter().next();
+    first.map_or(Ok(()), Err)
 }
 
-fn committed_versions(history: &TxnHistory) -> Result<Versions<'_>, Anomaly> {
+/// Runs the checks of [`check_timestamps`], and returns all anomalies.
+#[must_use]
+pub fn timestamp_anomalies(history: &TxnHistory) -> Vec<Anomaly> {
+    let mut found = Vec::new();
+    check_real_time(&history.transactions, &mut found);
+    let versions = committed_versions(history, &mut found);
+    check_writers(&versions, &mut found);
+    check_reads(&history.transactions, &versions, &mut found);
+    found
+}
+
+fn committed_versions<'a>(history: &'a TxnHistory, found: &mut Vec<Anomaly>) -> Versions<'a> {
     let mut records: BTreeMap<u64, Vec<&CommitRecord>> = BTreeMap::new();
     for record in &history.commits {
         records.entry(record.start_ts).or_default().push(record);
@@ -44,12 +53,13 @@ fn committed_versions(history: &TxnHistory) -> Result<Versions<'_>, Anomaly> {
     {
         let start_ts = txn.start_ts;
         let records = records.remove(&start_ts).unwrap_or_default();
-        let commit_ts = commit_timestamp(txn, &records).map_err(|why| {
+        let commit_ts = commit_timestamp(txn, &records).unwrap_or_else(|why| {
             let outcome = txn.outcome;
-            Anomaly::Atomicity(format!(
+            found.push(Anomaly::Atomicity(format!(
                 "transaction {start_ts} ({outcome:?}) {why}; its records are {records:?}"
-            ))
-        })?;
+            )));
+            None
+        });
         let Some(commit_ts) = commit_ts else { continue };
         for (key, write) in &txn.writes {
             versions.entry(key).or_default().push(Version {
@@ -59,15 +69,15 @@ fn committed_versions(history: &TxnHistory) -> Result<Versions<'_>, Anomaly> {
             });
         }
     }
-    if let Some((_, records)) = records.first_key_value() {
-        return Err(Anomaly::Atomicity(format!(
+    for records in records.values() {
+        found.push(Anomaly::Atomicity(format!(
             "no transaction has written {records:?}"
         )));
     }
     for of_key in versions.values_mut() {
         of_key.sort_by_key(|version| version.commit_ts);
     }
-    Ok(versions)
+    versions
 }
 
 /// Checks a transaction's commit records, and returns its commit timestamp, or `None` if it
@@ -96,7 +106,7 @@ fn commit_timestamp(txn: &TxnRecord, records: &[&CommitRecord]) -> Result<Option
     }
 }
 
-fn check_writers(versions: &Versions<'_>) -> Result<(), Anomaly> {
+fn check_writers(versions: &Versions<'_>, found: &mut Vec<Anomaly>) {
     for (key, of_key) in versions {
         let (mut previous, mut has_value) = (None::<&Version<'_>>, false);
         for version in of_key {
@@ -104,13 +114,13 @@ fn check_writers(versions: &Versions<'_>) -> Result<(), Anomaly> {
             let since_ts = version.write.since_ts.unwrap_or(version.commit_ts - 1);
             let start_ts = version.start_ts;
             if let Some(other) = previous.filter(|other| other.commit_ts > since_ts) {
-                return Err(Anomaly::MissedConflict(format!(
+                found.push(Anomaly::MissedConflict(format!(
                     "transaction {start_ts} held key {key:?} from {since_ts} to {}, and {} committed it at {}",
                     version.commit_ts, other.start_ts, other.commit_ts
                 )));
             }
             if version.write.is_insert && has_value {
-                return Err(Anomaly::MissedConflict(format!(
+                found.push(Anomaly::MissedConflict(format!(
                     "transaction {start_ts} inserted key {key:?}, which had a value"
                 )));
             }
@@ -119,13 +129,12 @@ fn check_writers(versions: &Versions<'_>) -> Result<(), Anomaly> {
             previous = Some(version);
         }
     }
-    Ok(())
 }
 
-fn check_reads(transactions: &[TxnRecord], versions: &Versions<'_>) -> Result<(), Anomaly> {
+fn check_reads(transactions: &[TxnRecord], versions: &Versions<'_>, found: &mut Vec<Anomaly>) {
     for txn in transactions {
         for read in &txn.reads {
-            let ts = read.lock_ts.unwrap_or(txn.start_ts);
+            let ts = txn.read_ts(read);
             let of_key = versions.get(&read.key).map_or(&[][..], Vec::as_slice);
             let visible = &of_key[..of_key.partition_point(|version| version.commit_ts <= ts)];
             let mut changes = visible.iter().rev().filter_map(|version| {
@@ -134,7 +143,7 @@ fn check_reads(transactions: &[TxnRecord], versions: &Versions<'_>) -> Result<()
             });
             let (writer, expected) = changes.next().unwrap_or_default();
             if read.value.as_ref() != expected {
-                return Err(Anomaly::WrongRead(format!(
+                found.push(Anomaly::WrongRead(format!(
                     "transaction {} read {} from key {:?} at {ts}, but the last commit (start and commit \
                      timestamps {writer:?}) left {}",
                     txn.start_ts,
@@ -145,7 +154,6 @@ fn check_reads(transactions: &[TxnRecord], versions: &Versions<'_>) -> Result<()
             }
         }
     }
-    Ok(())
 }
 
 /// The highest timestamp that clients had received, as a function of time.
@@ -168,7 +176,7 @@ impl Received {
     }
 }
 
-fn check_real_time(transactions: &[TxnRecord]) -> Result<(), Anomaly> {
+fn check_real_time(transactions: &[TxnRecord], found: &mut Vec<Anomaly>) {
     let commit_of = |txn: &TxnRecord| match txn.outcome {
         Outcome::Committed(ts) if !txn.writes.is_empty() => Some((txn.commit?, ts)),
         _ => None,
@@ -182,7 +190,7 @@ fn check_real_time(transactions: &[TxnRecord]) -> Result<(), Anomaly> {
         };
         let (started, committed) = (starts.before(began), commits.before(began));
         if start_ts <= started || start_ts < committed {
-            return Err(Anomaly::RealTime(format!(
+            found.push(Anomaly::RealTime(format!(
                 "transaction {start_ts} began after start timestamp {started} and commit timestamp {committed} \
                  had been returned"
             )));
@@ -191,11 +199,10 @@ fn check_real_time(transactions: &[TxnRecord]) -> Result<(), Anomaly> {
             && txn.has_strict_order
             && commit_ts < commits.before(called)
         {
-            return Err(Anomaly::RealTime(format!(
+            found.push(Anomaly::RealTime(format!(
                 "transaction {start_ts} committed at {commit_ts} after commit timestamp {} had been returned",
                 commits.before(called)
             )));
         }
     }
-    Ok(())
 }

@@ -1,6 +1,5 @@
 //! The workload: transfers in every locking and commit mode, and audits with every kind of read.
 
-use super::history::{ACCOUNTS, Access, Balance, End, Record};
 use crate::args::Api;
 use crate::check::workload::{exit_on_interrupt, interrupted};
 use crate::exit::Failure;
@@ -8,13 +7,16 @@ use crate::{connect, spread};
 use bytes::Bytes;
 use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 use strata_client::txn::{CommitMode, TxnResult};
 use strata_client::{Scan, Scheduler, Timestamp, Transaction, TxnClient, TxnError, TxnOptions};
+use strata_sim::txn_history::{Change, Outcome, Read, TxnRecord, Write, balance_of};
 use tokio::task::JoinSet;
 
+/// Number of accounts. It is low so that clients compete for them.
+pub const ACCOUNTS: usize = 24;
 /// Maximum number of regions with accounts.
 const REGIONS_MAX: usize = 8;
 /// Maximum pause of a client between two transactions.
@@ -25,13 +27,13 @@ const FAILED_PAUSE: Duration = Duration::from_millis(50);
 const AUDIT_ONE_IN: u32 = 4;
 /// One in this many transfers writes values of [`PADDED_BYTES`].
 const PADDED_ONE_IN: u32 = 4;
-/// Two values of this size need two requests, so the commit has several batches even within one
-/// region.
+/// Size of a padded value. Two such values do not fit in one request, so their commit has several
+/// batches even within one region.
 const PADDED_BYTES: usize = 9 << 10;
 /// One in this many transfers is abandoned during its commit, so that others must resolve its
 /// locks.
 const ABANDONED_ONE_IN: u32 = 50;
-/// Maximum time after which such a commit is abandoned.
+/// Maximum time from the start of a commit until it is abandoned.
 const ABANDONED_WITHIN: Duration = Duration::from_millis(5);
 /// Lock TTL of a transfer that will be abandoned.
 const ABANDONED_TTL: Duration = Duration::from_millis(100);
@@ -42,8 +44,8 @@ pub struct Bank {
     /// One key prefix in each region, which no other check uses.
     prefixes: Vec<Bytes>,
     keys: Vec<Bytes>,
-    /// The highest commit timestamp that has been returned.
-    last_commit: AtomicU64,
+    /// The origin of the times in the history.
+    opened: Instant,
     /// The first error that was not a conflict.
     first_error: OnceLock<String>,
     stop: AtomicBool,
@@ -71,7 +73,7 @@ impl Bank {
             client: connect::transactions(scheduler, api),
             keys: (0..ACCOUNTS).map(key).collect(),
             prefixes,
-            last_commit: AtomicU64::new(0),
+            opened: Instant::now(),
             first_error: OnceLock::new(),
             stop: AtomicBool::new(false),
         })
@@ -92,7 +94,7 @@ impl Bank {
         clients: u64,
         length: Duration,
         seed: u64,
-    ) -> (Vec<Record>, Duration) {
+    ) -> (Vec<TxnRecord>, Duration) {
         let began = Instant::now();
         let mut workers = JoinSet::new();
         for number in 1..=clients {
@@ -103,7 +105,7 @@ impl Bank {
         self.stop.store(true, Ordering::Relaxed);
         let length = began.elapsed().min(length);
         exit_on_interrupt();
-        let mut records: Vec<Record> = workers.join_all().await.into_iter().flatten().collect();
+        let mut records: Vec<TxnRecord> = workers.join_all().await.into_iter().flatten().collect();
         match self.audit(&mut ChaCha8Rng::seed_from_u64(seed)).await {
             Ok(record) => records.push(record),
             Err(error) => self.on_error(&error).await,
@@ -121,7 +123,7 @@ impl Bank {
         }
     }
 
-    async fn work(self: Arc<Self>, mut random: ChaCha8Rng) -> Vec<Record> {
+    async fn work(self: Arc<Self>, mut random: ChaCha8Rng) -> Vec<TxnRecord> {
         let mut records = Vec::new();
         while !self.stop.load(Ordering::Relaxed) {
             let record = match random.random_ratio(1, AUDIT_ONE_IN) {
@@ -144,19 +146,18 @@ impl Bank {
         }
     }
 
-    async fn begin(&self, options: TxnOptions) -> TxnResult<(Transaction, Record)> {
-        let earlier_commit = self.last_commit.load(Ordering::SeqCst);
+    async fn begin(&self, options: TxnOptions) -> TxnResult<(Transaction, TxnRecord)> {
+        let called = self.opened.elapsed();
         let txn = self.client.begin_with(options).await?;
-        let record = Record {
-            start: txn.start_timestamp().version(),
-            earlier_commit,
-            accesses: Vec::new(),
-            end: End::Failed,
+        let record = TxnRecord {
+            start_ts: txn.start_timestamp().version(),
+            begin: Some((called, self.opened.elapsed())),
+            ..TxnRecord::default()
         };
         Ok((txn, record))
     }
 
-    async fn audit(&self, random: &mut ChaCha8Rng) -> TxnResult<Record> {
+    async fn audit(&self, random: &mut ChaCha8Rng) -> TxnResult<TxnRecord> {
         let (txn, mut record) = self.begin(TxnOptions::optimistic()).await?;
         let mut pairs = Vec::new();
         if random.random() {
@@ -173,20 +174,18 @@ impl Bank {
                 );
             }
         }
-        for (account, key) in self.keys.iter().enumerate() {
+        for key in &self.keys {
             let pair = pairs.iter().find(|pair| pair.0 == key);
-            record.accesses.push(Access {
-                account,
-                at: record.start,
-                read: Balance::parse(pair.map(|pair| &pair.1[..])),
-                written: None,
+            record.reads.push(Read {
+                key: key.clone(),
+                lock_ts: None,
+                value: pair.map(|pair| unpadded(&pair.1)),
             });
         }
-        record.end = End::Audited;
         Ok(record)
     }
 
-    async fn transfer(&self, random: &mut ChaCha8Rng) -> TxnResult<Record> {
+    async fn transfer(&self, random: &mut ChaCha8Rng) -> TxnResult<TxnRecord> {
         let modes = [
             CommitMode::TwoPhase,
             CommitMode::Async,
@@ -206,19 +205,19 @@ impl Bank {
             self.on_error(&error).await;
             return Ok(record);
         }
+        let called = self.opened.elapsed();
         match tokio::time::timeout(commit_timeout, txn.commit()).await {
             Ok(Ok(timestamp)) => {
-                record.end = End::Committed(timestamp.version());
-                self.last_commit
-                    .fetch_max(timestamp.version(), Ordering::SeqCst);
+                record.outcome = Outcome::Committed(timestamp.version());
+                record.commit = Some((called, self.opened.elapsed()));
             }
             Ok(Err(error)) => {
                 if matches!(error, TxnError::Unknown(_)) {
-                    record.end = End::Unknown;
+                    record.outcome = Outcome::Unknown;
                 }
                 self.on_error(&error).await;
             }
-            Err(_) => record.end = End::Unknown,
+            Err(_) => record.outcome = Outcome::Unknown,
         }
         Ok(record)
     }
@@ -228,7 +227,7 @@ impl Bank {
     async fn move_money(
         &self,
         txn: &mut Transaction,
-        record: &mut Record,
+        record: &mut TxnRecord,
         random: &mut ChaCha8Rng,
     ) -> TxnResult<()> {
         let from = random.random_range(0..ACCOUNTS);
@@ -237,22 +236,33 @@ impl Bank {
         let length = PADDED_BYTES * usize::from(random.random_ratio(1, PADDED_ONE_IN));
         for (account, change) in [(from, -amount), (to, amount)] {
             let key = &self.keys[account];
-            let read = Balance::parse(txn.get_for_update(key).await?.as_deref());
-            let written = Balance {
-                amount: read.map_or(0, |read| read.amount).wrapping_add(change),
-                writer: record.start,
-            };
-            let locked_at = txn.lock_timestamp(key);
-            record.accesses.push(Access {
-                account,
-                at: locked_at.map_or(record.start, Timestamp::version),
-                read,
-                written: Some(written.amount),
+            let value = txn.get_for_update(key).await?.as_deref().map(unpadded);
+            let lock_ts = txn.lock_timestamp(key).map(Timestamp::version);
+            // The checker reports a malformed balance as a wrong read.
+            let balance = balance_of(value.as_ref()).unwrap_or(0).wrapping_add(change);
+            // The start timestamp makes the value unique.
+            let written = format!("{} {balance}", record.start_ts);
+            let padded = format!("{written:>length$}");
+            record.reads.push(Read {
+                key: key.clone(),
+                lock_ts,
+                value,
             });
-            txn.put(key, written.to_text(length)).await?;
+            let write = Write {
+                change: Change::Put(written.into()),
+                since_ts: Some(lock_ts.unwrap_or(record.start_ts)),
+                is_insert: false,
+            };
+            record.writes.insert(key.clone(), write);
+            txn.put(key, padded).await?;
         }
         Ok(())
     }
+}
+
+/// Copies a value without its padding, which would make the history very large.
+fn unpadded(value: &[u8]) -> Bytes {
+    Bytes::copy_from_slice(value.trim_ascii_start())
 }
 
 /// Returns a scan over the accounts under a prefix. Account numbers are digits, which sort before

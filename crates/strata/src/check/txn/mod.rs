@@ -1,21 +1,21 @@
 //! `strata check --txn`: verifies that a live cluster's transactions have snapshot isolation.
 //!
 //! Clients move money between a few accounts and audit the total (`bank`). Every value names the
-//! transaction that wrote it, so each read can be checked against the commit timestamps (`history`).
+//! transaction that wrote it, so the simulator's checker can verify each read against the commit
+//! timestamps ([`strata_sim::txn_history`]).
 
 mod bank;
-mod history;
 
 use super::{operation_timeout, removal_timeout};
 use crate::args::{Api, CheckArgs, Global};
 use crate::exit::{Failure, Outcome};
 use crate::{connect, output};
-use bank::Bank;
-use history::{End, Record};
+use bank::{ACCOUNTS, Bank};
 use serde_json::json;
 use std::sync::Arc;
 use std::time::Duration;
 use strata_client::Options;
+use strata_sim::txn_history::{self, Outcome as End, TxnRecord};
 
 /// Maximum number of violations to print.
 const PRINTED_MAX: usize = 10;
@@ -34,12 +34,14 @@ pub async fn run(global: &Global, args: &CheckArgs) -> Outcome {
     // Keys that cannot be deleted in time are harmless, because no other check uses them.
     let _ = tokio::time::timeout(removal_timeout(global), bank.close()).await;
 
-    let violations = history::violations(&records);
-    let count = |has: fn(&Record) -> bool| records.iter().filter(|record| has(record)).count();
-    let committed = count(|record| matches!(record.end, End::Committed(_)));
-    let failed = count(|record| record.end == End::Failed);
-    let unknown = count(|record| record.end == End::Unknown);
-    let audits = count(|record| record.end == End::Audited);
+    let count = |has: fn(&TxnRecord) -> bool| records.iter().filter(|record| has(record)).count();
+    let committed = count(|record| matches!(record.outcome, End::Committed(_)));
+    let unknown = count(|record| record.outcome == End::Unknown);
+    let audits = count(|record| record.reads.len() == ACCOUNTS);
+    let failed = records.len() - committed - unknown - audits;
+    let history = txn_history::infer_commits(records);
+    let mut violations = txn_history::timestamp_anomalies(&history);
+    violations.extend(txn_history::check_bank(&history, ACCOUNTS).err());
     if violations.is_empty() && (committed == 0 || audits == 0) {
         return Err(Failure::error(format!(
             "{committed} transfers and {audits} audits completed, too few for a verdict ({})",
@@ -50,7 +52,7 @@ pub async fn run(global: &Global, args: &CheckArgs) -> Outcome {
         true => "snapshot isolation holds",
         false => "snapshot isolation is violated",
     };
-    let printed = &violations[..violations.len().min(PRINTED_MAX)];
+    let printed = Vec::from_iter(violations.iter().take(PRINTED_MAX).map(ToString::to_string));
     let json = json!({
         "verdict": verdict,
         "seed": seed,
