@@ -7,19 +7,24 @@
 
 use crate::{Acknowledged, Cluster};
 use bytes::Bytes;
-use rand::{Rng, SeedableRng};
-use rand_chacha::ChaCha8Rng;
-use std::collections::BTreeMap;
+use rand::Rng;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard};
-use std::time::{Duration, Instant};
-use strata_client::{Error, Options, RawClient, RegionInfo};
-use strata_sim::history::{Action, History, OperationId, Outcome};
+use std::time::Duration;
+use strata_client::{Options, RawClient, RegionInfo};
+use strata_sim::history::History;
 use strata_sim::linearizability;
+use strata_workload::{Mix, Operation, Recorder, Worker};
 use tokio::task::JoinSet;
 
 /// Timeout for one operation.
 const OPERATION_TIME: Duration = Duration::from_secs(5);
+/// The operations on registers.
+const MIX: &Mix = &[
+    (Operation::Put, 4),
+    (Operation::Get, 4),
+    (Operation::Swap, 2),
+];
 
 /// Settings of a load.
 #[derive(Debug, Clone)]
@@ -49,7 +54,8 @@ impl Default for LoadOptions {
 pub struct Load {
     stop: Arc<AtomicBool>,
     acknowledgements: Arc<AtomicUsize>,
-    recorder: Recorder,
+    recorder: Arc<Recorder>,
+    registers: Arc<[Bytes]>,
     writers: JoinSet<Writer>,
 }
 
@@ -64,60 +70,21 @@ pub struct Recorded {
     pub registers: Arc<[Bytes]>,
     /// The longest interval in which no writer received an acknowledgement.
     pub longest_gap: Duration,
-    recorder: Recorder,
-}
-
-/// The registers and the history of a load.
-#[derive(Debug, Clone)]
-struct Recorder {
-    history: Arc<Mutex<History>>,
-    registers: Arc<[Bytes]>,
-    started: Instant,
-}
-
-impl Recorder {
-    fn lock(&self) -> MutexGuard<'_, History> {
-        self.history.lock().expect("no writer panics")
-    }
-
-    fn now(&self) -> u64 {
-        self.started.elapsed().as_micros() as u64
-    }
-
-    fn invoke(&self, client: usize, key: &Bytes, action: Action) -> OperationId {
-        let now = self.now();
-        self.lock().invoke(client as u64, key.clone(), action, now)
-    }
-
-    /// Records the outcome of an operation. Returns whether the operation succeeded.
-    fn finish(&self, id: OperationId, writes: bool, result: Result<Outcome, Error>) -> bool {
-        let now = self.now();
-        let mut history = self.lock();
-        match result {
-            Ok(outcome) => {
-                history.complete(id, outcome, now);
-                return true;
-            }
-            Err(Error::Unknown { .. }) if writes => {}
-            Err(_) => history.retract(id),
-        }
-        false
-    }
+    recorder: Arc<Recorder>,
 }
 
 /// The state of one writer.
 struct Writer {
-    number: usize,
-    client: RawClient,
-    regions: Arc<[Bytes]>,
-    recorder: Recorder,
+    worker: Worker,
+    /// The prefix of the unique keys in each region.
+    prefixes: Vec<Bytes>,
+    /// Each register as a group of one key.
+    registers: Vec<Vec<Bytes>>,
+    recorder: Arc<Recorder>,
     pause: Duration,
-    random: ChaCha8Rng,
     acknowledged: Acknowledged,
-    /// The last known value of each register. Swaps expect this value, so that some succeed.
-    seen: BTreeMap<Bytes, Option<Bytes>>,
-    times: Vec<Instant>,
-    written: u64,
+    /// When each acknowledgement arrived.
+    times: Vec<Duration>,
 }
 
 /// Returns one key prefix in each region.
@@ -158,28 +125,20 @@ impl Load {
                 )
             })
             .collect();
-        let recorder = Recorder {
-            history: Arc::default(),
-            registers,
-            started: Instant::now(),
-        };
+        let recorder = Arc::new(Recorder::strict());
         let mut writers = JoinSet::new();
-        for number in 0..options.writers {
-            let seed = options.seed * 1000 + number as u64;
+        for number in 0..options.writers as u64 {
+            let seed = options.seed * 1000 + number;
+            let client = connect(endpoints, OPERATION_TIME, seed).await;
+            let own = |region| join(region, &format!("own-{run}-{number}-"));
             let writer = Writer {
-                number,
-                client: connect(endpoints, OPERATION_TIME, seed).await,
-                regions: regions
-                    .iter()
-                    .map(|region| join(region, &format!("own-{run}-")))
-                    .collect(),
+                worker: Worker::new(number + 1, client, recorder.clone(), seed),
+                prefixes: regions.iter().map(own).collect(),
+                registers: registers.chunks(1).map(<[Bytes]>::to_vec).collect(),
                 recorder: recorder.clone(),
                 pause: options.pause,
-                random: ChaCha8Rng::seed_from_u64(seed),
                 acknowledged: Acknowledged::default(),
-                seen: BTreeMap::new(),
                 times: Vec::new(),
-                written: 0,
             };
             writers.spawn(writer.run(stop.clone(), acknowledgements.clone()));
         }
@@ -187,6 +146,7 @@ impl Load {
             stop,
             acknowledgements,
             recorder,
+            registers,
             writers,
         }
     }
@@ -216,7 +176,7 @@ impl Load {
     pub async fn stop(mut self) -> Recorded {
         self.stop.store(true, Ordering::Relaxed);
         let mut acknowledged = Acknowledged::default();
-        let mut times = vec![self.recorder.started, Instant::now()];
+        let mut times = vec![Duration::ZERO, self.recorder.elapsed()];
         while let Some(writer) = self.writers.join_next().await {
             let writer = writer.expect("a writer ends");
             acknowledged.extend(writer.acknowledged);
@@ -224,11 +184,10 @@ impl Load {
         }
         times.sort();
         let gaps = times.windows(2).map(|pair| pair[1] - pair[0]);
-        let history = self.recorder.lock().clone();
         Recorded {
             acknowledged,
-            history,
-            registers: self.recorder.registers.clone(),
+            history: self.recorder.history(),
+            registers: self.registers,
             longest_gap: gaps.max().unwrap_or_default(),
             recorder: self.recorder,
         }
@@ -242,12 +201,10 @@ impl Recorded {
     /// If the cluster does not respond in time.
     pub async fn read_registers(&mut self, client: &RawClient) {
         for key in self.registers.iter() {
-            let begun = self.recorder.now();
-            let id = self.history.invoke(0, key.clone(), Action::Get, begun);
-            let seen = crate::eventually("a register to be read", || client.get(key)).await;
-            let ended = self.recorder.now();
-            self.history.complete(id, Outcome::Value(seen), ended);
+            let read = || self.recorder.get(0, client, key);
+            crate::eventually("a register to be read", read).await;
         }
+        self.history = self.recorder.history();
     }
 
     /// Asserts that the history is linearizable.
@@ -303,15 +260,15 @@ pub(crate) async fn connect(
 
 impl Writer {
     async fn run(mut self, stop: Arc<AtomicBool>, count: Arc<AtomicUsize>) -> Self {
+        let mut turn = 0_u64;
         while !stop.load(Ordering::Relaxed) {
-            self.written += 1;
-            let done = if self.written.is_multiple_of(2) {
-                self.put_own_key().await
-            } else {
-                self.use_register().await
+            turn += 1;
+            let done = match turn.is_multiple_of(2) {
+                true => self.put_own_key(turn).await,
+                false => self.worker.step(MIX, &self.registers).await.is_ok(),
             };
             if done {
-                self.times.push(Instant::now());
+                self.times.push(self.recorder.elapsed());
                 count.fetch_add(1, Ordering::Relaxed);
             }
             tokio::time::sleep(self.pause).await;
@@ -319,82 +276,14 @@ impl Writer {
         self
     }
 
-    async fn put_own_key(&mut self) -> bool {
-        let region = self.random.random_range(0..self.regions.len());
-        let name = format!("{}-{}", self.number, self.written);
-        let key = join(&self.regions[region], &name);
-        let value = Bytes::from(format!("value of {name}"));
-        match self.client.put(&key, value.clone()).await {
-            Ok(()) => {
-                self.acknowledged.note(key, value);
-                true
-            }
-            Err(_) => false,
+    async fn put_own_key(&mut self, turn: u64) -> bool {
+        let region = self.worker.random.random_range(0..self.prefixes.len());
+        let key = join(&self.prefixes[region], &turn.to_string());
+        let value = Bytes::from(format!("value of {}-{turn}", self.worker.number));
+        let put = self.worker.put_unrecorded(&key, value.clone(), 0).await;
+        if put.is_ok() {
+            self.acknowledged.note(key, value);
         }
-    }
-
-    async fn use_register(&mut self) -> bool {
-        let place = self.random.random_range(0..self.recorder.registers.len());
-        let key = self.recorder.registers[place].clone();
-        // The value is unique across all writers of the load.
-        let new = Bytes::from(format!("{}.{}", self.number, self.written));
-        match self.random.random_range(0..10) {
-            0..4 => {
-                let id = self.begin(&key, Action::Put(new.clone()));
-                let result = self.client.put(&key, new.clone()).await;
-                self.end(key, id, result.map(|()| (Outcome::Done, Some(new))))
-            }
-            4..8 => {
-                let id = self.begin(&key, Action::Get);
-                match self.client.get(&key).await {
-                    Ok(value) => {
-                        let outcome = (Outcome::Value(value.clone()), value);
-                        self.end(key, id, Ok(outcome))
-                    }
-                    // A read without a response is removed from the history.
-                    Err(error) => self.recorder.finish(id, false, Err(error)),
-                }
-            }
-            _ => {
-                let expected = self.seen.get(&key).cloned().flatten();
-                let action = Action::CompareAndSwap {
-                    expected: expected.clone(),
-                    new: Some(new.clone()),
-                };
-                let id = self.begin(&key, action);
-                let swap = self.client.compare_and_swap(&key, expected, new.clone());
-                let outcome = swap.await.map(|swapped| {
-                    let held = if swapped.succeeded {
-                        Some(new)
-                    } else {
-                        swapped.previous.clone()
-                    };
-                    let outcome = Outcome::Swapped {
-                        succeeded: swapped.succeeded,
-                        previous: Some(swapped.previous),
-                    };
-                    (outcome, held)
-                });
-                self.end(key, id, outcome)
-            }
-        }
-    }
-
-    fn begin(&self, key: &Bytes, action: Action) -> OperationId {
-        self.recorder.invoke(self.number + 1, key, action)
-    }
-
-    /// Records the outcome, and remembers the register's resulting value.
-    fn end(
-        &mut self,
-        key: Bytes,
-        id: OperationId,
-        result: Result<(Outcome, Option<Bytes>), Error>,
-    ) -> bool {
-        let outcome = result.map(|(outcome, held)| {
-            self.seen.insert(key, held);
-            outcome
-        });
-        self.recorder.finish(id, true, outcome)
+        put.is_ok()
     }
 }

@@ -3,11 +3,11 @@
 //! * Register clients put, get, delete and swap. Half of them write through a clerk, in sessions.
 //!   Each write has a unique value.
 //! * Each region has a group of keys that receives scans, batches and range deletions alongside
-//!   single reads and writes (`multi_key`).
+//!   single reads and writes.
 //! * All clerks append to lists that all clients read.
 //! * Unique keys are put once, and must be present at the end if the put was acknowledged.
-//! * Expiring keys are put once. In the history, each put is followed by a deletion of that value
-//!   with an unknown outcome, which models the expiry.
+//! * Expiring keys are put once. The history models each expiry as a deletion with an unknown
+//!   outcome.
 //! * Each store has a direct reader, which bypasses the scheduler and randomly sends leader reads
 //!   or follower reads. Its timeout is long, so the history includes the responses that a paused or
 //!   isolated store sends when it recovers.
@@ -15,7 +15,7 @@
 //!
 //! The shared keys change every [`GENERATION`], so that each key's history stays short.
 
-use super::recorder::Recorder;
+use super::tally::Tally;
 use crate::load::{connect, prefix};
 use bytes::Bytes;
 use rand::{Rng, SeedableRng};
@@ -23,11 +23,14 @@ use rand_chacha::ChaCha8Rng;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
-use strata_client::clerk::Clerk;
-use strata_client::{Error, RawClient, RegionInfo, Timestamps};
+use strata_client::{RawClient, RegionInfo, Timestamps};
 use strata_proto::kvrpcpb;
 use strata_proto::tikvpb::tikv_client::TikvClient;
 use strata_sim::history::{Action, Outcome};
+use strata_workload::Operation::{
+    Append, BatchGet, BatchPut, Delete, DeleteRange, Get, Put, Scan, Swap,
+};
+use strata_workload::{Mix, Recorder, Worker};
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tonic::transport::{Channel, Endpoint};
@@ -39,6 +42,16 @@ const REGISTERS: usize = 12;
 const LISTS: usize = 4;
 /// Keys of a group; there is one group in each region and generation.
 const GROUP_KEYS: [&str; 3] = ["a", "b", "c"];
+/// The operations on registers and on groups, in percent.
+const REGISTER_MIX: &Mix = &[(Get, 50), (Put, 30), (Delete, 8), (Swap, 12)];
+const GROUP_MIX: &Mix = &[
+    (Get, 15),
+    (Put, 20),
+    (Scan, 25),
+    (BatchGet, 15),
+    (BatchPut, 18),
+    (DeleteRange, 7),
+];
 /// Pause of a client between two operations.
 const PAUSE: Duration = Duration::from_millis(5);
 /// Timeout for one operation, including a clerk's retries.
@@ -46,8 +59,8 @@ pub(super) const OPERATION_TIME: Duration = Duration::from_secs(3);
 /// Timeout for a direct read. It is longer than any pause of a store.
 const DIRECT_TIME: Duration = Duration::from_secs(20);
 const DIRECT_PAUSE: Duration = Duration::from_millis(20);
-/// Maximum number of concurrent reads of one direct reader: as many as a store receives during a
-/// five-second pause.
+/// Maximum number of concurrent reads of one direct reader. A reader sends about this many while
+/// its store is paused for five seconds.
 const DIRECT_MAX: usize = 256;
 /// Maximum TTL of an expiring key, in seconds.
 const TTL_MAX: u64 = 4;
@@ -80,8 +93,9 @@ impl Default for ClientsOptions {
 
 /// State that all clients share.
 #[derive(Clone)]
-pub(super) struct Common {
-    pub(super) recorder: Arc<Recorder>,
+struct Common {
+    recorder: Arc<Recorder>,
+    tally: Arc<Tally>,
     regions: Arc<[RegionInfo]>,
     /// An id that distinguishes this load from other loads on the cluster.
     run: u64,
@@ -101,6 +115,7 @@ impl Clients {
         endpoints: &[String],
         stores: &[(u64, String)],
         recorder: &Arc<Recorder>,
+        tally: &Arc<Tally>,
         options: &ClientsOptions,
         seed: u64,
     ) -> Self {
@@ -110,6 +125,7 @@ impl Clients {
         let run = crate::eventually("a number", || client.scheduler().alloc_ids(1)).await;
         let common = Common {
             recorder: recorder.clone(),
+            tally: tally.clone(),
             regions: regions.into(),
             run,
             stop: stop.clone(),
@@ -119,16 +135,16 @@ impl Clients {
         for number in 0..options.clients {
             let seed = seed.wrapping_mul(1000).wrapping_add(number);
             let client = connect(endpoints, OPERATION_TIME, seed).await;
-            let clerk = number.is_multiple_of(2).then(|| Clerk::new(client.clone()));
-            let client = Client {
-                number,
-                client,
-                clerk,
-                random: ChaCha8Rng::seed_from_u64(seed),
-                written: 0,
-                common: common.clone(),
+            let is_clerk = number.is_multiple_of(2);
+            let mut worker = Worker::new(number, client, recorder.clone(), seed);
+            worker.session_share = f64::from(is_clerk);
+            worker.value_padding = options.value_padding;
+            let list_mix: &Mix = if is_clerk {
+                &[(Append, 1)]
+            } else {
+                &[(Get, 1)]
             };
-            tasks.spawn(client.run());
+            tasks.spawn(work(worker, list_mix, common.clone()));
         }
         for (store, address) in stores {
             tasks.spawn(read_directly(*store, address.clone(), common.clone(), seed));
@@ -153,7 +169,7 @@ impl Common {
         self.stop.load(Ordering::Relaxed)
     }
 
-    /// Returns a key and its region. `turn` selects the region round-robin.
+    /// Returns a key and its region. The region's index is `turn` modulo the number of regions.
     fn key(&self, turn: usize, name: &str) -> (Bytes, &RegionInfo) {
         let info = &self.regions[turn % self.regions.len()];
         let name = format!("nemesis-{}-{name}", self.run);
@@ -161,7 +177,7 @@ impl Common {
     }
 
     fn generation(&self) -> u64 {
-        self.recorder.at() / GENERATION.as_millis() as u64
+        self.recorder.elapsed().as_secs() / GENERATION.as_secs()
     }
 
     fn register(&self, place: usize) -> (Bytes, &RegionInfo) {
@@ -169,13 +185,8 @@ impl Common {
         self.key(place, &name)
     }
 
-    /// Returns the number of key groups.
-    pub(super) fn groups(&self) -> usize {
-        self.regions.len()
-    }
-
     /// Returns the keys of a group in ascending order.
-    pub(super) fn group(&self, place: usize) -> Vec<Bytes> {
+    fn group(&self, place: usize) -> Vec<Bytes> {
         let generation = self.generation();
         let keys = GROUP_KEYS.iter();
         keys.map(|key| self.key(place, &format!("group-{generation}-{key}")).0)
@@ -188,162 +199,61 @@ impl Common {
     }
 }
 
-pub(super) struct Client {
-    pub(super) number: u64,
-    pub(super) client: RawClient,
-    clerk: Option<Clerk>,
-    pub(super) random: ChaCha8Rng,
-    written: u64,
-    pub(super) common: Common,
-}
-
-impl Client {
-    async fn run(mut self) {
-        while !self.common.stopped() {
-            self.written += 1;
-            match self.random.random_range(0..100) {
-                0..42 => self.use_register().await,
-                42..60 => self.use_group().await,
-                60..70 => self.use_list().await,
-                70..80 if self.common.options.expiring => self.use_expiring_key().await,
-                _ => self.put_own_key().await,
+async fn work(mut worker: Worker, list_mix: &Mix, common: Common) {
+    let (tally, mut turn) = (&common.tally, 0);
+    while !common.stopped() {
+        turn += 1;
+        match worker.random.random_range(0..100) {
+            0..42 => {
+                let (key, _) = common.register(worker.random.random_range(0..REGISTERS));
+                tally.count(worker.step(REGISTER_MIX, &[vec![key]]).await);
             }
-            tokio::time::sleep(PAUSE).await;
-        }
-    }
-
-    /// Returns a value that is unique in the run.
-    pub(super) fn value(&self) -> Bytes {
-        let padding = ".".repeat(self.common.options.value_padding);
-        format!("{}-{}{padding}", self.number, self.written).into()
-    }
-
-    async fn put(&mut self, key: &Bytes, value: Bytes, ttl: u64) -> Result<(), Error> {
-        match &mut self.clerk {
-            Some(clerk) => clerk.put_with_ttl(key, value, ttl).await,
-            None => self.client.put_with_ttl(key, value, ttl).await,
-        }
-    }
-
-    async fn use_register(&mut self) {
-        let place = self.random.random_range(0..REGISTERS);
-        let (key, _) = self.common.register(place);
-        match self.random.random_range(0..100) {
-            0..50 => self.read(&key).await,
-            50..80 => self.put_one(&key).await,
-            80..88 => {
-                let id = (self.common.recorder).invoke(self.number, &key, Action::Delete);
-                let done = match &mut self.clerk {
-                    Some(clerk) => clerk.delete(&key).await,
-                    None => self.client.delete(&key).await,
-                };
-                self.note(id, done.map(|()| Outcome::Done));
+            42..60 => {
+                let groups = Vec::from_iter((0..common.regions.len()).map(|at| common.group(at)));
+                tally.count(worker.step(GROUP_MIX, &groups).await);
             }
-            _ => self.swap(&key).await,
-        }
-    }
-
-    /// Puts a unique value to a key that other clients also write.
-    pub(super) async fn put_one(&mut self, key: &Bytes) {
-        let value = self.value();
-        let action = Action::Put(value.clone());
-        let id = self.common.recorder.invoke(self.number, key, action);
-        let done = self.put(key, value, 0).await;
-        self.note(id, done.map(|()| Outcome::Done));
-    }
-
-    /// Reads the key first and expects that value, so that some swaps succeed.
-    async fn swap(&mut self, key: &Bytes) {
-        let Ok(expected) = self.client.get(key).await else {
-            return;
-        };
-        let new = self.value();
-        let action = Action::CompareAndSwap {
-            expected: expected.clone(),
-            new: Some(new.clone()),
-        };
-        let id = self.common.recorder.invoke(self.number, key, action);
-        let swapped = match &mut self.clerk {
-            Some(clerk) => clerk.compare_and_swap(key, expected, new).await,
-            None => self.client.compare_and_swap(key, expected, new).await,
-        };
-        let outcome = swapped.map(|swapped| Outcome::Swapped {
-            succeeded: swapped.succeeded,
-            previous: Some(swapped.previous),
-        });
-        self.note(id, outcome);
-    }
-
-    async fn use_list(&mut self) {
-        let place = self.random.random_range(0..LISTS);
-        let (key, _) = self.common.list(place);
-        let word = Bytes::from(format!("{}-{} ", self.number, self.written));
-        let Some(clerk) = &mut self.clerk else {
-            return self.read(&key).await;
-        };
-        let action = Action::Append(word.clone());
-        let id = self.common.recorder.invoke(self.number, &key, action);
-        let done = clerk.append(&key, word).await;
-        self.note(id, done.map(|()| Outcome::Done));
-    }
-
-    /// Puts a key that expires, and reads it now and a little later.
-    async fn use_expiring_key(&mut self) {
-        let name = format!("expiring-{}-{}", self.number, self.written);
-        let (key, _) = self.common.key(self.written as usize, &name);
-        let key = key.clone();
-        let value = self.value();
-        let recorder = self.common.recorder.clone();
-        let put = recorder.invoke(self.number, &key, Action::Put(value.clone()));
-        // Model the expiry as a pending operation that may delete this value at any later time, or
-        // never.
-        let expiry = Action::CompareAndSwap {
-            expected: Some(value.clone()),
-            new: None,
-        };
-        recorder.invoke(self.number, &key, expiry);
-        let ttl = self.random.random_range(1..=TTL_MAX);
-        let done = self.put(&key, value, ttl).await;
-        self.note(put, done.map(|()| Outcome::Done));
-        self.read(&key).await;
-        let (client, number) = (self.client.clone(), self.number);
-        tokio::spawn(async move {
-            for _ in 0..4 {
-                tokio::time::sleep(Duration::from_secs(1)).await;
-                read(&client, &recorder, number, &key).await;
+            60..70 => {
+                let (key, _) = common.list(worker.random.random_range(0..LISTS));
+                tally.count(worker.step(list_mix, &[vec![key]]).await);
             }
-        });
-    }
-
-    async fn put_own_key(&mut self) {
-        let name = format!("own-{}-{}", self.number, self.written);
-        let (key, _) = self.common.key(self.random.random_range(0..1 << 16), &name);
-        let key = key.clone();
-        let value = self.value();
-        match self.put(&key, value.clone(), 0).await {
-            Ok(()) => self.common.recorder.acknowledge(key, value),
-            Err(error) => self.common.recorder.failed(None, &error),
+            70..80 if common.options.expiring => use_expiring_key(&mut worker, &common, turn).await,
+            _ => put_own_key(&mut worker, &common, turn).await,
         }
-    }
-
-    pub(super) async fn read(&self, key: &Bytes) {
-        read(&self.client, &self.common.recorder, self.number, key).await;
-    }
-
-    fn note(&self, id: strata_sim::history::OperationId, outcome: Result<Outcome, Error>) {
-        match outcome {
-            Ok(outcome) => self.common.recorder.complete(id, outcome),
-            Err(error) => self.common.recorder.failed(Some(id), &error),
-        }
+        tokio::time::sleep(PAUSE).await;
     }
 }
 
-/// Reads a key through the client, and records the result.
-async fn read(client: &RawClient, recorder: &Recorder, number: u64, key: &Bytes) {
-    let id = recorder.invoke(number, key, Action::Get);
-    match client.get(key).await {
-        Ok(seen) => recorder.complete(id, Outcome::Value(seen)),
-        Err(error) => recorder.failed(Some(id), &error),
+/// Puts a key that expires, and reads it once a second in the background until its TTL has passed.
+async fn use_expiring_key(worker: &mut Worker, common: &Common, turn: usize) {
+    let (number, value) = (worker.number, worker.value());
+    let (key, _) = common.key(turn, &format!("expiring-{number}-{turn}"));
+    // Model the expiry as a pending operation that may delete this value at any later time, or
+    // never.
+    let expiry = Action::CompareAndSwap {
+        expected: Some(value.clone()),
+        new: None,
+    };
+    common.recorder.invoke(number, &key, expiry);
+    let ttl = worker.random.random_range(1..=TTL_MAX);
+    let put = worker.put(&key, value, ttl).await;
+    common.tally.count(put.map(|()| Put));
+    let (client, common) = (worker.client.clone(), common.clone());
+    tokio::spawn(async move {
+        for _ in 0..=TTL_MAX {
+            let read = common.recorder.get(number, &client, &key).await;
+            common.tally.count(read.map(|_| Get));
+            tokio::time::sleep(Duration::from_secs(1)).await;
+        }
+    });
+}
+
+async fn put_own_key(worker: &mut Worker, common: &Common, turn: usize) {
+    let name = format!("own-{}-{turn}", worker.number);
+    let (key, _) = common.key(worker.random.random_range(0..1 << 16), &name);
+    let value = worker.value();
+    match worker.put_unrecorded(&key, value.clone(), 0).await {
+        Ok(()) => common.tally.acknowledge(key, value),
+        Err(error) => common.tally.failed(&error),
     }
 }
 
@@ -437,7 +347,7 @@ async fn take_timestamps(client: RawClient, common: Common) {
         if let Ok(taken) = timestamps.take(1).await {
             if last.is_some_and(|last| taken <= last) {
                 let violation = format!("timestamp {taken:?} after {last:?}");
-                common.recorder.violation(violation);
+                common.tally.violation(violation);
             }
             last = Some(taken);
         }

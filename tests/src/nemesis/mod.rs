@@ -4,11 +4,11 @@
 //!   run_nemesis
 //!     network     namespaces or proxies (`network`)
 //!     nodes       `strata node` with separate clocks (`node_shim`), some on small disks
-//!     load        clients that record their operations (`clients`, `multi_key`, `recorder`)
+//!     load        clients that record their operations (`clients`, `tally`)
 //!     faults      the test's body: kill, pause, partition, delay, shift clocks, fill disks
 //!     heal        ends all faults
 //!     verify      acknowledged writes are present, the history is linearizable, the replicas are
-//!                 equal, and so are the checksums of the stopped nodes' data directories
+//!                 equal, and the stopped nodes' data directories have equal checksums
 //! ```
 //!
 //! All random choices come from one seed, which is printed. The seed is fixed, except in the soak
@@ -16,9 +16,8 @@
 //! because the operating system schedules the processes.
 
 mod clients;
-mod multi_key;
 mod probe;
-mod recorder;
+mod tally;
 mod verify;
 
 use crate::network::{Cuts, Needs, Network, Proxies, choose};
@@ -33,10 +32,11 @@ pub use probe::Probe;
 use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
-use recorder::Recorder;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use strata_workload::Recorder;
+use tally::Tally;
 use tempfile::TempDir;
 
 /// The environment variable that sets the seed.
@@ -97,6 +97,7 @@ pub struct Nemesis {
     /// The region that the last call of `leader` chose.
     region: u64,
     recorder: Arc<Recorder>,
+    tally: Arc<Tally>,
     clients: Option<Clients>,
     options: NemesisOptions,
     seed: u64,
@@ -202,10 +203,18 @@ impl Nemesis {
         }
         cluster.start_all();
         cluster.wait_ready().await;
-        let recorder = Arc::new(Recorder::new());
+        let (recorder, tally) = (Arc::new(Recorder::strict()), Arc::default());
         let stores: Vec<_> = ids.iter().map(|id| (*id, cluster.address(*id))).collect();
         let endpoints = cluster.endpoints();
-        let clients = Clients::start(&endpoints, &stores, &recorder, &options.clients, seed).await;
+        let clients = Clients::start(
+            &endpoints,
+            &stores,
+            &recorder,
+            &tally,
+            &options.clients,
+            seed,
+        )
+        .await;
         let mut nemesis = Self {
             cluster,
             random: ChaCha8Rng::seed_from_u64(seed),
@@ -215,6 +224,7 @@ impl Nemesis {
             stopped: BTreeSet::new(),
             region: USER_REGIONS.start,
             recorder,
+            tally,
             clients: Some(clients),
             options,
             seed,
@@ -227,7 +237,7 @@ impl Nemesis {
 
     /// Prints a step with its time.
     fn log(&self, what: &str) {
-        println!("{:6} ms {what}", self.recorder.at());
+        println!("{:6} ms {what}", self.recorder.elapsed().as_millis());
     }
 
     /// Returns the ids of all nodes.
@@ -268,8 +278,9 @@ impl Nemesis {
     /// # Panics
     /// If the wait times out.
     pub async fn progress(&mut self, more: usize) {
-        let goal = self.recorder.responses() + more;
-        crate::eventually_sync("responses", || match self.recorder.responses() {
+        let responses = || self.recorder.responses() + self.tally.acknowledgements();
+        let goal = responses() + more;
+        crate::eventually_sync("responses", || match responses() {
             count if count >= goal => Ok(()),
             count => Err(format!("{count} of {goal}")),
         })
@@ -278,7 +289,7 @@ impl Nemesis {
 
     /// Returns how many writes were refused because a disk was nearly full.
     pub fn writes_refused_for_space(&self) -> usize {
-        let errors = self.recorder.errors();
+        let errors = self.tally.errors();
         errors.get("disk nearly full").copied().unwrap_or(0)
     }
 
@@ -395,7 +406,7 @@ impl Nemesis {
 
     /// Restores all links.
     pub fn heal_network(&mut self) {
-        self.log("mend the network");
+        self.log("heal the network");
         self.network.cut(&Cuts::new());
     }
 

@@ -56,7 +56,7 @@ impl Nemesis {
         })
         .await;
         self.recorder.complete(id, Outcome::Done);
-        self.recorder.acknowledge(probe.key.clone(), value);
+        self.tally.acknowledge(probe.key.clone(), value);
     }
 
     /// Sends one leader read of the probe's key to a store.
@@ -82,9 +82,10 @@ impl Nemesis {
     }
 
     /// Freezes `CLOCK_BOOTTIME` on all nodes at a moment when a random region has an undisputed
-    /// leader that serves reads. Returns that leader and a probe in the region. This clock drives
-    /// Raft's ticks, so no election starts and no lease expires until [`Nemesis::set_rate`]
-    /// restarts it.
+    /// leader that serves reads. Returns that leader and a probe in the region.
+    ///
+    /// Raft's ticks follow the frozen clock, so no election starts and no lease expires until
+    /// [`Nemesis::set_rate`] restarts the clock.
     ///
     /// # Panics
     /// If the cluster hangs.

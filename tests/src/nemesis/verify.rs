@@ -3,10 +3,9 @@
 use super::Nemesis;
 use crate::{DEADLINE, eventually_sync, strata};
 use serde_json::Value;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Instant;
 use strata_client::RawClient;
-use strata_sim::history::{Action, Outcome};
 use strata_sim::linearizability;
 
 /// The client number of the final reads in the history.
@@ -22,7 +21,7 @@ fn same(of_nodes: &BTreeMap<u64, Value>) -> bool {
 }
 
 impl Nemesis {
-    /// Ends all faults and the load, and checks everything.
+    /// Ends all faults and the load, and runs all final checks.
     ///
     /// # Panics
     /// If a check finds a violation.
@@ -44,12 +43,9 @@ impl Nemesis {
     /// # Panics
     /// If the cluster does not respond in time.
     pub async fn verify(&mut self) -> Vec<String> {
-        // Without such operations, the checks below would pass vacuously.
+        // Without acknowledged writes and multi-key calls, the checks below would prove nothing.
         eventually_sync("acknowledged writes and calls on several keys", || {
-            let counts = [
-                self.recorder.acknowledged().len(),
-                self.recorder.multi_key_calls(),
-            ];
+            let counts = [self.tally.acknowledgements(), self.tally.multi_key_calls()];
             (!counts.contains(&0)).then_some(()).ok_or(counts)
         })
         .await;
@@ -58,8 +54,8 @@ impl Nemesis {
         }
         self.cluster.wait_ready().await;
         let client = self.cluster.client().await;
-        let mut findings = self.recorder.unexpected();
-        let acknowledged = self.recorder.acknowledged();
+        let mut findings = self.tally.unexpected();
+        let acknowledged = self.tally.acknowledged();
         let missing =
             crate::eventually("acknowledged writes", || acknowledged.missing(&client)).await;
         if !missing.is_empty() {
@@ -81,9 +77,9 @@ impl Nemesis {
              keys; errors: {:?}",
             history.len(),
             unknown.count(),
-            self.recorder.multi_key_calls(),
+            self.tally.multi_key_calls(),
             acknowledged.len(),
-            self.recorder.errors()
+            self.tally.errors()
         );
         if let Err(fault) = linearizability::check(&history) {
             findings.push(fault.to_string());
@@ -101,21 +97,17 @@ impl Nemesis {
 
     /// Reads every key once more, so that the history includes the final values.
     async fn read_all(&self, client: &RawClient) {
-        let history = self.recorder.history();
-        let keys: BTreeSet<_> = history
-            .operations()
-            .flat_map(|operation| operation.touches.iter().map(|touch| touch.key.clone()))
-            .collect();
-        for key in keys {
-            let id = self.recorder.invoke(LAST_READS, &key, Action::Get);
-            let seen = crate::eventually("a final read", || client.get(&key)).await;
-            self.recorder.complete(id, Outcome::Value(seen));
+        for key in &self.recorder.history().keys() {
+            crate::eventually("a final read", || {
+                self.recorder.get(LAST_READS, client, key)
+            })
+            .await;
         }
     }
 
     /// Stops all nodes and compares their data directories with `strata debug checksum`. A leader
-    /// that compacts its log in the meantime applies one more entry, so the nodes are restarted and
-    /// stopped until all have the same applied index.
+    /// may compact its log during the shutdown, and so apply one more entry than its followers. The
+    /// nodes are therefore restarted and stopped until all have the same applied index.
     async fn compare_dirs(&mut self) {
         let until = Instant::now() + DEADLINE;
         loop {

@@ -6,8 +6,8 @@
 //!    term and leader atomically, so a single response may show an old leader with a new term.
 //! 3. Two leaders for one region and term are a violation, whichever stores reported them.
 //!
-//! A leader that lasts for fewer than two polls may be missed, as may stores that do not respond.
-//! The check does not look for decreasing indexes, because the responses do not show whether the
+//! The check may miss a leader that lasts for fewer than two polls, and skips unresponsive stores.
+//! It does not look for decreasing indexes, because the responses do not show whether the
 //! process has restarted.
 
 use super::plan::Plan;

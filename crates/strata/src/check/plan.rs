@@ -90,7 +90,6 @@ impl Group {
 
     /// Returns the smallest range that contains the group's keys. It contains no other keys.
     pub fn range(&self) -> (Bytes, Bytes) {
-        let last = &self.keys[self.keys.len() - 1];
-        (self.keys[0].clone(), [last, &b"\0"[..]].concat().into())
+        strata_workload::range_of(&self.keys)
     }
 }

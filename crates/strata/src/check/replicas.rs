@@ -21,8 +21,8 @@ use strata_client::{Admin, Checksum, ReplicaRange};
 use strata_proto::kvrpcpb::ApiVersion;
 use strata_proto::metapb::Region;
 
-/// How long replicas may differ. This allows late writes to reach their deadlines and lagging
-/// replicas to catch up.
+/// How long replicas may differ. Within this time, delayed writes expire and lagging replicas catch
+/// up.
 const DIFFERENT_MAX: Duration = Duration::from_secs(10);
 /// How long to keep retrying an unresponsive replica.
 const SILENT_MAX: Duration = Duration::from_secs(5);
@@ -248,7 +248,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn persistent_difference_is_a_violation_but_no_response_is_not() {
+    fn persistent_difference_is_a_violation_but_a_silent_replica_is_not() {
         let equal = || Comparison::Equal { silent: None };
         let different = || Comparison::Different("store 1 holds more".into());
         let mut compared = Compared::default();

@@ -1,7 +1,8 @@
 //! The result of a check, as text, JSON and exit code.
 //!
-//! Violations take precedence, even if the cluster was unreachable at the end. Next comes an
-//! undecided history, and then replicas that could not be compared.
+//! The exit code reports the first of these that applies: a violation, an undecided history, or
+//! replicas that could not be compared. A violation is therefore reported even if the cluster was
+//! unreachable at the end.
 
 use super::leaders::Leaders;
 use super::replicas::Compared;
