@@ -435,8 +435,12 @@ impl Cluster {
     pub(crate) fn on_cancel(&mut self, id: u64) {
         // A cancelled write will no longer be proposed.
         self.pending_writes.remove(&id);
-        if let Some(call) = self.calls.get_mut(&id) {
-            call.token = None;
+        if let Some(call) = self.calls.get_mut(&id)
+            && let Some(token) = call.token.take()
+        {
+            let is_write = call.required.is_none();
+            let is_proposed = !token.is_waiting() && self.outstanding.contains_key(&id);
+            self.counters.cancelled_proposals += u64::from(is_write && is_proposed);
         }
     }
 

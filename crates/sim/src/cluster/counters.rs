@@ -74,6 +74,8 @@ counters! {
     timestamps "timestamp batches",
     /// Requests that a store dropped because their deadline passed while they waited.
     deadline_drops "requests dropped at their deadline",
+    /// Writes that a client cancelled between their proposal and their result.
+    cancelled_proposals "writes cancelled after their proposal",
     /// Compare-and-swaps that failed because the value was not the expected one.
     swaps_failed "CAS failed",
     /// Compactions in which a leader deleted entries that another member still lacked. Members on

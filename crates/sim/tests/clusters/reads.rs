@@ -23,8 +23,9 @@ fn reading() -> Mix {
 
 #[test]
 fn replica_reads_are_never_stale() {
+    let mut served = 0;
     for seed in 0..6 {
-        Scenario {
+        let report = Scenario {
             mix: reading(),
             clients: 6,
             replica_reads: 0.7,
@@ -39,7 +40,9 @@ fn replica_reads_are_never_stale() {
             ..Scenario::new(seed)
         }
         .run_clean();
+        served += report.counters.follower_reads;
     }
+    assert!(served >= 100, "only {served} follower reads");
 }
 
 #[test]
@@ -196,8 +199,9 @@ fn lease_reads_stay_fresh_while_a_voter_restarts() {
 
 #[test]
 fn lease_reads_stay_fresh_while_processes_pause() {
+    let (mut served, mut faults) = (0, 0);
     for seed in 0..6 {
-        Scenario {
+        let report = Scenario {
             stores: 3,
             mix: reading(),
             clients: 6,
@@ -212,7 +216,11 @@ fn lease_reads_stay_fresh_while_processes_pause() {
             ..Scenario::new(seed)
         }
         .run_clean();
+        served += report.counters.lease_reads;
+        faults += report.counters.faults;
     }
+    assert!(served >= 100, "only {served} lease reads");
+    assert!(faults >= 6, "only {faults} faults");
 }
 
 #[test]

@@ -131,8 +131,9 @@ fn write_cancelled_before_its_proposal_never_takes_effect() {
 
 #[test]
 fn cancelled_writes_keep_the_history_linearizable() {
+    let mut cancelled = 0;
     for seed in 0..6 {
-        Scenario {
+        let report = Scenario {
             stores: 3,
             mix: Mix::all(),
             cancelled: 0.5,
@@ -141,7 +142,9 @@ fn cancelled_writes_keep_the_history_linearizable() {
             ..Scenario::new(seed)
         }
         .run_clean();
+        cancelled += report.counters.cancelled_proposals;
     }
+    assert!(cancelled >= 100, "only {cancelled} cancelled proposals");
 }
 
 fn swap(key: &str, expected: Option<&str>, new: &str) -> strata_raftstore::RequestBody {
@@ -216,8 +219,9 @@ fn small_writes_share_log_entries_but_get_individual_results() {
 
 #[test]
 fn concurrent_swaps_are_linearizable() {
+    let mut failed = 0;
     for seed in 0..4 {
-        Scenario {
+        let report = Scenario {
             stores: 3,
             clients: 8,
             mix: Mix {
@@ -231,5 +235,7 @@ fn concurrent_swaps_are_linearizable() {
             ..Scenario::new(seed)
         }
         .run_clean();
+        failed += report.counters.swaps_failed;
     }
+    assert!(failed >= 100, "only {failed} failed swaps");
 }
