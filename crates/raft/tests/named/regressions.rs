@@ -130,9 +130,8 @@ fn temporarily_unavailable_snapshot_is_requested_again() {
 
 #[test]
 fn probe_below_first_index_leads_to_snapshot_without_panic() {
-    let mut node = leader_with_compacted_log();
-    // Hints below the truncation point.
-    for hint in [0, 1, 4] {
+    // The follower rejects the probe at the truncation point, so every hint leads to a snapshot.
+    for hint in [0, 1, 4, 5] {
         let mut node = leader_with_compacted_log();
         node.step(Message {
             reject_hint: hint,
@@ -142,7 +141,14 @@ fn probe_below_first_index_leads_to_snapshot_without_panic() {
         let kinds: Vec<_> = node.sent().iter().map(|m| m.msg_type()).collect();
         assert_eq!(kinds, [MessageType::MsgSnapshot], "hint {hint}");
     }
-    // The term at the truncation point is still known.
+    // The term at the truncation point is still known, so a follower that ends there needs no
+    // snapshot.
+    let mut node = Node::at(1, &[1, 2, 3], 1, 0, &[1, 1, 1, 1, 1, 1], 5);
+    node.settle();
+    node.compact_at_applied();
+    assert_eq!(node.disk.term(4), Err(StorageError::Compacted));
+    node.lead();
+    node.sent();
     node.step(Message {
         reject_hint: 5,
         log_term: 1,
@@ -153,12 +159,7 @@ fn probe_below_first_index_leads_to_snapshot_without_panic() {
         .iter()
         .map(|m| (m.msg_type(), m.index, m.log_term))
         .collect();
-    let kinds: Vec<_> = shown.iter().map(|s| s.0).collect();
-    assert!(
-        kinds
-            .iter()
-            .all(|&k| k == MessageType::MsgAppend || k == MessageType::MsgSnapshot)
-    );
+    assert_eq!(shown, [(MessageType::MsgAppend, 5, 1)]);
 }
 
 #[test]

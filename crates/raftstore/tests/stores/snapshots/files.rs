@@ -5,22 +5,20 @@ use super::*;
 /// A snapshot transfer that gets no response times out, and the leader sends the snapshot again.
 #[test]
 fn snapshot_transfer_without_a_response_times_out() {
-    let (mut cluster, region, away) = one_away();
+    let (mut cluster, region, away) = one_away_with(StoreOptions {
+        snapshot_send_timeout: 3 * SECOND,
+        ..short_logs()
+    });
     let leader = cluster.leader(region).unwrap();
-    cluster.options.snapshot_send_timeout = 3 * SECOND;
     cluster.deliver_snapshots = false;
     cluster.cut.remove(&away);
-    cluster.run(2 * SECOND);
     let sent = |cluster: &Cluster| cluster.nodes[&leader].core.metrics().snapshots_sent.get();
-    let first = sent(&cluster);
-    assert!(first > 0, "no snapshot was sent");
-    cluster.run(5 * SECOND);
-    assert_eq!(sent(&cluster), first, "one at a time");
-    // The default timeout is ten minutes.
-    cluster.run(Duration::from_secs(601));
-    assert!(sent(&cluster) > first, "the transfer did not time out");
+    cluster.until("a snapshot is sent", |cluster| sent(cluster) > 0);
+    cluster.run(2 * SECOND);
+    assert_eq!(sent(&cluster), 1, "resent before the timeout");
+    cluster.run(3 * SECOND);
+    assert_eq!(sent(&cluster), 2, "not resent once after the timeout");
     cluster.deliver_snapshots = true;
-    cluster.run(Duration::from_secs(601));
     cluster.until("the snapshot arrives", |cluster| {
         cluster.stored(away, "b").as_deref() == Some("29")
     });
