@@ -26,7 +26,7 @@ use files::{Configs, Loaded, Stamps};
 pub(crate) use tls_error::TlsError;
 
 /// Minimum time between two checks for changed files that a client's new connections trigger.
-const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
+pub(crate) const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Receives the result of each reload. After an error, the previous certificates stay in use.
 type OnReload = Box<dyn Fn(Result<(), CredentialsError>) + Send + Sync>;
@@ -116,9 +116,14 @@ impl Credentials {
     /// Returns the configurations for a new connection. A client has no reload thread, so it
     /// reloads here.
     pub(crate) fn current(&self) -> Configs {
+        self.current_at(Instant::now())
+    }
+
+    /// Like [`Self::current`], at the given time.
+    pub(crate) fn current_at(&self, now: Instant) -> Configs {
         if self.host.is_none()
             && let Some(mut reloads) = self.reloads.try_lock()
-            && reloads.checked.elapsed() >= RELOAD_INTERVAL
+            && now >= reloads.checked + RELOAD_INTERVAL
         {
             self.reload(&mut reloads, UnixTime::now().as_secs());
         }

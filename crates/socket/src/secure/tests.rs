@@ -1,8 +1,9 @@
 //! Tests of certificate verification, the plaintext fallback, and complete and ordered delivery
 //! under backpressure.
 
+use std::path::Path;
 use std::pin::pin;
-use std::time::Duration;
+use std::time::{Duration, Instant, SystemTime};
 
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -10,6 +11,7 @@ use tokio::net::TcpListener;
 
 use super::*;
 use crate::authority::Authority;
+use crate::credentials::RELOAD_INTERVAL;
 use crate::{
     BufferedSocket, CertificateFiles, Credentials, CredentialsError, Security, Socket, dial,
 };
@@ -241,6 +243,15 @@ async fn bad_input_corrupt_tls_record_ends_the_connection() {
     assert_eq!(error.kind(), io::ErrorKind::InvalidData, "{error}");
 }
 
+/// Requests the configurations as a connection would after the reload interval has passed.
+/// `changed` is a file that the test has just written.
+fn reload(credentials: &Credentials, changed: &Path) {
+    // The kernel's timestamps may be too coarse to distinguish two quick writes.
+    let file = std::fs::File::open(changed).unwrap();
+    file.set_modified(SystemTime::now()).unwrap();
+    credentials.current_at(Instant::now() + RELOAD_INTERVAL);
+}
+
 #[tokio::test]
 async fn changed_files_are_used_once_certificate_and_key_match() {
     let (first, second) = (
@@ -266,7 +277,7 @@ async fn changed_files_are_used_once_certificate_and_key_match() {
     let signed = sign(&second);
     std::fs::write(&files.ca, &second.pem).unwrap();
     std::fs::write(&files.certificate, &signed.certificate).unwrap();
-    tokio::time::sleep(Duration::from_millis(1100)).await;
+    reload(&server.credentials, &files.certificate);
     assert!(
         connect_pair(&server, &old).await.1.is_ok(),
         "the new key is not written yet"
@@ -276,7 +287,7 @@ async fn changed_files_are_used_once_certificate_and_key_match() {
         [Err(CredentialsError::Unusable { .. })]
     ));
     std::fs::write(&files.key, &signed.key).unwrap();
-    tokio::time::sleep(Duration::from_millis(1100)).await;
+    reload(&server.credentials, &files.key);
     assert!(connect_pair(&server, &new).await.1.is_ok());
     assert!(connect_pair(&server, &old).await.1.is_err());
     assert_eq!(reloads.lock()[1..], [Ok(())]);
@@ -285,7 +296,7 @@ async fn changed_files_are_used_once_certificate_and_key_match() {
     let expired = second.sign("test", &["127.0.0.1"], 2020).unwrap();
     for (at, signed) in [(2, expired), (3, sign(&first))] {
         signed.write(&second, dir.path()).unwrap();
-        tokio::time::sleep(Duration::from_millis(1100)).await;
+        reload(&server.credentials, &files.certificate);
         assert!(connect_pair(&server, &new).await.1.is_ok(), "{at}");
         assert!(matches!(
             reloads.lock()[at..],
@@ -295,18 +306,21 @@ async fn changed_files_are_used_once_certificate_and_key_match() {
 }
 
 /// Only the servers trust the client's CA, which must not block the renewal.
-#[tokio::test]
-async fn client_with_a_separate_ca_renews_its_certificate() {
+#[test]
+fn client_with_a_separate_ca_renews_its_certificate() {
     let [servers, clients] = ["servers", "clients"].map(|name| Authority::new(name).unwrap());
     let dir = TempDir::new().unwrap();
     let sign = || clients.sign("client", &["127.0.0.1"], VALID).unwrap();
     let files = sign().write(&servers, dir.path()).unwrap();
     let reloads = Arc::new(Mutex::new(Vec::new()));
     let reported = reloads.clone();
-    let credentials = Credentials::read(files, move |change| reported.lock().push(change)).unwrap();
+    let started = Instant::now();
+    let credentials = Credentials::read(files.clone(), move |change| reported.lock().push(change));
+    let credentials = credentials.unwrap();
     sign().write(&servers, dir.path()).unwrap();
-    tokio::time::sleep(Duration::from_millis(1100)).await;
-    credentials.current();
+    credentials.current_at(started + RELOAD_INTERVAL / 2);
+    assert!(reloads.lock().is_empty(), "reloaded within the interval");
+    reload(&credentials, &files.certificate);
     assert_eq!(reloads.lock()[..], [Ok(())]);
 }
 
