@@ -1,9 +1,11 @@
 package main
 
 import (
+	"bufio"
 	"bytes"
 	"context"
 	"fmt"
+	"os"
 	"strings"
 	"time"
 
@@ -145,6 +147,9 @@ func many(ctx context.Context, client *rawkv.Client) {
 		values[number] = fmt.Appendf(nil, "value-%d", number)
 	}
 	check(client.BatchPut(ctx, keys, values), "batch put")
+	// Wait for input, so that the test can split a region before the reads.
+	fmt.Println("written")
+	bufio.NewScanner(os.Stdin).Scan()
 	got, err := client.BatchGet(ctx, keys)
 	check(err, "batch get")
 	same(got, values, "batch get")

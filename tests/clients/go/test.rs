@@ -1,6 +1,9 @@
 //! Runs the official Go client against real nodes: the newest version, the older version that
 //! go-ycsb and many applications use, and go-ycsb itself. The Go programs in this directory make
 //! the calls, while these tests split regions and restart nodes.
+//!
+//! Whether a failover fits in the client's default retry budget depends on the machine's speed, so
+//! only `make soak` uses that budget.
 
 mod transactions;
 #[path = "../txn_program.rs"]
@@ -100,6 +103,15 @@ async fn progress(load: &mut ClientProgram) {
     load.wait_for_line("under load").await;
 }
 
+/// Holds the program between its writes and its reads until a region has been split, and then waits
+/// for its calls to succeed.
+async fn calls_across_a_split(calls: &mut ClientProgram, splits: &Splits) {
+    calls.wait_for_line("written").await;
+    splits.wait_for(1).await;
+    calls.write_line("read");
+    calls.wait_for_line("all calls are right").await;
+}
+
 #[tokio::test]
 async fn go_raw_calls_return_correct_results_and_enforce_limits() {
     if !has_tools("Go", &["go"]) {
@@ -110,17 +122,13 @@ async fn go_raw_calls_return_correct_results_and_enforce_limits() {
         let program = caller(version).await;
         let (mut cluster, splits) = cluster(ClusterOptions::default().stable()).await;
         let mut calls = start(&program, &format!("go-{version}-{what}"), what, &cluster);
-        let right = calls.wait_for_line("all calls are right");
+        let right = calls_across_a_split(&mut calls, &splits);
         match version {
             "new" => cluster.while_restarting(right).await,
             // The older client never reconnects to a restarted node.
             _ => right.await,
         };
         calls.succeeded().await;
-        // Whether a split completes before the calls do depends on timing.
-        if !is_soak() {
-            splits.wait_for(1).await;
-        }
         splits.happened().await;
     }
 }
@@ -128,7 +136,7 @@ async fn go_raw_calls_return_correct_results_and_enforce_limits() {
 /// Covers only the newest client. With the gRPC version that go-ycsb uses, the older client waits
 /// forever on an idle connection and never reconnects it.
 #[tokio::test]
-async fn go_sees_no_error_while_all_nodes_restart_and_a_leader_is_killed() {
+async fn go_with_enough_retries_survives_a_rolling_restart_and_a_killed_leader() {
     if !has_tools("Go", &["go"]) {
         return;
     }
@@ -156,7 +164,7 @@ async fn go_sees_no_error_while_all_nodes_restart_and_a_leader_is_killed() {
 }
 
 #[tokio::test]
-async fn go_sees_no_error_while_every_node_is_replaced() {
+async fn go_with_enough_retries_survives_the_replacement_of_every_node() {
     if !has_tools("Go", &["go"]) {
         return;
     }
@@ -180,7 +188,7 @@ async fn go_sees_no_error_while_every_node_is_replaced() {
 
 /// The client checks a node's liveness over a separate connection, which must use TLS too.
 #[tokio::test]
-async fn go_sees_no_error_under_tls_while_a_node_restarts() {
+async fn go_with_enough_retries_survives_a_restart_under_tls() {
     if !has_tools("Go", &["go"]) {
         return;
     }

@@ -1,6 +1,9 @@
 //! Runs the official Java client against a real cluster: every raw call, transactions, and a load
 //! that must see no errors while nodes are restarted and killed.
 //!
+//! No test uses all of the client's default timeouts, which a failover can exceed. The load allows
+//! 60 s for a call, and only `make soak` keeps the default timeout for each attempt.
+//!
 //! The programs are in `src/`. `Example.java` is the README's example.
 
 #[path = "../txn_program.rs"]
@@ -101,6 +104,15 @@ async fn cluster_of_many_regions(options: ClusterOptions) -> (Cluster, Splits) {
     (cluster, splits)
 }
 
+/// Holds the program between its writes and its reads until a region has been split, and then waits
+/// for its calls to succeed.
+async fn calls_across_a_split(calls: &mut ClientProgram, splits: &Splits) {
+    calls.wait_for_line("written").await;
+    splits.wait_for(1).await;
+    calls.write_line("read");
+    calls.wait_for_line("all calls are right").await;
+}
+
 #[tokio::test]
 async fn java_raw_calls_return_correct_results() {
     let _lock = ClientProgram::lock("java");
@@ -112,18 +124,14 @@ async fn java_raw_calls_return_correct_results() {
     example.wait_for_line("hello").await;
     example.succeeded().await;
     let mut calls = start("Calls", &dir, &cluster, &[&REGIONS.to_string()]);
-    let right = calls.wait_for_line("all calls are right");
+    let right = calls_across_a_split(&mut calls, &splits);
     cluster.while_restarting(right).await;
     calls.succeeded().await;
     // All API v2 keys share a prefix, so they start in one region.
     let mut calls = start("Calls", &dir, &cluster, &["1", "v2"]);
-    let right = calls.wait_for_line("all calls are right");
+    let right = calls_across_a_split(&mut calls, &splits);
     cluster.while_restarting(right).await;
     calls.succeeded().await;
-    // Whether a split completes before the calls do depends on timing.
-    if !is_soak() {
-        splits.wait_for(1).await;
-    }
     splits.happened().await;
 }
 
@@ -140,13 +148,14 @@ async fn java_raw_calls_return_correct_results_over_tls() {
     })
     .await;
     let mut calls = start("Calls", &dir, &cluster, &[&REGIONS.to_string()]);
+    calls.write_line("read");
     let right = calls.wait_for_line("all calls are right");
     cluster.while_restarting(right).await;
     calls.succeeded().await;
 }
 
 #[tokio::test]
-async fn user_sees_no_error_while_all_nodes_are_restarted() {
+async fn java_with_long_timeouts_survives_a_rolling_restart() {
     let _lock = ClientProgram::lock("java");
     let Some(dir) = build().await else {
         return;
@@ -171,7 +180,7 @@ async fn user_sees_no_error_while_all_nodes_are_restarted() {
 }
 
 #[tokio::test]
-async fn user_sees_no_error_when_the_scheduler_or_a_leader_is_killed() {
+async fn java_with_long_timeouts_survives_a_killed_scheduler_or_leader() {
     let _lock = ClientProgram::lock("java");
     let Some(dir) = build().await else {
         return;
@@ -202,7 +211,7 @@ async fn user_sees_no_error_when_the_scheduler_or_a_leader_is_killed() {
 }
 
 #[tokio::test]
-async fn user_sees_no_error_while_every_node_is_replaced() {
+async fn java_with_long_timeouts_survives_the_replacement_of_every_node() {
     let _lock = ClientProgram::lock("java");
     let Some(dir) = build().await else {
         return;

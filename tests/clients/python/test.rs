@@ -11,9 +11,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use strata_tests::{
-    ClientProgram, Cluster, ClusterOptions, Splits, client_dir, has_tools, is_soak,
-};
+use strata_tests::{ClientProgram, Cluster, ClusterOptions, Splits, client_dir, has_tools};
 use txn_program::txn_cluster;
 use txn_steps::{LEFTOVERS_MAX, Steps};
 
@@ -78,10 +76,7 @@ async fn python_raw_calls_and_example_return_correct_results() {
     calls.succeeded().await;
     let mut calls = start("tikv-client", "calls.py", &["tikv-client"]);
     calls.wait_for_line("written").await;
-    // Whether a split completes before the calls do depends on timing.
-    if !is_soak() {
-        splits.wait_for(1).await;
-    }
+    splits.wait_for(1).await;
     splits.happened().await;
     calls.write_line("read");
     calls.wait_for_line("all calls are right").await;

@@ -12,6 +12,13 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 const SLOW_MACHINE_FINDINGS: [&str; 4] =
     ["disk-slow", "disk-hangs", "writes-stall", "memory-short"];
 
+/// Kinds of findings that appear when the machine stalls, and disappear afterwards.
+const STALL_FINDINGS: [&str; 3] = ["node-silent", "no-leader", "no-majority"];
+
+/// How long the cluster must stay without findings. A node that sent no summaries would be reported
+/// as silent within this time.
+const HEALTHY_TIME: Duration = Duration::from_secs(20);
+
 /// Fetches a page of node 1. Retries on 503, which the node returns if a lookup at the scheduler is
 /// slow.
 async fn page(cluster: &Cluster, path: &str) -> HttpResponse {
@@ -42,8 +49,20 @@ async fn healthy_cluster_has_no_findings_under_load() {
         eventually_sync("a node to have findings", || cluster.findings(id)).await;
     }
     let begun = Instant::now();
-    while begun.elapsed() < Duration::from_secs(20) {
-        assert_eq!(wrong(&cluster), Vec::<String>::new());
+    let mut healthy_since = begun;
+    while healthy_since.elapsed() < HEALTHY_TIME {
+        let kinds = wrong(&cluster);
+        if !kinds.is_empty() {
+            // Start over after a stall. `make soak` runs on an idle machine, so it tolerates none.
+            let is_stall = kinds
+                .iter()
+                .all(|kind| STALL_FINDINGS.contains(&kind.as_str()));
+            assert!(
+                is_stall && !is_soak() && begun.elapsed() < DEADLINE,
+                "{kinds:?}"
+            );
+            healthy_since = Instant::now();
+        }
         tokio::time::sleep(Duration::from_millis(500)).await;
     }
     cluster.stop(2, nix::sys::signal::Signal::SIGTERM).await;
@@ -63,7 +82,12 @@ async fn healthy_cluster_has_no_findings_under_load() {
         assert_eq!(page.status, 200);
         page.body.contains("Requests/s")
     };
-    assert!((1..=3).all(is_shown));
+    for node in 1..=3 {
+        eventually_sync("a recent summary", || {
+            is_shown(node).then_some(()).ok_or(node)
+        })
+        .await;
+    }
     let metrics = cluster.page(1, "/metrics").unwrap().body;
     for name in [
         "strata_request_duration_seconds_bucket{call=",

@@ -152,7 +152,7 @@ public class Calls {
     same(left > 0 && left <= seconds, true);
   }
 
-  private void manyKeysInManyRegions(int regions) {
+  private void manyKeysInManyRegions(int regions) throws Exception {
     TreeSet<ByteString> chosen = new TreeSet<>(ByteString.unsignedLexicographicalComparator());
     // The first key of each region, and the others spread evenly. That of the second region and of those
     // behind it is their boundary, which may be as long as a key can be.
@@ -173,6 +173,9 @@ public class Calls {
     Map<ByteString, ByteString> pairs = new HashMap<>();
     keys.forEach(key -> pairs.put(key, text("value " + pairs.size())));
     client.batchPut(pairs);
+    // Wait for input, so that the test can split a region before the reads.
+    System.out.println("written");
+    System.in.read();
     same(pairs(client.batchGet(new ArrayList<>(keys))), pairs);
     same(client.batchGet(sortable(text("absent"))).size(), 0);
 
