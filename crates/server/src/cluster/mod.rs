@@ -1,9 +1,13 @@
 //! This node's view of the other nodes: their IDs, their addresses and the channels to them.
 
+#[path = "../../../control/src/membership/client_id.rs"]
 mod client_id;
+#[path = "../../../control/src/membership/decisions.rs"]
 pub(crate) mod decisions;
 pub(crate) mod health;
+#[path = "../../../control/src/store/evacuation.rs"]
 pub(crate) mod transfer_leaders;
+#[path = "../../../control/src/store/wall_clocks.rs"]
 pub(crate) mod wall_clocks;
 
 use std::collections::BTreeMap;

@@ -9,7 +9,9 @@
 //! The free space above the reserve also limits how much log the store retains for followers that
 //! recover from a snapshot.
 
+#[path = "../../../control/src/store/log_sync.rs"]
 pub(crate) mod log_sync;
+#[path = "../../../control/src/store/throttle.rs"]
 pub(crate) mod throttle;
 pub(crate) mod volume;
 

@@ -11,7 +11,9 @@
 //! A node that is interrupted before step 4 calls `Join` again, and takes over its earlier record
 //! in the store list.
 
+#[path = "../../../control/src/membership/admit.rs"]
 mod admit;
+#[path = "../../../control/src/membership/join.rs"]
 mod join;
 pub(crate) mod superseded;
 

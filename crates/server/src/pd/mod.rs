@@ -13,21 +13,32 @@
 //!   `safe_points` and `etcd`.
 
 mod batch_scan;
+#[path = "../../../control/src/leader/coordinate.rs"]
 mod coordinate;
 mod etcd;
 mod keyspace;
+#[path = "../../../control/src/leader/mod.rs"]
 mod leader;
+#[path = "../../../control/src/locator.rs"]
 mod locate;
 mod lookup;
 mod query_region;
+#[path = "../../../control/src/store/reporter.rs"]
 mod reporter;
+#[path = "../../../control/src/leader/response.rs"]
 mod response;
+#[path = "../../../control/src/leader/restore.rs"]
 mod restore;
+#[path = "../../../control/src/leader/safe_points.rs"]
 mod safe_points;
+#[path = "../../../control/src/leader/scatter.rs"]
 mod scatter;
+#[path = "../../../control/src/leader/scheduling.rs"]
 mod scheduling;
 mod service;
+#[path = "../../../control/src/leader/split.rs"]
 mod split;
+#[path = "../../../control/src/store/splitter.rs"]
 pub(crate) mod splitter;
 mod timestamps;
 

@@ -17,9 +17,11 @@
 //! Each snapshot uses its own connection (`snapshot`), so that its chunks do not delay Raft
 //! messages.
 
+#[path = "../../../control/src/membership/admission.rs"]
 mod admission;
 mod frames;
 mod handshake;
+#[path = "../../../control/src/membership/incarnations.rs"]
 mod incarnations;
 mod queue;
 mod receiver;
