@@ -110,6 +110,12 @@ faults! {
     StepWithoutEpochCheck = "step without its epoch check",
     /// The scheduler allocates timestamps without confirming that it is still the leader.
     TimestampWithoutLease = "timestamp without a lease",
+    /// A handshake is accepted although the store has another data directory than before.
+    IncarnationNotChecked = "incarnation not checked",
+    /// The cluster level is raised without waiting for the stores that have not reported yet.
+    LevelIgnoresSilentStores = "level raised without the silent stores",
+    /// A stopping store transfers its leaders to stores that are stopping too.
+    EvacuatedToStoppingStore = "leaders evacuated to a stopping store",
     /// A transactional command's writes are proposed in a later term than the one in which it took
     /// its snapshot.
     ChangesInAnotherTerm = "changes proposed in another term",
@@ -238,10 +244,10 @@ mod tests {
 
     #[test]
     fn simulator_faults_have_unique_names() {
-        assert_eq!(Fault::ALL.len(), 56);
+        assert_eq!(Fault::ALL.len(), 59);
         let mut names: Vec<_> = Fault::ALL.iter().map(|fault| fault.name()).collect();
         names.sort_unstable();
         names.dedup();
-        assert_eq!(names.len(), 56, "two faults of one name: {names:?}");
+        assert_eq!(names.len(), 59, "two faults of one name: {names:?}");
     }
 }

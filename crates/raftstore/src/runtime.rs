@@ -42,7 +42,7 @@ use strata_storage::{Cf, EngineError, EnginePressure, Engines};
 use tokio::runtime::Handle;
 
 use crate::error::{DiskShortage, Error};
-use crate::local_regions::{LaggingPeer, LogHold};
+use crate::local_regions::{LaggingPeer, LocalRegions, LogHold};
 use crate::message::split::SplitProposal;
 use crate::metrics::StoreMetrics;
 use crate::options::StoreOptions;
@@ -254,6 +254,9 @@ pub trait StoreApi: Send + Sync {
         meta: &SnapshotMeta,
         to_peer: &metapb::Peer,
     ) -> Result<(), SnapshotError>;
+
+    /// Returns the current regions of this store.
+    fn local_regions(&self) -> Arc<LocalRegions>;
 
     /// Returns a region's leader according to this store's peer.
     fn leader_of(&self, region_id: u64) -> Option<metapb::Peer>;

@@ -4,26 +4,39 @@
 //! Most data handlers convert a message into a request to the store or the transaction layer, wait
 //! until the deadline, and convert the result into the response that published clients expect.
 //!
-//! Other parts have their own logic and state: `pd` forwards calls to the scheduler's leader and
-//! coordinates splits, `rpc` and the batch stream enforce memory budgets, `transport` and
-//! `membership` decide which stores may connect, and `overview` and `findings` diagnose the
-//! cluster.
+//! The server makes no decisions about the cluster. Those belong to `strata_control`, which `host`
+//! connects to this node's store, disk and connections.
+//!
+//! Each module depends only on those in the rows below it.
+//!
+//! | modules | responsibility |
+//! |---|---|
+//! | `node` | starting and stopping the components |
+//! | `http` | probes, metrics and pages |
+//! | `services`, `tikv`, `pd` | StrataKV's own services, TiKV's and PD's |
+//! | `overview`, `host` | the summaries behind `strata why`; the control plane's host |
+//! | `rpc` | the port, deadlines, forwarding and memory budgets |
+//! | `transport`, `findings`, `load` | streams between stores; diagnoses; the key heat map |
+//! | `connections`, `security`, `disk`, `metrics` | channels to other nodes, TLS, measurements |
+//! | `config`, `protocol`, `wall_clock` | settings, gRPC's framing rules, the time of day |
 
-mod cluster;
 pub mod config;
+mod connections;
 mod disk;
 pub mod findings;
+mod host;
 mod http;
 mod load;
-mod membership;
 mod metrics;
 mod overview;
 mod pd;
+mod protocol;
 mod rpc;
 mod security;
 mod services;
 mod tikv;
 mod transport;
+mod wall_clock;
 
 pub mod node;
 

@@ -1,87 +1,55 @@
-//! Runs the [`Coordinator`](strata_txn::Coordinator) of transactions on the leader of region 1.
+//! Runs the [`Coordinator`](strata_txn::Coordinator) of transactions.
 
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use strata_proto::stratapb::coordinate_request::Body;
-use strata_proto::stratapb::store_transport_client::StoreTransportClient;
 use strata_proto::stratapb::{CoordinateRequest, CoordinateResponse, GcState, UpdateGc};
 use strata_raftstore::{InvalidRequest, TRANSACTION_LEVEL};
 use strata_scheduler::{TimestampRound, read_gc_state, update_gc};
 use strata_txn::{SystemHost, Timestamp};
-use tokio::time::{Instant, timeout_at};
-use tonic::Status;
 
-use super::leader::SchedulerLeader;
-use super::locate::{Locator, forwarding};
-use super::timestamps::grant;
-use crate::rpc::store_call::read_system;
+use super::Leader;
+use crate::calls::CallError;
+use crate::host::{Observation, within};
 
-impl Locator {
-    /// Calls the coordinator, locally or on the leader. `forwarded` means that another store sent
-    /// the request.
-    pub(crate) async fn coordinate(
+impl Leader {
+    pub(super) async fn coordinate(
         &self,
-        body: Body,
-        deadline: Instant,
-        forwarded: bool,
-    ) -> Result<CoordinateResponse, Status> {
-        let request = CoordinateRequest {
-            cluster_id: self.cluster.cluster_id,
-            body: Some(body.clone()),
-        };
-        let response = self.with_leader(
-            deadline,
-            forwarded,
-            |scheduler| {
-                let body = body.clone();
-                async move {
-                    scheduler
-                        .coordinator
-                        .coordinate(&*scheduler, body)
-                        .await
-                        .map_err(Status::unavailable)
-                }
-            },
-            |_, channel, time| {
-                let request = forwarding(request.clone(), time);
-                async move {
-                    Ok(StoreTransportClient::new(channel)
-                        .coordinate(request)
-                        .await?
-                        .into_inner())
-                }
-            },
-        );
-        timeout_at(deadline, response)
-            .await
-            .map_err(|_| Status::unavailable("timed out"))?
+        request: CoordinateRequest,
+        deadline: Duration,
+    ) -> Result<CoordinateResponse, CallError> {
+        let body = (request.body).ok_or_else(|| CallError::invalid("the request is empty"))?;
+        let response = self.coordinator.coordinate(self, body);
+        let response = within(&*self.context.host, deadline, response).await;
+        (response.unwrap_or_else(|| Err("timed out".to_owned()))).map_err(CallError::Unavailable)
+    }
+
+    fn observed(&self, state: GcState) -> GcState {
+        self.context.host.observe(Observation::SafePoints(&state));
+        state
     }
 }
 
-impl SystemHost for SchedulerLeader {
+impl SystemHost for Leader {
     fn now(&self) -> Duration {
-        self.store.now()
+        self.context.now()
     }
 
     fn timestamp(&self) -> BoxFuture<'_, Result<Timestamp, String>> {
         Box::pin(async {
-            let granted = grant(self, &mut TimestampRound::default(), 1)
-                .await
-                .map_err(|error| error.to_string())?;
-            Ok(Timestamp::compose(
-                granted.physical as u64,
-                granted.logical as u64,
-            ))
+            let granted = self.timestamps(&mut TimestampRound::default(), 1).await;
+            let granted = granted.map_err(|error| error.to_string())?;
+            let (physical, logical) = (granted.physical as u64, granted.logical as u64);
+            Ok(Timestamp::compose(physical, logical))
         })
     }
 
     fn read_gc_state(&self) -> BoxFuture<'_, Result<GcState, String>> {
         Box::pin(async {
-            let view = read_system(&self.store, self.config.forward_time)
-                .await
-                .map_err(|error| error.to_string())?;
-            read_gc_state(&*view).map_err(|error| error.to_string())
+            let deadline = self.context.now() + self.context.options.forward_time;
+            let view = (self.read(deadline).await).map_err(|error| error.to_string())?;
+            let state = read_gc_state(&*view).map_err(|error| error.to_string())?;
+            Ok(self.observed(state))
         })
     }
 
@@ -89,10 +57,11 @@ impl SystemHost for SchedulerLeader {
         Box::pin(async {
             // Wait until all stores are upgraded, because an earlier version would stop when
             // applying this command.
-            if self.cluster.decisions().in_use().get() < TRANSACTION_LEVEL {
+            if self.context.cluster.level_in_use().get() < TRANSACTION_LEVEL {
                 return Err(InvalidRequest::TransactionsNotYet.to_string());
             }
-            Ok(self.write(update_gc(update)).await?.gc.unwrap_or_default())
+            let written = self.write(update_gc(update)).await?;
+            Ok(self.observed(written.gc.unwrap_or_default()))
         })
     }
 }

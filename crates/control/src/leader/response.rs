@@ -5,13 +5,14 @@
 
 use strata_proto::metapb::{Peer, Region, Store};
 use strata_proto::pdpb::{
-    self, Error, ErrorType, GetRegionResponse, Member, RegionHeartbeatRequest, RequestHeader,
-    ResponseHeader, ScanRegionsResponse,
+    self, Error, ErrorType, GetRegionResponse, RegionHeartbeatRequest, ResponseHeader,
+    ScanRegionsResponse,
 };
-use tonic::Status;
+use strata_scheduler::substitute_leader;
 
 /// Returns the header for a successful response.
-pub(super) fn header(cluster_id: u64) -> Option<ResponseHeader> {
+#[must_use]
+pub fn header(cluster_id: u64) -> Option<ResponseHeader> {
     Some(ResponseHeader {
         cluster_id,
         error: None,
@@ -19,11 +20,8 @@ pub(super) fn header(cluster_id: u64) -> Option<ResponseHeader> {
 }
 
 /// Returns a header that carries an error.
-pub(super) fn error_header(
-    cluster_id: u64,
-    kind: ErrorType,
-    message: String,
-) -> Option<ResponseHeader> {
+#[must_use]
+pub fn error_header(cluster_id: u64, kind: ErrorType, message: String) -> Option<ResponseHeader> {
     Some(ResponseHeader {
         cluster_id,
         error: Some(Error {
@@ -33,34 +31,10 @@ pub(super) fn error_header(
     })
 }
 
-/// Refuses a call for another cluster, with the message that clients match on. A call without a
-/// header or a cluster ID is accepted.
-pub(super) fn check_header(header: Option<&RequestHeader>, cluster_id: u64) -> Result<(), Status> {
-    match header.map_or(0, |header| header.cluster_id) {
-        0 => Ok(()),
-        requested if requested == cluster_id => Ok(()),
-        requested => Err(Status::failed_precondition(format!(
-            "mismatch cluster id, need {cluster_id} but got {requested}"
-        ))),
-    }
-}
-
 /// Returns `done` as a percentage of `all`, rounded down, or 100 if `all` is 0.
 pub(super) fn percentage(done: usize, all: usize) -> u64 {
     assert!(done <= all, "{done} of {all} are done");
     (done * 100).checked_div(all).unwrap_or(100) as u64
-}
-
-/// Describes a node as a PD member. The fields must be identical in every response, because clients
-/// compare members.
-pub(super) fn member(store_id: u64, url: String) -> Member {
-    Member {
-        name: format!("store-{store_id}"),
-        member_id: store_id,
-        peer_urls: vec![url.clone()],
-        client_urls: vec![url],
-        ..Default::default()
-    }
 }
 
 /// Builds the response to a single-region lookup. The fields stay unset if no region was found.
@@ -81,6 +55,17 @@ pub(super) fn region(
         down_peers: report.down_peers,
         pending_peers: report.pending_peers,
     }
+}
+
+/// Fills in a missing leader on the store that a client has called. See [`substitute_leader`].
+#[must_use]
+pub fn with_leader(mut found: GetRegionResponse, own_store: u64) -> GetRegionResponse {
+    if let (Some(region), None) = (&found.region, found.leader) {
+        let down = || found.down_peers.iter().filter_map(|down| down.peer);
+        let is_down = |peer: &Peer| down().any(|down| down.id == peer.id);
+        found.leader = substitute_leader(region, own_store, is_down);
+    }
+    found
 }
 
 /// Builds the response to a scan, filling both the legacy parallel arrays and the newer `regions`
@@ -143,21 +128,6 @@ mod tests {
     fn a_successful_header_carries_no_error() {
         let header = header(9).unwrap();
         assert_eq!((header.cluster_id, header.error), (9, None));
-    }
-
-    #[test]
-    fn header_is_refused_only_if_it_names_another_cluster() {
-        let requested = |cluster_id| RequestHeader {
-            cluster_id,
-            ..Default::default()
-        };
-        assert!(check_header(None, 9).is_ok());
-        assert!(check_header(Some(&requested(0)), 9).is_ok());
-        assert!(check_header(Some(&requested(9)), 9).is_ok());
-        let refusal = check_header(Some(&requested(8)), 9).unwrap_err();
-        assert_eq!(refusal.code(), tonic::Code::FailedPrecondition);
-        let message = refusal.message();
-        assert!(message.contains("mismatch cluster id"), "{message}");
     }
 
     #[test]

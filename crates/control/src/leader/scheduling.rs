@@ -1,158 +1,123 @@
-//! Drives scheduling on the leader of region 1, and replicates requested changes to the store list.
-//! [`LeaderState`] makes all decisions.
+//! Feeds the stores' reports and the time to the [`LeaderState`](strata_scheduler::LeaderState),
+//! and replicates the updates that it returns. That state makes all decisions.
 
 use std::sync::Arc;
-use std::time::Duration;
 
-use slog::info;
-use strata_proto::metapb::Store;
-use strata_proto::stratapb::change_cluster_request::Change;
-use strata_proto::stratapb::{MovePeerRequest, MovePeerResponse, SchedulingResponse};
-use strata_scheduler::{
-    ChangeRefused, ForgetRefused, LeaderState, SYSTEM_REGION_ID, Settings, Update,
+use slog::{debug, info, warn};
+use strata_planted::planted;
+use strata_proto::stratapb::{
+    ClusterDecisions, RegionReports, RegionReportsReply, SchedulingResponse,
 };
-use tokio::time::{Instant, sleep};
-use tonic::Status;
+use strata_raftstore::SYSTEM_REGION_ID;
+use strata_scheduler::{OperatorOutcome, Update, UpdateOutcome};
 
-use super::leader::SchedulerLeader;
-use crate::rpc::store_call::read_system;
+use super::Leader;
+use crate::calls::CallError;
+use crate::host::Observation;
 
-/// Delay before a request checks the store list again.
-const RETRY_PAUSE: Duration = Duration::from_millis(10);
+impl Leader {
+    /// Returns the stores that must support a cluster level before it is raised.
+    fn members(&self) -> Vec<u64> {
+        // The planted fault considers only the stores that have reported.
+        let members = self.context.cluster.addresses().into_keys();
+        members
+            .filter(|_| !planted!(LevelIgnoresSilentStores))
+            .collect()
+    }
 
-impl SchedulerLeader {
-    pub(super) fn tick(self: &Arc<Self>, settings: &Settings) {
-        let Some(system) = self.store.region_state(SYSTEM_REGION_ID) else {
+    /// Derives the cluster-wide decisions from the store records.
+    pub(super) fn decisions(&self) -> ClusterDecisions {
+        let (members, known) = (self.members(), self.context.cluster.decisions());
+        self.state.lock().decisions(members, &known)
+    }
+
+    /// Processes the reports of one store. The response carries the next steps of the operators
+    /// whose regions that store leads.
+    pub(super) fn on_reports(self: &Arc<Self>, reports: RegionReports) -> RegionReportsReply {
+        let (now, members) = (self.context.now(), self.members());
+        let known = self.context.cluster.decisions();
+        let outcome = self.state.lock().on_reports(now, reports, members, &known);
+        self.reported.notify(usize::MAX);
+        if !outcome.fresh.is_empty() {
+            (self.context.host).observe(Observation::RegionsReported(outcome.fresh));
+        }
+        self.start_updates(outcome.updates, outcome.decisions.in_use);
+        RegionReportsReply {
+            decisions: Some(outcome.decisions),
+            term: self.term,
+            ..outcome.reply
+        }
+    }
+
+    /// Maintains the store list, and runs the scheduling policies.
+    pub(crate) fn tick(self: &Arc<Self>) {
+        let context = &self.context;
+        let Some(system) = context.local_region(SYSTEM_REGION_ID) else {
             return;
         };
-        let known = self.cluster.decisions().known();
-        let mut leader_state = self.leader_state.lock();
-        let updates = leader_state.tick(self.store.now(), settings, system.region, &known);
-        let ended = leader_state.take_ended();
-        drop(leader_state);
+        let (system, known) = ((*system.region).clone(), context.cluster.decisions());
+        let mut state = self.state.lock();
+        let updates = state.tick(context.now(), &context.options.scheduling, system, &known);
+        let ended = state.take_ended();
+        drop(state);
         self.start_updates(updates, known.in_use);
         for operator in ended {
+            context.host.observe(Observation::OperatorEnded(&operator));
             let outcome = match operator.outcome {
-                strata_scheduler::OperatorOutcome::Finished => "finished",
-                strata_scheduler::OperatorOutcome::Cancelled => "cancelled",
+                OperatorOutcome::Finished => "finished",
+                OperatorOutcome::Cancelled => "cancelled",
             };
-            let operator = operator.status;
-            info!(self.logger, "operator {}", outcome; "region" => operator.region_id, "reason" => operator.reason,
-                "from" => ?operator.from_stores, "to" => ?operator.to_stores, "step" => operator.step,
-                "ms" => operator.age_ms);
+            let status = operator.status;
+            info!(context.logger, "operator {}", outcome; "region" => status.region_id,
+                "reason" => status.reason, "from" => ?status.from_stores, "to" => ?status.to_stores,
+                "step" => status.step, "ms" => status.age_ms);
         }
     }
 
-    pub(crate) fn scheduling(&self, settings: &Settings) -> Result<SchedulingResponse, Status> {
-        let response = self
-            .leader_state
-            .lock()
-            .scheduling(self.store.now(), settings);
-        response.ok_or_else(|| Status::unavailable("the scheduler is starting; try again"))
+    /// Returns the operators in progress, and the work that is left.
+    ///
+    /// # Errors
+    /// The scheduler has not ticked yet.
+    pub fn scheduling(&self) -> Result<SchedulingResponse, CallError> {
+        let (now, settings) = (self.context.now(), &self.context.options.scheduling);
+        let response = self.state.lock().scheduling(now, settings);
+        response.ok_or_else(|| CallError::unavailable("the scheduler is starting; try again"))
     }
 
-    pub(crate) async fn change_cluster(
-        self: &Arc<Self>,
-        change: Change,
-        deadline: Instant,
-    ) -> Result<(), Status> {
-        self.change(deadline, |leader_state, now| {
-            leader_state.change_cluster(now, change)
-        })
-        .await?;
-        info!(self.logger, "cluster configuration changed"; "change" => ?change);
-        Ok(())
+    /// Replicates each update in its own task, which outlives the call that caused it.
+    pub(super) fn start_updates(self: &Arc<Self>, updates: Vec<Update>, in_use: u64) {
+        for update in updates {
+            let replicated = self.clone().replicate(update, in_use);
+            self.context.host.spawn(Box::pin(replicated));
+        }
     }
 
-    pub(crate) async fn join(
-        self: &Arc<Self>,
-        store: &Store,
-        incarnation: u64,
-        deadline: Instant,
-    ) -> Result<(), Status> {
-        self.change(deadline, |leader_state, now| {
-            leader_state.join(now, store, incarnation)
-        })
-        .await?;
-        info!(self.logger, "a store joined"; "address" => &store.address);
-        Ok(())
-    }
-
-    pub(crate) async fn move_peer(
-        self: &Arc<Self>,
-        request: MovePeerRequest,
-        settings: &Settings,
-        deadline: Instant,
-    ) -> Result<MovePeerResponse, Status> {
-        let mut waits_for = String::new();
-        self.change(deadline, |leader_state, now| {
-            let progress = leader_state.move_peer(now, settings, request)?;
-            waits_for = progress.waits_for;
-            Ok(progress.update)
-        })
-        .await?;
-        Ok(MovePeerResponse { waits_for })
-    }
-
-    /// Removes a lost store immediately.
-    pub(crate) async fn forget(
-        self: &Arc<Self>,
-        store_id: u64,
-        deadline: Instant,
-    ) -> Result<(), Status> {
-        let forget = |leader_state: &mut LeaderState, now| {
-            let system = self
-                .store
-                .region_state(SYSTEM_REGION_ID)
-                .map(|state| state.region);
-            let decided = leader_state.forget_store(
-                now,
-                store_id,
-                self.cluster.address(store_id),
-                system.as_ref(),
-            );
-            decided.map_err(|refused| match refused {
-                ForgetRefused::Busy => ChangeRefused::Busy,
-                ForgetRefused::Unknown(id) => ChangeRefused::Unknown(id),
-                refused => ChangeRefused::Invalid(refused.to_string()),
-            })
-        };
-        self.change(deadline, forget).await
-    }
-
-    /// Replicates what `decide` returns, until it finds nothing left to change.
-    async fn change(
-        self: &Arc<Self>,
-        deadline: Instant,
-        mut decide: impl FnMut(&mut LeaderState, Duration) -> Result<Option<Update>, ChangeRefused>,
-    ) -> Result<(), Status> {
-        // Confirm leadership first, because a deposed leader would validate the request against a
-        // stale store list.
-        let confirmed = read_system(
-            &self.store,
-            deadline.saturating_duration_since(Instant::now()),
-        )
-        .await
-        .is_ok();
-        while confirmed && self.is_in_current_term() && Instant::now() < deadline {
-            let decided = decide(&mut self.leader_state.lock(), self.store.now());
-            match decided {
-                Ok(None) => return Ok(()),
-                // The update runs in its own task, because the caller may disconnect.
-                Ok(Some(update)) => self.start_updates(vec![update], self.decisions().in_use),
-                Err(ChangeRefused::Busy) => {}
-                // The store is still joining, which may outlast this call. Return the reason, so
-                // that the client can show it while it retries.
-                Err(refused @ ChangeRefused::Joining(_)) => {
-                    return Err(Status::aborted(refused.to_string()));
-                }
-                Err(refused @ ChangeRefused::Unknown(_)) => {
-                    return Err(Status::not_found(refused.to_string()));
-                }
-                Err(ChangeRefused::Invalid(line)) => return Err(Status::invalid_argument(line)),
+    /// Writes an update to region 1, followed by any changes that accumulated meanwhile. A failed
+    /// update is retried with the next report.
+    async fn replicate(self: Arc<Self>, update: Update, in_use: u64) {
+        let (logger, mut pending) = (&self.context.logger, Some(update));
+        while let Some(update) = pending {
+            let written = self.write(update.command(in_use)).await;
+            if let Err(reason) = &written {
+                debug!(logger, "an update was not recorded"; "update" => %update, "reason" => reason);
             }
-            sleep(RETRY_PAUSE).await;
+            let mut state = self.state.lock();
+            let UpdateOutcome { next, refused } = state.on_response(update, written.ok());
+            if let Some((region_id, reason)) = refused {
+                warn!(logger, "a region changed while it was written";
+                    "region" => region_id, "reason" => %reason);
+            }
+            pending = next;
         }
-        Err(Status::unavailable(ChangeRefused::Busy.to_string()))
+    }
+
+    pub(crate) fn on_connected(&self, store_id: u64) {
+        self.state.lock().on_connected(store_id);
+        self.reported.notify(usize::MAX);
+    }
+
+    pub(crate) fn on_refused(&self, store_id: u64) {
+        let now = self.context.now();
+        self.state.lock().on_refused(now, store_id);
     }
 }

@@ -10,59 +10,56 @@
 //!
 //! The transport refuses stores that were removed or whose binary does not support the level.
 //! Commands of a new level may be sent once all stores have adopted that level.
+//!
+//! Invariant: the level in use never exceeds the level, and this binary supports both.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicI32, Ordering};
+use std::sync::atomic::Ordering;
 
-use parking_lot::Mutex;
+use strata_proto::metapb::NodeState;
 use strata_proto::stratapb::{ClusterDecisions, Version1Use};
-use strata_raftstore::{ClusterLevel, KNOWN_LEVEL};
-use strata_scheduler::REMOVED_STORES_MAX;
+use strata_raftstore::ClusterLevel;
+use strata_scheduler::{REMOVED_STORES_MAX, client_cluster_id, find_record};
 
-/// Writes the decisions durably, so that they survive a power failure.
-pub(crate) type Persist = Box<dyn Fn(&ClusterDecisions) -> Result<(), String> + Send + Sync>;
+use super::{Cluster, write_decisions};
 
-/// This store's persisted copy of the cluster-wide decisions.
-pub(crate) struct Decisions {
-    /// The current decisions. Every handshake and ping reads them, so the lock is held only
-    /// briefly.
-    known: Mutex<Arc<ClusterDecisions>>,
-    /// Held while a change is persisted, to serialize updates.
-    writing: Mutex<()>,
-    in_use: ClusterLevel,
-    /// The API v1 mode (raw or transactional) that this store asks region 1 to adopt.
-    requested_v1: AtomicI32,
-    persist: Persist,
-}
-
-impl Decisions {
-    /// Starts with the persisted decisions.
-    pub(crate) fn new(known: ClusterDecisions, persist: Persist) -> Self {
-        Decisions {
-            in_use: ClusterLevel::new(known.in_use),
-            known: Mutex::new(Arc::new(known)),
-            writing: Mutex::new(()),
-            requested_v1: AtomicI32::new(0),
-            persist,
-        }
-    }
-
-    pub(crate) fn known(&self) -> Arc<ClusterDecisions> {
-        self.known.lock().clone()
-    }
-
-    pub(crate) fn is_removed(&self, store_id: u64) -> bool {
-        self.known().left_out.contains(&store_id)
+impl Cluster {
+    /// Returns this store's copy of the decisions.
+    pub fn decisions(&self) -> Arc<ClusterDecisions> {
+        self.decisions.lock().clone()
     }
 
     /// Returns the cluster level in use, which is shared with the store.
-    pub(crate) fn in_use(&self) -> &ClusterLevel {
-        &self.in_use
+    pub fn level_in_use(&self) -> &ClusterLevel {
+        &self.level_in_use
+    }
+
+    /// Returns whether this store has been drained or forgotten.
+    pub fn is_removed(&self) -> bool {
+        self.was_removed(self.store_id)
+    }
+
+    pub(super) fn was_removed(&self, store_id: u64) -> bool {
+        self.decisions().left_out.contains(&store_id)
+    }
+
+    /// Returns whether this store must stop, because its ID belongs to another data directory. That
+    /// can only be true if it bootstrapped its cluster alone. Any other store was admitted by its
+    /// cluster before it served, so such a claim must come from another cluster.
+    pub fn is_superseded(&self) -> bool {
+        self.superseded.load(Ordering::Relaxed) && self.ident.initial_stores == [self.store_id]
+    }
+
+    /// Returns a store's incarnation according to the store list.
+    pub(super) fn listed_incarnation(&self, store_id: u64) -> Option<u64> {
+        let known = self.decisions();
+        let (_, record) = find_record(known.stores.as_ref()?, store_id)?;
+        Some(record.incarnation).filter(|incarnation| *incarnation != 0)
     }
 
     /// Returns the API v1 mode to request from region 1, as long as the mode is undecided.
     pub(crate) fn requested_v1(&self) -> Version1Use {
-        match self.known().v1() {
+        match self.decisions().v1() {
             Version1Use::Undecided => {
                 let requested = self.requested_v1.load(Ordering::Relaxed);
                 Version1Use::try_from(requested).unwrap_or_default()
@@ -72,43 +69,131 @@ impl Decisions {
     }
 
     /// Requests an API v1 mode in the next reports.
-    pub(crate) fn request_v1(&self, requested: Version1Use) {
+    pub fn request_v1(&self, requested: Version1Use) {
         self.requested_v1.store(requested.into(), Ordering::Relaxed);
     }
 
-    /// Merges decisions that another store or the leader of region 1 has sent. Blocks while a
+    /// Merges the decisions that another store or the leader of region 1 has sent. Blocks while a
     /// change is synced.
     ///
     /// # Errors
-    /// This binary is too old for the cluster, or the change could not be persisted. The decisions
-    /// are then unchanged.
+    /// The decisions belong to another cluster, need a newer binary, or could not be persisted.
+    /// They then have no effect.
     pub(crate) fn merge(&self, remote: &ClusterDecisions) -> Result<(), String> {
-        let known = self.known();
-        if merge_decisions(&known, remote)? == *known {
+        if self.merged(remote)?.is_none() {
             return Ok(());
         }
         let _writing = self.writing.lock();
-        let known = self.known();
-        let next = merge_decisions(&known, remote)?;
+        let Some(next) = self.merged(remote)? else {
+            return Ok(());
+        };
+        let known = self.decisions();
         assert!(
-            next.level >= known.level && (known.v1 == 0 || next.v1 == known.v1),
+            next.level >= known.level
+                && next.in_use <= next.level
+                && (known.v1 == 0 || next.v1 == known.v1),
             "cluster decisions regressed: {known:?} -> {next:?}"
         );
-        (self.persist)(&next)?;
-        self.in_use.raise(next.in_use);
-        *self.known.lock() = Arc::new(next);
+        if next.level > 0 {
+            self.records.mark_level(next.level)?;
+        }
+        write_decisions(&*self.records, &next)?;
+        // Publish the decisions last, so that whoever sees them also sees their effects.
+        self.follow_decisions(&next);
+        *self.decisions.lock() = Arc::new(next);
+        self.changed.notify(usize::MAX);
         Ok(())
+    }
+
+    /// Returns the result of a merge, or `None` if it changes nothing.
+    fn merged(&self, remote: &ClusterDecisions) -> Result<Option<ClusterDecisions>, String> {
+        let (store_id, known) = (self.store_id, self.decisions());
+        let version =
+            |decisions: &ClusterDecisions| decisions.stores.as_ref().map(|list| list.version);
+        match standing(remote, store_id, self.incarnation) {
+            Standing::Superseded => {
+                self.superseded.store(true, Ordering::Relaxed);
+                self.changed.notify(usize::MAX);
+                Err(format!(
+                    "the cluster knows store {store_id} with another incarnation of its data directory"
+                ))
+            }
+            Standing::Unlisted if version(remote) > version(&known) => Err(format!(
+                "store {store_id} is not in the cluster's store list"
+            )),
+            _ if contradict(&known, remote) => {
+                Err("the store list belongs to another cluster".to_owned())
+            }
+            Standing::Unlisted | Standing::Listed => {
+                let next = merge_decisions(&known, remote, self.process.level())?;
+                Ok((next != *known).then_some(next))
+            }
+        }
+    }
+
+    /// Updates the level in use, the client-facing cluster ID and the address book.
+    pub(super) fn follow_decisions(&self, known: &ClusterDecisions) {
+        self.level_in_use.raise(known.in_use);
+        if let Some(id) = client_cluster_id(known, self.cluster_id) {
+            // If the ID is already set, later decisions yield the same value.
+            let _ = self.client_id.set(id);
+        }
+        self.follow_store_list(known);
     }
 }
 
-/// Merges the local decisions with those received from another store.
-pub(crate) fn merge_decisions(
+/// The status of a data directory according to a store list.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Standing {
+    Listed,
+    /// The list is missing, predates the store's join, or belongs to another cluster.
+    Unlisted,
+    /// Another data directory has served under the same store ID.
+    Superseded,
+}
+
+pub(super) fn standing(remote: &ClusterDecisions, store_id: u64, incarnation: u64) -> Standing {
+    match remote
+        .stores
+        .as_ref()
+        .and_then(|list| find_record(list, store_id))
+    {
+        Some((_, record)) if [0, incarnation].contains(&record.incarnation) => Standing::Listed,
+        Some((store, _)) if store.node_state() != NodeState::Preparing => Standing::Superseded,
+        _ => Standing::Unlisted,
+    }
+}
+
+/// Returns whether the two store lists must belong to different clusters.
+pub(super) fn contradict(known: &ClusterDecisions, remote: &ClusterDecisions) -> bool {
+    let lists = known.stores.as_ref().zip(remote.stores.as_ref());
+    if lists.is_some_and(|(own, other)| own.client_cluster_id != other.client_cluster_id) {
+        return true;
+    }
+    let records = known.stores.iter().flat_map(|list| &list.records);
+    records
+        .filter(|record| record.incarnation != 0)
+        .any(|record| {
+            let served = record
+                .store
+                .as_ref()
+                .filter(|store| store.node_state() != NodeState::Preparing);
+            served.is_some_and(|store| {
+                standing(remote, store.id, record.incarnation) == Standing::Superseded
+            })
+        })
+}
+
+/// Merges the local decisions with those received from another store. `supported` is the
+/// highest level that this binary supports.
+pub(super) fn merge_decisions(
     local: &ClusterDecisions,
     remote: &ClusterDecisions,
+    supported: u64,
 ) -> Result<ClusterDecisions, String> {
-    if remote.level > KNOWN_LEVEL {
+    if remote.level > supported {
         return Err(format!(
-            "the cluster is at level {}, but this version supports only up to {KNOWN_LEVEL}; run \
+            "the cluster is at level {}, but this version supports only up to {supported}; run \
              the same version as the other nodes",
             remote.level
         ));
@@ -135,63 +220,4 @@ pub(crate) fn merge_decisions(
             .cloned(),
         is_new_cluster: local.is_new_cluster && remote.is_new_cluster,
     })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn decided(level: u64, left_out: &[u64]) -> ClusterDecisions {
-        ClusterDecisions {
-            stores: None,
-            level,
-            left_out: left_out.to_vec(),
-            in_use: level,
-            v1: 0,
-            is_new_cluster: false,
-        }
-    }
-
-    #[test]
-    fn bad_input_impossible_decisions_are_rejected() {
-        let persist: Persist = Box::new(|_| panic!("nothing is written"));
-        let decisions = Decisions::new(decided(1, &[]), persist);
-        let many: Vec<u64> = (10..=10 + REMOVED_STORES_MAX as u64).collect();
-        for wrong in [decided(KNOWN_LEVEL + 1, &[]), decided(1, &many)] {
-            decisions.merge(&wrong).unwrap_err();
-            assert_eq!(*decisions.known(), decided(1, &[]));
-        }
-    }
-
-    #[test]
-    fn new_decisions_are_persisted_once_and_never_reverted() {
-        let written = Arc::new(Mutex::new(Vec::new()));
-        let log = written.clone();
-        let persist: Persist = Box::new(move |record| {
-            log.lock().push(record.clone());
-            Ok(())
-        });
-        let decisions = Decisions::new(decided(0, &[]), persist);
-        for (remote, known) in [
-            (decided(0, &[]), decided(0, &[])),
-            (decided(0, &[4]), decided(0, &[4])),
-            (decided(1, &[3]), decided(1, &[3, 4])),
-            (decided(0, &[4]), decided(1, &[3, 4])),
-        ] {
-            decisions.merge(&remote).unwrap();
-            assert_eq!(*decisions.known(), known);
-            assert_eq!(decisions.in_use().get(), known.level);
-        }
-        assert_eq!(*written.lock(), [decided(0, &[4]), decided(1, &[3, 4])]);
-        assert!(decisions.is_removed(3) && !decisions.is_removed(1));
-    }
-
-    #[test]
-    fn decisions_have_no_effect_if_persisting_fails() {
-        let persist: Persist = Box::new(|_| Err("disk full".to_owned()));
-        let decisions = Decisions::new(decided(0, &[]), persist);
-        decisions.merge(&decided(1, &[2])).unwrap_err();
-        assert_eq!(decisions.in_use().get(), 0);
-        assert!(!decisions.is_removed(2));
-    }
 }

@@ -1,30 +1,32 @@
-//! The new node's side of a join, and the membership check when it restarts.
+//! How a node joins a running cluster as a store.
+//!
+//! 1. The new node generates an incarnation, a random ID for its data directory, and calls `Join`
+//!    on a member.
+//! 2. The member connects to the advertised address, and must read the same incarnation from it
+//!    (`admit`).
+//! 3. The leader of region 1 adds the store to the list, in the joining state.
+//! 4. The node syncs its identity and the list, and starts without replicas. Its first report marks
+//!    it as up.
+//!
+//! A node that is interrupted before step 4 calls `Join` again, and takes over its earlier record
+//! in the store list. A node that restarts with `--join` uses the same call to check that its data
+//! directory belongs to that cluster.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::Duration;
 
 use futures::StreamExt;
+use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use slog::{Logger, info};
-use strata_proto::metapb::Store;
-use strata_proto::stratapb::store_transport_client::StoreTransportClient;
 use strata_proto::stratapb::{ClusterDecisions, JoinRequest, JoinResponse, StoreIdent};
 use strata_scheduler::find_record;
-use strata_socket::Security;
-use strata_storage::bootstrap::{layout_of_ident, token_hash};
-use tokio::io::AsyncWriteExt;
-use tokio::net::TcpListener;
-use tokio::sync::watch;
-use tokio::time::{Instant, sleep, timeout};
-use tonic::{Code, Status};
+use strata_storage::bootstrap::layout_of_ident;
 
-use super::{Standing, contradict, own_store, standing};
-use crate::cluster::Cluster;
-use crate::config::options::{DEFAULT_CLUSTER_TOKEN, NodeError, NodeOptions};
-use crate::node::open::random_number;
-use crate::overview::root_cause;
-use crate::pd::ReportQueue;
+use super::decisions::{Standing, contradict, merge_decisions, standing};
+use super::{Cluster, Process};
+use crate::calls::CallError;
+use crate::host::{Clock, within};
 
 /// How long a new node tries to reach the cluster.
 const JOIN_TIME: Duration = Duration::from_secs(60);
@@ -33,112 +35,87 @@ const JOIN_TIME: Duration = Duration::from_secs(60);
 const ATTEMPT_TIME: Duration = Duration::from_secs(15);
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
-/// A store's identity and its cluster's decisions.
-pub(crate) struct Joined {
-    pub(crate) ident: StoreIdent,
-    pub(crate) decisions: ClusterDecisions,
+/// The network of a node that may have no store yet.
+pub trait Dialer: Clock {
+    /// Calls `Join` on the node at an address. [`CallError::Invalid`] means that it has refused.
+    fn join(
+        &self,
+        address: &str,
+        request: JoinRequest,
+    ) -> BoxFuture<'_, Result<JoinResponse, CallError>>;
 }
 
-/// A node that has bound its port but is not serving yet.
-pub(crate) struct Joiner {
-    pub(crate) options: NodeOptions,
-    pub(crate) listener: TcpListener,
-    pub(crate) security: Option<Arc<Security>>,
-    pub(crate) logger: Logger,
+/// A store's identity and its cluster's decisions, both of which the node must persist.
+#[derive(Debug)]
+pub struct Joined {
+    /// The identity.
+    pub ident: StoreIdent,
+    /// The decisions.
+    pub decisions: ClusterDecisions,
 }
 
-impl Joiner {
-    /// Calls `Join` on the nodes listed in `--join`. `own` and `known` are the identity and the
-    /// decisions found in the data directory. Returns `None` if no node responds but `known` has a
-    /// store list, which is enough to start.
-    pub(crate) async fn join(
-        &self,
-        own: Option<&StoreIdent>,
-        known: &ClusterDecisions,
-        interrupted: impl Future<Output = ()>,
-    ) -> Result<Option<Joined>, NodeError> {
-        let token = self
-            .options
-            .cluster_token
-            .as_deref()
-            .unwrap_or(DEFAULT_CLUSTER_TOKEN);
-        let request = JoinRequest {
-            store: Some(own_store(&self.options)),
-            incarnation: own.map_or_else(random_number, |own| Ok(own.incarnation))?,
-            cluster_token_hash: token_hash(token),
-            election_timeout_us: self.options.config.raft.election_timeout().as_micros() as u64,
-            is_restart: own.is_some(),
-        };
-        tokio::select! {
-            joined = self.request_join(&request, own, known) => joined.map_err(NodeError::Refused),
-            never = self.respond_to_probes(request.incarnation), if own.is_none() => match never {},
-            () = interrupted, if known.stores.is_none() => Err(NodeError::Refused("interrupted: run the same command to join".to_owned())),
-        }
-    }
+/// A node that was started with `--join`.
+pub struct Joiner<D> {
+    /// The node's clock and network.
+    pub dialer: D,
+    /// The addresses in `--join`, except this node's.
+    pub others: Vec<String>,
+    /// What the node tells the cluster about itself. The store ID is 0 unless `--id` is set.
+    pub process: Process,
+    /// The hash of `--cluster-token`.
+    pub token_hash: u64,
+    /// Timeout of a call from a node that is already a member. It is short, because the other nodes
+    /// may be starting too.
+    pub restart_time: Duration,
+    /// The node's logger.
+    pub logger: Logger,
+}
 
-    async fn respond_to_probes(&self, incarnation: u64) -> std::convert::Infallible {
-        loop {
-            match self.listener.accept().await {
-                // Eight bytes always fit in a new socket's buffer, so this does not block.
-                Ok((mut socket, _)) => _ = socket.write_u64(incarnation).await,
-                Err(_) => sleep(RETRY_PAUSE).await,
-            }
-        }
-    }
-
-    async fn request_join(
+impl<D: Dialer> Joiner<D> {
+    /// Calls `Join` on the other nodes. `own` and `known` are the identity and the decisions found
+    /// in the data directory. Returns `None` if no node responds but `known` has a store list,
+    /// which is enough to start.
+    ///
+    /// # Errors
+    /// Why the node must exit: it was refused, or no node responded in time.
+    pub async fn join(
         &self,
-        request: &JoinRequest,
+        incarnation: u64,
         own: Option<&StoreIdent>,
         known: &ClusterDecisions,
     ) -> Result<Option<Joined>, String> {
         let is_optional = known.stores.is_some();
-        let dialer = dialer(&self.options, self.security.clone());
-        let others = dialer.addresses();
-        if others.is_empty() && !is_optional {
+        if self.others.is_empty() && !is_optional {
             return Err(
                 "--join lists only this node: specify the address of a running node".to_owned(),
             );
         }
-        // A restarting node waits only briefly, because the other nodes may be starting too.
-        let time = if is_optional {
-            self.options.config.transport.handshake_time
-        } else {
-            ATTEMPT_TIME
+        let request = JoinRequest {
+            store: Some(self.process.store.clone()),
+            incarnation,
+            cluster_token_hash: self.token_hash,
+            election_timeout_us: self.process.election_timeout.as_micros() as u64,
+            is_restart: own.is_some(),
         };
-        let (end, mut failures) = (Instant::now() + JOIN_TIME, BTreeMap::new());
-        while Instant::now() < end {
-            let mut calls: FuturesUnordered<_> = others
-                .keys()
-                .map(|number| call(&dialer, *number, request, time))
-                .collect();
-            let mut refusal = None;
-            while let Some((number, response)) = calls.next().await {
-                let address = &others[&number];
+        let time = match is_optional {
+            true => self.restart_time,
+            false => ATTEMPT_TIME,
+        };
+        let (end, mut failures) = (self.dialer.now() + JOIN_TIME, BTreeMap::new());
+        while self.dialer.now() < end {
+            let (mut calls, mut refusal) = (self.call_all(&request, time), None);
+            while let Some((address, response)) = calls.next().await {
                 // An unrelated process may be listening at a retired node's address. Its errors
                 // must not prevent a member from starting.
                 let may_refuse = !is_optional || response.is_ok();
-                match response
-                    .and_then(|response| accept(response, own, known, request.incarnation))
-                {
-                    Ok(joined) => return Ok(Some(joined)),
-                    Err(status)
-                        if may_refuse
-                            && matches!(
-                                status.code(),
-                                Code::InvalidArgument
-                                    | Code::Unauthenticated
-                                    | Code::PermissionDenied
-                            ) =>
-                    {
-                        refusal = Some(format!(
-                            "cannot join through {address}: {}",
-                            status.message()
-                        ));
+                match response.and_then(|response| accept(response, own, known, incarnation)) {
+                    Ok(joined) => return self.merged(joined, known).map(Some),
+                    Err(CallError::Invalid(reason)) if may_refuse => {
+                        refusal = Some(format!("cannot join through {address}: {reason}"));
                     }
-                    Err(status) => {
-                        let failure = format!("{address}: {}", root_cause(&status));
-                        if failures.insert(number, failure.clone()).as_ref() != Some(&failure) {
+                    Err(error) => {
+                        let failure = format!("{address}: {error}");
+                        if failures.insert(address, failure.clone()).as_ref() != Some(&failure) {
                             info!(self.logger, "a node listed in --join is unavailable"; "reason" => failure);
                         }
                     }
@@ -150,100 +127,65 @@ impl Joiner {
             if is_optional {
                 return Ok(None);
             }
-            sleep(RETRY_PAUSE).await;
+            self.dialer.sleep(RETRY_PAUSE).await;
         }
         Err(format!(
             "cannot join within {JOIN_TIME:?}: {}",
             Vec::from_iter(failures.into_values()).join("; ")
         ))
     }
-}
 
-/// Announces this node's address to the nodes listed in `--join` until it has caught up, because
-/// all addresses in its store list may be outdated.
-pub(crate) async fn announce(
-    options: NodeOptions,
-    cluster: Arc<Cluster>,
-    reports: Arc<ReportQueue>,
-    mut stopping: watch::Receiver<bool>,
-) {
-    let dialer = dialer(&options, cluster.security.clone());
-    let request = JoinRequest {
-        store: Some(Store {
-            id: cluster.store_id,
-            ..own_store(&options)
-        }),
-        incarnation: cluster.incarnation,
-        is_restart: true,
-        ..JoinRequest::default()
-    };
-    let announcing = async {
-        while reports.lag().is_some() {
-            let calls = dialer.others().into_iter().map(|number| {
-                call(
-                    &dialer,
-                    number,
-                    &request,
-                    options.config.transport.handshake_time,
-                )
-            });
-            futures::future::join_all(calls).await;
-            sleep(options.config.transport.reconnect_max).await;
+    /// Announces a running store's address to the other nodes. The store does that until it has
+    /// caught up, because all addresses in its store list may be outdated.
+    pub async fn announce(&self, cluster: &Cluster) {
+        let request = JoinRequest {
+            store: Some(cluster.process.store.clone()),
+            incarnation: cluster.incarnation,
+            is_restart: true,
+            ..JoinRequest::default()
+        };
+        self.call_all(&request, self.restart_time).count().await;
+    }
+
+    fn call_all(
+        &self,
+        request: &JoinRequest,
+        time: Duration,
+    ) -> FuturesUnordered<BoxFuture<'_, (&str, Result<JoinResponse, CallError>)>> {
+        let deadline = self.dialer.now() + time;
+        let calls = FuturesUnordered::<BoxFuture<'_, _>>::new();
+        for address in &self.others {
+            let sent = self.dialer.join(address, request.clone());
+            calls.push(Box::pin(async move {
+                let silent = || Err(CallError::Unreachable("no response".to_owned()));
+                let response = within(&self.dialer, deadline, sent).await;
+                (address.as_str(), response.unwrap_or_else(silent))
+            }));
         }
-    };
-    tokio::select! {
-        () = announcing => {}
-        _ = stopping.changed() => {}
+        calls
+    }
+
+    fn merged(&self, joined: Joined, known: &ClusterDecisions) -> Result<Joined, String> {
+        let decisions = ClusterDecisions {
+            // Take this flag from the cluster. The merge would clear it, because a joining store's
+            // own decisions are still empty.
+            is_new_cluster: joined.decisions.is_new_cluster,
+            ..merge_decisions(known, &joined.decisions, self.process.level())?
+        };
+        Ok(Joined {
+            decisions,
+            ..joined
+        })
     }
 }
 
-/// Returns an address book of the other nodes listed in `--join`, numbered from 1.
-fn dialer(options: &NodeOptions, security: Option<Arc<Security>>) -> Cluster {
-    let others = options
-        .join
-        .iter()
-        .filter(|address| *address != options.advertised());
-    Cluster::new(
-        0,
-        0,
-        0,
-        0,
-        (1..).zip(others.cloned()).collect(),
-        &options.config,
-    )
-    .with_security(security)
-}
-
-async fn call(
-    dialer: &Cluster,
-    number: u64,
-    request: &JoinRequest,
-    time: Duration,
-) -> (u64, Result<JoinResponse, Status>) {
-    let Some(channel) = dialer.channel(number) else {
-        return (number, Err(Status::invalid_argument("invalid address")));
-    };
-    let response = match timeout(
-        time,
-        StoreTransportClient::new(channel).join(request.clone()),
-    )
-    .await
-    {
-        Ok(Err(status)) if status.code() == Code::Unimplemented => Err(Status::invalid_argument(
-            "it runs an older version: upgrade all nodes first",
-        )),
-        Ok(response) => response.map(tonic::Response::into_inner),
-        Err(_) => Err(Status::unavailable("no response")),
-    };
-    (number, response)
-}
-
+/// Checks that a response belongs to the cluster of this data directory, and lists this store.
 fn accept(
     response: JoinResponse,
     own: Option<&StoreIdent>,
     known: &ClusterDecisions,
     incarnation: u64,
-) -> Result<Joined, Status> {
+) -> Result<Joined, CallError> {
     let (remote_ident, decisions) = (
         response.ident.unwrap_or_default(),
         response.decisions.unwrap_or_default(),
@@ -261,7 +203,7 @@ fn accept(
             Some(find_record(of.stores.as_ref()?, first)?.0.address.clone())
         };
         if address(known) == address(&decisions) {
-            return Err(Status::unavailable(format!(
+            return Err(CallError::unavailable(format!(
                 "store {first} has another data directory"
             )));
         }
@@ -272,7 +214,7 @@ fn accept(
         || standing == Standing::Superseded
         || contradict(known, &decisions)
     {
-        return Err(Status::invalid_argument(
+        return Err(CallError::invalid(
             "it belongs to a different cluster than this data directory: check --join and \
              --data-dir; a new store needs an empty directory",
         ));
@@ -281,7 +223,7 @@ fn accept(
         || ident.incarnation != incarnation
         || layout_of_ident(&ident).is_err()
     {
-        return Err(Status::unavailable(
+        return Err(CallError::unavailable(
             "its store list does not include this store",
         ));
     }

@@ -1,53 +1,66 @@
-//! Lets an operator decide whether API v1 keys are raw or transactional.
+//! The permanent decision whether API v1 keys are raw or transactional.
 
 use std::time::Duration;
 
 use strata_proto::stratapb::Version1Use;
 use strata_raftstore::TRANSACTION_LEVEL;
-use tokio::time::{Instant, sleep};
-use tonic::Status;
 
-use crate::cluster::decisions::Decisions;
+use super::peers::PeerConditions;
+use crate::calls::CallError;
+use crate::context::Context;
 
 /// How often to check whether region 1 has decided.
 const DECISION_POLL: Duration = Duration::from_millis(10);
 
 /// Requests the mode from region 1, and waits until this store learns the decision.
-pub(super) async fn set(
-    decisions: &Decisions,
+pub(crate) async fn set_api_v1(
+    Context { host, cluster, .. }: &Context,
     wanted: Version1Use,
-    deadline: Instant,
-) -> Result<(), Status> {
+    deadline: Duration,
+) -> Result<(), CallError> {
     if wanted == Version1Use::Undecided {
-        return Err(Status::invalid_argument(
+        return Err(CallError::invalid(
             "API v1 can only be set to raw or transactional",
         ));
     }
     loop {
-        let is_upgraded = decisions.in_use().get() >= TRANSACTION_LEVEL;
-        match decisions.known().v1() {
+        let is_upgraded = cluster.level_in_use().get() >= TRANSACTION_LEVEL;
+        match cluster.decisions().v1() {
             decided if decided == wanted => return Ok(()),
             Version1Use::Raw => {
-                return Err(Status::invalid_argument(
+                return Err(CallError::invalid(
                     "API v1 is already raw, which is permanent: use API v2 or another cluster for transactions",
                 ));
             }
             Version1Use::Transactional => {
-                return Err(Status::invalid_argument(
+                return Err(CallError::invalid(
                     "API v1 is already transactional, which is permanent",
                 ));
             }
             // The mode is permanent, so request it only after the upgrade, when the nodes can no
             // longer be rolled back.
-            Version1Use::Undecided if is_upgraded => decisions.request_v1(wanted),
+            Version1Use::Undecided if is_upgraded => cluster.request_v1(wanted),
             Version1Use::Undecided => {}
         }
-        if Instant::now() + DECISION_POLL * 2 >= deadline {
-            return Err(Status::unavailable(match is_upgraded {
+        if host.now() + DECISION_POLL * 2 >= deadline {
+            return Err(CallError::unavailable(match is_upgraded {
                 true => "region 1 has not decided yet, and may still do so: see `strata status`",
                 false => "not all nodes run this version yet: finish the upgrade first",
             }));
         }
-        sleep(DECISION_POLL).await;
+        host.sleep(DECISION_POLL).await;
     }
+}
+
+/// Estimates the size of the cluster's raw API v1 data, which keeps a stray transaction from
+/// deciding the mode. Uses the sizes of all stores, because this store may have just joined; its
+/// own size is only a lower bound.
+pub(crate) fn raw_v1_bytes(context: &Context, peers: &PeerConditions) -> u64 {
+    let (stores, known) = (context.cluster.addresses(), context.cluster.decisions());
+    let listed = known.stores.as_ref().map(|list| list.replicas);
+    let replicas = listed.unwrap_or(context.options.scheduling.bootstrap_replicas);
+    let own = context.host.raw_v1_bytes();
+    let others = peers.all().into_values().map(|peer| peer.raw_v1_bytes);
+    let total = others.fold(own, u64::saturating_add);
+    own.max(total / u64::from(replicas).min(stores.len() as u64).max(1))
 }

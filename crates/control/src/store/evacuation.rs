@@ -10,21 +10,18 @@
 //! then elect a leader.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
-use futures::StreamExt;
-use futures::stream;
-use slog::{Logger, debug, info};
-use strata_raftstore::{RegionSummary, Request, RequestBody, RequestHeader, StoreHandle};
+use futures::{StreamExt, stream};
+use slog::{debug, info};
+use strata_planted::planted;
+use strata_raftstore::{LocalRegion, Request, RequestBody, RequestHeader};
 use strata_scheduler::spread_leaders;
-use tokio::time::{Instant, sleep, timeout, timeout_at};
-use tonic::Code;
-use tonic_health::pb::HealthCheckRequest;
-use tonic_health::pb::health_check_response::ServingStatus;
-use tonic_health::pb::health_client::HealthClient;
 
-use crate::cluster::Cluster;
-use crate::rpc::store_call::call;
+use super::peers::{LAG_ENTRIES, PeerConditions};
+use crate::context::Context;
+use crate::host::within;
 
 /// Delay before checking the health of the other stores. If the whole cluster is being stopped,
 /// they have begun to shut down by then, and so receive no leaders.
@@ -36,119 +33,112 @@ const CONCURRENT_TRANSFERS: usize = 64;
 /// Number of passes over the remaining leaders. A pass tries each target of a region only once.
 const PASSES: usize = 2;
 
-/// Transfers as many leaders as possible until `end`. The `unfit` stores get no leaders unless no
-/// other store is available, in which case they would win the elections anyway.
-pub(crate) async fn transfer_leaders(
-    cluster: &Cluster,
-    store: &StoreHandle,
-    unfit: &BTreeSet<u64>,
-    end: Instant,
-    logger: &Logger,
-) {
-    if led_regions(cluster.store_id, store).is_empty() || cluster.others().is_empty() {
+/// Transfers as many leaders as possible until `end`. A store that lags or has an impaired disk gets
+/// no leaders unless no other store is available, in which case it would win the elections anyway.
+pub(crate) async fn evacuate(context: &Context, peers: &PeerConditions, end: Duration) {
+    let host = &*context.host;
+    if led_regions(context).is_empty() || context.cluster.others().is_empty() {
         return;
     }
-    sleep(HEALTH_CHECK_DELAY).await;
-    let time = HEALTH_CHECK_TIMEOUT.max(end.saturating_duration_since(Instant::now()) / 6);
-    let serving = timeout_at(end, serving_stores(cluster, time)).await;
+    host.sleep(HEALTH_CHECK_DELAY).await;
+    let time = HEALTH_CHECK_TIMEOUT.max(host.time_until(end) / 6);
+    let serving = within(host, end, serving_stores(context, time)).await;
     let serving = serving.unwrap_or_default();
-    let fit = &serving - unfit;
+    let fit = &serving - &unfit_stores(context, peers);
     let targets = if fit.is_empty() { serving } else { fit };
     for _ in 0..PASSES {
-        transfer_leaders_to(cluster, store, &targets, |_| true, end, logger).await;
+        transfer_leaders(context, &targets, |_| true, end).await;
     }
 }
 
-/// Transfers the leaders of the `selected` regions to `targets`. Returns the stores that took over
-/// at least one region.
-pub(crate) async fn transfer_leaders_to(
-    cluster: &Cluster,
-    store: &StoreHandle,
-    targets: &BTreeSet<u64>,
-    selected: impl Fn(&RegionSummary) -> bool,
-    end: Instant,
-    logger: &Logger,
-) -> BTreeSet<u64> {
-    let own = cluster.store_id;
-    let mut led = led_regions(own, store);
-    led.retain(&selected);
-    let count = led.len();
-    let mut new_leaders = BTreeSet::new();
-    if count == 0 || targets.is_empty() {
-        return new_leaders;
-    }
-    let mut moved = 0;
-    let transfers = async {
-        let mut transfers =
-            stream::iter(spread_leaders(led.iter().map(|led| &led.region), targets))
-                .map(|(region_id, targets)| transfer_leader(store, region_id, targets, end, logger))
-                .buffer_unordered(CONCURRENT_TRANSFERS);
-        while let Some(target) = transfers.next().await {
-            moved += usize::from(target.is_some());
-            new_leaders.extend(target);
-        }
-    };
-    match timeout_at(end, transfers).await {
-        Ok(()) => info!(logger, "transferred leadership"; "regions" => moved, "of" => count),
-        Err(_) => info!(logger, "timed out transferring leadership of some regions"; "of" => count),
-    }
-    new_leaders
-}
-
-fn led_regions(own: u64, store: &StoreHandle) -> Vec<RegionSummary> {
-    let mut regions = store.regions();
-    regions.retain(|region| region.leader.is_some_and(|leader| leader.store_id == own));
-    regions
+fn led_regions(context: &Context) -> Vec<Arc<LocalRegion>> {
+    let regions = context.host.local_regions();
+    let led = regions.iter().filter(|region| region.leads());
+    led.cloned().collect()
 }
 
 /// Returns the other stores that are serving.
-async fn serving_stores(cluster: &Cluster, time: Duration) -> BTreeSet<u64> {
-    let others = cluster.others();
-    stream::iter(others)
-        .map(|id| async move { serves(cluster, id, time).await.then_some(id) })
+async fn serving_stores(context: &Context, time: Duration) -> BTreeSet<u64> {
+    // The planted fault hands leaders to stores that are stopping too.
+    let check = |id| async move {
+        let is_serving = context.host.is_serving(id, time).await;
+        (is_serving || planted!(EvacuatedToStoppingStore)).then_some(id)
+    };
+    stream::iter(context.cluster.others())
+        .map(check)
         .buffer_unordered(CONCURRENT_TRANSFERS)
         .filter_map(std::future::ready)
         .collect()
         .await
 }
 
-async fn serves(cluster: &Cluster, store_id: u64, time: Duration) -> bool {
-    let Some(channel) = cluster.channel(store_id) else {
-        return false;
-    };
-    let mut client = HealthClient::new(channel);
-    match timeout(time, client.check(HealthCheckRequest::default())).await {
-        Ok(Ok(response)) => response.into_inner().status() == ServingStatus::Serving,
-        // The store runs an earlier version without the health service. It responded, so count it
-        // as serving.
-        Ok(Err(status)) => status.code() == Code::Unimplemented,
-        Err(_) => false,
+/// Returns the stores whose disk is impaired, or that lag in any region.
+fn unfit_stores(context: &Context, peers: &PeerConditions) -> BTreeSet<u64> {
+    let mut unfit: BTreeSet<u64> = (led_regions(context).into_iter())
+        .flat_map(|region| region.view.lagging())
+        .filter(|lag| lag.needs_snapshot || lag.entries >= LAG_ENTRIES)
+        .map(|lag| lag.peer.store_id)
+        .collect();
+    for (store_id, peer) in peers.all() {
+        unfit.extend(peer.is_disk_impaired.then_some(store_id));
+        unfit.extend(peer.lagging_stores);
     }
+    unfit
+}
+
+/// Transfers the leaders of the `selected` regions to `targets`. Returns the stores that took over
+/// at least one region.
+pub(super) async fn transfer_leaders(
+    context: &Context,
+    targets: &BTreeSet<u64>,
+    selected: impl Fn(&LocalRegion) -> bool,
+    end: Duration,
+) -> BTreeSet<u64> {
+    let mut led = led_regions(context);
+    led.retain(|region| selected(region));
+    let (count, mut moved, mut new_leaders) = (led.len(), 0, BTreeSet::new());
+    if count == 0 || targets.is_empty() {
+        return new_leaders;
+    }
+    let plan = spread_leaders(led.iter().map(|led| &*led.region), targets);
+    let transfers = async {
+        let mut transfers = stream::iter(plan)
+            .map(|(region_id, targets)| transfer_leader(context, region_id, targets, end))
+            .buffer_unordered(CONCURRENT_TRANSFERS);
+        while let Some(target) = transfers.next().await {
+            moved += usize::from(target.is_some());
+            new_leaders.extend(target);
+        }
+    };
+    let logger = &context.logger;
+    match within(&*context.host, end, transfers).await {
+        Some(()) => info!(logger, "transferred leadership"; "regions" => moved, "of" => count),
+        None => info!(logger, "timed out transferring leadership of some regions"; "of" => count),
+    }
+    new_leaders
 }
 
 /// Tries each target in turn, and returns the store that took over the leadership, if any.
 async fn transfer_leader(
-    store: &StoreHandle,
+    context: &Context,
     region_id: u64,
     targets: Vec<u64>,
-    end: Instant,
-    logger: &Logger,
+    deadline: Duration,
 ) -> Option<u64> {
     for to_store_id in targets {
-        let time = end.saturating_duration_since(Instant::now());
         let request = Request {
             header: RequestHeader {
                 region_id,
-                deadline: store.now() + time,
+                deadline,
                 ..Default::default()
             },
             body: RequestBody::TransferLeader { to_store_id },
         };
-        match call(store, request).await {
+        match context.host.execute(request).await {
             Ok(_) => return Some(to_store_id),
             Err(error) => {
-                debug!(logger, "failed to transfer leadership of a region"; "region" => region_id,
-                    "peer_store" => to_store_id, "reason" => %error);
+                debug!(context.logger, "failed to transfer leadership of a region";
+                    "region" => region_id, "peer_store" => to_store_id, "reason" => %error);
             }
         }
     }

@@ -10,19 +10,16 @@
 //! next write would hang here. Leaders stay if other disks hang too, or if too few stores are up.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 use std::time::Duration;
 
-use slog::{Logger, info, warn};
+use slog::{info, warn};
 use strata_proto::metapb::PeerRole;
-use strata_raftstore::{RegionSummary, StoreHandle};
-use tokio::sync::watch;
-use tokio::time::Instant;
+use strata_raftstore::LocalRegion;
 
-use crate::cluster::Cluster;
-use crate::cluster::transfer_leaders::transfer_leaders_to;
-use crate::disk::DiskSpace;
-use crate::metrics::ServerMetrics;
+use super::disk::DiskCondition;
+use super::evacuation::transfer_leaders;
+use crate::context::Context;
+use crate::host::Observation;
 
 /// Interval between samples.
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(500);
@@ -32,74 +29,54 @@ const SAMPLES: usize = 20;
 const SYNCS_MIN: u64 = 5;
 /// Average latency at which the disk counts as slow. It recovers when the average falls below half
 /// of this.
-pub(crate) const SLOW_SYNC: Duration = Duration::from_millis(100);
+pub const SLOW_SYNC: Duration = Duration::from_millis(100);
 /// A sync that takes this long counts as hanging.
 const HANGING_SYNC: Duration = Duration::from_secs(3);
 /// Timeout for the leader transfers.
 const TRANSFER_TIME: Duration = Duration::from_secs(3);
 
-/// Samples the syncs until the node stops.
-pub(crate) async fn watch_log_disk(
-    cluster: Arc<Cluster>,
-    store: StoreHandle,
-    disk: DiskSpace,
-    metrics: Arc<ServerMetrics>,
-    logger: Logger,
-    mut stopping: watch::Receiver<bool>,
-) {
+/// Samples the syncs, and reacts when they are slow or hang.
+pub(crate) async fn watch_log_syncs(context: &Context, disk: &DiskCondition) {
+    let (host, logger, dir) = (&context.host, &context.logger, &context.options.data_dir);
     let mut times = SyncTimes::default();
-    while !*stopping.borrow() {
-        let stored = store.metrics();
-        let (count, sum) = stored.write_stages.log_syncs();
-        let since = stored.log_syncs_in_progress.oldest();
-        let in_flight = since.map_or(Duration::ZERO, |since| store.now().saturating_sub(since));
-        let event = times.add_sample(count, sum, in_flight);
-        metrics
-            .log_sync_seconds
-            .set(times.mean().max(in_flight).as_secs_f64());
-        let dir = disk.dir().display().to_string();
+    loop {
+        let syncs = host.log_syncs();
+        let age = |since| host.now().saturating_sub(since);
+        let in_flight = syncs.pending_since.map_or(Duration::ZERO, age);
+        let event = times.add_sample(syncs.count, syncs.total, in_flight);
+        let latency = times.mean().max(in_flight);
+        disk.set_slow(latency >= SLOW_SYNC);
+        host.observe(Observation::LogSyncLatency(latency));
         match event {
             Some(SyncEvent::Slow(mean)) => warn!(logger,
                 "the disk is slow: writes are waiting for Raft log syncs";
                 "sync_ms" => mean.as_millis() as u64, "folder" => dir),
             Some(SyncEvent::Recovered) => info!(logger, "Raft log sync latency is back to normal"),
-            Some(SyncEvent::Hangs) => {
+            // A node that is shutting down already transfers all its leaders.
+            Some(SyncEvent::Hangs) if !context.is_leaving() => {
                 warn!(logger, "the disk is unresponsive: transferring leadership of regions with writes to other nodes";
                     "sync_ms" => in_flight.as_millis() as u64, "folder" => dir);
-                transfer_stuck_leaders(&cluster, &store, &logger).await;
+                transfer_stuck_leaders(context).await;
             }
-            None => {}
+            Some(SyncEvent::Hangs) | None => {}
         }
-        tokio::select! {
-            () = tokio::time::sleep(SAMPLE_INTERVAL) => {}
-            _ = stopping.changed() => return,
-        }
+        host.sleep(SAMPLE_INTERVAL).await;
     }
 }
 
-async fn transfer_stuck_leaders(cluster: &Cluster, store: &StoreHandle, logger: &Logger) {
-    let others: BTreeSet<u64> = cluster.others().into_iter().collect();
-    let end = Instant::now() + TRANSFER_TIME;
+async fn transfer_stuck_leaders(context: &Context) {
+    let others: BTreeSet<u64> = context.cluster.others().into_iter().collect();
+    let end = context.now() + TRANSFER_TIME;
     // Select regions with committed but unapplied entries. Such an entry waits for this disk, so a
     // majority must have synced it on working disks.
-    let waits = |region: &RegionSummary| {
-        let state = store.region_state(region.region.id);
-        state.is_some_and(|state| state.applied_index < state.committed_index)
+    let waits = |local: &LocalRegion| !local.view.is_applied_to_commit();
+    let healthy = transfer_leaders(context, &others, waits, end).await;
+    let has_majority = |local: &LocalRegion| {
+        let voters = (local.region.peers.iter()).filter(|peer| peer.role() == PeerRole::Voter);
+        let on_healthy = (voters.clone()).filter(|peer| healthy.contains(&peer.store_id));
+        on_healthy.count() > voters.count() / 2
     };
-    let healthy = transfer_leaders_to(cluster, store, &others, waits, end, logger).await;
-    let has_majority = |region: &RegionSummary| {
-        let voters = region.region.peers.iter();
-        let voters = voters.filter(|peer| peer.role() == PeerRole::Voter);
-        let (all, is_healthy): (Vec<_>, Vec<_>) = voters
-            .map(|peer| (peer.store_id, healthy.contains(&peer.store_id)))
-            .unzip();
-        is_healthy
-            .into_iter()
-            .filter(|is_healthy| *is_healthy)
-            .count()
-            > all.len() / 2
-    };
-    transfer_leaders_to(cluster, store, &healthy, has_majority, end, logger).await;
+    transfer_leaders(context, &healthy, has_majority, end).await;
 }
 
 /// A change in the log disk's condition that should be logged.

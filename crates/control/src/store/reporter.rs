@@ -1,24 +1,20 @@
-//! Runs the store's [`Agent`]: sends its reports to the leader of region 1, and executes the
-//! actions in the responses.
+//! Runs the store's [`Agent`](strata_scheduler::Agent): sends its reports to the leader of region
+//! 1, adopts the decisions in the responses, and executes their steps.
 
-use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::Mutex;
-use strata_proto::metapb::Store;
-use strata_proto::pdpb::{RegionHeartbeatRequest, StoreStats};
-use strata_proto::stratapb::store_transport_client::StoreTransportClient;
+use futures::channel::oneshot;
+use strata_proto::pdpb::StoreStats;
 use strata_proto::stratapb::{RegionReports, RegionReportsReply, StoreCondition, Version1Use};
-use strata_raftstore::{ReportSink, Request, RequestHeader, SplitProposal};
-use strata_scheduler::{Action, Agent, AutoSplits, SYSTEM_REGION_ID};
-use tokio::sync::{Notify, watch};
-use tokio::time::{Instant, sleep};
+use strata_raftstore::{Request, RequestHeader, SYSTEM_REGION_ID};
+use strata_scheduler::Action;
 
-use super::locate::{Locator, forwarding};
-use crate::cluster::health::Health;
-use crate::disk::DiskSpace;
-use crate::disk::log_sync::SLOW_SYNC;
-use crate::metrics::ServerMetrics;
+use super::disk::DiskCondition;
+use super::reports::StoreReports;
+use crate::calls;
+use crate::context::Context;
+use crate::host::{StoreInput, within};
+use crate::locator::Locator;
 
 /// Delay before resending reports that no leader accepted.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
@@ -29,150 +25,122 @@ const SEARCH_AFTER: Duration = Duration::from_secs(3);
 /// Deadline of an operator's step.
 const STEP_TIME: Duration = Duration::from_secs(5);
 
-/// Passes reports and split proposals from the store's threads to the control plane.
-pub(crate) struct ReportQueue {
-    agent: Mutex<Agent>,
-    pub(crate) splits: Mutex<AutoSplits>,
-    /// Notified when `splits` may have a new proposal.
-    pub(crate) split_proposed: Notify,
-    ready: Notify,
-    /// Notified when the local peer of region 1 has changed.
-    system_changed: Arc<Notify>,
-}
-
-impl ReportQueue {
-    pub(crate) fn new(system_changed: Arc<Notify>) -> Arc<Self> {
-        Arc::new(ReportQueue {
-            agent: Mutex::default(),
-            splits: Mutex::default(),
-            split_proposed: Notify::new(),
-            ready: Notify::new(),
-            system_changed,
-        })
-    }
-
-    /// Keeps the region's leader on this store for a while. See [`Agent::pin`].
-    pub(crate) fn pin(&self, now: Duration, region_id: u64) {
-        self.agent.lock().pin(now, region_id);
-        self.ready.notify_one();
-    }
-
-    /// Records the recent load of this store's regions. See [`Agent::on_load`].
-    pub(crate) fn on_load(&self, now: Duration, keys: impl Iterator<Item = (u64, u64)>) {
-        self.agent.lock().on_load(now, keys);
-    }
-
-    /// Returns why this store has not caught up yet, or `None` if it has. See [`Agent::lag`].
-    pub(crate) fn lag(&self) -> Option<String> {
-        self.agent.lock().lag()
-    }
-}
-
-impl ReportSink for ReportQueue {
-    fn report(&self, reports: Vec<RegionHeartbeatRequest>) {
-        if reports
-            .iter()
-            .flat_map(|report| &report.region)
-            .any(|region| region.id == SYSTEM_REGION_ID)
-        {
-            self.system_changed.notify_one();
-        }
-        self.agent.lock().on_reports(reports);
-        self.ready.notify_one();
-    }
-
-    fn request_split(&self, proposal: SplitProposal) {
-        self.splits.lock().propose(proposal);
-        self.split_proposed.notify_one();
-    }
-}
-
 /// The task that sends this store's reports to the scheduler.
-pub(crate) struct Reporter {
-    pub(crate) locator: Arc<Locator>,
-    pub(crate) queue: Arc<ReportQueue>,
-    pub(crate) own: Store,
-    pub(crate) disk: DiskSpace,
-    pub(crate) reserve_bytes: u64,
-    pub(crate) health: Arc<Health>,
-    pub(crate) metrics: Arc<ServerMetrics>,
+pub(crate) struct Reporter<'a> {
+    pub(crate) locator: &'a Locator,
+    pub(crate) reports: &'a StoreReports,
+    pub(crate) disk: &'a DiskCondition,
 }
 
-impl Reporter {
-    /// Runs until the node stops.
-    pub(crate) async fn run(self, mut stopping: watch::Receiver<bool>) {
-        let (locator, agent) = (&self.locator, &self.queue.agent);
-        let mut reached_at = Instant::now();
-        while !*stopping.borrow() {
-            let action = current_leader(locator).and_then(|leader| agent.lock().on_leader(leader));
+impl Reporter<'_> {
+    pub(crate) async fn run(self) {
+        let (Context { host, options, .. }, agent) = (&*self.locator.context, &self.reports.agent);
+        let mut reached_at = host.now();
+        loop {
+            let ready = self.reports.ready.listen();
+            let action = (self.current_leader()).and_then(|leader| agent.lock().on_leader(leader));
             action.into_iter().for_each(|action| self.execute(action));
             if let Some(message) = self.next_message() {
-                let Some(reply) = send(locator, &message).await else {
+                let Some(reply) = self.send(message.clone()).await else {
                     agent.lock().on_failure(message);
-                    if reached_at.elapsed() >= SEARCH_AFTER {
-                        locator.doubt_own_peer();
+                    if host.now() >= reached_at + SEARCH_AFTER {
+                        self.locator.doubt_own_peer();
                     }
-                    sleep(RETRY_PAUSE).await;
+                    host.sleep(RETRY_PAUSE).await;
                     continue;
                 };
-                reached_at = Instant::now();
-                let actions = agent.lock().on_reply(
-                    locator.store.now(),
-                    locator.config.report_interval,
-                    reply,
-                );
+                reached_at = host.now();
+                let actions = (agent.lock()).on_reply(reached_at, options.report_interval, reply);
                 actions.into_iter().for_each(|action| self.execute(action));
             }
-            tokio::select! {
-                () = self.queue.ready.notified() => {}
-                () = sleep(POLL) => {}
-                _ = stopping.changed() => {}
-            }
+            within(&**host, host.now() + POLL, ready).await;
+        }
+    }
+
+    /// Returns the store that leads region 1, and its term. The term matters because a re-elected
+    /// leader has lost the earlier reports.
+    fn current_leader(&self) -> Option<(u64, u64)> {
+        let context = &self.locator.context;
+        let own = context.cluster.store_id;
+        match self.locator.leading() {
+            Some(leader) => Some((own, leader.term)),
+            // If this store leads, it has not loaded the scheduler's state yet.
+            None => Some((
+                self.locator.leader().filter(|id| *id != own)?,
+                context.system_term(),
+            )),
         }
     }
 
     fn next_message(&self) -> Option<RegionReports> {
+        let context = &*self.locator.context;
+        let cluster = &context.cluster;
         // Send no reports before admission, because this may be a wiped node that is using an
         // existing store's ID.
-        if !self.health.is_admitted() {
+        if !cluster.is_admitted() {
             return None;
         }
-        let (cluster, usage) = (&self.locator.cluster, self.disk.usage());
+        let usage = context.host.disk_usage();
         let condition = StoreCondition {
             incarnation: cluster.incarnation,
-            stopping: self.health.is_leaving(),
-            disk_slow: self.metrics.log_sync_seconds.get() >= SLOW_SYNC.as_secs_f64(),
-            spare_bytes: if usage.is_short {
-                0
-            } else {
-                usage.free_bytes.saturating_sub(self.reserve_bytes)
+            stopping: context.is_leaving(),
+            disk_slow: self.disk.is_slow(),
+            spare_bytes: match self.disk.is_short() {
+                true => 0,
+                false => (usage.free_bytes).saturating_sub(context.options.reserve_bytes),
             },
             ..StoreCondition::default()
         };
-        let (now, wished_v1) = (self.locator.store.now(), cluster.decisions().requested_v1());
-        let message = self.queue.agent.lock().next_message(
-            now,
-            condition,
-            wished_v1 != Version1Use::Undecided,
-        )?;
-        let known = cluster.decisions().known();
+        let requested_v1 = cluster.requested_v1();
+        let is_urgent = requested_v1 != Version1Use::Undecided;
+        let message =
+            (self.reports.agent.lock()).next_message(context.now(), condition, is_urgent)?;
+        let (known, store) = (cluster.decisions(), &cluster.process.store);
+        let regions = context.host.local_regions();
+        let user_regions = (regions.iter()).filter(|entry| entry.region.id != SYSTEM_REGION_ID);
         Some(RegionReports {
             cluster_id: cluster.cluster_id,
             store_id: cluster.store_id,
-            store_stats: Some(stats(&self.locator, &self.disk)),
-            store: Some(self.own.clone()),
+            store_stats: Some(StoreStats {
+                store_id: cluster.store_id,
+                capacity: usage.bytes,
+                available: usage.free_bytes,
+                used_size: usage.used_bytes,
+                region_count: user_regions.count() as u32,
+                start_time: u32::try_from(store.start_timestamp).unwrap_or(0),
+                ..StoreStats::default()
+            }),
+            store: Some(store.clone()),
             followed_level: known.level,
             is_new_cluster: known.is_new_cluster,
-            wished_v1: wished_v1.into(),
+            wished_v1: requested_v1.into(),
             ..message
         })
     }
 
+    /// Sends one message and adopts the decisions in the response. Returns `None` if either step
+    /// fails.
+    async fn send(&self, message: RegionReports) -> Option<RegionReportsReply> {
+        let context = &self.locator.context;
+        let deadline = context.now() + context.options.forward_time;
+        let sent = self.locator.call(calls::Report(message), deadline);
+        let reply = sent.await.ok()?;
+        // A leader that runs version 0.1.0 sends no decisions.
+        let decisions = reply.decisions.clone().unwrap_or_default();
+        if decisions != *context.cluster.decisions() {
+            let (cluster, (done, merged)) = (context.cluster.clone(), oneshot::channel());
+            let merge = move || drop(done.send(cluster.merge(&decisions)));
+            context.host.run_blocking(Box::new(merge)).await;
+            merged.await.ok()?.ok()?;
+        }
+        Some(reply)
+    }
+
     fn execute(&self, action: Action) {
-        let store = &self.locator.store;
-        match action {
-            Action::ReportAll => store.report_all_regions(),
-            Action::Deliver(message) => store.deliver(vec![*message]),
+        let host = &self.locator.context.host;
+        host.send(match action {
+            Action::ReportAll => StoreInput::ReportAll,
+            Action::Deliver(message) => StoreInput::Message(message),
             Action::Request {
                 region_id,
                 epoch,
@@ -181,86 +149,11 @@ impl Reporter {
                 let header = RequestHeader {
                     region_id,
                     epoch: Some(epoch),
-                    deadline: store.now() + STEP_TIME,
+                    deadline: host.now() + STEP_TIME,
                     ..RequestHeader::default()
                 };
-                store
-                    .execute(Request { header, body }, Box::new(drop))
-                    .detach();
+                StoreInput::Step(Box::new(Request { header, body }))
             }
-        }
-    }
-}
-
-/// Returns the store that leads region 1, and its term. The term matters because a re-elected
-/// leader has lost the earlier reports.
-fn current_leader(locator: &Locator) -> Option<(u64, u64)> {
-    if let Some(scheduler) = locator.leading() {
-        return Some((locator.cluster.store_id, scheduler.term));
-    }
-    let leader = locator.leader()?;
-    if leader == locator.cluster.store_id {
-        // This store is the leader, but has not loaded the scheduler's state yet.
-        return None;
-    }
-    let term = locator
-        .store
-        .region_state(SYSTEM_REGION_ID)
-        .map_or(0, |state| state.term);
-    Some((leader, term))
-}
-
-/// Sends one message and applies the decisions in the response. Returns `None` if either step
-/// fails.
-async fn send(locator: &Locator, message: &RegionReports) -> Option<RegionReportsReply> {
-    let deadline = Instant::now() + locator.config.forward_time;
-    let sent = locator
-        .with_leader(
-            deadline,
-            false,
-            |scheduler| {
-                let taken = scheduler.on_reports(message.clone());
-                async { Ok(taken) }
-            },
-            |_, channel, time| {
-                let request = forwarding(message.clone(), time);
-                async move {
-                    let mut client =
-                        StoreTransportClient::new(channel).max_encoding_message_size(usize::MAX);
-                    Ok(client.report_regions(request).await?.into_inner())
-                }
-            },
-        )
-        .await;
-    let reply = sent.ok()?;
-    // A leader that runs version 0.1.0 sends no decisions.
-    let (cluster, decisions) = (
-        locator.cluster.clone(),
-        reply.decisions.clone().unwrap_or_default(),
-    );
-    if decisions != *cluster.decisions().known() {
-        tokio::task::spawn_blocking(move || cluster.merge(&decisions))
-            .await
-            .ok()?
-            .ok()?;
-    }
-    Some(reply)
-}
-
-fn stats(locator: &Locator, disk: &DiskSpace) -> StoreStats {
-    let usage = disk.usage();
-    StoreStats {
-        store_id: locator.cluster.store_id,
-        capacity: usage.bytes,
-        available: usage.free_bytes,
-        used_size: usage.used_bytes,
-        region_count: locator
-            .store
-            .regions()
-            .iter()
-            .filter(|region| region.region.id != SYSTEM_REGION_ID)
-            .count() as u32,
-        start_time: u32::try_from(locator.cluster.start_timestamp).unwrap_or(0),
-        ..Default::default()
+        });
     }
 }

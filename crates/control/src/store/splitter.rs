@@ -2,41 +2,48 @@
 //! the command line, TiKV's SplitRegion and PD's SplitRegions.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use slog::{Logger, debug, info};
+use slog::{debug, info};
 use strata_proto::metapb::Region;
+use strata_proto::pdpb::AllocIdRequest;
 use strata_proto::stratapb::Version1Use;
-use strata_raftstore::{Error, RequestHeader};
+use strata_raftstore::{Error, RequestHeader, SAMPLED_EVERY};
 use strata_scheduler::{IdBlock, Split, SplitStep};
-use tokio::sync::watch;
-use tokio::time::{Instant, sleep};
 
-use crate::pd::{Locator, ReportQueue};
-use crate::rpc::store_call::call;
+use super::reports::StoreReports;
+use crate::calls;
+use crate::context::Context;
+use crate::host::Observation;
+use crate::locator::Locator;
 
-/// Maximum number of split keys in one call from a TiKV client.
-pub(crate) const KEYS_MAX: usize = 10_000;
+/// How often the samples of accessed keys are processed. The split policy counts them per second.
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Executes region splits, with IDs allocated from region 1.
 pub(crate) struct Splitter {
     locator: Arc<Locator>,
     ids: Mutex<IdBlock>,
+    /// Each split in progress holds a clone.
+    in_progress: Arc<()>,
 }
 
 impl Splitter {
-    pub(crate) fn new(locator: Arc<Locator>) -> Arc<Self> {
-        Arc::new(Splitter {
+    pub(crate) fn new(locator: Arc<Locator>) -> Self {
+        Splitter {
             locator,
             ids: Mutex::default(),
-        })
+            in_progress: Arc::default(),
+        }
+    }
+
+    pub(crate) fn is_busy(&self) -> bool {
+        Arc::strong_count(&self.in_progress) > 1
     }
 
     /// Splits a region, and returns all parts in key order. See [`Split::new`].
-    ///
-    /// # Errors
-    /// Any error from the store, or `ServerIsBusy` if region 1 does not respond.
     pub(crate) async fn split(
         &self,
         header: RequestHeader,
@@ -47,57 +54,87 @@ impl Splitter {
     }
 
     async fn drive(&self, mut split: Split) -> Result<Vec<Region>, Error> {
-        let (store, decisions) = (&self.locator.store, self.locator.cluster.decisions());
+        let (context, _in_progress) = (&*self.locator.context, self.in_progress.clone());
         loop {
-            let state = store.region_state(split.header().region_id);
-            let region = state.map(|state| state.region).unwrap_or_default();
-            let v1 = decisions.known().v1();
-            let step = split.step(store.now(), &region, v1, &mut self.ids.lock());
+            let local = context.local_region(split.header().region_id);
+            let region = local.map(|local| local.region.clone()).unwrap_or_default();
+            let v1 = context.cluster.decisions().v1();
+            let step = split.step(context.now(), &region, v1, &mut self.ids.lock());
             match step {
-                SplitStep::Request(request) => split.on_response(call(store, request).await),
+                SplitStep::Request(request) => {
+                    split.on_response(context.host.execute(request).await);
+                }
                 SplitStep::AllocateIds(count) => {
-                    let time = split.header().deadline.saturating_sub(store.now());
-                    let first = self
-                        .locator
-                        .allocate_ids(count, Instant::now() + time)
-                        .await;
-                    split.on_ids(first.ok(), &mut self.ids.lock());
+                    let first = self.allocate_ids(count, split.header().deadline).await;
+                    split.on_ids(first, &mut self.ids.lock());
                 }
                 SplitStep::RequestRawKeys(pause) => {
-                    decisions.request_v1(Version1Use::Raw);
-                    sleep(pause).await;
+                    context.cluster.request_v1(Version1Use::Raw);
+                    context.host.sleep(pause).await;
                 }
                 SplitStep::Done(result) => return result,
             }
         }
     }
 
-    /// Splits regions that are too large or too busy, one at a time, until the node stops.
-    pub(crate) async fn run(
-        self: Arc<Self>,
-        queue: Arc<ReportQueue>,
-        logger: Logger,
-        mut stopping: watch::Receiver<bool>,
-    ) {
-        while !*stopping.borrow() {
-            let v1 = self.locator.cluster.decisions().known().v1();
-            let next = queue.splits.lock().next_split(self.locator.store.now(), v1);
+    /// Allocates `count` consecutive unused IDs from region 1, and returns the first.
+    async fn allocate_ids(&self, count: u32, deadline: Duration) -> Option<u64> {
+        let header = strata_proto::pdpb::RequestHeader {
+            cluster_id: self.locator.context.cluster.client_cluster_id(),
+            ..Default::default()
+        };
+        let call = calls::AllocId(AllocIdRequest {
+            header: Some(header),
+            count,
+        });
+        let last = self.locator.call(call, deadline).await.ok()?.id;
+        last.checked_add(1)?.checked_sub(count.into())
+    }
+
+    /// Splits regions that are too large or too busy, one at a time.
+    pub(crate) async fn run(&self, reports: &StoreReports) {
+        let context = &self.locator.context;
+        loop {
+            let proposed = reports.split_proposed.listen();
+            let v1 = context.cluster.decisions().v1();
+            let next = reports.splits.lock().next_split(context.now(), v1);
             let Some((split, cause)) = next else {
-                tokio::select! {
-                    () = queue.split_proposed.notified() => continue,
-                    _ = stopping.wait_for(|stopping| *stopping) => return,
-                }
+                proposed.await;
+                continue;
             };
             let region_id = split.header().region_id;
             match self.drive(split).await {
                 Ok(parts) => {
-                    info!(logger, "a region was split";
+                    info!(context.logger, "a region was split";
                         "region" => region_id, "parts" => parts.len(), "cause" => %cause);
-                    queue.splits.lock().on_split(cause);
+                    reports.splits.lock().on_split(cause);
                 }
-                Err(error) => debug!(logger, "a region was not split";
+                Err(error) => debug!(context.logger, "a region was not split";
                     "region" => region_id, "cause" => %cause, "reason" => %error),
             }
         }
+    }
+}
+
+/// Passes the store's samples of accessed keys to load-based splitting and balancing.
+pub(crate) async fn sample_load(context: &Arc<Context>, reports: &Arc<StoreReports>) {
+    loop {
+        context.host.sleep(SAMPLE_INTERVAL).await;
+        let (shared, reports, now) = (context.clone(), reports.clone(), context.now());
+        // Sorting the samples takes too long for a thread that runs Raft.
+        let process = move || {
+            let samples = shared.host.take_key_samples();
+            let keys = (samples.iter()).map(|sample| (sample.region_id, SAMPLED_EVERY));
+            reports.agent.lock().on_load(now, keys);
+            shared.host.observe(Observation::KeySamples(&samples));
+            let led = |region_id| {
+                let local = shared.local_region(region_id)?;
+                local.leads().then(|| (*local.region).clone())
+            };
+            let (limit, v1) = (shared.options.split_load, shared.cluster.decisions().v1());
+            reports.splits.lock().on_samples(&samples, limit, v1, led);
+            reports.split_proposed.notify(usize::MAX);
+        };
+        context.host.run_blocking(Box::new(process)).await;
     }
 }

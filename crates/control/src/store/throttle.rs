@@ -1,36 +1,18 @@
 //! Throttles writes when the engines' flushes and compactions fall behind.
 
-use std::sync::Arc;
+use strata_raftstore::WriteRate;
 
-use strata_raftstore::{StoreHandle, WriteRate};
-use tokio::sync::watch;
-use tokio::task::spawn_blocking;
+use crate::context::Context;
+use crate::host::StoreInput;
 
-use crate::metrics::ServerMetrics;
-
-/// Periodically measures the engines' write pressure and sets the store's write rate limit, until
-/// the node stops.
-pub(crate) async fn throttle_writes(
-    store: StoreHandle,
-    metrics: Arc<ServerMetrics>,
-    mut stopping: watch::Receiver<bool>,
-) {
+/// Periodically measures the engines' write pressure, and sets the store's write rate limit.
+pub(crate) async fn throttle_writes(Context { host, .. }: &Context) {
     let (mut controller, mut current) = (WriteRate::default(), None);
     loop {
-        let measured = store.clone();
-        // Reading the pressure takes the RocksDB mutex, so it may block.
-        let Ok(engines) = spawn_blocking(move || measured.pressure()).await else {
-            return;
-        };
-        let rate = controller.update(engines.kv.percent.max(engines.raft.percent));
-        if rate != current {
-            current = rate;
-            store.set_write_rate(rate);
-            metrics.write_rate_limit.set(rate.unwrap_or(0) as f64);
+        let rate = controller.update(host.measure_write_pressure().await);
+        if std::mem::replace(&mut current, rate) != rate {
+            host.send(StoreInput::WriteRate(rate));
         }
-        tokio::select! {
-            () = tokio::time::sleep(WriteRate::INTERVAL) => {}
-            _ = stopping.changed() => return,
-        }
+        host.sleep(WriteRate::INTERVAL).await;
     }
 }

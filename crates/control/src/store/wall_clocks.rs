@@ -9,15 +9,14 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use parking_lot::Mutex;
-use slog::{Logger, info, warn};
-use strata_raftstore::{StoreHandle, WALL_AHEAD_MAX, WallOffset, wall_offset};
-use tokio::sync::watch;
+use slog::{info, warn};
+use strata_raftstore::{WALL_AHEAD_MAX, WallOffset, wall_offset};
 
-use crate::cluster::Cluster;
-use crate::metrics::ServerMetrics;
+use crate::context::Context;
+use crate::host::{Observation, StoreInput};
 
 /// Interval between checks of this machine's wall clock.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
@@ -25,36 +24,22 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// The start of 2020. A clock that shows an earlier time has not been set yet.
 const CLOCK_SET_MS: u64 = 1_577_836_800_000;
 
-/// Returns this machine's uncorrected wall clock, in milliseconds since 1970.
-pub(crate) fn wall_clock_ms() -> u64 {
-    SystemTime::now()
-        .duration_since(UNIX_EPOCH)
-        .map_or(0, |since| since.as_millis() as u64)
-}
-
 /// Tracks the offset of this machine's wall clock from those of the other stores.
 pub(crate) struct WallClocks {
-    store: StoreHandle,
-    cluster: Arc<Cluster>,
+    context: Arc<Context>,
     comparison: Mutex<Comparison>,
-    metrics: Arc<ServerMetrics>,
-    logger: Logger,
 }
 
 impl WallClocks {
-    pub(crate) fn new(
-        store: StoreHandle,
-        cluster: Arc<Cluster>,
-        metrics: Arc<ServerMetrics>,
-        logger: Logger,
-    ) -> Self {
+    pub(crate) fn new(context: Arc<Context>) -> Self {
         WallClocks {
-            store,
-            cluster,
+            context,
             comparison: Mutex::default(),
-            metrics,
-            logger,
         }
+    }
+
+    fn own_offset(&self) -> WallOffset {
+        wall_offset(self.context.host.machine_wall_ms(), self.context.now())
     }
 
     /// Records the wall clock that another store has just sent.
@@ -62,55 +47,54 @@ impl WallClocks {
         if wall_ms < CLOCK_SET_MS {
             return;
         }
-        let offset = wall_offset(wall_ms, self.store.now());
-        let others = self.cluster.active_others();
+        let offset = wall_offset(wall_ms, self.context.now());
+        let others = self.context.cluster.active_others();
         let mut comparison = self.comparison.lock();
         comparison.stores = others.len() + 1;
         comparison.others.insert(store_id, offset);
         comparison
             .others
             .retain(|id, _| others.binary_search(id).is_ok());
-        self.store.set_majority_clock(comparison.majority_offset());
+        let majority = StoreInput::MajorityClock(comparison.majority_offset());
+        self.context.host.send(majority);
     }
 
     /// Returns how many milliseconds this machine's wall clock is ahead of most others, or `None`
     /// if no other store has sent its clock.
     pub(crate) fn ahead_ms(&self) -> Option<i64> {
-        let own = wall_offset(wall_clock_ms(), self.store.now());
-        self.comparison.lock().ahead(own)
+        self.comparison.lock().ahead(self.own_offset())
     }
 
-    /// Checks this machine's wall clock until the node stops.
-    pub(crate) async fn watch(self: Arc<Self>, mut stopping: watch::Receiver<bool>) {
-        while !*stopping.borrow() {
-            let own = wall_offset(wall_clock_ms(), self.store.now());
-            let seen = self.comparison.lock().check(own);
+    /// Checks this machine's wall clock periodically.
+    pub(crate) async fn watch(&self) {
+        loop {
+            let seen = self.comparison.lock().check(self.own_offset());
             self.show(&seen);
-            tokio::select! {
-                () = tokio::time::sleep(CHECK_INTERVAL) => {}
-                _ = stopping.changed() => return,
-            }
+            self.context.host.sleep(CHECK_INTERVAL).await;
         }
     }
 
     fn show(&self, seen: &ClockCheck) {
         if let Some(by_ms) = seen.stepped_ms {
-            self.metrics.wall_clock_steps.inc();
-            warn!(self.logger, "the wall clock jumped, or the machine was paused";
+            warn!(self.context.logger, "the wall clock jumped, or the machine was paused";
                 "seconds" => by_ms / 1000);
         }
-        self.metrics
-            .wall_clock_ahead
-            .set(seen.ahead_ms.unwrap_or(0) as f64 / 1000.0);
+        self.context.host.observe(Observation::WallClock {
+            ahead_ms: seen.ahead_ms.unwrap_or(0),
+            has_jumped: seen.stepped_ms.is_some(),
+        });
         let seconds = seen.ahead_ms.unwrap_or(0) / 1000;
         match seen.skew_changed {
-            Some(true) if seconds > 0 => warn!(self.logger,
+            Some(true) if seconds > 0 => warn!(self.context.logger,
                 "this machine's wall clock is ahead of most stores, so their time is used \
                  instead; synchronize the clock"; "seconds" => seconds),
-            Some(true) => warn!(self.logger,
+            Some(true) => warn!(self.context.logger,
                 "this machine's wall clock is behind most stores, so values may expire late; \
                  synchronize the clock"; "seconds" => -seconds),
-            Some(false) => info!(self.logger, "this machine's wall clock is back in sync"),
+            Some(false) => info!(
+                self.context.logger,
+                "this machine's wall clock is back in sync"
+            ),
             None => {}
         }
     }

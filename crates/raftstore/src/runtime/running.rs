@@ -29,7 +29,7 @@ use crate::apply::ApplyShard;
 use crate::error::{DiskShortage, Error};
 use crate::gate::{Gate, GateAction};
 use crate::held_logs::HeldLogs;
-use crate::local_regions::{LocalRegion, find_peer};
+use crate::local_regions::{LocalRegion, LocalRegions, find_peer};
 use crate::message::job::RegionJob;
 use crate::message::shard::{ShardEvent, shard_of};
 use crate::message::store::StoreRequest;
@@ -471,6 +471,10 @@ impl<E: SnapshotEngine> StoreApi for Running<E> {
 
     fn check_snapshot(&self, meta: &SnapshotMeta, to_peer: &Peer) -> Result<(), SnapshotError> {
         check_offer(&self.gate.local_regions().load(), meta, to_peer)
+    }
+
+    fn local_regions(&self) -> Arc<LocalRegions> {
+        self.gate.local_regions().load()
     }
 
     fn leader_of(&self, region_id: u64) -> Option<Peer> {

@@ -16,6 +16,7 @@ pub(crate) mod options;
 pub(crate) mod settings;
 pub(crate) mod sizing;
 mod value;
+pub(crate) mod volume;
 
 use std::path::Path;
 

@@ -219,7 +219,7 @@ fn derive(config: &mut Config, processors: u64, is_disk_small: bool) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::disk::volume;
+    use crate::config::volume;
 
     fn sized(mut config: Config, memory: Option<u64>, processors: u64, disk: u64) -> Config {
         let machine = Machine {

@@ -4,6 +4,7 @@
 //! input includes unresponsive nodes, so it also works during an outage without a scheduler.
 
 mod certificates;
+pub(crate) mod key_text;
 mod kind;
 #[cfg(test)]
 mod tests;
@@ -14,13 +15,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
+use strata_control::LAG_ENTRIES;
 use strata_proto::stratapb::{LaggingReplica, NodeFigures, NodeSummary, ReplicaGroup, Version1Use};
 
 pub use kind::Kind;
 pub(crate) use transactions::{newest_gc, uses_transactions};
 pub use units::{lasting, size};
 
-use crate::overview::key_text::shown;
+use key_text::shown;
 
 /// Maximum number of replica groups in a summary. With many stores, each region may form its own
 /// group.
@@ -28,9 +30,6 @@ const GROUPS_MAX: usize = 200;
 /// Maximum number of region IDs listed in a group.
 const REGIONS_NAMED: usize = 8;
 
-/// Number of missing entries at which a replica counts as lagging: a few seconds' worth under full
-/// load.
-const LAG_ENTRIES: u64 = 100_000;
 /// Number of snapshots sent to a lagging replica from which the finding mentions their count.
 const REPEATED_SNAPSHOTS: u64 = 3;
 /// Raft log sync latency at which the disk counts as slow.

@@ -4,7 +4,7 @@
 use strata_proto::stratapb::{GcSummary, NodeSummary, Version1Use};
 
 use super::{Finding, Kind, finding, lasting, named, size};
-use crate::overview::key_text::{boundary_shown, shown};
+use crate::findings::key_text::{boundary_shown, shown};
 
 /// Garbage collection is reported when it is late by more than this many intervals between GC
 /// rounds.

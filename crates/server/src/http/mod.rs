@@ -15,25 +15,25 @@ use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use serde_json::{Value, json};
+use strata_control::{Cluster, Control};
 use strata_proto::pdpb::pd_server::Pd as _;
 use strata_proto::pdpb::{GetMembersRequest, ScanRegionsRequest};
+use strata_proto::stratapb::StatusRequest;
+use strata_proto::stratapb::strata_server::Strata;
 use strata_raftstore::{KNOWN_LEVEL, StoreHandle};
 use strata_scheduler::SYSTEM_REGION_ID;
 use strata_storage::RaftEngineKind;
 use strata_txn::TxnService;
 use tonic::Request;
 
-use crate::cluster::Cluster;
-use crate::cluster::health::Health;
-use crate::cluster::wall_clocks::WallClocks;
 use crate::config::Config;
 use crate::disk::DiskSpace;
 use crate::findings::ReplicaReport;
 use crate::metrics::{ServerMetrics, render_txn};
 use crate::overview::{Overview, report};
 use crate::pd::PdService;
-use crate::services::strata::ToolService;
-use crate::transport::{Admission, SnapshotStreams};
+use crate::services::tools::ToolService;
+use crate::transport::SnapshotStreams;
 
 /// State shared by the HTTP handlers.
 pub(crate) struct HttpState {
@@ -42,12 +42,10 @@ pub(crate) struct HttpState {
     pub(crate) cluster: Arc<Cluster>,
     pub(crate) store: StoreHandle,
     pub(crate) snapshots: Arc<dyn SnapshotStreams>,
-    pub(crate) admission: Arc<Admission>,
-    pub(crate) health: Arc<Health>,
+    pub(crate) control: Arc<Control>,
     pub(crate) metrics: Arc<ServerMetrics>,
     pub(crate) txn: Arc<TxnService>,
     pub(crate) disk: DiskSpace,
-    pub(crate) wall_clocks: Arc<WallClocks>,
     pub(crate) overview: Arc<Overview>,
     pub(crate) raft_engine: RaftEngineKind,
     pub(crate) started: Instant,
@@ -126,7 +124,7 @@ fn refuse(code: StatusCode, reason: &str) -> Response {
 
 /// Returns 200 from the time the store participates in its cluster until it begins to stop.
 async fn health(State(state): Shared) -> Response {
-    match state.health.unready_reason() {
+    match state.control.unready_reason() {
         None => response(json!({ "health": "ok" })),
         Some(reason) => refuse(StatusCode::SERVICE_UNAVAILABLE, &reason),
     }
@@ -142,11 +140,11 @@ async fn ready(State(state): Shared) -> Response {
     };
     let removed = || state.cluster.is_removed().then(|| REMOVED.to_owned());
     match state
-        .health
+        .control
         .unready_reason()
         .or_else(removed)
         .or_else(leaderless)
-        .or_else(|| state.tools.reports.lag())
+        .or_else(|| state.control.reports().lag())
     {
         None => response(json!({ "ready": true })),
         Some(reason) => refuse(StatusCode::SERVICE_UNAVAILABLE, &reason),
@@ -192,7 +190,7 @@ async fn status(State(state): Shared) -> Response {
         })
         .count();
     let disk = state.disk.usage();
-    let decisions = state.cluster.decisions().known();
+    let decisions = state.cluster.decisions();
     response(json!({
         "store_id": state.store_id,
         "cluster_id": Some(state.cluster.client_cluster_id()).filter(|id| *id != 0),
@@ -201,9 +199,9 @@ async fn status(State(state): Shared) -> Response {
         "removed": decisions.left_out,
         "store_list_version": decisions.stores.as_ref().map(|list| list.version),
         "version": env!("CARGO_PKG_VERSION"),
-        "level": state.cluster.decisions().in_use().get(),
+        "level": state.cluster.level_in_use().get(),
         "supported_level": KNOWN_LEVEL,
-        "admitted": state.admission.is_admitted(),
+        "admitted": state.cluster.is_admitted(),
         "regions": users.len(),
         "leaders": led,
         "uptime_seconds": state.started.elapsed().as_secs(),
@@ -215,7 +213,7 @@ async fn status(State(state): Shared) -> Response {
             "reserve_bytes": state.config.store.reserve_space.0,
         },
         "wall_clock": {
-            "ahead_ms": state.wall_clocks.ahead_ms(),
+            "ahead_ms": state.control.wall_clock_ahead_ms(),
             "steps": state.metrics.wall_clock_steps.get(),
         },
     }))
@@ -257,9 +255,8 @@ async fn regions(State(state): Shared) -> Response {
 }
 
 async fn stores(State(state): Shared) -> Response {
-    let deadline = tokio::time::Instant::now() + state.config.scheduler.forward_time;
-    match state.tools.status_of_cluster(deadline, false).await {
-        Ok(found) => response(json::stores(&found)),
+    match state.tools.status(Request::new(StatusRequest {})).await {
+        Ok(found) => response(json::stores(found.get_ref())),
         Err(status) => refuse(StatusCode::SERVICE_UNAVAILABLE, status.message()),
     }
 }

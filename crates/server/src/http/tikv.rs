@@ -7,8 +7,9 @@ use axum::response::Response;
 use serde_json::{Value, json};
 use strata_proto::pdpb::pd_server::Pd as _;
 use strata_proto::pdpb::{Member, ScanRegionsRequest};
+use strata_proto::stratapb::StatusRequest;
 use strata_proto::stratapb::StatusResponse;
-use tokio::time::Instant;
+use strata_proto::stratapb::strata_server::Strata;
 use tonic::Request;
 
 use super::{Shared, refuse, response};
@@ -24,10 +25,10 @@ pub(super) async fn version() -> Response {
 pub(super) async fn health(State(state): Shared) -> Response {
     let scheduler = &state.config.scheduler;
     let members = state.pd.get_members(state.members_request());
-    let deadline = Instant::now() + scheduler.forward_time;
-    let status = state.tools.status_of_cluster(deadline, false);
+    let status = state.tools.status(Request::new(StatusRequest {}));
     match tokio::join!(members, status) {
         (Ok(members), Ok(status)) => {
+            let status = status.into_inner();
             let down_ms = scheduler.store_down_time.as_millis() as u64;
             response(members_health(
                 &members.into_inner().members,
@@ -71,7 +72,7 @@ pub(super) async fn scheduler_config(State(state): Shared) -> Response {
         Ok(found) => {
             let regions = found.into_inner().region_metas;
             let peers = regions.first().map_or(0, |region| region.peers.len());
-            let known = state.cluster.decisions().known();
+            let known = state.cluster.decisions();
             let replicas = known
                 .stores
                 .as_ref()

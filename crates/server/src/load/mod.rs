@@ -1,24 +1,19 @@
-//! Collects the store's samples of accessed keys once a second, for load-based splits and balancing
-//! and for the key heat map.
+//! Aggregates the store's samples of accessed keys for the key heat map.
 //!
 //! The node's summary contains the reads and writes of the last complete period by key range, and
 //! names any busy region that is not being split.
 
 mod counts;
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
 use strata_proto::stratapb::{self, KeyLoad, KeyRangeLoad};
-use strata_raftstore::{KeySample, SAMPLED_EVERY, StoreHandle};
+use strata_raftstore::{KeySample, SAMPLED_EVERY};
 use strata_scheduler::BusyRegion;
 
 pub(crate) use counts::{COUNT_MAX, KeyCounts, RangeCounts, thin, truncate_key};
-
-use crate::cluster::Cluster;
-use crate::pd::ReportQueue;
 
 /// Length of the period over which reads and writes are aggregated.
 pub(crate) const PERIOD: Duration = Duration::from_secs(30);
@@ -27,70 +22,28 @@ const RANGES_MAX: usize = 64;
 /// Maximum number of ranges tracked during a period.
 const RANGES_KEPT_MAX: usize = 4096;
 
-/// Consumes the store's key samples and keeps the load statistics.
-pub(crate) struct Load {
-    store: StoreHandle,
-    cluster: Arc<Cluster>,
-    reports: Arc<ReportQueue>,
-    /// Requests per second above which a region is too busy. 0 means no limit.
-    requests_max: u64,
-    known: Mutex<Periods>,
-}
-
+/// The reads and writes by key range.
 #[derive(Default)]
-struct Periods {
-    period: Period,
-    last_period: KeyLoad,
+pub(crate) struct Load {
+    period: Mutex<Period>,
+    last_period: Mutex<KeyLoad>,
 }
 
 impl Load {
-    pub(crate) fn new(
-        store: StoreHandle,
-        cluster: Arc<Cluster>,
-        reports: Arc<ReportQueue>,
-        requests_max: u64,
-    ) -> Self {
-        Load {
-            store,
-            cluster,
-            reports,
-            requests_max,
-            known: Mutex::default(),
-        }
+    /// Returns the load in the last complete period.
+    pub(crate) fn last_period(&self) -> KeyLoad {
+        self.last_period.lock().clone()
     }
 
-    /// Returns the busy region that is not being split, if there is one, and the load by key range
-    /// in the last complete period.
-    pub(crate) fn summary(&self) -> (Option<stratapb::BusyRegion>, KeyLoad) {
-        let hot_range = self.reports.splits.lock().hot_range().map(summarise);
-        (hot_range, self.known.lock().last_period.clone())
-    }
-
-    /// Processes the samples since the last call. Called once a second.
-    pub(crate) fn tick(&self) {
-        let samples = self.store.metrics().key_samples.take();
-        let keys = samples
-            .iter()
-            .map(|sample| (sample.region_id, SAMPLED_EVERY));
-        self.reports.on_load(self.store.now(), keys);
-        let mut known = self.known.lock();
-        if let Some(load) = known.period.add(&samples) {
-            known.last_period = load;
+    /// Adds one second's samples.
+    pub(crate) fn add(&self, samples: &[KeySample]) {
+        if let Some(load) = self.period.lock().add(samples) {
+            *self.last_period.lock() = load;
         }
-        let led = |region_id| {
-            let state = self.store.region_state(region_id)?;
-            (state.leader?.store_id == self.cluster.store_id).then_some(state.region)
-        };
-        let v1 = self.cluster.decisions().known().v1();
-        let splits = &self.reports.splits;
-        splits
-            .lock()
-            .on_samples(&samples, self.requests_max, v1, led);
-        self.reports.split_proposed.notify_one();
     }
 }
 
-fn summarise(region: &BusyRegion) -> stratapb::BusyRegion {
+pub(crate) fn summarise(region: BusyRegion) -> stratapb::BusyRegion {
     stratapb::BusyRegion {
         region_id: region.region_id,
         share: region.share,

@@ -12,9 +12,11 @@
 //! responds to all calls. In the second, streams are closed, in-flight calls complete, and the
 //! store stops and makes its engines durable.
 
+mod join;
 pub(crate) mod logging;
 pub(crate) mod open;
 mod services;
+mod superseded;
 
 use std::future::Future;
 use std::path::PathBuf;
@@ -24,52 +26,39 @@ use std::time::{Duration, Instant};
 
 use futures::future::{BoxFuture, FutureExt};
 use slog::{Logger, info, warn};
-use strata_proto::metapb;
-use strata_proto::stratapb::StoreIdent;
+use strata_control::{Cluster, Control, Options, StoreReports};
+use strata_proto::metapb::Region;
 use strata_raftstore::{Dependencies, Store, StoreOptions};
-use strata_scheduler::SchedulerMachine;
+use strata_scheduler::{SchedulerMachine, Settings};
 use strata_socket::Security;
 use strata_storage::snapshot::{SnapshotEngine, SnapshotManager};
 use strata_storage::{Engines, RaftEngineKind};
 use strata_txn::{GcOptions, TxnService};
 use tokio::net::TcpListener;
 use tokio::runtime::Handle;
-use tokio::sync::{Notify, watch};
+use tokio::sync::{Semaphore, broadcast, watch};
 use tokio::task::{JoinHandle, JoinSet, spawn_blocking};
 use tokio::time::timeout_at;
 
-use crate::cluster::Cluster;
-use crate::cluster::decisions::Decisions;
-use crate::cluster::health::Health;
-use crate::cluster::transfer_leaders::transfer_leaders;
-use crate::cluster::wall_clocks::{WallClocks, wall_clock_ms};
-use crate::config::Config;
-use crate::config::file_limit;
 use crate::config::options::{NodeError, NodeOptions};
 use crate::config::settings::store_options;
 use crate::config::sizing::{self, Machine};
-use crate::disk::log_sync::watch_log_disk;
-use crate::disk::throttle::throttle_writes;
-use crate::disk::volume;
-use crate::disk::{DiskSpace, Reserve, watch_space};
+use crate::config::{Config, file_limit, volume};
+use crate::connections::{Connections, Connector};
+use crate::disk::DiskSpace;
+use crate::host::NodeHost;
 use crate::http;
-use crate::load::Load;
-use crate::membership::{Joiner, announce, own_store, superseded};
 use crate::metrics::ServerMetrics;
 use crate::node::open::Opened;
 use crate::overview::{Overview, Sources};
-use crate::pd::splitter::Splitter;
-use crate::pd::{Locator, PdService, ReportQueue, Reporter};
 use crate::rpc::listener::{self, PortServer};
 use crate::security::{self, CertificateMonitor};
 use crate::tikv::txn_service;
 use crate::transport::{
-    Admission, Attached, AttachedStore, Incarnations, Liveness, NodeTransport, RaftTransport,
-    SnapshotLink, SnapshotStreams,
+    Attached, AttachedStore, NodeTransport, RaftTransport, SnapshotLink, SnapshotStreams,
 };
+use crate::wall_clock::wall_clock_ms;
 
-/// Interval between log lines that list the stores that admission is waiting for.
-const ADMISSION_LOG_INTERVAL: Duration = Duration::from_secs(5);
 /// Interval between checks of the certificate files during startup.
 const CERTIFICATE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -124,20 +113,17 @@ async fn open_and_serve(
     }
     let listener = listener::bind(&options.addr).await?;
     let shutdown = shutdown.shared();
-    let joiner = Joiner {
-        options: options.clone(),
-        listener,
+    let connector = Connector {
+        config: options.config.transport.clone(),
         security: security.clone(),
-        logger: logger.clone(),
     };
-    let (runtime, interrupted) = (Handle::current(), shutdown.clone());
+    let joiner = join::joiner(&options, connector, logger.clone());
+    let (runtime, interrupted, same) = (Handle::current(), shutdown.clone(), options.clone());
     let (opened, listener) = spawn_blocking(move || {
-        let join =
-            |ident: Option<&_>, known: &_| runtime.block_on(joiner.join(ident, known, interrupted));
-        (
-            open::open(&joiner.options, small_disk, join),
-            joiner.listener,
-        )
+        let join = |ident: Option<&_>, known: &_| {
+            runtime.block_on(join::join(&joiner, &listener, (ident, known), interrupted))
+        };
+        (open::open(&same, small_disk, join), listener)
     })
     .await
     .map_err(|error| NodeError::Refused(format!("failed to open the data directory: {error}")))?;
@@ -169,23 +155,14 @@ async fn keep_checking(monitor: Arc<CertificateMonitor>) {
 
 /// A node whose store is running, but which is not serving its port yet.
 struct Node {
-    ident: StoreIdent,
     data_dir: PathBuf,
-    reports: Arc<ReportQueue>,
     config: Config,
-    cluster: Arc<Cluster>,
     store: Store,
-    locator: Arc<Locator>,
-    splitter: Arc<Splitter>,
+    host: Arc<NodeHost>,
+    control: Arc<Control>,
     txn: Arc<TxnService>,
     transport: Arc<RaftTransport>,
     snapshots: Arc<dyn SnapshotStreams>,
-    incarnations: Arc<Incarnations>,
-    admission: Arc<Admission>,
-    health: Arc<Health>,
-    metrics: Arc<ServerMetrics>,
-    disk: DiskSpace,
-    wall_clocks: Arc<WallClocks>,
     overview: Arc<Overview>,
     raft_engine: RaftEngineKind,
     logger: Logger,
@@ -211,44 +188,41 @@ impl Node {
             raft_engine,
             truncated_at,
             layout,
-            persist_admission,
-            mark_level,
+            records,
         } = opened;
+        let mut process = join::process(options);
+        process.store.start_timestamp = (wall_clock_ms() / 1000) as i64;
+        let cluster = Cluster::load(ident, process, options.initial_cluster.clone(), records);
+        let cluster = Arc::new(cluster.map_err(NodeError::Refused)?);
         info!(logger, "starting"; "program" => &options.build,
-            "cluster" => format!("{:016x}", ident.cluster_id),
-            "incarnation" => format!("{:016x}", ident.incarnation),
-            "admitted" => ident.admitted, "raft_engine" => %raft_engine);
+            "cluster" => format!("{:016x}", cluster.cluster_id),
+            "incarnation" => format!("{:016x}", cluster.incarnation),
+            "admitted" => cluster.is_admitted(), "raft_engine" => %raft_engine);
         if let Some(place) = truncated_at {
             info!(logger, "truncated an incomplete write that a crash left at the end of the Raft log";
                 "place" => %place);
         }
-        let decisions = open::load_decisions(&engines.kv, &ident, mark_level)?;
-        let cluster = cluster_of(options, &ident, security, decisions);
-        let incarnations = open::load_incarnations(&engines.kv)?;
-        let admission = Arc::new(Admission::new(
-            ident.admitted,
-            cluster.others(),
-            persist_admission,
-            logger.clone(),
-        ));
+        let connector = Connector {
+            config: config.transport.clone(),
+            security,
+        };
+        let connections = Connections::new(cluster.clone(), connector);
         let transport = RaftTransport::new(
-            cluster.clone(),
-            config.transport.clone(),
+            connections.clone(),
             config.server.max_message_size.bytes(),
             metrics.clone(),
             logger.clone(),
             Handle::current(),
         );
         let snapshot_link: Arc<dyn SnapshotStreams> = SnapshotLink::new(
-            cluster.clone(),
+            connections.clone(),
             (&config.snapshot, config.transport.clone()),
             snapshots.clone(),
             metrics.clone(),
             logger.clone(),
             Handle::current(),
         );
-        let system_changed = Arc::new(Notify::new());
-        let reports = ReportQueue::new(system_changed.clone());
+        let reports = Arc::new(StoreReports::default());
         let dependencies = Dependencies {
             transport: Arc::new(NodeTransport {
                 raft: transport.clone(),
@@ -259,53 +233,44 @@ impl Node {
             logger: logger.clone(),
             runtime: Handle::current(),
         };
-        let level = cluster.decisions().in_use().clone();
-        let settings = store_options(&config, open::random_number()?, ident.admitted, level);
-        let (store_id, random_cluster_id) = (ident.store_id, open::random_number()?);
-        let store = start_store(store_id, settings, engines, snapshots, dependencies).await?;
-        let (stop, stopping) = watch::channel(false);
-        let overview = Arc::new(Overview::new(cluster.clone(), &layout));
-        let locator = Locator::new(
-            cluster.clone(),
-            store.handle(),
-            &config,
-            (layout, random_cluster_id),
-            system_changed,
-            logger.clone(),
-            stopping,
-        );
-        let wall_clocks = WallClocks::new(
-            store.handle(),
-            cluster.clone(),
-            metrics.clone(),
-            logger.clone(),
-        );
-        let disk = DiskSpace::new(&options.data_dir);
-        disk.refresh();
-        let pd = PdService::new(locator.clone(), logger.clone());
-        let mut node = Node {
-            txn: txn_service(locator.clone(), pd, overview.clone(), &config),
-            health: Arc::new(Health::new(admission.clone(), cluster.clone())),
-            ident,
-            data_dir: options.data_dir.clone(),
-            reports,
-            overview,
-            wall_clocks: Arc::new(wall_clocks),
-            disk,
-            raft_engine,
-            config,
+        let (admitted, level) = (cluster.is_admitted(), cluster.level_in_use().clone());
+        let settings = store_options(&config, open::random_number()?, admitted, level);
+        let overview = Arc::new(Overview::new(connections.clone(), &layout));
+        let control_options = control_options(options, layout)?;
+        let store =
+            start_store(cluster.store_id, settings, engines, snapshots, dependencies).await?;
+        let host = Arc::new(NodeHost {
+            store: store.handle(),
+            connections: connections.clone(),
+            disk: DiskSpace::new(&options.data_dir),
+            metrics,
+            load: Arc::default(),
+            watchers: broadcast::Sender::new(config.scheduler.watch_queue_messages as usize),
+            compaction: Arc::new(Semaphore::new(1)),
+            logger: logger.clone(),
+        });
+        host.disk.refresh();
+        let control = Control::new(
+            host.clone(),
             cluster,
+            reports,
+            control_options,
+            logger.clone(),
+        );
+        let mut node = Node {
+            txn: txn_service(store.handle(), control.clone(), connections, &config),
+            data_dir: options.data_dir.clone(),
+            config,
             store,
-            splitter: Splitter::new(locator.clone()),
-            locator,
+            host,
+            control,
             transport,
             snapshots: snapshot_link,
-            incarnations,
-            admission,
-            metrics,
+            overview,
+            raft_engine,
             logger,
             started: Instant::now(),
-            stop,
+            stop: watch::Sender::new(false),
             tasks: Vec::new(),
         };
         node.start_tasks(options);
@@ -317,31 +282,16 @@ impl Node {
         options: &NodeOptions,
         certificates: Option<Arc<CertificateMonitor>>,
     ) -> Result<(), NodeError> {
-        let split_load = self.config.store.region_split_load;
-        let load = Load::new(
-            self.store.handle(),
-            self.cluster.clone(),
-            self.reports.clone(),
-            split_load,
-        );
         let sources = Sources {
             certificates,
-            cluster: self.cluster.clone(),
+            control: self.control.clone(),
             store: self.store.handle(),
             snapshots: self.snapshots.clone(),
-            health: self.health.clone(),
-            metrics: self.metrics.clone(),
-            disk: self.disk.clone(),
-            load,
-            locator: self.locator.clone(),
-            wall_clocks: self.wall_clocks.clone(),
-            reserve_bytes: self.config.store.reserve_space.0,
+            metrics: self.host.metrics.clone(),
+            disk: self.host.disk.clone(),
+            load: self.host.load.clone(),
             build: options.build.clone(),
             txn: self.txn.clone(),
-            gc: GcOptions {
-                life_time: self.config.gc.life_time,
-            },
-            reports: self.reports.clone(),
         };
         let overview = self
             .overview
@@ -356,93 +306,29 @@ impl Node {
     }
 
     fn start_tasks(&mut self, options: &NodeOptions) {
-        let reports = &self.reports;
-        let store = self.store.handle();
-        self.admission.attach(store.clone());
+        let (store, control, txn) = (self.store.handle(), &self.control, self.txn.clone());
         self.snapshots.attach(Attached {
             store: Arc::new(AttachedStore {
-                store_id: self.cluster.store_id,
+                store_id: control.cluster().store_id,
                 handle: store.clone(),
             }),
-            admission: self.admission.clone(),
-            incarnations: self.incarnations.clone(),
             stopping: self.stop.subscribe(),
         });
-        self.transport.start(
-            store,
-            self.admission.clone(),
-            self.incarnations.clone(),
-            Arc::new(LeaderLiveness(self.locator.clone())),
-            self.stop.subscribe(),
-        );
-        let locator = self.locator.clone().run();
-        let reporter = Reporter {
-            locator: self.locator.clone(),
-            queue: reports.clone(),
-            own: metapb::Store {
-                id: self.cluster.store_id,
-                start_timestamp: self.cluster.start_timestamp,
-                ..own_store(options)
-            },
-            disk: self.disk.clone(),
-            reserve_bytes: self.config.store.reserve_space.0,
-            health: self.health.clone(),
-            metrics: self.metrics.clone(),
-        };
-        let reporter = reporter.run(self.stop.subscribe());
-        let splitting =
-            self.splitter
-                .clone()
-                .run(reports.clone(), self.logger.clone(), self.stop.subscribe());
-        let waiting = log_missing(
-            self.admission.clone(),
-            self.logger.clone(),
-            self.stop.subscribe(),
-        );
-        let syncing = watch_log_disk(
-            self.cluster.clone(),
-            self.store.handle(),
-            self.disk.clone(),
-            self.metrics.clone(),
-            self.logger.clone(),
-            self.stop.subscribe(),
-        );
-        let watching = watch_space(
-            self.disk.clone(),
-            Reserve::new(self.config.store.reserve_space.bytes() as u64),
-            self.config.store.space_check_interval,
-            self.store.handle(),
-            self.logger.clone(),
-            self.stop.subscribe(),
-        );
-        let (txn, mut stopping) = (self.txn.clone(), self.stop.subscribe());
-        let collecting = async move {
-            tokio::select! {
-                () = txn.collect_garbage() => {}
-                _ = stopping.wait_for(|stopping| *stopping) => {}
-            }
-        };
-        self.tasks = vec![
-            tokio::spawn(collecting),
-            tokio::spawn(watching),
-            tokio::spawn(syncing),
-            tokio::spawn(throttle_writes(
-                self.store.handle(),
-                self.metrics.clone(),
-                self.stop.subscribe(),
-            )),
-            tokio::spawn(locator),
-            tokio::spawn(reporter),
-            tokio::spawn(splitting),
-            tokio::spawn(waiting),
-            tokio::spawn(announce(
-                options.clone(),
-                self.cluster.clone(),
-                reports.clone(),
-                self.stop.subscribe(),
-            )),
-            tokio::spawn(self.wall_clocks.clone().watch(self.stop.subscribe())),
-        ];
+        (self.transport).start(store, control.clone(), self.stop.subscribe());
+        let connector = self.host.connections.connector.clone();
+        let joiner = join::joiner(options, connector, self.logger.clone());
+        let mut tasks = control.tasks();
+        tasks.push(join::announce(joiner, control.clone()).boxed());
+        tasks.push(async move { txn.collect_garbage().await }.boxed());
+        for task in tasks {
+            let mut stopping = self.stop.subscribe();
+            self.tasks.push(tokio::spawn(async move {
+                tokio::select! {
+                    () = task => {}
+                    _ = stopping.wait_for(|stopping| *stopping) => {}
+                }
+            }));
+        }
     }
 
     /// Serves the port until `shutdown` completes, then stops everything.
@@ -453,36 +339,28 @@ impl Node {
     ) -> Result<(), NodeError> {
         let server = PortServer {
             services: self.services(),
-            security: self.cluster.security.clone(),
+            security: self.host.connections.connector.security.clone(),
             server: self.config.server.clone(),
             transport: self.config.transport.clone(),
-            metrics: self.metrics.clone(),
+            metrics: self.host.metrics.clone(),
             logger: self.logger.clone(),
             stopping: self.stop.subscribe(),
         };
+        let cluster = self.control.cluster();
         info!(self.logger, "serving";
-            "address" => self.cluster.address(self.cluster.store_id).unwrap_or_default());
+            "address" => cluster.address(cluster.store_id).unwrap_or_default());
         let serving = tokio::spawn(server.run(listener));
-        // Another store may report that this store's ID belongs to a different data directory. Stop
-        // only if this node bootstrapped the cluster alone. Any other store was admitted by its
-        // cluster before it served, so the report must come from a store of another cluster.
-        let is_superseded = async {
-            self.cluster.superseded().await;
-            self.ident.initial_stores == [self.ident.store_id]
-        };
         let outcome = tokio::select! {
             () = shutdown => Ok(()),
-            true = is_superseded => Err(superseded::mark(&self.data_dir)),
+            () = cluster.wait_until(Cluster::is_superseded) => Err(superseded::mark(&self.data_dir)),
         };
         info!(self.logger, "stopping");
         let (now, time) = (
             tokio::time::Instant::now(),
             self.config.server.shutdown_time,
         );
-        self.health.leave();
-        let store = self.store.handle();
-        let unfit = self.overview.unfit_stores();
-        transfer_leaders(&self.cluster, &store, &unfit, now + time / 2, &self.logger).await;
+        self.control.leave(time / 2).await;
+        self.control.stop();
         self.stop.send_replace(true);
         let ended = futures::future::join_all(self.tasks);
         if timeout_at(now + time, ended).await.is_err() {
@@ -502,25 +380,33 @@ impl Node {
     }
 }
 
-/// Builds this node's identity and address book from the command line.
-fn cluster_of(
-    options: &NodeOptions,
-    ident: &StoreIdent,
-    security: Option<Arc<Security>>,
-    decisions: Decisions,
-) -> Arc<Cluster> {
-    let mut addresses = options.initial_cluster.clone();
-    addresses.insert(ident.store_id, options.advertised().to_owned());
-    let started_seconds = wall_clock_ms() / 1000;
-    let cluster = Cluster::new(
-        ident.cluster_id,
-        ident.store_id,
-        ident.incarnation,
-        started_seconds as i64,
-        addresses,
-        &options.config,
-    );
-    Arc::new(cluster.with_security(security).with_decisions(decisions))
+fn control_options(options: &NodeOptions, layout: Vec<Region>) -> Result<Options, NodeError> {
+    let Config {
+        scheduler,
+        store,
+        gc,
+        ..
+    } = &options.config;
+    Ok(Options {
+        report_interval: scheduler.report_interval,
+        store_down_time: scheduler.store_down_time,
+        forward_time: scheduler.forward_time,
+        timestamp_window: scheduler.timestamp_window,
+        scheduling: Settings {
+            max_store_down_time: scheduler.max_store_down_time,
+            balance_delay: scheduler.balance_delay,
+            bootstrap_replicas: layout.last().map_or(1, |region| region.peers.len() as u32),
+            random_cluster_id: open::random_number()?,
+        },
+        gc: GcOptions {
+            life_time: gc.life_time,
+        },
+        split_load: store.region_split_load,
+        reserve_bytes: store.reserve_space.0,
+        space_check_interval: store.space_check_interval,
+        layout,
+        data_dir: options.data_dir.display().to_string(),
+    })
 }
 
 /// Loads all regions and starts the store's threads, without blocking the network threads.
@@ -535,42 +421,6 @@ async fn start_store<E: SnapshotEngine>(
         .await
         .map_err(|error| NodeError::Refused(format!("failed to start the store: {error}")))?
         .map_err(|error| NodeError::Refused(error.to_string()))
-}
-
-/// Tells the scheduler which stores are reachable, if the scheduler's leader runs on this node.
-struct LeaderLiveness(Arc<Locator>);
-
-impl Liveness for LeaderLiveness {
-    fn connected(&self, store_id: u64) {
-        if let Some(scheduler) = self.0.leading() {
-            scheduler.on_connected(store_id);
-        }
-    }
-
-    fn refused(&self, store_id: u64) {
-        if let Some(scheduler) = self.0.leading() {
-            scheduler.on_refused(store_id);
-        }
-    }
-}
-
-/// Logs the stores that admission is waiting for, until this store is admitted or the node stops.
-async fn log_missing(
-    admission: Arc<Admission>,
-    logger: Logger,
-    mut stopping: watch::Receiver<bool>,
-) {
-    loop {
-        tokio::select! {
-            () = tokio::time::sleep(ADMISSION_LOG_INTERVAL) => {}
-            _ = stopping.changed() => return,
-        }
-        let missing = admission.missing();
-        if admission.is_admitted() {
-            return;
-        }
-        warn!(logger, "this store has a new data directory and does not join until these stores have recorded it"; "missing" => format!("{missing:?}"));
-    }
 }
 
 #[cfg(test)]

@@ -17,7 +17,6 @@ use tonic::service::Routes;
 use tonic_health::pb::health_server::HealthServer;
 
 use super::Node;
-use crate::cluster::health::HealthService;
 use crate::config::sizing::Budgets;
 use crate::http::{self, HttpState};
 use crate::pd::{EtcdService, KeyspaceService, PdService};
@@ -27,7 +26,9 @@ use crate::rpc::response_memory::ResponseMemory;
 use crate::rpc::routing::{Pools, PortServices, TSO_MESSAGE_BYTES_MAX, TSO_PATH};
 use crate::security::Access;
 use crate::services::clerk::ClerkService;
-use crate::services::strata::{ToolService, TransportService};
+use crate::services::health::HealthService;
+use crate::services::stores::TransportService;
+use crate::services::tools::ToolService;
 use crate::tikv::{TikvService, serve_batch};
 use crate::transport::{ExchangeServer, HandshakeAcceptor, SnapshotServer};
 
@@ -36,49 +37,52 @@ impl Node {
     pub(super) fn services(&self) -> PortServices<TikvService> {
         let store: StoreHandle = self.store.handle();
         let limit = self.config.server.max_message_size.bytes();
-        let splitter = self.splitter.clone();
-        let waits = self.metrics.request_memory_waits.clone();
+        let (control, cluster) = (&self.control, self.control.cluster());
+        let (connections, metrics) = (&self.host.connections, &self.host.metrics);
+        let waits = metrics.request_memory_waits.clone();
         let memory = Arc::new(RequestMemory::new(&self.config, waits));
         let tikv = TikvService {
             store: store.clone(),
-            store_id: self.cluster.store_id,
-            cluster: self.cluster.clone(),
+            store_id: cluster.store_id,
+            cluster: cluster.clone(),
             config: self.config.server.clone(),
             max_key_bytes: self.config.store.max_key_size.bytes(),
-            metrics: self.metrics.clone(),
-            splitter: splitter.clone(),
+            metrics: metrics.clone(),
+            control: control.clone(),
             txn: self.txn.clone(),
             memory: memory.clone(),
             responses: ResponseMemory::new(
                 Budgets::of(&self.config).responses,
-                self.metrics.response_memory_waits.clone(),
+                metrics.response_memory_waits.clone(),
             ),
             stopping: self.stop.subscribe(),
         };
         let clerk = ClerkService {
-            cluster: self.cluster.clone(),
+            cluster: cluster.clone(),
             store: store.clone(),
-            store_id: self.cluster.store_id,
+            store_id: cluster.store_id,
             config: self.config.server.clone(),
-            metrics: self.metrics.clone(),
+            metrics: metrics.clone(),
         };
-        let pd = PdService::new(self.locator.clone(), self.logger.clone());
-        let etcd = EtcdService {
-            cluster: self.cluster.clone(),
-            pd: pd.clone(),
+        let pd = PdService {
+            control: control.clone(),
+            connections: connections.clone(),
+            stopping: self.stop.subscribe(),
+            logger: self.logger.clone(),
         };
+        let etcd = EtcdService { pd: pd.clone() };
         let keyspaces = KeyspaceService {
-            locator: self.locator.clone(),
+            control: control.clone(),
         };
         let tools = ToolService {
-            reports: self.reports.clone(),
-            locator: self.locator.clone(),
+            connections: connections.clone(),
+            store: store.clone(),
+            watchers: self.host.watchers.clone(),
+            control: control.clone(),
             config: self.config.server.clone(),
-            splitter,
         };
         let acceptor = HandshakeAcceptor {
-            cluster: self.cluster.clone(),
-            incarnations: self.incarnations.clone(),
+            cluster: cluster.clone(),
             transport: self.transport.clone(),
             logger: self.logger.clone(),
             refusals: Arc::default(),
@@ -87,40 +91,34 @@ impl Node {
         let exchange = ExchangeServer {
             acceptor: acceptor.clone(),
             store: store.clone(),
-            wall_clocks: self.wall_clocks.clone(),
-            metrics: self.metrics.clone(),
+            control: control.clone(),
+            metrics: metrics.clone(),
             logger: self.logger.clone(),
             handshake_time,
             frame_bytes_max: limit,
             stopping: self.stop.subscribe(),
         };
         let transport = TransportService {
-            ident: self.ident.clone(),
             config: self.config.server.clone(),
             snapshots: SnapshotServer {
                 acceptor,
                 snapshots: self.snapshots.clone(),
                 handshake_time,
             },
-            locator: self.locator.clone(),
+            control: control.clone(),
             overview: self.overview.clone(),
         };
         let plain = HttpState {
             overview: self.overview.clone(),
-            store_id: self.cluster.store_id,
-            address: self
-                .cluster
-                .address(self.cluster.store_id)
-                .unwrap_or_default(),
-            cluster: self.cluster.clone(),
+            store_id: cluster.store_id,
+            address: cluster.address(cluster.store_id).unwrap_or_default(),
+            cluster: cluster.clone(),
             store,
             snapshots: self.snapshots.clone(),
-            admission: self.admission.clone(),
-            health: self.health.clone(),
-            metrics: self.metrics.clone(),
+            control: control.clone(),
+            metrics: metrics.clone(),
             txn: self.txn.clone(),
-            disk: self.disk.clone(),
-            wall_clocks: self.wall_clocks.clone(),
+            disk: self.host.disk.clone(),
             raft_engine: self.raft_engine,
             started: self.started,
             pd: pd.clone(),
@@ -128,7 +126,7 @@ impl Node {
             config: self.config.clone(),
         };
         let health = HealthService {
-            health: self.health.clone(),
+            control: control.clone(),
             stopping: self.stop.subscribe(),
         };
         /// Applies the size limit and compression settings that all services share.
@@ -164,7 +162,7 @@ impl Node {
             memory,
             tikv: service!(TikvServer::new(tikv)),
             router,
-            forwarded_hosts: Some(ForwardedHosts::new(self.cluster.clone())),
+            forwarded_hosts: Some(ForwardedHosts::new(connections.clone())),
             exchange: Some(exchange),
             access: Access::All,
         }

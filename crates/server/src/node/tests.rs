@@ -87,6 +87,7 @@ struct TestNode {
     address: String,
     cluster_id: u64,
     cluster: Arc<Cluster>,
+    control: Arc<Control>,
     store: StoreHandle,
     stop: oneshot::Sender<()>,
     serving: JoinHandle<Result<(), NodeError>>,
@@ -110,10 +111,9 @@ fn new_dir(stores: &[u64], id: u64, incarnation: u64) -> Opened<MemEngine> {
     ident.admitted = stores.len() == 1;
     Opened {
         snapshots: SnapshotManager::open(MemFiles::new(), u64::MAX).unwrap(),
+        records: Box::new(engines.clone()),
         engines,
         layout,
-        persist_admission: Box::new(|| Ok(())),
-        mark_level: Box::new(|_| Ok(())),
         ident,
         raft_engine: RaftEngineKind::default(),
         truncated_at: None,
@@ -172,7 +172,7 @@ impl TestNode {
             .await
             .unwrap();
         node.start_overview(&options, None).unwrap();
-        let cluster = node.cluster.clone();
+        let (control, cluster) = (node.control.clone(), node.control.cluster().clone());
         let store = node.store.handle();
         let (stop, stopped) = oneshot::channel::<()>();
         let serving = tokio::spawn(node.serve(listener, async {
@@ -182,6 +182,7 @@ impl TestNode {
             address,
             cluster_id: cluster.cluster_id,
             cluster,
+            control,
             store,
             stop,
             serving,

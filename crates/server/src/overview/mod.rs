@@ -5,45 +5,43 @@
 //!   renders the cluster page.
 //! * The `share` task sends this node's summary to every other node.
 //!
-//! Requests are served from memory, so they never wait for another node or a disk.
+//! Requests are served from memory, so they never wait for another node or a disk. No decision reads
+//! this state. The control plane does take a few measurements from the summaries of other nodes, as
+//! its [`PeerCondition`](strata_control::PeerCondition)s.
 
 mod busy_keys;
 mod history;
-pub(crate) mod key_text;
 mod measure;
 mod share;
 mod state;
 mod summary;
 mod transactions;
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use parking_lot::{Mutex, MutexGuard};
+use strata_control::{Cluster, Control};
 use strata_proto::metapb::Region;
 use strata_proto::stratapb::NodeSummary;
 use strata_raftstore::StoreHandle;
-use strata_txn::{GcOptions, TxnService};
+use strata_txn::TxnService;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
-use crate::cluster::Cluster;
-use crate::cluster::health::Health;
-use crate::cluster::wall_clocks::{WallClocks, wall_clock_ms};
+use crate::connections::Connections;
 use crate::disk::DiskSpace;
 use crate::findings::{Kind, ReplicaReport, groups};
 use crate::load::Load;
 use crate::metrics::ServerMetrics;
-use crate::pd::{Locator, ReportQueue};
 use crate::security::CertificateMonitor;
 use crate::transport::SnapshotStreams;
+use crate::wall_clock::wall_clock_ms;
 
 pub(crate) use busy_keys::{BusyKeys, KeyMap};
 pub(crate) use history::{DAY_STEP, HOUR_STEP, Moment};
 use measure::Measurer;
-pub(crate) use share::root_cause;
 pub(crate) use state::{KnownNode, State};
 use summary::SummaryBuilder;
 pub(crate) use summary::report;
@@ -77,28 +75,22 @@ impl Plot {
 
 /// Sources of this node's summary.
 pub(crate) struct Sources {
-    pub(crate) cluster: Arc<Cluster>,
+    pub(crate) control: Arc<Control>,
     pub(crate) store: StoreHandle,
     pub(crate) snapshots: Arc<dyn SnapshotStreams>,
-    pub(crate) health: Arc<Health>,
     pub(crate) metrics: Arc<ServerMetrics>,
     pub(crate) disk: DiskSpace,
     /// The certificate monitor, or `None` without TLS.
     pub(crate) certificates: Option<Arc<CertificateMonitor>>,
-    pub(crate) load: Load,
-    pub(crate) locator: Arc<Locator>,
-    pub(crate) reports: Arc<ReportQueue>,
+    pub(crate) load: Arc<Load>,
     pub(crate) txn: Arc<TxnService>,
-    pub(crate) gc: GcOptions,
-    pub(crate) wall_clocks: Arc<WallClocks>,
-    pub(crate) reserve_bytes: u64,
     /// The binary's version and commit.
     pub(crate) build: String,
 }
 
 /// Holds the latest cluster state and the page rendered from it.
 pub(crate) struct Overview {
-    cluster: Arc<Cluster>,
+    connections: Arc<Connections>,
     begun: Instant,
     state: Mutex<State>,
     /// This node's summary, as sent to the other nodes.
@@ -110,20 +102,20 @@ pub(crate) struct Overview {
 impl Overview {
     /// Creates an empty overview. `layout` holds the regions with which the cluster was
     /// bootstrapped.
-    pub(crate) fn new(cluster: Arc<Cluster>, layout: &[Region]) -> Self {
+    pub(crate) fn new(connections: Arc<Connections>, layout: &[Region]) -> Self {
         let layout = layout.iter().map(|region| ReplicaReport {
             region_id: region.id,
             voters: region.peers.iter().map(|peer| peer.store_id).collect(),
             leader: None,
             term: 0,
         });
-        let state = State::new(cluster.store_id, Duration::ZERO, groups(layout));
+        let state = State::new(connections.cluster.store_id, Duration::ZERO, groups(layout));
         Overview {
             begun: Instant::now(),
             state: Mutex::new(state),
             own: Mutex::default(),
             page: Mutex::new(Arc::from("")),
-            cluster,
+            connections,
         }
     }
 
@@ -159,15 +151,15 @@ impl Overview {
     }
 
     fn tick(&self, builder: &mut SummaryBuilder, render: fn(&State, Duration, u64) -> String) {
-        builder.sources.load.tick();
         let summary = builder.current();
         let (now, at_ms) = (self.begun.elapsed(), wall_clock_ms());
         let mut state = self.state.lock();
         state.on_summary(now, at_ms, summary.clone());
-        let mut addresses = self.cluster.addresses();
+        let cluster = &self.connections.cluster;
+        let mut addresses = cluster.addresses();
         // If this store was removed, the other nodes ignore it. Drop them from its view, so that
         // they are not reported as unresponsive.
-        addresses.retain(|id, _| *id == self.cluster.store_id || !self.cluster.is_removed());
+        addresses.retain(|id, _| *id == cluster.store_id || !cluster.is_removed());
         state.tick(now, at_ms, addresses);
         // Export the findings only once the state is ready; zeros would wrongly say that nothing is
         // wrong.
@@ -191,30 +183,6 @@ impl Overview {
     pub(crate) fn state(&self) -> (MutexGuard<'_, State>, Duration) {
         let state = self.state.lock();
         (state, self.begun.elapsed())
-    }
-
-    /// Returns the approximate size of the raw API v1 data on the other nodes, as last reported.
-    pub(crate) fn others_raw_v1_bytes(&self) -> u64 {
-        let state = self.state.lock();
-        let others = state.nodes.iter().filter(|(id, _)| !state.is_own(**id));
-        let figures = others.filter_map(|(_, known)| known.summary.as_ref()?.figures.as_ref());
-        figures.fold(0, |sum, figures| sum.saturating_add(figures.raw_v1_bytes))
-    }
-
-    /// Returns the stores that lag, or whose disk is slow or full.
-    pub(crate) fn unfit_stores(&self) -> BTreeSet<u64> {
-        let kinds = [
-            Kind::DiskFull,
-            Kind::DiskHangs,
-            Kind::DiskSlow,
-            Kind::ReplicaLags,
-        ];
-        let state = self.state.lock();
-        let findings = state
-            .findings
-            .iter()
-            .filter(|one| kinds.contains(&one.kind));
-        findings.filter_map(|finding| finding.store_id).collect()
     }
 
     /// Returns the cluster page, which is at most a few seconds old.

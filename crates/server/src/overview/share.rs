@@ -4,14 +4,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
+use strata_control::Cluster;
 use strata_proto::stratapb::NodeSummary;
 use strata_proto::stratapb::store_transport_client::StoreTransportClient;
 use tokio::sync::watch;
-use tonic::{Code, Request, Status};
+use tonic::{Code, Request};
 
 use super::Overview;
 use super::state::SHARE_INTERVAL;
-use crate::cluster::Cluster;
+use crate::connections::root_cause;
 
 /// Timeout for sending a summary to a node.
 const SHARE_TIME: Duration = Duration::from_secs(3);
@@ -30,6 +31,7 @@ pub(super) async fn share(overview: Arc<Overview>, mut stopping: watch::Receiver
             continue;
         }
         let others = overview
+            .connections
             .cluster
             .client_addresses()
             .into_keys()
@@ -43,7 +45,7 @@ pub(super) async fn share(overview: Arc<Overview>, mut stopping: watch::Receiver
 }
 
 async fn send(overview: &Overview, store_id: u64, summary: NodeSummary) {
-    let Some(channel) = overview.cluster.channel(store_id) else {
+    let Some(channel) = overview.connections.channel(store_id) else {
         return;
     };
     let mut request = Request::new(summary);
@@ -58,25 +60,6 @@ async fn send(overview: &Overview, store_id: u64, summary: NodeSummary) {
     };
     let (mut state, now) = overview.state();
     state.on_share_result(now, store_id, response);
-}
-
-/// Returns the root cause of a failure, because the errors that wrap it add no information.
-pub(crate) fn root_cause(status: &Status) -> String {
-    let mut cause: &dyn std::error::Error = status;
-    while let Some(next) = cause.source() {
-        cause = next;
-    }
-    match cause.downcast_ref::<Status>() {
-        Some(status) => status.message().to_owned(),
-        // Drop the OS error number, which adds nothing to the text.
-        None => {
-            let text = cause.to_string();
-            match text.split_once(" (os error") {
-                Some((system, _)) => system.to_lowercase(),
-                None => text,
-            }
-        }
-    }
 }
 
 pub(super) fn check(cluster: &Cluster, summary: &NodeSummary) -> Result<(), String> {

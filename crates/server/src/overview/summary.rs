@@ -15,9 +15,10 @@ use strata_storage::Cf;
 use super::Sources;
 use super::measure::Measured;
 use super::transactions::{self, TxnTotals};
-use crate::cluster::wall_clocks::wall_clock_ms;
 use crate::findings::{ReplicaReport, groups, is_behind};
+use crate::load::summarise;
 use crate::metrics::CallTotals;
+use crate::wall_clock::wall_clock_ms;
 
 /// Window over which rates are computed.
 const RATE_TIME: Duration = Duration::from_secs(10);
@@ -78,33 +79,32 @@ impl SummaryBuilder {
     }
 
     fn build(&mut self) -> NodeSummary {
-        let Sources { cluster, store, .. } = &self.sources;
+        let (cluster, store) = (self.sources.control.cluster(), &self.sources.store);
         let (cluster_id, store_id) = (cluster.cluster_id, cluster.store_id);
         let regions = store.regions();
         let led = regions.iter().filter(|region| leads(region, store_id));
         let leaders = led.count() as u64;
         let lagging = self.lagging(&regions);
         let figures = self.figures(&regions, leaders, &lagging);
-        let Sources { health, load, .. } = &self.sources;
-        let (busy_region, key_load) = load.summary();
+        let Sources { control, load, .. } = &self.sources;
         let certificates = self.sources.certificates.as_ref();
         NodeSummary {
             cluster_id,
             store_id,
             build: self.sources.build.clone(),
             started_ms: self.started_ms,
-            fault: health.unready_reason().unwrap_or_default(),
+            fault: control.unready_reason().unwrap_or_default(),
             figures: Some(figures),
             groups: groups(regions.iter().map(report)),
             lagging: lagging.into_iter().take(LAGGING_MAX).collect(),
-            busy_region,
-            key_load: Some(key_load),
+            busy_region: control.reports().busy_region().map(summarise),
+            key_load: Some(load.last_period()),
             certificate: certificates.map(|monitor| monitor.report()),
             scheduling: self.scheduling(),
             transactions: self.transactions(),
             gc: transactions::gc(&self.sources),
             oversized: transactions::oversized(&self.sources),
-            api_v1: self.sources.cluster.decisions().known().v1,
+            api_v1: self.sources.control.cluster().decisions().v1,
         }
     }
 
@@ -116,8 +116,7 @@ impl SummaryBuilder {
     }
 
     fn scheduling(&self) -> Option<SchedulingSummary> {
-        let locator = &self.sources.locator;
-        let mut all = locator.leading()?.scheduling(&locator.settings()).ok()?;
+        let mut all = self.sources.control.leading()?.scheduling().ok()?;
         all.operators
             .sort_by_key(|operator| std::cmp::Reverse(operator.age_ms));
         Some(SchedulingSummary {
@@ -181,7 +180,7 @@ impl SummaryBuilder {
         let calls = |count: fn(&CallTotals) -> u64| {
             rate(count(&first.calls) as f64, count(&last.calls) as f64)
         };
-        let scheduler = self.sources.locator.leading();
+        let scheduler = self.sources.control.leading();
         let timestamps_ahead = scheduler.map_or(Duration::ZERO, |held| held.timestamps_ahead());
         let figures = NodeFigures {
             timestamps_ahead_ms: timestamps_ahead.as_millis() as u64,
@@ -196,10 +195,11 @@ impl SummaryBuilder {
             open_files_max: measured.open_files_max,
             disk_free_bytes: disk.free_bytes,
             disk_bytes: disk.bytes,
-            disk_reserve_bytes: self.sources.reserve_bytes,
-            disk_is_short: disk.is_short,
+            disk_reserve_bytes: self.sources.control.options().reserve_bytes,
+            disk_is_short: self.sources.control.is_disk_short(),
             sync_seconds: metrics.log_sync_seconds.get(),
-            clock_ahead_seconds: self.sources.wall_clocks.ahead_ms().unwrap_or(0) as f64 / 1000.0,
+            clock_ahead_seconds: self.sources.control.wall_clock_ahead_ms().unwrap_or(0) as f64
+                / 1000.0,
             stalled: rate(first.stalled_seconds, last.stalled_seconds).min(1.0),
             elections_lately,
             snapshots_installed: store.snapshots_installed.get(),

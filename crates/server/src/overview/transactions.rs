@@ -4,7 +4,6 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::FutureExt;
 use strata_proto::stratapb::{GcSummary, OpenGcRound, OversizedRegion, TxnFigures};
 use strata_txn::{Timestamp, TxnMetrics, TxnService};
 
@@ -70,32 +69,25 @@ pub(super) fn figures(
 
 /// Returns the progress of garbage collection, or `None` unless this node leads region 1.
 pub(super) fn gc(sources: &Sources) -> Option<GcSummary> {
-    let scheduler = sources.locator.leading()?;
+    let scheduler = sources.control.leading()?;
     let progress = scheduler.coordinator.gc_progress(sources.store.now());
     let millis = |time: Duration| time.as_millis() as u64;
     let short = |text: &str| text.chars().take(TEXT_MAX).collect();
-    let open_round = progress.open_round.map(|(age, key)| {
-        // Pass the current time as the deadline, so that the lookup does not wait for a leader.
-        let found = scheduler.look_up(tokio::time::Instant::now(), |directory| {
-            directory.find(&key).into_iter().cloned().collect()
-        });
-        let found = found.now_or_never().unwrap_or_default();
-        OpenGcRound {
-            age_ms: millis(age),
-            key: truncate_key(&key),
-            region_id: found.first().map_or(0, |(region, _)| region.id),
-            failure: short(&progress.failure),
-        }
+    let open_round = progress.open_round.map(|(age, key)| OpenGcRound {
+        age_ms: millis(age),
+        key: truncate_key(&key),
+        region_id: scheduler.region_id_at(&key).unwrap_or(0),
+        failure: short(&progress.failure),
     });
     let due_ms = sources
         .store
         .wall_ms()
-        .saturating_sub(millis(sources.gc.life_time));
+        .saturating_sub(millis(sources.control.options().gc.life_time));
     let point = Some(progress.safe_points.txn).filter(|point| *point != Timestamp::ZERO);
     Some(GcSummary {
         term: scheduler.term,
         gc_safe_point: progress.safe_points.gc.0,
-        round_interval_ms: millis(sources.gc.round_interval()),
+        round_interval_ms: millis(sources.control.options().gc.round_interval()),
         open_round,
         held_by: short(&progress.held_by),
         overdue_ms: point.map(|point| due_ms.saturating_sub(point.physical_ms())),
@@ -104,21 +96,14 @@ pub(super) fn gc(sources: &Sources) -> Option<GcSummary> {
 
 /// Returns the oversized regions that this store leads, largest first.
 pub(super) fn oversized(sources: &Sources) -> Vec<OversizedRegion> {
-    let prefix = |key: &Bytes| key.slice(..key.len().min(SHARED_PREFIX_BYTES));
-    let proposed: Vec<_> = {
-        let splits = sources.reports.splits.lock();
-        splits
-            .oversized(sources.store.now())
-            .map(|(region_id, key)| (region_id, prefix(key)))
-            .collect()
-    };
-    let led = |(region_id, prefix)| {
+    let proposed = sources.control.reports().oversized(sources.store.now());
+    let led = |(region_id, key): (u64, Bytes)| {
         let state = sources.store.region_state(region_id)?;
-        let is_led = state.leader?.store_id == sources.cluster.store_id;
+        let is_led = state.leader?.store_id == sources.control.cluster().store_id;
         is_led.then_some(OversizedRegion {
             region_id,
             bytes: state.size_bytes,
-            prefix,
+            prefix: key.slice(..key.len().min(SHARED_PREFIX_BYTES)),
         })
     };
     let mut regions: Vec<_> = proposed.into_iter().filter_map(led).collect();

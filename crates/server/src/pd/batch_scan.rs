@@ -2,9 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use strata_control::response;
 use strata_proto::pdpb::{BatchScanRegionsResponse, ErrorType, KeyRange, Region};
-
-use super::response;
 
 /// Regions found so far.
 pub(super) struct FoundRegions {

@@ -1,8 +1,6 @@
 //! The two etcd calls that transactional Go clients make on PD's port. If these calls fail, the
 //! clients refuse to start, or refuse all reads after 100 seconds.
 
-use std::sync::Arc;
-
 use strata_proto::etcdserverpb::cluster_server::Cluster as EtcdCluster;
 use strata_proto::etcdserverpb::kv_server::Kv;
 use strata_proto::etcdserverpb::{
@@ -15,7 +13,6 @@ use strata_raftstore::TRANSACTION_LEVEL;
 use tonic::{Request, Response, Status};
 
 use super::PdService;
-use crate::cluster::Cluster;
 
 /// The etcd key of the safe point. API v2 clients prefix it with their keyspace.
 const SAFE_POINT_KEY: &[u8] = b"/tidb/store/gcworker/saved_safe_point";
@@ -23,15 +20,14 @@ const SAFE_POINT_KEY: &[u8] = b"/tidb/store/gcworker/saved_safe_point";
 /// Serves `etcdserverpb.KV` and `etcdserverpb.Cluster`.
 #[derive(Clone)]
 pub(crate) struct EtcdService {
-    pub(crate) cluster: Arc<Cluster>,
     pub(crate) pd: PdService,
 }
 
 impl EtcdService {
     fn header(&self) -> Option<ResponseHeader> {
         Some(ResponseHeader {
-            cluster_id: self.cluster.client_cluster_id(),
-            member_id: self.cluster.store_id,
+            cluster_id: self.pd.control.cluster().client_cluster_id(),
+            member_id: self.pd.control.cluster().store_id,
         })
     }
 }
@@ -47,7 +43,7 @@ impl Kv for EtcdService {
         // Until the cluster level supports transactions, the scheduler's leader may lack
         // `GetGCState`, so return no value. Clients treat a missing key as zero.
         if key.ends_with(SAFE_POINT_KEY)
-            && self.cluster.decisions().in_use().get() >= TRANSACTION_LEVEL
+            && self.pd.control.cluster().level_in_use().get() >= TRANSACTION_LEVEL
         {
             let request = Request::from_parts(metadata, extensions, GetGcStateRequest::default());
             let state = self
@@ -77,7 +73,7 @@ impl EtcdCluster for EtcdService {
         _: Request<MemberListRequest>,
     ) -> Result<Response<MemberListResponse>, Status> {
         let member = |(id, address): (u64, String)| {
-            let urls = vec![self.cluster.url(&address)];
+            let urls = vec![self.pd.connections.url(&address)];
             Member {
                 id,
                 name: format!("store-{id}"),
@@ -86,7 +82,9 @@ impl EtcdCluster for EtcdService {
             }
         };
         let members = self
-            .cluster
+            .pd
+            .control
+            .cluster()
             .client_addresses()
             .into_iter()
             .map(member)

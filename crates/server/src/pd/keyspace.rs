@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 
+use strata_control::{Control, response};
 use strata_proto::keyspacepb::keyspace_server::Keyspace;
 use strata_proto::keyspacepb::{
     KeyspaceMeta, KeyspaceState, LoadKeyspaceRequest, LoadKeyspaceResponse,
@@ -12,15 +13,15 @@ use strata_proto::keyspacepb::{
 use strata_proto::pdpb::ErrorType;
 use tonic::{Request, Response, Status};
 
-use super::locate::Locator;
-use super::response;
+use super::header::await_cluster_id;
+use crate::rpc::deadline::election_time;
 
 /// The keyspace for clients that specify none. Its ID is 0.
 const DEFAULT_KEYSPACE: &str = "DEFAULT";
 
 /// Serves `keyspacepb.Keyspace`.
 pub(crate) struct KeyspaceService {
-    pub(crate) locator: Arc<Locator>,
+    pub(crate) control: Arc<Control>,
 }
 
 #[tonic::async_trait]
@@ -29,14 +30,9 @@ impl Keyspace for KeyspaceService {
         &self,
         request: Request<LoadKeyspaceRequest>,
     ) -> Result<Response<LoadKeyspaceResponse>, Status> {
-        let deadline = self.locator.members_deadline(request.metadata());
-        let cluster_id = self
-            .locator
-            .cluster
-            .wait_for_client_cluster_id(deadline)
-            .await?;
+        let time = election_time(request.metadata());
         let LoadKeyspaceRequest { header, name } = request.into_inner();
-        response::check_header(header.as_ref(), cluster_id)?;
+        let cluster_id = await_cluster_id(&self.control, header, time).await?;
         let response = if name == DEFAULT_KEYSPACE {
             LoadKeyspaceResponse {
                 header: response::header(cluster_id),

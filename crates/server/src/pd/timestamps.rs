@@ -9,19 +9,17 @@ use std::sync::Arc;
 
 use futures::StreamExt;
 use slog::{Logger, debug};
-use strata_proto::pdpb::{Timestamp, TsoRequest, TsoResponse};
-use strata_raftstore::RequestBody;
-use strata_scheduler::{OracleError, TimestampRound, TimestampStep};
-use tokio::sync::mpsc;
+use strata_control::{CallError, Control, Leader, response};
+use strata_proto::pdpb::{TsoRequest, TsoResponse};
+use strata_scheduler::{OracleError, TimestampRound};
+use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep_until};
 use tokio_stream::Stream;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, Streaming};
 
-use super::leader::{SchedulerLeader, WRITE_TIME};
-use super::locate::{Locator, not_leading};
-use super::response;
-use crate::rpc::store_call::{call, system_request};
+use super::header::check_header;
+use crate::rpc::forwarding::status;
 
 /// The responses of one stream.
 pub(crate) type TsoStream = Pin<Box<dyn Stream<Item = Result<TsoResponse, Status>> + Send>>;
@@ -34,16 +32,16 @@ const RESPONSES_WAITING: usize = 64;
 
 /// Serves one stream until it ends or leadership is lost.
 pub(super) fn serve(
-    locator: Arc<Locator>,
-    scheduler: Arc<SchedulerLeader>,
+    control: Arc<Control>,
+    leader: Arc<Leader>,
     requests: Streaming<TsoRequest>,
     ends_at: Option<Instant>,
     logger: Logger,
 ) -> TsoStream {
-    let held = scheduler.clone();
+    let (term, cluster_id) = (leader.term, control.cluster().client_cluster_id());
     stream(
-        |responses| async move { respond_to_all(&held, requests, &responses).await },
-        async move { leadership_lost(&locator, &scheduler).await },
+        |responses| async move { respond_to_all(&leader, cluster_id, requests, &responses).await },
+        async move { control.wait_for_other_term(Some(term)).await },
         ends_at,
         logger,
     )
@@ -51,12 +49,11 @@ pub(super) fn serve(
 
 /// Forwards the leader's responses until it closes the stream or this node stops.
 pub(super) fn forward(
-    locator: &Locator,
+    mut stopping: watch::Receiver<bool>,
     mut from_leader: Streaming<TsoResponse>,
     ends_at: Option<Instant>,
     logger: Logger,
 ) -> TsoStream {
-    let mut stopping = locator.stopping();
     stream(
         |responses| async move {
             loop {
@@ -92,7 +89,7 @@ where
     tokio::spawn(async move {
         let status = tokio::select! {
             status = responding => status,
-            () = lost => Some(not_leading(None)),
+            () = lost => Some(not_leading()),
             () = time_up(ends_at) => Some(Status::unavailable("no timestamp in time; try again")),
             () = responses.closed() => None,
         };
@@ -112,27 +109,17 @@ async fn time_up(ends_at: Option<Instant>) {
     }
 }
 
-/// Waits until this leader's term has ended.
-async fn leadership_lost(locator: &Locator, scheduler: &SchedulerLeader) {
-    let mut changes = locator.leading_changes();
-    loop {
-        let same = changes
-            .borrow_and_update()
-            .as_ref()
-            .is_some_and(|held| held.term == scheduler.term);
-        if !same || changes.changed().await.is_err() {
-            return;
-        }
-    }
+pub(super) fn not_leading() -> Status {
+    status(CallError::NotLeader(None))
 }
 
 /// Responds until the client ends the stream (`None`) or something fails.
 async fn respond_to_all(
-    scheduler: &SchedulerLeader,
+    leader: &Leader,
+    cluster_id: u64,
     requests: impl Stream<Item = Result<TsoRequest, Status>> + Unpin,
     responses: &ResponseSender,
 ) -> Option<Status> {
-    let cluster_id = scheduler.cluster.client_cluster_id();
     let mut batches = requests.ready_chunks(REQUESTS_PER_ROUND);
     while let Some(requests) = batches.next().await {
         let mut round = TimestampRound::default();
@@ -141,12 +128,12 @@ async fn respond_to_all(
                 Ok(request) => request,
                 Err(status) => return Some(status),
             };
-            if let Err(status) = response::check_header(request.header.as_ref(), cluster_id) {
+            if let Err(status) = check_header(request.header, cluster_id) {
                 return Some(status);
             }
-            let timestamp = match grant(scheduler, &mut round, request.count).await {
+            let timestamp = match leader.timestamps(&mut round, request.count).await {
                 Ok(timestamp) => timestamp,
-                Err(OracleError::NotLeading) => return Some(not_leading(None)),
+                Err(OracleError::NotLeading) => return Some(not_leading()),
                 Err(error) => return Some(Status::invalid_argument(error.to_string())),
             };
             let response = TsoResponse {
@@ -160,152 +147,4 @@ async fn respond_to_all(
         }
     }
     None
-}
-
-/// Allocates `count` timestamps for one request, running the store calls that `round` needs.
-pub(super) async fn grant(
-    scheduler: &SchedulerLeader,
-    round: &mut TimestampRound,
-    count: u32,
-) -> Result<Timestamp, OracleError> {
-    let (store, oracle) = (&scheduler.store, &scheduler.oracle);
-    let mut turn = None;
-    loop {
-        let step = round.step(&mut oracle.lock(), count, scheduler.clocks())?;
-        let (body, time) = match step {
-            TimestampStep::Respond(timestamp) => return Ok(timestamp),
-            // Take the lock and then check again, because another stream may be reserving
-            // timestamps that cover this request too.
-            TimestampStep::Call(RequestBody::SystemWrite(_)) if turn.is_none() => {
-                turn = Some(scheduler.reserving.lock().await);
-                continue;
-            }
-            TimestampStep::Call(body @ RequestBody::SystemWrite(_)) => (body, WRITE_TIME),
-            TimestampStep::Call(body) => (body, scheduler.config.forward_time),
-        };
-        let response = call(store, system_request(store, body, time)).await.ok();
-        let term = scheduler.current_term();
-        round.on_response(&mut oracle.lock(), response, term)?;
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use std::collections::BTreeMap;
-    use std::time::Duration;
-
-    use strata_proto::pdpb::RequestHeader;
-    use strata_proto::raft_serverpb::RaftMessage;
-    use strata_raftstore::{Dependencies, Store, StoreOptions, Transport};
-    use strata_scheduler::{SYSTEM_REGION_ID, SchedulerMachine, SystemState};
-    use strata_storage::MemEngine;
-    use strata_storage::bootstrap::{ClusterSpec, write_bootstrap};
-    use strata_storage::snapshot::{MemFiles, SnapshotManager};
-
-    use super::super::reporter::ReportQueue;
-    use super::*;
-    use crate::cluster::Cluster;
-    use crate::config::Config;
-    use crate::rpc::store_call::read_system;
-
-    struct Nowhere;
-
-    impl Transport for Nowhere {
-        fn send(&self, _: u64, _: Vec<RaftMessage>) {}
-        fn send_snapshot(&self, _: u64, _: RaftMessage) {}
-    }
-
-    /// Starts a store that leads region 1, with a `SchedulerLeader` from `terms_ago` terms earlier.
-    async fn leading(terms_ago: u64) -> (Store, SchedulerLeader) {
-        let logger = Logger::root(slog::Discard, slog::o!());
-        let spec = ClusterSpec::new(&[1], "test", 6, 1).unwrap();
-        let engines = MemEngine::new_pair();
-        write_bootstrap(&engines, &spec.ident(1, 7), &spec.layout()).unwrap();
-        let snapshots = SnapshotManager::open(MemFiles::new(), u64::MAX).unwrap();
-        let dependencies = Dependencies {
-            transport: Arc::new(Nowhere),
-            reports: ReportQueue::new(Arc::default()),
-            system: Arc::new(SchedulerMachine::new(spec.layout())),
-            logger: logger.clone(),
-            runtime: tokio::runtime::Handle::current(),
-        };
-        let options = StoreOptions {
-            park_time: Duration::from_secs(60),
-            ..StoreOptions::default()
-        };
-        let store = Store::start(1, options, engines, snapshots, dependencies).unwrap();
-        let handle = store.handle();
-        while handle.leader_of(SYSTEM_REGION_ID).is_none() {
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
-        let view = read_system(&handle, Duration::from_secs(60)).await.unwrap();
-        let mut config = Config::default();
-        config.scheduler.forward_time = Duration::from_secs(10);
-        config.scheduler.timestamp_window = Duration::from_secs(60);
-        let addresses = BTreeMap::from([(1, "a:1".to_owned())]);
-        let cluster = Arc::new(Cluster::new(9, 1, 7, 0, addresses, &config));
-        let term = handle.region_state(SYSTEM_REGION_ID).unwrap().term - terms_ago;
-        let system = SystemState::load(&*view, &spec.layout()).unwrap();
-        let scheduler = SchedulerLeader::new(
-            term,
-            handle,
-            cluster,
-            (
-                config.scheduler,
-                strata_txn::GcOptions {
-                    life_time: std::time::Duration::MAX,
-                },
-            ),
-            logger,
-            system,
-        );
-        (store, scheduler)
-    }
-
-    async fn stop(store: Store) {
-        tokio::task::spawn_blocking(move || store.shutdown())
-            .await
-            .unwrap();
-    }
-
-    /// A stream outlives a lease, so the lease must be checked after each request arrives.
-    #[tokio::test]
-    async fn lease_is_checked_for_every_request_of_a_stream() {
-        let request = || {
-            Ok(TsoRequest {
-                header: Some(RequestHeader {
-                    cluster_id: 9,
-                    ..RequestHeader::default()
-                }),
-                count: 1,
-                ..TsoRequest::default()
-            })
-        };
-        let (store, scheduler) = leading(0).await;
-        let (requests, stream) = mpsc::channel(4);
-        let (responses, mut received) = mpsc::channel(4);
-        let responding = respond_to_all(&scheduler, ReceiverStream::new(stream), &responses);
-        let metrics = scheduler.store.metrics();
-        let reads = || metrics.reads_lease.get() + metrics.reads_index.get();
-        let requesting = async {
-            for _ in 0..3 {
-                let before = reads();
-                requests.send(request()).await.unwrap();
-                received.recv().await.unwrap().unwrap();
-                assert!(reads() > before, "a timestamp without a read of region 1");
-            }
-            drop(requests);
-        };
-        let (failure, ()) = tokio::join!(responding, requesting);
-        assert!(failure.is_none(), "{failure:?}");
-        stop(store).await;
-    }
-
-    #[tokio::test]
-    async fn leader_of_an_earlier_term_grants_no_timestamps() {
-        let (store, scheduler) = leading(1).await;
-        let granted = grant(&scheduler, &mut TimestampRound::default(), 1).await;
-        assert_eq!(granted, Err(OracleError::NotLeading));
-        stop(store).await;
-    }
 }

@@ -31,6 +31,20 @@ pub(crate) fn scheduler_time(metadata: &MetadataMap) -> Option<Duration> {
     Some(requested - SCHEDULER_MARGIN.min(requested / 4))
 }
 
+/// Returns the time allowed for a scheduler call that may take at most `limit`.
+pub(crate) fn scheduler_time_within(metadata: &MetadataMap, limit: Duration) -> Duration {
+    scheduler_time(metadata).map_or(limit, |requested| requested.min(limit))
+}
+
+/// Returns the time allowed for a scheduler call that waits for an election, such as GetMembers.
+/// Published clients try each node only once, and fail if none names a leader. They allow several
+/// seconds; the Rust client sets no deadline.
+pub(crate) fn election_time(metadata: &MetadataMap) -> Duration {
+    const DEFAULT: Duration = Duration::from_secs(3);
+    const MAX: Duration = Duration::from_secs(10);
+    scheduler_time(metadata).unwrap_or(DEFAULT).min(MAX)
+}
+
 /// Parses the `grpc-timeout` header, which has up to eight digits and a unit. A malformed header is
 /// ignored; the gRPC specification leaves that choice to the server.
 pub(crate) fn grpc_timeout(metadata: &MetadataMap) -> Option<Duration> {

@@ -12,7 +12,7 @@ use tonic::body::Body;
 use tonic::codegen::{Service, http};
 use tonic::transport::Channel;
 
-use crate::cluster::Cluster;
+use crate::connections::Connections;
 
 static FORWARDED_HOST: http::HeaderName = http::HeaderName::from_static("tikv-forwarded-host");
 
@@ -27,12 +27,12 @@ pub(crate) enum Destination {
 /// Determines the store that a call is addressed to.
 #[derive(Clone)]
 pub(crate) struct ForwardedHosts {
-    cluster: Arc<Cluster>,
+    connections: Arc<Connections>,
 }
 
 impl ForwardedHosts {
-    pub(crate) fn new(cluster: Arc<Cluster>) -> Self {
-        ForwardedHosts { cluster }
+    pub(crate) fn new(connections: Arc<Connections>) -> Self {
+        ForwardedHosts { connections }
     }
 
     /// Removes the forwarding header, and returns where the call must be served.
@@ -43,11 +43,11 @@ impl ForwardedHosts {
         let store_id = host
             .to_str()
             .ok()
-            .and_then(|host| self.cluster.store_at(host));
-        if store_id == Some(self.cluster.store_id) {
+            .and_then(|host| self.connections.cluster.store_at(host));
+        if store_id == Some(self.connections.cluster.store_id) {
             return Destination::Here;
         }
-        match store_id.and_then(|id| self.cluster.channel_for_clients(id)) {
+        match store_id.and_then(|id| self.connections.channel_for_clients(id)) {
             Some(channel) => Destination::At(channel),
             // Return `Unavailable`, as TiKV does if it cannot connect. The client then tries
             // another route.
@@ -82,8 +82,7 @@ mod tests {
     #[tokio::test]
     async fn bad_input_forwarded_host_outside_the_cluster_is_refused() {
         let addresses = BTreeMap::from([(1, "a:1".to_owned()), (2, "b:1".to_owned())]);
-        let cluster = Cluster::new(9, 1, 7, 0, addresses, &Config::default());
-        let hosts = ForwardedHosts::new(Arc::new(cluster));
+        let hosts = ForwardedHosts::new(Connections::in_memory(1, addresses, &Config::default()));
         let destination = |host: Option<&[u8]>| {
             let mut headers = http::HeaderMap::new();
             if let Some(host) = host {

@@ -4,9 +4,9 @@
 mod connection_log;
 pub(crate) mod deadline;
 pub(crate) mod forwarded_host;
+pub(crate) mod forwarding;
 pub(crate) mod listener;
 pub(crate) mod offload;
-pub(crate) mod protocol;
 pub(crate) mod request_body;
 pub(crate) mod request_memory;
 pub(crate) mod response_memory;

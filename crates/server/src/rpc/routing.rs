@@ -28,7 +28,8 @@ use super::offload::{LARGE_MESSAGE_BYTES, Offload, Pool};
 use super::request_body::{Prefix, RequestBody};
 use super::request_memory::{NotAdmitted, RequestMemory};
 use super::response_memory::{Held, keep_until_sent};
-use super::{protocol, wire};
+use super::wire;
+use crate::protocol;
 use crate::security::Access;
 use crate::transport::ExchangeServer;
 

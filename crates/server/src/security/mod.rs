@@ -19,7 +19,7 @@ use tonic::codegen::http;
 
 use crate::config::options::NodeError;
 use crate::config::{SecurityConfig, Switch};
-use crate::rpc::protocol;
+use crate::protocol;
 
 pub(crate) use monitor::CertificateMonitor;
 

@@ -6,6 +6,7 @@
 
 use std::sync::Arc;
 
+use strata_control::Cluster;
 use strata_proto::kvrpcpb::Context;
 use strata_proto::stratapb::clerk_server::Clerk;
 use strata_proto::stratapb::{
@@ -19,7 +20,6 @@ use strata_raftstore::{
 use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status};
 
-use crate::cluster::Cluster;
 use crate::config::ServerConfig;
 use crate::metrics::ServerMetrics;
 use crate::rpc::deadline::request_time;

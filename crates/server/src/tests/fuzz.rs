@@ -195,7 +195,10 @@ fn fuzz_command_line_addresses() {
                         .rsplit_once(':')
                         .map(|(_, port)| port.parse::<u16>());
                     assert!(matches!(port, Some(Ok(1..))), "{address:?}");
-                    drop(crate::cluster::endpoint(address, &options.config.transport));
+                    drop(crate::connections::endpoint(
+                        address,
+                        &options.config.transport,
+                    ));
                 }
             }
             Err(error) => assert_eq!(error.exit_code(), 2, "{error}"),

@@ -20,6 +20,7 @@ mod unserved;
 use std::sync::Arc;
 use std::time::Duration;
 
+use strata_control::{Cluster, Control, SPLIT_KEYS_MAX};
 use strata_proto::kvrpcpb::*;
 use strata_proto::tikvpb::tikv_server::Tikv;
 use strata_proto::tikvpb::{BatchCommandsRequest, BatchCommandsResponse};
@@ -29,10 +30,8 @@ use tokio::sync::watch;
 use tonic::codegen::BoxStream;
 use tonic::{Request, Response, Status, Streaming};
 
-use crate::cluster::Cluster;
 use crate::config::ServerConfig;
 use crate::metrics::ServerMetrics;
-use crate::pd::splitter::Splitter;
 use crate::rpc::deadline::request_time;
 use crate::rpc::request_memory::RequestMemory;
 use crate::rpc::response_memory::{Held, ResponseMemory};
@@ -52,7 +51,7 @@ pub(crate) struct TikvService {
     pub(crate) config: ServerConfig,
     pub(crate) max_key_bytes: usize,
     pub(crate) metrics: Arc<ServerMetrics>,
-    pub(crate) splitter: Arc<Splitter>,
+    pub(crate) control: Arc<Control>,
     pub(crate) txn: Arc<TxnService>,
     /// Memory for requests.
     pub(crate) memory: Arc<RequestMemory>,
@@ -246,12 +245,8 @@ impl Tikv for TikvService {
             Err(refusal) => Err(refusal),
             Ok(()) => {
                 let parts = self
-                    .splitter
-                    .split(
-                        header,
-                        split::boundaries(message),
-                        crate::pd::splitter::KEYS_MAX,
-                    )
+                    .control
+                    .split(header, split::boundaries(message), SPLIT_KEYS_MAX)
                     .await;
                 parts.map_err(|error| refuse(error, self.store_id))
             }

@@ -5,61 +5,47 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
+use strata_control::Control;
 use strata_proto::metapb::{Peer, Region};
-use strata_proto::pdpb::pd_server::Pd;
-use strata_proto::pdpb::{GetAllStoresRequest, GetRegionRequest};
 use strata_proto::stratapb::{CoordinateResponse, Version1Use, coordinate_request};
 use strata_proto::tikvpb::tikv_client::TikvClient;
-use strata_raftstore::{
-    Error, ReadClass, ReadJob, ReplyFn, SYSTEM_REGION_ID, StoreHandle, StoreMetrics,
-    TRANSACTION_LEVEL,
-};
-use strata_scheduler::level_of;
-use strata_storage::Cf;
-use strata_txn::{GcOptions, Host, Request, Response, TxnOptions, TxnService};
-use tokio::time::{Instant, sleep, timeout};
+use strata_raftstore::{Error, ReadClass, ReadJob, ReplyFn, StoreHandle, StoreMetrics};
+use strata_txn::{Host, Request, Response, TxnOptions, TxnService};
+use tokio::time::{sleep, timeout};
 
-use crate::cluster::Cluster;
 use crate::config::Config;
-use crate::overview::Overview;
-use crate::pd::{Locator, PdService};
+use crate::connections::Connections;
 
 struct NodeHost {
     service: Weak<TxnService>,
     store: StoreHandle,
     metrics: Arc<StoreMetrics>,
-    cluster: Arc<Cluster>,
-    locator: Arc<Locator>,
-    pd: PdService,
-    overview: Weak<Overview>,
+    control: Arc<Control>,
+    connections: Arc<Connections>,
     /// Maximum size of a response from another store, in bytes.
     message_bytes_max: usize,
 }
 
 /// Creates the node's transaction service.
 pub(crate) fn txn_service(
-    locator: Arc<Locator>,
-    pd: PdService,
-    overview: Arc<Overview>,
+    store: StoreHandle,
+    control: Arc<Control>,
+    connections: Arc<Connections>,
     config: &Config,
 ) -> Arc<TxnService> {
     let options = TxnOptions {
         max_key_bytes: config.store.max_key_size.bytes(),
         max_entry_bytes: config.raft.max_entry_size.bytes(),
         max_response_bytes: config.store.max_answer_size.bytes(),
-        gc: GcOptions {
-            life_time: config.gc.life_time,
-        },
+        gc: control.options().gc,
     };
     Arc::new_cyclic(|service| {
         let host = NodeHost {
             service: service.clone(),
-            store: locator.store.clone(),
-            metrics: locator.store.metrics(),
-            cluster: locator.cluster.clone(),
-            locator,
-            pd,
-            overview: Arc::downgrade(&overview),
+            metrics: store.metrics(),
+            store,
+            control,
+            connections,
             message_bytes_max: config.server.max_message_size.bytes(),
         };
         TxnService::new(Arc::new(host), options)
@@ -83,7 +69,7 @@ impl NodeHost {
         request: Request,
         deadline: Duration,
     ) -> Option<Response> {
-        let mut client = TikvClient::new(self.cluster.channel(store_id)?)
+        let mut client = TikvClient::new(self.connections.channel(store_id)?)
             .max_decoding_message_size(self.message_bytes_max);
         macro_rules! send {
             ($($command:ident => $call:ident,)*) => {
@@ -118,7 +104,7 @@ impl NodeHost {
 
 impl Host for NodeHost {
     fn store_id(&self) -> u64 {
-        self.cluster.store_id
+        self.control.cluster().store_id
     }
 
     fn now(&self) -> Duration {
@@ -144,66 +130,28 @@ impl Host for NodeHost {
     }
 
     fn led_regions(&self) -> Vec<(Region, u64)> {
-        let is_own = |leader: Peer| leader.store_id == self.cluster.store_id;
-        let regions = self.store.regions().into_iter();
-        let led = regions.filter(|summary| {
-            summary.region.id != SYSTEM_REGION_ID && summary.leader.is_some_and(is_own)
-        });
-        led.map(|summary| (summary.region, summary.term)).collect()
+        self.control.led_regions()
     }
 
     fn cluster_level(&self) -> u64 {
-        self.cluster.decisions().in_use().get()
+        self.control.cluster().level_in_use().get()
     }
 
     fn outdated_store(&self, deadline: Duration) -> BoxFuture<'_, Option<u64>> {
-        Box::pin(async move {
-            let request = GetAllStoresRequest {
-                exclude_tombstone_stores: true,
-                ..GetAllStoresRequest::default()
-            };
-            let stores = self
-                .pd
-                .get_all_stores(self.until(deadline, request))
-                .await
-                .ok()?
-                .into_inner()
-                .stores;
-            // Skip stores without a version, which have not reported yet.
-            let outdated = stores
-                .iter()
-                .find(|store| !store.version.is_empty() && level_of(store) < TRANSACTION_LEVEL);
-            outdated.map(|store| store.id)
-        })
+        Box::pin(self.control.outdated_store(deadline))
     }
 
     fn v1_use(&self) -> Version1Use {
-        self.cluster.decisions().known().v1()
+        self.control.cluster().decisions().v1()
     }
 
-    /// Estimates the size of the cluster's raw API v1 data. Uses the sizes of all stores, because
-    /// this store may have just joined; its own size is only a lower bound.
     fn raw_v1_bytes(&self) -> u64 {
-        let stores = self.cluster.addresses().len() as u64;
-        let listed = self
-            .cluster
-            .decisions()
-            .known()
-            .stores
-            .as_ref()
-            .map(|list| list.replicas);
-        let replicas = u64::from(listed.unwrap_or(self.locator.settings().bootstrap_replicas));
-        let own = self.store.family_bytes(Cf::Raw);
-        let others = self
-            .overview
-            .upgrade()
-            .map_or(0, |overview| overview.others_raw_v1_bytes());
-        own.max(own.saturating_add(others) / replicas.min(stores).max(1))
+        self.control.raw_v1_bytes()
     }
 
     fn request_transactional_v1(&self) {
-        self.cluster
-            .decisions()
+        self.control
+            .cluster()
             .request_v1(Version1Use::Transactional);
     }
 
@@ -212,29 +160,11 @@ impl Host for NodeHost {
         request: coordinate_request::Body,
         deadline: Duration,
     ) -> BoxFuture<'_, Result<CoordinateResponse, String>> {
-        Box::pin(async move {
-            let response = self
-                .locator
-                .coordinate(request, Instant::now() + self.left(deadline), false)
-                .await;
-            response.map_err(|status| status.message().to_owned())
-        })
+        Box::pin(self.control.coordinate(request, deadline))
     }
 
     fn locate(&self, boundary: Bytes, deadline: Duration) -> BoxFuture<'_, Option<(Region, Peer)>> {
-        Box::pin(async move {
-            let request = GetRegionRequest {
-                region_key: boundary,
-                ..GetRegionRequest::default()
-            };
-            let found = self
-                .pd
-                .get_region(self.until(deadline, request))
-                .await
-                .ok()?
-                .into_inner();
-            found.region.zip(found.leader)
-        })
+        Box::pin(self.control.locate(boundary, deadline))
     }
 
     fn send(
@@ -244,7 +174,7 @@ impl Host for NodeHost {
         deadline: Duration,
     ) -> BoxFuture<'_, Option<Response>> {
         Box::pin(async move {
-            match store_id == self.cluster.store_id {
+            match store_id == self.store_id() {
                 true => self.send_local(request, deadline).await,
                 false => timeout(
                     self.left(deadline),

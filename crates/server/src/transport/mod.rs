@@ -5,10 +5,8 @@
 //! * The store passes messages to [`RaftTransport`], which has a bounded queue for each other
 //!   store. The thread that adds messages also writes them to the socket (`queue`, `frames`). A
 //!   sender task maintains the stream and writes whatever the socket did not accept (`sender`).
-//! * Each stream opens with a handshake that carries the cluster ID, store ID and incarnation. The
-//!   receiver syncs the sender's incarnation before it responds (`handshake`, `incarnations`).
-//! * A store with a new data directory does not vote until every other initial store has responded
-//!   to its handshake (`admission`).
+//! * Each stream opens with a handshake, in which the two stores check each other's membership
+//!   (`handshake`).
 //!
 //! Lost messages are not resent. Raft retries what it needs, and learns through
 //! [`report_unreachable`](strata_raftstore::StoreApi::report_unreachable) that a store is
@@ -17,12 +15,8 @@
 //! Each snapshot uses its own connection (`snapshot`), so that its chunks do not delay Raft
 //! messages.
 
-#[path = "../../../control/src/membership/admission.rs"]
-mod admission;
 mod frames;
 mod handshake;
-#[path = "../../../control/src/membership/incarnations.rs"]
-mod incarnations;
 mod queue;
 mod receiver;
 mod sender;
@@ -33,23 +27,22 @@ use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
 use slog::Logger;
+use strata_control::{Cluster, Control};
 use strata_proto::raft_serverpb::RaftMessage;
 use strata_raftstore::StoreHandle;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
-use crate::cluster::Cluster;
 use crate::config::TransportConfig;
+use crate::connections::Connections;
 use crate::metrics::ServerMetrics;
 
-pub(crate) use admission::Admission;
 pub(crate) use frames::PREFACE;
 #[cfg(test)]
 pub(crate) use frames::{
     EMPTY_FRAME, FrameError, FrameReader, Ping, messages_between, put_frame, put_messages,
 };
-pub(crate) use handshake::{HandshakeAcceptor, check_election_timeout};
-pub(crate) use incarnations::Incarnations;
+pub(crate) use handshake::HandshakeAcceptor;
 pub(crate) use receiver::ExchangeServer;
 pub(crate) use snapshot::{
     Attached, AttachedStore, NodeTransport, RegionSnapshots, SnapshotLink, SnapshotReplyStream,
@@ -58,18 +51,10 @@ pub(crate) use snapshot::{
 
 use queue::{MessageQueue, QueueLimits};
 
-/// Notified when stores become reachable or unreachable.
-pub(crate) trait Liveness: Send + Sync + 'static {
-    /// Called when a stream to the store has been established.
-    fn connected(&self, store_id: u64);
-    /// Called when the store's machine refuses connections, which means that no process is
-    /// listening.
-    fn refused(&self, store_id: u64);
-}
-
 /// The sending side, shared by the store's threads and the sender tasks.
 pub(crate) struct RaftTransport {
     cluster: Arc<Cluster>,
+    connections: Arc<Connections>,
     config: TransportConfig,
     /// Maximum size of a message in either direction, in bytes.
     message_bytes_max: usize,
@@ -83,25 +68,23 @@ pub(crate) struct RaftTransport {
 /// The dependencies that exist only once the store is running.
 struct Running {
     store: StoreHandle,
-    admission: Arc<Admission>,
-    incarnations: Arc<Incarnations>,
-    liveness: Arc<dyn Liveness>,
+    control: Arc<Control>,
     stopping: watch::Receiver<bool>,
 }
 
 impl RaftTransport {
     /// Creates a transport that only queues messages until [`RaftTransport::start`] is called.
     pub(crate) fn new(
-        cluster: Arc<Cluster>,
-        config: TransportConfig,
+        connections: Arc<Connections>,
         message_bytes_max: usize,
         metrics: Arc<ServerMetrics>,
         logger: Logger,
         runtime: Handle,
     ) -> Arc<Self> {
         Arc::new(RaftTransport {
-            cluster,
-            config,
+            cluster: connections.cluster.clone(),
+            config: connections.connector.config.clone(),
+            connections,
             message_bytes_max,
             metrics,
             logger,
@@ -116,16 +99,12 @@ impl RaftTransport {
     pub(crate) fn start(
         self: &Arc<Self>,
         store: StoreHandle,
-        admission: Arc<Admission>,
-        incarnations: Arc<Incarnations>,
-        liveness: Arc<dyn Liveness>,
+        control: Arc<Control>,
         stopping: watch::Receiver<bool>,
     ) {
         let running = Running {
             store,
-            admission,
-            incarnations,
-            liveness,
+            control,
             stopping: stopping.clone(),
         };
         assert!(
@@ -139,19 +118,16 @@ impl RaftTransport {
     /// Starts a sender for each store that is or becomes a member. A sender ends when its store is
     /// removed.
     async fn start_senders(self: Arc<Self>, mut stopping: watch::Receiver<bool>) {
-        let (mut changes, mut started) = (self.cluster.member_changes(), BTreeSet::new());
+        let mut started = BTreeSet::new();
         loop {
-            for store_id in self
-                .cluster
-                .others()
-                .into_iter()
-                .filter(|id| started.insert(*id))
-            {
+            let others = self.cluster.others();
+            for &store_id in others.iter().filter(|id| started.insert(**id)) {
                 self.runtime
                     .spawn(sender::run(self.clone(), store_id, self.queue(store_id)));
             }
+            self.connections.close_removed();
             tokio::select! {
-                _ = changes.changed() => {}
+                () = self.cluster.wait_until(|cluster| cluster.others() != others) => {}
                 _ = stopping.changed() => return,
             }
         }

@@ -17,17 +17,16 @@ use std::time::Duration;
 
 use prost::Message as _;
 use slog::{Logger, debug, info};
-use strata_proto::stratapb::{StoreHello, StoreReply};
+use strata_control::Control;
+use strata_proto::stratapb::StoreHello;
 use strata_raftstore::StoreHandle;
 use strata_socket::{ReadHalf, Socket, WriteHalf};
 use tokio::io::AsyncWriteExt;
 use tokio::sync::watch;
 use tokio::time::{Instant, MissedTickBehavior, interval_at, timeout};
-use tonic::Status;
 
 use super::frames::{EMPTY_FRAME, FrameError, FrameReader, Ping, messages_between, put_frame};
-use super::handshake::{HANDSHAKE_BYTES_MAX, HandshakeAcceptor, one_line};
-use crate::cluster::wall_clocks::WallClocks;
+use super::handshake::{HANDSHAKE_BYTES_MAX, HandshakeAcceptor, refusal};
 use crate::metrics::ServerMetrics;
 use crate::security::Access;
 
@@ -43,7 +42,7 @@ const SILENT_PINGS_MAX: u32 = 5;
 pub(crate) struct ExchangeServer {
     pub(crate) acceptor: HandshakeAcceptor,
     pub(crate) store: StoreHandle,
-    pub(crate) wall_clocks: Arc<WallClocks>,
+    pub(crate) control: Arc<Control>,
     pub(crate) metrics: Arc<ServerMetrics>,
     pub(crate) logger: Logger,
     pub(crate) handshake_time: Duration,
@@ -107,26 +106,13 @@ impl ExchangeServer {
         let mut frames = FrameReader::new(from);
         frames.preface().await?;
         let hello = StoreHello::decode(frames.next(HANDSHAKE_BYTES_MAX).await?)?;
-        let accepted = match access.limit() {
+        let reply = match access.limit() {
             None => self.acceptor.accept(&hello).await,
-            Some(limit) => Err(Status::unauthenticated(limit)),
+            Some(limit) => refusal(limit),
         };
-        let (reply, accepted) = match accepted {
-            Ok(reply) => (reply, true),
-            Err(status) => {
-                let refusal = one_line(status.message());
-                let reply = StoreReply {
-                    refusal,
-                    decisions: (access.limit().is_none())
-                        .then(|| self.acceptor.removal_of(&hello))
-                        .flatten(),
-                    ..StoreReply::default()
-                };
-                (reply, false)
-            }
-        };
+        let accepted = reply.refusal.is_empty();
         if accepted && hello.wall_ms > 0 {
-            self.wall_clocks.on_clock(hello.store_id, hello.wall_ms);
+            self.control.on_wall_clock(hello.store_id, hello.wall_ms);
         }
         let mut response = Vec::new();
         put_frame(&mut response, &reply);
@@ -173,7 +159,7 @@ impl ExchangeServer {
             };
             if let Some(ping) = Ping::of_frame(&frame) {
                 if let Some(wall_ms) = ping.wall_ms {
-                    self.wall_clocks.on_clock(stream.store_id, wall_ms);
+                    self.control.on_wall_clock(stream.store_id, wall_ms);
                 }
                 send_pong(&stream.socket)?;
                 continue;

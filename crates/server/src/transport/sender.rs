@@ -20,10 +20,10 @@ use tokio::task::yield_now;
 use tokio::time::{Instant, MissedTickBehavior, interval_at, sleep, timeout};
 
 use super::frames::{FrameError, FrameReader, PREFACE, Ping, put_frame};
-use super::handshake::{HANDSHAKE_BYTES_MAX, Lost, accept_removal, accept_reply, hello, one_line};
+use super::handshake::{HANDSHAKE_BYTES_MAX, Lost, accept_reply, one_line};
 use super::queue::{MessageQueue, Written};
 use super::{RaftTransport, Running};
-use crate::cluster::wall_clocks::wall_clock_ms;
+use crate::wall_clock::wall_clock_ms;
 
 /// Runs until the node stops, or the remote store is removed from the cluster.
 pub(super) async fn run(transport: Arc<RaftTransport>, store_id: u64, queue: Arc<MessageQueue>) {
@@ -48,11 +48,8 @@ pub(super) async fn run(transport: Arc<RaftTransport>, store_id: u64, queue: Arc
             logged = lost.reason().to_owned();
             log_lost(&transport, store_id, &lost);
         }
-        if let Lost::Rejected(refusal) = &lost {
-            transport.cluster.on_handshake(store_id, Some(refusal));
-        }
         if let Lost::Refused(_) = lost {
-            running.liveness.refused(store_id);
+            running.control.on_refused(store_id);
         }
         let dropped = queue.clear();
         transport.metrics.transport_dropped_lost.inc_by(dropped);
@@ -102,14 +99,13 @@ async fn stream(
         socket,
         takes_wall_clock,
         level,
-    } = match open(transport, running, store_id).await {
+    } = match open(transport, store_id).await {
         Ok(opened) => opened,
         Err(lost) => return lost,
     };
     *was_connected = true;
-    transport.cluster.on_handshake(store_id, None);
     info!(transport.logger, "connected to a store"; "peer_store" => store_id);
-    running.liveness.connected(store_id);
+    running.control.on_connected(store_id);
     let _attached = Attachment::new(queue, socket.clone());
     let pause = transport.config.keepalive;
     let mut pings = interval_at(Instant::now() + pause, pause);
@@ -183,11 +179,11 @@ struct Opened {
 }
 
 /// Connects, sends the handshake, and checks the response.
-async fn open(transport: &RaftTransport, running: &Running, store_id: u64) -> Result<Opened, Lost> {
+async fn open(transport: &RaftTransport, store_id: u64) -> Result<Opened, Lost> {
     let config = &transport.config;
     let time_limit = config.handshake_time;
     let address = transport.cluster.address(store_id).unwrap_or_default();
-    let security = transport.cluster.security.as_deref();
+    let security = transport.connections.connector.security.as_deref();
     let socket = dial(&address, time_limit, security).await;
     let socket = socket.map_err(|error| match error.kind() {
         // No process is listening at the address.
@@ -195,7 +191,7 @@ async fn open(transport: &RaftTransport, running: &Running, store_id: u64) -> Re
         _ => Lost::Broken(format!("{address}: {}", one_line(&error.to_string()))),
     })?;
     let mut handshake = PREFACE.to_vec();
-    let mut hello = hello(&transport.cluster, store_id);
+    let mut hello = transport.cluster.hello(store_id, wall_clock_ms());
     hello.keepalive_ms = config.keepalive.as_millis() as u64;
     put_frame(&mut handshake, &hello);
     let exchange = async {
@@ -210,21 +206,9 @@ async fn open(transport: &RaftTransport, running: &Running, store_id: u64) -> Re
         .await
         .map_err(|_| Lost::Broken("no handshake response".to_owned()))?
         .map_err(|error| Lost::Broken(format!("handshake: {}", one_line(&error.to_string()))))?;
-    if !reply.refusal.is_empty() {
-        if let Some(remote) = reply.decisions {
-            accept_removal(transport.cluster.clone(), remote).await;
-        }
-        return Err(Lost::Rejected(one_line(&reply.refusal)));
-    }
     let (takes_wall_clock, level) = (reply.wall_ms > 0, reply.level);
-    accept_reply(
-        transport.cluster.clone(),
-        running.incarnations.clone(),
-        running.admission.clone(),
-        store_id,
-        reply,
-    )
-    .await?;
+    let cluster = transport.cluster.clone();
+    accept_reply(move || cluster.on_reply(store_id, &reply)).await?;
     Ok(Opened {
         replies,
         socket: Arc::new(socket),

@@ -10,11 +10,11 @@ use strata_proto::stratapb::NodeFigures;
 
 use super::keys::busy_keys;
 use super::{frame, lasting, note, response, scheduling, transactions, when};
-use crate::cluster::wall_clocks::wall_clock_ms;
 use crate::findings::{Finding, size};
 use crate::http::Shared;
 use crate::http::plot::{plot, short};
 use crate::overview::{DAY_STEP, HOUR_STEP, KnownNode, Moment, PLOTS, State, combine};
+use crate::wall_clock::wall_clock_ms;
 
 /// Maximum number of nodes in the table. Nodes with findings come first.
 const NODES_SHOWN: usize = 100;
@@ -411,7 +411,7 @@ mod tests {
     #[test]
     fn keys_are_escaped_and_truncated() {
         let edge =
-            |key: &[u8]| html! { bdi { (crate::overview::key_text::shown(key)) } }.into_string();
+            |key: &[u8]| html! { bdi { (crate::findings::key_text::shown(key)) } }.into_string();
         assert_eq!(
             edge(b"<script>alert(1)</script>"),
             "<bdi>&lt;script&gt;alert(1)&lt;/script&gt;</bdi>"

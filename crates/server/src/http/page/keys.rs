@@ -6,9 +6,9 @@ use base64::engine::general_purpose::STANDARD;
 use maud::{Markup, html};
 
 use super::lasting;
+use crate::findings::key_text::shown;
 use crate::http::plot::short;
 use crate::load::PERIOD;
-use crate::overview::key_text::shown;
 use crate::overview::{BusyKeys, KeyMap};
 
 /// Colour stops from no traffic to the most traffic, evenly spaced.

@@ -20,10 +20,10 @@ use tonic::metadata::MetadataValue;
 use tonic::{Request, Status};
 
 use super::{frame, ms, note, response};
+use crate::findings::key_text;
 use crate::findings::size;
 use crate::http::{HttpState, Shared};
 use crate::metrics::CallSample;
-use crate::overview::key_text;
 
 /// Timeout for a region lookup at the scheduler.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
@@ -190,7 +190,7 @@ fn of_region(state: &Arc<HttpState>, region: &Region, leader: Option<&Peer>) -> 
             dd {
                 @for peer in &region.peers {
                     @let address = state.cluster.address(peer.store_id).unwrap_or_default();
-                    a href=(format!("{}/regions/{}", state.cluster.url(&address), region.id)) { "node " (peer.store_id) } " "
+                    a href=(format!("{}/regions/{}", state.pd.connections.url(&address), region.id)) { "node " (peer.store_id) } " "
                 }
             }
         }

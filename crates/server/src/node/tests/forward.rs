@@ -127,15 +127,18 @@ impl Pd for Liar {
 
 /// Starts store 4, with a mock server in place of each other store.
 async fn node_among(lie: Lie) -> (TestNode, Vec<JoinHandle<()>>) {
-    let liar = Liar {
-        lie,
-        mutator: Arc::new(Mutex::new(Mutator::new(1))),
-    };
+    node_among_each([lie.clone(), lie.clone(), lie]).await
+}
+
+async fn node_among_each(lies: [Lie; 3]) -> (TestNode, Vec<JoinHandle<()>>) {
+    let mutator = Arc::new(Mutex::new(Mutator::new(1)));
     let (mut addresses, mut liars) = (BTreeMap::new(), Vec::new());
-    for id in 1..=3 {
+    for (id, lie) in (1..).zip(lies) {
+        let mutator = mutator.clone();
+        let liar = Liar { lie, mutator };
         let (listener, address) = port().await;
         addresses.insert(id, address);
-        let server = tonic::transport::Server::builder().add_service(PdServer::new(liar.clone()));
+        let server = tonic::transport::Server::builder().add_service(PdServer::new(liar));
         liars.push(tokio::spawn(async move {
             let _ = server
                 .serve_with_incoming(TcpListenerStream::new(listener))
@@ -197,6 +200,36 @@ async fn forwarding_recovers_from_invalid_leader_hints() {
         served.stop().await;
         liars.into_iter().for_each(|liar| liar.abort());
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn forwarding_passes_the_leaders_reason_on() {
+    const REASON: &str = "the scheduler is starting; try again";
+    // The leader gives its reason only once per call, so the followers are asked after it.
+    let reasons_left = Arc::new(AtomicU64::new(0));
+    let left = reasons_left.clone();
+    let leader: Lie = Arc::new(move || match left.swap(0, Ordering::Relaxed) {
+        0 => Some(Status::internal("the connection broke")),
+        _ => Some(Status::unavailable(REASON)),
+    });
+    let follower: Lie = Arc::new(|| Some(not_leader("1")));
+    let (served, liars) = node_among_each([leader, follower.clone(), follower]).await;
+    let mut pd = PdClient::new(served.channel().await);
+    // Repeat, because on a stalled machine a call may time out before any store has responded.
+    let refused = async {
+        loop {
+            reasons_left.store(1, Ordering::Relaxed);
+            let mut request = tonic::Request::new(GetStoreRequest::default());
+            request.set_timeout(Duration::from_millis(500));
+            if pd.get_store(request).await.unwrap_err().message() == REASON {
+                return;
+            }
+        }
+    };
+    let refused = tokio::time::timeout(TIMEOUT, refused).await;
+    refused.expect("a refusal with the leader's reason");
+    served.stop().await;
+    liars.into_iter().for_each(|liar| liar.abort());
 }
 
 /// Each call succeeds or fails in time, whatever the leader returns.

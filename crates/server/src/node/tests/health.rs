@@ -103,11 +103,10 @@ fn led(node: &TestNode) -> usize {
 async fn store_transfers_all_its_leaders() {
     let nodes = TestNode::start_three().await;
     let node = &nodes[leads_one(&nodes).await];
-    let logger = Logger::root(slog::Discard, slog::o!());
     let end = tokio::time::Instant::now() + Duration::from_secs(60);
     // Repeat, because on a stalled machine the node may win another election in the meantime.
     while led(node) > 0 {
-        transfer_leaders(&node.cluster, &node.store, &[].into(), end, &logger).await;
+        node.control.leave(Duration::from_secs(60)).await;
         assert!(tokio::time::Instant::now() < end, "it still leads");
     }
     for node in nodes {

@@ -168,3 +168,75 @@ async fn http_endpoints_for_tikv_tools_are_served() {
     wait_for_page(&served, "/status", env!("CARGO_PKG_VERSION")).await;
     served.stop().await;
 }
+
+/// A stream outlives a lease, so the lease must be checked after each request arrives.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn lease_is_checked_for_every_request_of_a_stream() {
+    let served = TestNode::start().await;
+    served.control.wait_for_other_term(None).await;
+    let (requests, stream) = tokio::sync::mpsc::channel(1);
+    let mut pd = PdClient::new(served.channel().await);
+    let stream = tokio_stream::wrappers::ReceiverStream::new(stream);
+    let mut responses = pd.tso(stream).await.unwrap().into_inner();
+    let metrics = served.store.metrics();
+    let reads = || metrics.reads_lease.get() + metrics.reads_index.get();
+    // Background tasks read too, but not between every two requests.
+    for _ in 0..50 {
+        let before = reads();
+        let request = TsoRequest {
+            count: 1,
+            ..TsoRequest::default()
+        };
+        requests.send(request).await.unwrap();
+        responses.message().await.unwrap().unwrap();
+        assert!(reads() > before, "a timestamp without a read of region 1");
+    }
+    drop(requests);
+    served.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn leader_of_an_earlier_term_grants_no_timestamps() {
+    let nodes = TestNode::start_three().await;
+    let leading = |node: &TestNode| Some((node.cluster.store_id, node.control.leading()?));
+    let is_later =
+        |id: u64, term| leading(&nodes[id as usize - 1]).is_some_and(|(_, now)| now.term > term);
+    let reelected = async {
+        let (id, earlier) = loop {
+            match nodes.iter().find_map(leading) {
+                Some(found) => break found,
+                None => tokio::time::sleep(Duration::from_millis(10)).await,
+            }
+        };
+        // Hand region 1 to another store and back.
+        while !is_later(id, earlier.term) {
+            for (node, leader) in nodes
+                .iter()
+                .filter_map(|node| Some((node, leading(node)?.1)))
+            {
+                let to_store_id = match node.cluster.store_id == id {
+                    true if leader.term > earlier.term => continue,
+                    true => id % 3 + 1,
+                    false => id,
+                };
+                let header = strata_raftstore::RequestHeader {
+                    region_id: 1,
+                    deadline: node.store.now() + Duration::from_secs(5),
+                    ..Default::default()
+                };
+                let body = strata_raftstore::RequestBody::TransferLeader { to_store_id };
+                let request = strata_raftstore::Request { header, body };
+                let _ = crate::rpc::store_call::call(&node.store, request).await;
+            }
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+        earlier
+    };
+    let earlier = tokio::time::timeout(Duration::from_secs(60), reelected).await;
+    let (earlier, mut round) = (earlier.expect("a second term"), Default::default());
+    let granted = earlier.timestamps(&mut round, 1).await;
+    assert_eq!(granted, Err(strata_scheduler::OracleError::NotLeading));
+    for node in nodes {
+        node.stop().await;
+    }
+}

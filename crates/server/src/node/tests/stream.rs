@@ -9,10 +9,10 @@ use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::time::timeout;
 
 use super::*;
-use crate::cluster::wall_clocks::wall_clock_ms;
 use crate::transport::{
     EMPTY_FRAME, FrameError, FrameReader, PREFACE, Ping, put_frame, put_messages,
 };
+use crate::wall_clock::wall_clock_ms;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 const FRAME_BYTES_MAX: usize = 1 << 20;

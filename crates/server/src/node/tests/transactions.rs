@@ -1,6 +1,7 @@
 //! Tests of transactional calls over a real socket: which replicas serve them, and how the API v1
 //! mode is decided.
 
+use strata_proto::metapb::Peer;
 use strata_proto::stratapb::{SetApiV1Request, Version1Use};
 
 use super::*;
@@ -84,7 +85,7 @@ async fn replica_read_at_a_follower_is_redirected_to_the_leader() {
         let follower = &nodes[led.peer.unwrap().store_id as usize % nodes.len()];
         let state = || follower.store.region_state(led.region_id).unwrap();
         let before = state();
-        let is_own = |peer: &metapb::Peer| peer.store_id == follower.cluster.store_id;
+        let is_own = |peer: &Peer| peer.store_id == follower.cluster.store_id;
         let peer = before.region.peers.iter().copied().find(is_own);
         let context = Context {
             peer,

@@ -38,7 +38,10 @@ impl SnapshotServer {
                 "the first frame must be a handshake",
             ));
         };
-        let reply = self.acceptor.accept(&hello).await?;
+        let reply = self.acceptor.accept(&hello).await;
+        if !reply.refusal.is_empty() {
+            return Err(Status::failed_precondition(reply.refusal));
+        }
         let (replies, stream) = mpsc::channel(1);
         let reply = SnapshotReply {
             reply: Some(Reply::Hello(reply)),

@@ -42,10 +42,10 @@ use tokio::sync::{Notify, Semaphore, mpsc, watch};
 use tokio_stream::Stream;
 use tonic::Status;
 
-use super::{Admission, Incarnations, RaftTransport};
-use crate::cluster::Cluster;
+use super::RaftTransport;
 use crate::config::settings::transfer_options;
 use crate::config::{SnapshotConfig, TransportConfig};
+use crate::connections::Connections;
 use crate::metrics::ServerMetrics;
 
 pub(crate) use accept::SnapshotServer;
@@ -104,8 +104,6 @@ impl SnapshotStore for AttachedStore {
 #[derive(Clone)]
 pub(crate) struct Attached {
     pub(crate) store: Arc<dyn SnapshotStore>,
-    pub(crate) admission: Arc<Admission>,
-    pub(crate) incarnations: Arc<Incarnations>,
     pub(crate) stopping: watch::Receiver<bool>,
 }
 
@@ -140,7 +138,7 @@ pub(crate) trait SnapshotStreams: Send + Sync + 'static {
 
 /// Sends and receives the snapshots of one node.
 pub(crate) struct SnapshotLink<F: FileStore> {
-    cluster: Arc<Cluster>,
+    connections: Arc<Connections>,
     transport: TransportConfig,
     options: TransferOptions,
     manager: SnapshotManager<F>,
@@ -169,7 +167,7 @@ struct Slots {
 impl<F: FileStore> SnapshotLink<F> {
     /// Creates a link that only queues snapshots until it is attached.
     pub(crate) fn new(
-        cluster: Arc<Cluster>,
+        connections: Arc<Connections>,
         (config, transport): (&SnapshotConfig, TransportConfig),
         manager: SnapshotManager<F>,
         metrics: Arc<ServerMetrics>,
@@ -178,7 +176,7 @@ impl<F: FileStore> SnapshotLink<F> {
     ) -> Arc<Self> {
         let concurrent = config.max_concurrent as usize;
         Arc::new(SnapshotLink {
-            cluster,
+            connections,
             transport,
             options: transfer_options(config),
             manager,
@@ -262,7 +260,7 @@ impl<F: FileStore> SnapshotStreams for SnapshotLink<F> {
         assert!(
             before.is_none(),
             "the snapshots of store {} were attached twice",
-            self.cluster.store_id
+            self.connections.cluster.store_id
         );
     }
 

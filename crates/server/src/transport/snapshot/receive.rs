@@ -65,7 +65,7 @@ pub(super) async fn run<F: FileStore>(
         receiver: SnapshotReceiver::new(
             link.manager.clone(),
             from_store_id,
-            link.cluster.store_id,
+            link.connections.cluster.store_id,
             &link.options,
             link.now(),
         ),

@@ -19,8 +19,9 @@ use tokio::time::{sleep, sleep_until, timeout};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, Streaming};
 
-use super::super::handshake::{HANDSHAKE_BYTES_MAX, accept_reply, connect, hello, one_line};
+use super::super::handshake::{HANDSHAKE_BYTES_MAX, accept_reply, connect, one_line};
 use super::{Attached, InFlight, SnapshotLink};
+use crate::wall_clock::wall_clock_ms;
 
 /// Number of frames buffered in the stream's channel.
 const FRAMES_IN_STREAM: usize = 1;
@@ -359,11 +360,11 @@ impl<'a, F: FileStore> Outgoing<'a, F> {
         let (link, store_id) = (self.link, self.to_store_id);
         let broken = |reason: &str| SendFault::Broken(reason.to_owned());
         let config = &link.transport;
-        let channel = connect(&link.cluster, config, store_id)
+        let channel = connect(&link.connections, store_id)
             .await
             .map_err(|lost| broken(lost.reason()))?;
         let (frames, stream) = mpsc::channel(FRAMES_IN_STREAM);
-        let handshake = Frame::Hello(hello(&link.cluster, store_id));
+        let handshake = Frame::Hello(link.connections.cluster.hello(store_id, wall_clock_ms()));
         let first = SnapshotFrame {
             frame: Some(handshake),
         };
@@ -383,15 +384,10 @@ impl<'a, F: FileStore> Outgoing<'a, F> {
         let Some(Reply::Hello(reply)) = reply.and_then(|reply| reply.reply) else {
             return Err(broken("no handshake response"));
         };
-        accept_reply(
-            link.cluster.clone(),
-            self.attached.incarnations.clone(),
-            self.attached.admission.clone(),
-            store_id,
-            reply,
-        )
-        .await
-        .map_err(|lost| broken(lost.reason()))?;
+        let cluster = link.connections.cluster.clone();
+        accept_reply(move || cluster.check_reply(store_id, &reply))
+            .await
+            .map_err(|lost| broken(lost.reason()))?;
         Ok((frames, replies))
     }
 }

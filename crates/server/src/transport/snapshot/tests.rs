@@ -93,27 +93,19 @@ impl Node {
             .map(|(id, address)| (id, address.to_owned()))
             .into();
         let transport = config.transport.clone();
-        let cluster = Cluster::new(9, store_id, 70 + store_id, 0, addresses, config);
-        let cluster = Arc::new(cluster);
+        let connections = Connections::in_memory(store_id, addresses, config);
         let manager = SnapshotManager::open(files.clone(), 1 << 30).unwrap();
         let metrics = Arc::new(ServerMetrics::new());
         let logger = Logger::root(slog::Discard, slog::o!());
         let runtime = Handle::current();
         let link = SnapshotLink::new(
-            cluster.clone(),
+            connections.clone(),
             (&config.snapshot, transport.clone()),
             manager.clone(),
             metrics.clone(),
             logger.clone(),
             runtime.clone(),
         );
-        let incarnations = Arc::new(Incarnations::new(Vec::new(), Box::new(|_| Ok(()))));
-        let admission = Arc::new(Admission::new(
-            true,
-            [],
-            Box::new(|| Ok(())),
-            logger.clone(),
-        ));
         let ((reports_to, reports), (delivered_to, delivered)) =
             (mpsc::unbounded_channel(), mpsc::unbounded_channel());
         let store = Arc::new(FakeStore {
@@ -125,22 +117,18 @@ impl Node {
         let stop = watch::Sender::new(false);
         link.attach(Attached {
             store: store.clone(),
-            admission,
-            incarnations: incarnations.clone(),
             stopping: stop.subscribe(),
         });
         let handshake_time = transport.handshake_time;
         let raft = RaftTransport::new(
-            cluster.clone(),
-            transport,
+            connections.clone(),
             1 << 20,
             metrics.clone(),
             logger.clone(),
             runtime,
         );
         let acceptor = HandshakeAcceptor {
-            cluster,
-            incarnations,
+            cluster: connections.cluster.clone(),
             transport: raft,
             logger,
             refusals: Arc::new(handshake::Refusals::default()),
@@ -435,7 +423,7 @@ async fn raw_stream(pair: &Pair) -> (mpsc::Sender<SnapshotFrame>, Streaming<Snap
     let address = format!("http://{}", pair.proxy.address);
     let mut client = StoreTransportClient::connect(address).await.unwrap();
     let (frames, stream) = mpsc::channel(4);
-    let hello = handshake::hello(&pair.leader.link.cluster, FOLLOWER);
+    let hello = pair.leader.link.connections.cluster.hello(FOLLOWER, 0);
     frames
         .send(frame(snapshot_frame::Frame::Hello(hello)))
         .await

@@ -50,7 +50,7 @@ async fn bad_input_snapshot_with_an_invalid_handshake_is_refused() {
     let pair = pair().await;
     let address = format!("http://{}", pair.proxy.address);
     let handshake = |change: &dyn Fn(&mut StoreHello)| {
-        let mut hello = handshake::hello(&pair.leader.link.cluster, FOLLOWER);
+        let mut hello = pair.leader.link.connections.cluster.hello(FOLLOWER, 0);
         change(&mut hello);
         frame(snapshot_frame::Frame::Hello(hello))
     };

@@ -87,7 +87,11 @@ async fn transfer_resumes_from_synced_data_after_a_receiver_restart() {
     let address = listener.local_addr().unwrap().to_string();
     let mut second = Node::new(&config, FOLLOWER, &files, addresses);
     let _serving = second.serve(listener);
-    leader.link.cluster.set_address(FOLLOWER, &address);
+    leader
+        .link
+        .connections
+        .cluster
+        .set_address(FOLLOWER, &address);
     drop(proxy);
     assert_eq!(second.delivered().await, message(&snapshot));
     assert!(leader.report().await.2);

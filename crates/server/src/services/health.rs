@@ -1,15 +1,14 @@
 //! Reports whether this node serves clients. `grpc.health.v1.Health` and `/healthz` always agree.
 //!
-//! A node serves from the time its store is admitted and knows the cluster ID until it begins to
-//! shut down. Published clients consider a store dead if it does not respond with SERVING, and poll
-//! it until it does.
+//! Published clients consider a store dead if it does not respond with SERVING, and poll it until it
+//! does.
 
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures::stream::{self, Stream};
+use strata_control::Control;
 use strata_proto::keyspacepb::keyspace_server;
 use strata_proto::pdpb::pd_server;
 use strata_proto::stratapb::{bulk_server, clerk_server, store_transport_server, strata_server};
@@ -19,10 +18,6 @@ use tonic::{Request, Response, Status};
 use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_health::pb::health_server::Health as HealthCalls;
 use tonic_health::pb::{HealthCheckRequest, HealthCheckResponse};
-
-use super::Cluster;
-use super::client_id::BOOTSTRAPPING;
-use crate::transport::Admission;
 
 /// The services that can be checked by name. The empty name refers to the whole node.
 const SERVICES: [&str; 8] = [
@@ -38,56 +33,10 @@ const SERVICES: [&str; 8] = [
 /// How often a watch checks whether the status has changed.
 const WATCH_POLL: Duration = Duration::from_millis(100);
 
-/// Tracks whether this node is serving clients.
-pub(crate) struct Health {
-    admission: Arc<Admission>,
-    cluster: Arc<Cluster>,
-    leaving: AtomicBool,
-}
-
-impl Health {
-    pub(crate) fn new(admission: Arc<Admission>, cluster: Arc<Cluster>) -> Self {
-        Health {
-            admission,
-            cluster,
-            leaving: AtomicBool::new(false),
-        }
-    }
-
-    /// Marks the node as shutting down. It reports that it is not serving, but still responds to
-    /// calls.
-    pub(crate) fn leave(&self) {
-        self.leaving.store(true, Ordering::Relaxed);
-    }
-
-    pub(crate) fn is_leaving(&self) -> bool {
-        self.leaving.load(Ordering::Relaxed)
-    }
-
-    pub(crate) fn is_admitted(&self) -> bool {
-        self.admission.is_admitted()
-    }
-
-    /// Returns why the node is not serving, or `None` if it is.
-    pub(crate) fn unready_reason(&self) -> Option<String> {
-        if self.is_leaving() {
-            return Some("this node is stopping".to_owned());
-        }
-        // Read the missing stores before checking admission, because admission empties the list.
-        let missing = self.admission.missing();
-        if !self.admission.is_admitted() {
-            return Some(format!(
-                "waiting for stores {missing:?} to record this store's data directory"
-            ));
-        }
-        (self.cluster.client_cluster_id() == 0).then(|| BOOTSTRAPPING.to_owned())
-    }
-}
-
 /// Serves `grpc.health.v1.Health`.
 #[derive(Clone)]
 pub(crate) struct HealthService {
-    pub(crate) health: Arc<Health>,
+    pub(crate) control: Arc<Control>,
     /// Becomes true when the node closes its streams.
     pub(crate) stopping: watch::Receiver<bool>,
 }
@@ -97,7 +46,7 @@ impl HealthService {
         if !SERVICES.contains(&service) {
             return ServingStatus::ServiceUnknown;
         }
-        match self.health.unready_reason() {
+        match self.control.unready_reason() {
             None => ServingStatus::Serving,
             Some(_) => ServingStatus::NotServing,
         }

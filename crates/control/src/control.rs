@@ -1,0 +1,398 @@
+//! A node's control plane as its host sees it: the entry points for calls, and the background
+//! tasks.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use slog::{Logger, info, warn};
+use strata_proto::metapb::{Peer, Region};
+use strata_proto::pdpb::{GetAllStoresRequest, GetRegionByIdRequest, GetRegionRequest};
+use strata_proto::stratapb::{
+    CoordinateRequest, CoordinateResponse, Version1Use, coordinate_request,
+};
+use strata_raftstore::{Error, RequestHeader, TRANSACTION_LEVEL};
+use strata_scheduler::level_of;
+
+use crate::calls::{self, Call, CallError, Origin, Reply, SystemCall};
+use crate::context::{Context, Options};
+use crate::host::{Host, StoreInput, within};
+use crate::leader::{Leader, response};
+use crate::locator::{LeaderAt, Locator};
+use crate::membership::{BOOTSTRAPPING, Cluster};
+use crate::store::{
+    self, DiskCondition, PeerCondition, PeerConditions, Reporter, Splitter, StoreReports,
+    WallClocks,
+};
+
+/// Interval between log lines that list the stores that admission is waiting for.
+const ADMISSION_LOG_INTERVAL: Duration = Duration::from_secs(5);
+/// Timeout for resolving a new node's address, connecting, and reading its incarnation.
+const PROBE_TIME: Duration = Duration::from_secs(7);
+
+/// The control plane of one node.
+pub struct Control {
+    context: Arc<Context>,
+    locator: Arc<Locator>,
+    reports: Arc<StoreReports>,
+    splitter: Splitter,
+    disk: DiskCondition,
+    peers: PeerConditions,
+    wall_clocks: WallClocks,
+    /// Whether the store was admitted before this process started.
+    was_admitted: bool,
+}
+
+impl Control {
+    /// Creates the control plane of a running store, which sends its reports to `reports`. The
+    /// store must not have responded to a handshake yet.
+    pub fn new(
+        host: Arc<dyn Host>,
+        cluster: Arc<Cluster>,
+        reports: Arc<StoreReports>,
+        options: Options,
+        logger: Logger,
+    ) -> Arc<Self> {
+        let context = Arc::new(Context {
+            host,
+            cluster,
+            options,
+            logger,
+            is_leaving: AtomicBool::new(false),
+        });
+        let locator = Arc::new(Locator::new(context.clone()));
+        Arc::new(Control {
+            splitter: Splitter::new(locator.clone()),
+            wall_clocks: WallClocks::new(context.clone()),
+            disk: DiskCondition::default(),
+            peers: PeerConditions::default(),
+            was_admitted: context.cluster.is_admitted(),
+            context,
+            locator,
+            reports,
+        })
+    }
+
+    /// Returns the background tasks. The host runs them until the node stops, and then calls
+    /// [`Control::stop`] and drops them.
+    pub fn tasks(self: &Arc<Self>) -> Vec<BoxFuture<'static, ()>> {
+        let tasks: [for<'a> fn(&'a Control) -> BoxFuture<'a, ()>; 9] = [
+            |this| this.await_admission().boxed(),
+            |this| this.locator.run(&this.reports.system_changed).boxed(),
+            |this| this.reporter().run().boxed(),
+            |this| this.splitter.run(&this.reports).boxed(),
+            |this| store::sample_load(&this.context, &this.reports).boxed(),
+            |this| store::watch_space(&this.context, &this.disk).boxed(),
+            |this| store::watch_log_syncs(&this.context, &this.disk).boxed(),
+            |this| store::throttle_writes(&this.context).boxed(),
+            |this| this.wall_clocks.watch().boxed(),
+        ];
+        let start = |task: fn(&Control) -> BoxFuture<'_, ()>| {
+            let this = self.clone();
+            async move { task(&this).await }.boxed()
+        };
+        tasks.map(start).into()
+    }
+
+    fn reporter(&self) -> Reporter<'_> {
+        Reporter {
+            locator: &self.locator,
+            reports: &self.reports,
+            disk: &self.disk,
+        }
+    }
+
+    /// Lets the store take part in Raft once it is admitted.
+    async fn await_admission(&self) {
+        let (host, cluster) = (&*self.context.host, &self.context.cluster);
+        let admitted = || cluster.wait_until(Cluster::is_admitted);
+        if self.was_admitted {
+            return;
+        }
+        while (within(host, host.now() + ADMISSION_LOG_INTERVAL, admitted()).await).is_none() {
+            warn!(self.context.logger, "this store has a new data directory and does not join until these stores have recorded it";
+                "missing" => format!("{:?}", cluster.awaited_stores()));
+        }
+        info!(
+            self.context.logger,
+            "admitted: every initial store has recorded this data directory"
+        );
+        host.send(StoreInput::Admitted);
+    }
+
+    /// Begins a graceful shutdown: reports that the node is not serving, and transfers its leaders
+    /// to other stores for at most `time`. The node still responds to calls.
+    pub async fn leave(&self, time: Duration) {
+        self.context.is_leaving.store(true, Ordering::Relaxed);
+        store::evacuate(&self.context, &self.peers, self.context.now() + time).await;
+    }
+
+    /// Stops acting as the scheduler's leader, which ends the streams that depend on it.
+    pub fn stop(&self) {
+        self.locator.stop();
+    }
+
+    /// Returns this store's view of its cluster.
+    pub fn cluster(&self) -> &Arc<Cluster> {
+        &self.context.cluster
+    }
+
+    /// Returns the settings.
+    pub fn options(&self) -> &Options {
+        &self.context.options
+    }
+
+    /// Returns the store's pending reports and split proposals.
+    pub fn reports(&self) -> &StoreReports {
+        &self.reports
+    }
+
+    /// Returns why the node is not serving, or `None` if it is. A node serves from the time its
+    /// store is admitted and knows the cluster ID until it begins to shut down.
+    pub fn unready_reason(&self) -> Option<String> {
+        if self.context.is_leaving() {
+            return Some("this node is stopping".to_owned());
+        }
+        // Read the missing stores before checking admission, because admission empties the list.
+        let (cluster, missing) = (self.cluster(), self.cluster().awaited_stores());
+        if !cluster.is_admitted() {
+            return Some(format!(
+                "waiting for stores {missing:?} to record this store's data directory"
+            ));
+        }
+        (cluster.client_cluster_id() == 0).then(|| BOOTSTRAPPING.to_owned())
+    }
+
+    /// Returns the cluster ID that clients see, waiting for at most `time` until it is decided.
+    ///
+    /// # Errors
+    /// The cluster is new, and has not chosen its ID yet.
+    pub async fn client_cluster_id(&self, time: Duration) -> Result<u64, CallError> {
+        let clock = &*self.context.host;
+        self.cluster().wait_for_client_cluster_id(clock, time).await
+    }
+
+    /// Returns whether writes are rejected because the disk is nearly full.
+    pub fn is_disk_short(&self) -> bool {
+        self.disk.is_short()
+    }
+
+    /// Returns how many milliseconds this machine's wall clock is ahead of most others, or `None`
+    /// if no other store has sent its clock.
+    pub fn wall_clock_ahead_ms(&self) -> Option<i64> {
+        self.wall_clocks.ahead_ms()
+    }
+
+    /// Records the wall clock that another store has just sent.
+    pub fn on_wall_clock(&self, store_id: u64, wall_ms: u64) {
+        self.wall_clocks.on_clock(store_id, wall_ms);
+    }
+
+    /// Records the condition that another store has just sent.
+    pub fn on_peer_condition(&self, store_id: u64, condition: PeerCondition) {
+        self.peers.record(self.cluster(), store_id, condition);
+    }
+
+    /// Records that a stream to a store was established.
+    pub fn on_connected(&self, store_id: u64) {
+        if let Some(leader) = self.leading() {
+            leader.on_connected(store_id);
+        }
+    }
+
+    /// Records that a store's machine refuses connections, which means that no process listens.
+    pub fn on_refused(&self, store_id: u64) {
+        if let Some(leader) = self.leading() {
+            leader.on_refused(store_id);
+        }
+    }
+
+    /// Returns the scheduler's leader, if this store leads region 1 and has loaded its state.
+    pub fn leading(&self) -> Option<Arc<Leader>> {
+        self.locator.leading()
+    }
+
+    /// Waits until this store leads in another term than `term`, where `None` means not at all.
+    pub async fn wait_for_other_term(&self, term: Option<u64>) {
+        self.locator.wait_for_other_term(term).await;
+    }
+
+    /// Finds the leader of region 1 for a stream, which cannot be retried like a call.
+    ///
+    /// # Errors
+    /// No store responded as the leader in time, or the stream must not be forwarded.
+    pub async fn find_leader(&self, origin: Origin, time: Duration) -> Result<LeaderAt, CallError> {
+        let deadline = self.context.now() + time;
+        self.locator.find_leader(origin, deadline).await
+    }
+
+    /// Returns a store that has proved during this call that it leads region 1, waiting for an
+    /// election if necessary.
+    pub async fn confirmed_leader(&self, time: Duration) -> Option<u64> {
+        let deadline = self.context.now() + time;
+        self.locator.confirmed_leader(deadline).await
+    }
+
+    /// Runs a call on the leader of region 1, within `time`.
+    ///
+    /// # Errors
+    /// The leader refused the call, or no leader served it in time.
+    pub async fn call<C: SystemCall>(
+        &self,
+        call: C,
+        origin: Origin,
+        time: Duration,
+    ) -> Result<C::Response, CallError> {
+        self.serve(call.into(), origin, time).await.map(C::response)
+    }
+
+    /// Like [`Control::call`], for a call of any kind.
+    pub fn serve(
+        &self,
+        call: Call,
+        origin: Origin,
+        time: Duration,
+    ) -> BoxFuture<'_, Result<Reply, CallError>> {
+        Box::pin(async move {
+            let cluster = self.cluster();
+            match (&call, origin) {
+                (Call::Report(reports), Origin::Forwarded) => cluster.check_reports(reports)?,
+                (Call::Coordinate(request), Origin::Forwarded) => {
+                    cluster.check_coordinate(request)?;
+                }
+                (Call::Join(request), _) if request.is_restart => {
+                    return Ok(Reply::Join(cluster.on_restart(request)));
+                }
+                (Call::Join(request), _) => {
+                    let address = cluster.check_join(request)?;
+                    if origin == Origin::Direct {
+                        let found = self.context.host.probe(address.clone(), PROBE_TIME).await;
+                        cluster.check_probe(&address, request.incarnation, found)?;
+                    }
+                }
+                _ => {}
+            }
+            let deadline = self.context.now() + time;
+            let served = self.locator.forward(call, origin, deadline, Duration::MAX);
+            Ok(served.await?.1)
+        })
+    }
+
+    /// Returns the store that leads a region.
+    ///
+    /// # Errors
+    /// The region is unknown or has no leader, or the scheduler did not respond.
+    pub async fn region_leader(&self, region_id: u64, time: Duration) -> Result<u64, CallError> {
+        let own = self.context.local_region(region_id);
+        if let Some(leader) = own.and_then(|own| own.leader()) {
+            return Ok(leader.store_id);
+        }
+        let call = calls::GetRegionById(GetRegionByIdRequest {
+            region_id,
+            ..GetRegionByIdRequest::default()
+        });
+        let found = self.call(call, Origin::Direct, time).await?;
+        found.leader.map(|leader| leader.store_id).ok_or_else(|| {
+            CallError::NotFound(format!(
+                "region {region_id} does not exist or has no leader"
+            ))
+        })
+    }
+
+    /// Splits a region that this store leads at no more than `limit` keys, and returns all parts in
+    /// key order.
+    ///
+    /// # Errors
+    /// Any error from the store, or `ServerIsBusy` if region 1 does not respond.
+    pub async fn split(
+        &self,
+        header: RequestHeader,
+        keys: Vec<Bytes>,
+        limit: usize,
+    ) -> Result<Vec<Region>, Error> {
+        self.splitter.split(header, keys, limit).await
+    }
+
+    /// Returns whether a split is in progress.
+    pub fn is_splitting(&self) -> bool {
+        self.splitter.is_busy()
+    }
+
+    /// Requests the API v1 mode for an operator, and waits until this store learns the decision.
+    ///
+    /// # Errors
+    /// The other mode was decided, or region 1 did not decide in time.
+    pub async fn set_api_v1(&self, wanted: Version1Use, time: Duration) -> Result<(), CallError> {
+        store::set_api_v1(&self.context, wanted, self.context.now() + time).await
+    }
+}
+
+/// The methods with which a node implements [`strata_txn::Host`].
+impl Control {
+    /// Returns the deadline of a lookup, which waits for a leader only briefly, and leaves the caller
+    /// time to use the result.
+    fn lookup_deadline(&self, deadline: Duration) -> Duration {
+        let left = self.context.host.time_until(deadline);
+        self.context.now() + self.options().forward_time.min(left * 3 / 4)
+    }
+
+    /// Returns the user regions that this store believes it leads, each with its term.
+    pub fn led_regions(&self) -> Vec<(Region, u64)> {
+        let regions = self.context.host.local_regions();
+        let led = regions.iter().filter(|entry| entry.leads());
+        led.filter(|entry| entry.region.id != strata_raftstore::SYSTEM_REGION_ID)
+            .map(|entry| ((*entry.region).clone(), entry.view.term()))
+            .collect()
+    }
+
+    /// Returns a store whose version does not support transactions, if one can be found.
+    pub async fn outdated_store(&self, deadline: Duration) -> Option<u64> {
+        let call = calls::GetAllStores(GetAllStoresRequest {
+            exclude_tombstone_stores: true,
+            ..GetAllStoresRequest::default()
+        });
+        let found = self.locator.call(call, self.lookup_deadline(deadline));
+        let stores = found.await.ok()?.stores;
+        // Skip stores without a version, which have not reported yet.
+        let mut reported = stores.iter().filter(|store| !store.version.is_empty());
+        let outdated = reported.find(|store| level_of(store) < TRANSACTION_LEVEL);
+        outdated.map(|store| store.id)
+    }
+
+    /// Estimates the size of the cluster's raw API v1 data, not counting replication.
+    pub fn raw_v1_bytes(&self) -> u64 {
+        store::raw_v1_bytes(&self.context, &self.peers)
+    }
+
+    /// Calls the coordinator of transactions.
+    ///
+    /// # Errors
+    /// A description of why the call failed.
+    pub async fn coordinate(
+        &self,
+        body: coordinate_request::Body,
+        deadline: Duration,
+    ) -> Result<CoordinateResponse, String> {
+        let call = calls::Coordinate(CoordinateRequest {
+            cluster_id: self.cluster().cluster_id,
+            body: Some(body),
+        });
+        let response = self.locator.call(call, deadline).await;
+        response.map_err(|error| error.to_string())
+    }
+
+    /// Looks up the region that contains a key, given in the format of region boundaries, and its
+    /// leader. Both may be stale.
+    pub async fn locate(&self, boundary: Bytes, deadline: Duration) -> Option<(Region, Peer)> {
+        let call = calls::GetRegion(GetRegionRequest {
+            region_key: boundary,
+            ..GetRegionRequest::default()
+        });
+        let found = self.locator.call(call, self.lookup_deadline(deadline));
+        let found = response::with_leader(found.await.ok()?, self.cluster().store_id);
+        found.region.zip(found.leader)
+    }
+}

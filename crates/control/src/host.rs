@@ -1,0 +1,198 @@
+//! What the control plane needs from the node around it.
+
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use event_listener::Event;
+use futures::future::{BoxFuture, Either, select};
+use strata_proto::pdpb::RegionHeartbeatRequest;
+use strata_proto::raft_serverpb::RaftMessage;
+use strata_proto::stratapb::{GcState, SplitRegionRequest};
+use strata_raftstore::{
+    DiskShortage, Error, KeySample, LocalRegions, RegionResponse, Request, WallOffset,
+};
+use strata_scheduler::EndedOperator;
+use strata_txn::Timestamp;
+
+use crate::calls::{Call, CallError, Reply};
+
+/// A monotonic clock. All deadlines in this crate refer to it.
+pub trait Clock: Send + Sync {
+    /// Returns the current time.
+    fn now(&self) -> Duration;
+
+    /// Completes at or after this time.
+    fn sleep_until(&self, at: Duration) -> BoxFuture<'_, ()>;
+
+    /// Completes after this much time.
+    fn sleep(&self, length: Duration) -> BoxFuture<'_, ()> {
+        self.sleep_until(self.now() + length)
+    }
+
+    /// Returns the time that is left until a deadline.
+    fn time_until(&self, deadline: Duration) -> Duration {
+        deadline.saturating_sub(self.now())
+    }
+}
+
+/// A node's store, disk and connections. No method blocks.
+pub trait Host: Clock + 'static {
+    /// Returns this machine's wall clock, in milliseconds since 1970.
+    fn machine_wall_ms(&self) -> u64;
+
+    /// Returns the wall clock that the store uses. See [`StoreInput::MajorityClock`].
+    fn wall_ms(&self) -> u64;
+
+    /// Runs a task that continues even if its creator is dropped.
+    fn spawn(&self, task: BoxFuture<'static, ()>);
+
+    /// Runs a job on a thread that may wait for the disk.
+    fn run_blocking(&self, job: Box<dyn FnOnce() + Send>) -> BoxFuture<'_, ()>;
+
+    /// Passes an event to metrics or checkers. No decision depends on it.
+    fn observe(&self, observation: Observation<'_>);
+
+    /// Returns the store's regions.
+    fn local_regions(&self) -> Arc<LocalRegions>;
+
+    /// Executes a request on the store. Dropping the future may cancel the request.
+    fn execute(&self, request: Request) -> BoxFuture<'_, Result<RegionResponse, Error>>;
+
+    /// Sends the store an input that has no response.
+    fn send(&self, input: StoreInput);
+
+    /// Takes the samples of the keys that clients have accessed since the last call.
+    fn take_key_samples(&self) -> Vec<KeySample>;
+
+    /// Returns the approximate size of the store's raw API v1 data.
+    fn raw_v1_bytes(&self) -> u64;
+
+    /// Returns the last measurement of the disk.
+    fn disk_usage(&self) -> DiskUsage;
+
+    /// Measures the disk's free space, in bytes. Returns `None` if it is unknown.
+    fn measure_free_space(&self) -> BoxFuture<'_, Option<u64>>;
+
+    /// Starts to compact deleted values with at most this much free space. Returns false, and does
+    /// nothing, if such a compaction is already running.
+    fn compact_deleted(&self, free_bytes: u64) -> bool;
+
+    /// Measures how close the busier engine is to a write stall, in percent.
+    fn measure_write_pressure(&self) -> BoxFuture<'_, u64>;
+
+    /// Returns the statistics of the Raft log's syncs.
+    fn log_syncs(&self) -> LogSyncs;
+
+    /// Sends a call to another store, marked as [forwarded](crate::Origin::Forwarded).
+    fn call(
+        &self,
+        store_id: u64,
+        call: Call,
+        timeout: Duration,
+    ) -> BoxFuture<'_, Result<Reply, CallError>>;
+
+    /// Asks a store, which may be this one, to split a region that it leads.
+    fn split_at(
+        &self,
+        store_id: u64,
+        request: SplitRegionRequest,
+        timeout: Duration,
+    ) -> BoxFuture<'_, Result<(), CallError>>;
+
+    /// Asks another store whether it is serving. Returns false if it does not respond in time.
+    fn is_serving(&self, store_id: u64, timeout: Duration) -> BoxFuture<'_, bool>;
+
+    /// Reads the incarnation of the joining node at an address. An error is the reason why there
+    /// was no response.
+    fn probe(&self, address: String, timeout: Duration) -> BoxFuture<'_, Result<u64, String>>;
+}
+
+/// An input for the local store.
+#[derive(Debug)]
+pub enum StoreInput {
+    /// Execute the step of an operator. The scheduler sees the result in the reports.
+    Step(Box<Request>),
+    /// Deliver a Raft message as if another store had sent it.
+    Message(Box<RaftMessage>),
+    /// Report all regions that the store leads.
+    ReportAll,
+    /// Start to take part in Raft.
+    Admitted,
+    /// The disk has become nearly full, or has enough space again (`None`).
+    DiskNearlyFull(Option<DiskShortage>),
+    /// The free space above the reserve, in bytes.
+    FreeSpace(u64),
+    /// The rate at which each shard may propose writes, in bytes per second.
+    WriteRate(Option<u64>),
+    /// The wall clock of most stores, which the store uses if its own is far ahead.
+    MajorityClock(Option<WallOffset>),
+}
+
+/// An event that monitoring or a checker may want to see.
+#[derive(Debug)]
+pub enum Observation<'a> {
+    /// The leader of region 1 has received these reports.
+    RegionsReported(Vec<RegionHeartbeatRequest>),
+    /// An operator has finished or was cancelled.
+    OperatorEnded(&'a EndedOperator),
+    /// A timestamp was allocated, and nobody has received it yet.
+    Timestamp(Timestamp),
+    /// The safe points were read or written, and nobody has received them yet.
+    SafePoints(&'a GcState),
+    /// The keys that clients have accessed in the last second.
+    KeySamples(&'a [KeySample]),
+    /// The recent latency of the Raft log's syncs.
+    LogSyncLatency(Duration),
+    /// This machine's wall clock was compared with those of the other stores.
+    WallClock {
+        /// How far the clock is ahead of most others, in milliseconds.
+        ahead_ms: i64,
+        /// Whether the clock has jumped since the last comparison.
+        has_jumped: bool,
+    },
+}
+
+/// A measurement of a disk.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct DiskUsage {
+    /// The disk's capacity, or 0 if it is unknown.
+    pub bytes: u64,
+    /// Free bytes on the data directory's disk. With several disks, the minimum.
+    pub free_bytes: u64,
+    /// Total size of the files in the data directory.
+    pub used_bytes: u64,
+}
+
+/// The Raft log's syncs since the process started.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct LogSyncs {
+    /// Number of completed syncs.
+    pub count: u64,
+    /// Their total duration.
+    pub total: Duration,
+    /// When the oldest sync that is still in progress began.
+    pub pending_since: Option<Duration>,
+}
+
+/// Returns the future's output, or `None` at the deadline.
+pub async fn within<T>(
+    clock: &(impl Clock + ?Sized),
+    deadline: Duration,
+    future: impl Future<Output = T>,
+) -> Option<T> {
+    match select(pin!(future), clock.sleep_until(deadline)).await {
+        Either::Left((output, _)) => Some(output),
+        Either::Right(_) => None,
+    }
+}
+
+/// Waits until `condition` holds. Whoever changes its result must then notify `changed`.
+pub(crate) async fn wait_until(changed: &Event, condition: impl Fn() -> bool) {
+    while !condition() {
+        let notified = changed.listen();
+        if !condition() {
+            notified.await;
+        }
+    }
+}

@@ -1,0 +1,199 @@
+//! The calls that show or change the store list.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use slog::info;
+use strata_proto::metapb::Store;
+use strata_proto::pdpb::{GetAllStoresRequest, GetAllStoresResponse, GetStoreResponse};
+use strata_proto::stratapb::*;
+use strata_raftstore::SYSTEM_REGION_ID;
+use strata_scheduler::{
+    ChangeRefused, ForgetRefused, LeaderState, Update, is_removed_store, level_of,
+};
+
+use super::{Leader, response};
+use crate::calls::CallError;
+
+/// Delay before a request checks the store list again.
+const RETRY_PAUSE: Duration = Duration::from_millis(10);
+
+impl Leader {
+    /// Returns all stores. Each member has the address that it last reported, or else the one in
+    /// this node's address book. These override the addresses stored in region 1, which still point
+    /// to the original cluster if the data was copied.
+    fn stores(&self) -> Vec<Store> {
+        let (now, wall_ms) = (self.context.now(), self.context.host.wall_ms());
+        let state = self.state.lock();
+        let mut stores = state.stores().clone();
+        for (id, known) in self.context.cluster.addresses() {
+            let reported = (state.reports().store(id)).and_then(|report| report.store.as_ref());
+            let address = reported.map_or(known, |store| store.address.clone());
+            let store = stores.entry(id).or_insert_with(|| Store {
+                id,
+                ..Default::default()
+            });
+            (store.peer_address, store.status_address) = (address.clone(), address.clone());
+            store.address = address;
+        }
+        for store in stores.values_mut() {
+            if let Some(report) = state.reports().store(store.id) {
+                let ago = now.saturating_sub(report.at);
+                let at = Duration::from_millis(wall_ms).saturating_sub(ago);
+                store.last_heartbeat = i64::try_from(at.as_nanos()).unwrap_or(i64::MAX);
+                if let Some(reported_store) = &report.store {
+                    store.start_timestamp = reported_store.start_timestamp;
+                }
+            }
+        }
+        stores.into_values().collect()
+    }
+
+    pub(super) fn get_store(&self, store_id: u64) -> GetStoreResponse {
+        let (header, store) = response::store(self.cluster_id(), self.stores(), store_id);
+        let state = self.state.lock();
+        GetStoreResponse {
+            header,
+            store,
+            stats: (state.reports().store(store_id)).and_then(|report| report.stats),
+        }
+    }
+
+    pub(super) fn get_all_stores(&self, request: &GetAllStoresRequest) -> GetAllStoresResponse {
+        let mut stores = self.stores();
+        stores.retain(|store| !request.exclude_tombstone_stores || !is_removed_store(store));
+        GetAllStoresResponse {
+            header: response::header(self.cluster_id()),
+            stores,
+        }
+    }
+
+    pub(super) fn status(&self) -> StatusResponse {
+        let (decisions, stores, now) = (self.decisions(), self.stores(), self.context.now());
+        let state = self.state.lock();
+        let leaders = state.reports().leader_counts();
+        let status = |store: Store| {
+            let report = state.reports().store(store.id);
+            let age = report.map(|report| now.saturating_sub(report.at));
+            StoreStatus {
+                stats: report.and_then(|report| report.stats),
+                leader_count: leaders.get(&store.id).copied().unwrap_or(0),
+                last_report_ago_ms: age.map(|age| age.as_millis() as u64),
+                level: level_of(&store),
+                store: Some(store),
+            }
+        };
+        StatusResponse {
+            cluster_id: self.cluster_id(),
+            stores: stores.into_iter().map(status).collect(),
+            level: decisions.in_use,
+            api_v1: Some(decisions.v1),
+            scheduler_store_id: self.context.cluster.store_id,
+            // The marker is only displayed, so it is read without a quorum.
+            restore: *self.restore.lock(),
+        }
+    }
+
+    pub(super) async fn change_cluster(
+        self: &Arc<Self>,
+        request: ChangeClusterRequest,
+        deadline: Duration,
+    ) -> Result<ChangeClusterResponse, CallError> {
+        let unknown = || CallError::invalid("this version does not support the change");
+        let change = request.change.ok_or_else(unknown)?;
+        self.change(deadline, |state, now| state.change_cluster(now, change))
+            .await?;
+        info!(self.context.logger, "cluster configuration changed"; "change" => ?change);
+        Ok(ChangeClusterResponse {})
+    }
+
+    /// Adds a store in the joining state, and returns its identity.
+    pub(super) async fn join(
+        self: &Arc<Self>,
+        request: JoinRequest,
+        deadline: Duration,
+    ) -> Result<JoinResponse, CallError> {
+        let (store, incarnation) = (request.store.unwrap_or_default(), request.incarnation);
+        self.change(deadline, |state, now| state.join(now, &store, incarnation))
+            .await?;
+        info!(self.context.logger, "a store joined"; "address" => &store.address);
+        let decisions = self.decisions();
+        let mut records = decisions.stores.iter().flat_map(|list| &list.records);
+        let joined = records
+            .find(|record| record.incarnation == incarnation)
+            .and_then(|record| record.store.as_ref())
+            .ok_or_else(|| CallError::unavailable("another node has joined at this address"))?;
+        Ok(JoinResponse {
+            ident: Some(StoreIdent {
+                store_id: joined.id,
+                incarnation,
+                admitted: false,
+                ..self.context.cluster.ident.clone()
+            }),
+            decisions: Some(decisions),
+        })
+    }
+
+    pub(super) async fn move_peer(
+        self: &Arc<Self>,
+        request: MovePeerRequest,
+        deadline: Duration,
+    ) -> Result<MovePeerResponse, CallError> {
+        let mut waits_for = String::new();
+        self.change(deadline, |state, now| {
+            let progress = state.move_peer(now, &self.context.options.scheduling, request)?;
+            waits_for = progress.waits_for;
+            Ok(progress.update)
+        })
+        .await?;
+        Ok(MovePeerResponse { waits_for })
+    }
+
+    pub(super) async fn forget(
+        self: &Arc<Self>,
+        ForgetStoreRequest { store_id }: ForgetStoreRequest,
+        deadline: Duration,
+    ) -> Result<ForgetStoreResponse, CallError> {
+        self.change(deadline, |state, now| {
+            let system = self.context.local_region(SYSTEM_REGION_ID);
+            let system = system.as_ref().map(|system| &*system.region);
+            let address = self.context.cluster.address(store_id);
+            let decided = state.forget_store(now, store_id, address, system);
+            decided.map_err(|refused| match refused {
+                ForgetRefused::Busy => ChangeRefused::Busy,
+                ForgetRefused::Unknown(id) => ChangeRefused::Unknown(id),
+                refused => ChangeRefused::Invalid(refused.to_string()),
+            })
+        })
+        .await?;
+        Ok(ForgetStoreResponse {})
+    }
+
+    /// Replicates what `decide` returns, until it finds nothing left to change.
+    async fn change(
+        self: &Arc<Self>,
+        deadline: Duration,
+        mut decide: impl FnMut(&mut LeaderState, Duration) -> Result<Option<Update>, ChangeRefused>,
+    ) -> Result<(), CallError> {
+        // Confirm leadership first, because a deposed leader would validate the request against a
+        // stale store list.
+        let confirmed = self.read(deadline).await.is_ok();
+        while confirmed && self.is_in_current_term() && self.context.now() < deadline {
+            let decided = decide(&mut self.state.lock(), self.context.now());
+            match decided {
+                Ok(None) => return Ok(()),
+                Ok(Some(update)) => self.start_updates(vec![update], self.decisions().in_use),
+                Err(ChangeRefused::Busy) => {}
+                Err(refused @ ChangeRefused::Joining(_)) => {
+                    return Err(CallError::Pending(refused.to_string()));
+                }
+                Err(refused @ ChangeRefused::Unknown(_)) => {
+                    return Err(CallError::NotFound(refused.to_string()));
+                }
+                Err(ChangeRefused::Invalid(reason)) => return Err(CallError::Invalid(reason)),
+            }
+            self.context.host.sleep(RETRY_PAUSE).await;
+        }
+        Err(CallError::unavailable(ChangeRefused::Busy))
+    }
+}

@@ -1,0 +1,36 @@
+//! The control plane of a node: everything that it decides about its cluster, as opposed to a
+//! single region.
+//!
+//! The code is asynchronous, but has no runtime of its own. It reaches clocks, the local store,
+//! disks and other stores only through a [`Host`], which both the server and the simulator
+//! implement.
+//!
+//! Each module depends only on those below it.
+//!
+//! | module | responsibility |
+//! |---|---|
+//! | `control` | [`Control`]: the entry points for calls, and the background tasks |
+//! | `store` | what every store does: reports, splits, evacuation, and watching its disk and clock |
+//! | `locator` | finding the leader of region 1, and forwarding calls to it |
+//! | `leader` | what the leader of region 1 does during its term |
+//! | `context` | the host, membership and settings that the modules above share |
+//! | `membership` | [`Cluster`]: the members, the cluster-wide decisions, handshakes and joins |
+//! | `host`, `calls` | the [`Host`], and the calls that the leader of region 1 serves |
+
+pub mod calls;
+mod context;
+mod control;
+mod host;
+mod leader;
+mod locator;
+pub mod membership;
+mod store;
+
+pub use calls::{Call, CallError, Origin, Reply, SystemCall};
+pub use context::Options;
+pub use control::Control;
+pub use host::{Clock, DiskUsage, Host, LogSyncs, Observation, StoreInput, within};
+pub use leader::{Leader, Lookup, SPLIT_KEYS_MAX, query_response, response};
+pub use locator::LeaderAt;
+pub use membership::Cluster;
+pub use store::{LAG_ENTRIES, PeerCondition, SLOW_SYNC, StoreReports};

@@ -1,0 +1,231 @@
+//! The handshake between two stores: what each side sends and checks.
+//!
+//! A handshake must name this cluster and this store, and come from a member with its known
+//! incarnation. The sender must also have the same election timeout and support the cluster level.
+//! Otherwise the stream is refused, and both sides log the reason. The response is sent only after
+//! the sender's incarnation has been synced locally.
+
+use strata_proto::metapb::NodeState;
+use strata_proto::stratapb::{ClusterDecisions, StoreHello, StoreReply};
+use strata_scheduler::find_record;
+
+use super::Cluster;
+
+/// Part of the error message with which a removed store is refused. The refused node looks for this
+/// text to recognize that error.
+const REMOVED_MARKER: &str = "was left out of this cluster";
+
+/// Why a handshake failed.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum HandshakeError {
+    /// The other store refused this one, or is not the store that this one knows.
+    #[error("{0}")]
+    Rejected(String),
+    /// This store refuses the other one.
+    #[error("{0}")]
+    Unwanted(String),
+    /// The admission could not be persisted.
+    #[error("{0}")]
+    NotPersisted(String),
+}
+
+impl Cluster {
+    /// Builds this store's handshake for another store.
+    pub fn hello(&self, to_store_id: u64, wall_ms: u64) -> StoreHello {
+        StoreHello {
+            cluster_id: self.cluster_id,
+            store_id: self.store_id,
+            incarnation: self.incarnation,
+            to_store_id,
+            address: self.process.store.address.clone(),
+            keepalive_ms: 0,
+            election_timeout_us: self.process.election_timeout.as_micros() as u64,
+            wall_ms,
+            level: self.process.level(),
+            decisions: Some((*self.decisions()).clone()),
+        }
+    }
+
+    /// Checks another store's handshake and returns the response, which may be a refusal. Blocks
+    /// while the sender's incarnation and decisions are synced.
+    pub fn on_hello(&self, hello: &StoreHello, wall_ms: u64) -> StoreReply {
+        let accepted = self.check_hello(hello).and_then(|()| {
+            let met = self.meet(hello.store_id, hello.incarnation, &hello.decisions);
+            met.map_err(|error| error.to_string())
+        });
+        let decisions = (*self.decisions()).clone();
+        if let Err(refusal) = accepted {
+            // No store connects to a removed store, so one that was down during its removal can
+            // learn of it only from a refusal.
+            let is_removed =
+                hello.cluster_id == self.cluster_id && self.was_removed(hello.store_id);
+            return StoreReply {
+                refusal,
+                decisions: is_removed.then_some(decisions),
+                ..StoreReply::default()
+            };
+        }
+        self.set_address(hello.store_id, &hello.address);
+        StoreReply {
+            store_id: self.store_id,
+            incarnation: self.incarnation,
+            refusal: String::new(),
+            wall_ms,
+            level: self.process.level(),
+            decisions: Some(decisions),
+        }
+    }
+
+    /// Like [`Cluster::check_reply`], for the stream of Raft messages. Its result also decides
+    /// whether calls are forwarded to the store's address.
+    ///
+    /// # Errors
+    /// The stream must be closed.
+    pub fn on_reply(&self, store_id: u64, reply: &StoreReply) -> Result<(), HandshakeError> {
+        let checked = self.check_reply(store_id, reply);
+        if let Some(member) = self.members.lock().get_mut(&store_id) {
+            match &checked {
+                Ok(()) => member.is_foreign = false,
+                Err(HandshakeError::Rejected(why)) => {
+                    member.is_foreign = !why.contains(REMOVED_MARKER);
+                }
+                Err(_) => {}
+            }
+        }
+        checked
+    }
+
+    /// Verifies the response to this store's handshake, and counts it towards this store's
+    /// admission. Blocks while records are synced.
+    ///
+    /// # Errors
+    /// The stream must be closed.
+    pub fn check_reply(&self, store_id: u64, reply: &StoreReply) -> Result<(), HandshakeError> {
+        if !reply.refusal.is_empty() {
+            if let Some(remote) = &reply.decisions {
+                self.accept_removal(remote);
+            }
+            return Err(HandshakeError::Rejected(reply.refusal.clone()));
+        }
+        if reply.store_id != store_id {
+            return Err(HandshakeError::Rejected(format!(
+                "store {} responded at the address of store {store_id}",
+                reply.store_id
+            )));
+        }
+        if let Some(refusal) = self.refusal(store_id, reply.level) {
+            return Err(HandshakeError::Unwanted(refusal));
+        }
+        self.meet(store_id, reply.incarnation, &reply.decisions)?;
+        (self.on_recorded_by(store_id)).map_err(HandshakeError::NotPersisted)
+    }
+
+    /// Applies the decisions that came with a refusal, but only if they list this store's
+    /// incarnation. The store ID alone proves nothing, because clusters that were bootstrapped with
+    /// the same flags have the same cluster ID.
+    fn accept_removal(&self, remote: &ClusterDecisions) {
+        let record = (remote.stores.as_ref()).and_then(|list| find_record(list, self.store_id));
+        if record.is_some_and(|(_, record)| record.incarnation == self.incarnation) {
+            // If this fails, the next refusal carries the decisions again.
+            let _ = self.merge(remote);
+        }
+    }
+
+    /// Checks another store's incarnation, and merges its decisions.
+    fn meet(
+        &self,
+        store_id: u64,
+        incarnation: u64,
+        remote: &Option<ClusterDecisions>,
+    ) -> Result<(), HandshakeError> {
+        let check =
+            || (self.check_incarnation(store_id, incarnation)).map_err(HandshakeError::Rejected);
+        // Check a known store's incarnation before trusting its decisions. A store that has just
+        // joined is checked only after the merge, because its store list proves its membership.
+        let known = self.decisions();
+        let is_joining = (known.stores.as_ref())
+            .and_then(|list| find_record(list, store_id))
+            .is_some_and(|(store, _)| store.node_state() == NodeState::Preparing);
+        if self.is_member(store_id) && !is_joining {
+            check()?;
+        }
+        let merged = self.merge(remote.as_ref().unwrap_or(&ClusterDecisions::default()));
+        merged.map_err(HandshakeError::Unwanted)?;
+        match self.is_member(store_id) {
+            true => check(),
+            false => Err(HandshakeError::Unwanted(format!(
+                "store {store_id} is not a peer in this cluster"
+            ))),
+        }
+    }
+
+    /// Returns the reason to refuse a store that supports cluster levels up to `level`, or `None`
+    /// if the store is accepted. Open streams must check this periodically.
+    pub fn refusal(&self, store_id: u64, level: u64) -> Option<String> {
+        let known = self.decisions();
+        if known.left_out.contains(&store_id) {
+            return Some(format!(
+                "store {store_id} {REMOVED_MARKER} with `strata store forget` or `drain` and \
+                 cannot come back; join it again with an empty data directory"
+            ));
+        }
+        (level < known.level).then(|| {
+            format!(
+                "store {store_id} supports only cluster level {level}, but the cluster is at {}; \
+                 run the same version as the other nodes",
+                known.level
+            )
+        })
+    }
+
+    /// Refuses a handshake that is from another cluster or for another store, or whose sender has a
+    /// different election timeout, which would make leader leases unsafe.
+    fn check_hello(&self, hello: &StoreHello) -> Result<(), String> {
+        if hello.cluster_id != self.cluster_id {
+            return Err(format!(
+                "store {} belongs to cluster {:016x}, but this is store {} of cluster {:016x}; check \
+                 --cluster-token and --initial-cluster",
+                hello.store_id, hello.cluster_id, self.store_id, self.cluster_id
+            ));
+        }
+        if hello.to_store_id != self.store_id {
+            return Err(format!(
+                "store {} expected store {} at the address of store {}; check --initial-cluster",
+                hello.store_id, hello.to_store_id, self.store_id
+            ));
+        }
+        if let Some(refusal) = self.refusal(hello.store_id, hello.level) {
+            return Err(refusal);
+        }
+        let list = hello
+            .decisions
+            .as_ref()
+            .and_then(|remote| remote.stores.as_ref());
+        let may_have_joined = list.is_some_and(|list| find_record(list, hello.store_id).is_some());
+        if hello.store_id == self.store_id || !(self.is_member(hello.store_id) || may_have_joined) {
+            return Err(format!(
+                "store {} is not a peer in this cluster",
+                hello.store_id
+            ));
+        }
+        self.check_election_timeout(
+            &format!("store {}", hello.store_id),
+            hello.election_timeout_us,
+        )
+    }
+
+    /// Checks that another store has the same election timeout, which leases rely on.
+    pub(super) fn check_election_timeout(&self, who: &str, timeout_us: u64) -> Result<(), String> {
+        let own_us = self.process.election_timeout.as_micros() as u64;
+        if timeout_us != own_us {
+            return Err(format!(
+                "{who} has an election timeout of {} ms, but store {} has {} ms; reads may be stale \
+                 unless raft.tick-interval times raft.election-ticks is the same on all nodes",
+                timeout_us as f64 / 1000.0,
+                self.store_id,
+                own_us as f64 / 1000.0
+            ));
+        }
+        Ok(())
+    }
+}

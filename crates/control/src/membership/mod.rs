@@ -1,0 +1,139 @@
+//! Which stores belong to the cluster, and how a store proves that it does.
+//!
+//! | module | responsibility |
+//! |---|---|
+//! | `decisions`, `client_id` | this store's copy of region 1's cluster-wide decisions |
+//! | `addresses` | the address book |
+//! | `handshake` | what two stores check when they connect |
+//! | `incarnations`, `admission` | why a store that has lost its data never votes |
+//! | `join`, `admit` | the new node's side of a join, and the cluster's |
+//! | `records` | what is persisted, and where |
+//!
+//! This module needs no running store. The methods that persist a change block until it is synced,
+//! and say so.
+
+mod addresses;
+mod admission;
+mod admit;
+mod client_id;
+mod decisions;
+mod handshake;
+mod incarnations;
+mod join;
+mod records;
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, AtomicI32};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use event_listener::Event;
+use parking_lot::Mutex;
+use strata_proto::metapb::Store;
+use strata_proto::stratapb::{ClusterDecisions, StoreIdent, Version1Use};
+use strata_raftstore::ClusterLevel;
+use strata_scheduler::level_of;
+
+use addresses::Member;
+use admission::Admission;
+
+pub(crate) use client_id::BOOTSTRAPPING;
+pub use handshake::HandshakeError;
+pub use join::{Dialer, Joined, Joiner};
+pub use records::{BOOTSTRAPPED_RAW, Records, mark_new_cluster, read_decisions, write_decisions};
+
+/// What a process tells other stores about itself.
+#[derive(Clone, Debug)]
+pub struct Process {
+    /// The store's address, labels, version and start time, and the highest cluster level that its
+    /// binary supports.
+    pub store: Store,
+    /// How long the store's replicas refuse to vote after a message from a leader.
+    pub election_timeout: Duration,
+}
+
+impl Process {
+    /// Returns the highest cluster level that the binary supports.
+    #[must_use]
+    pub fn level(&self) -> u64 {
+        level_of(&self.store)
+    }
+}
+
+/// A store's identity, and its view of its cluster.
+pub struct Cluster {
+    /// The cluster ID that nodes use among themselves. Clients see [`Cluster::client_cluster_id`].
+    pub cluster_id: u64,
+    /// This store's ID.
+    pub store_id: u64,
+    /// The random number that identifies this store's data directory.
+    pub incarnation: u64,
+    pub(crate) ident: StoreIdent,
+    pub(crate) process: Process,
+    records: Box<dyn Records>,
+    /// Serializes changes to `decisions` and `admission` while they are synced. Network threads lock
+    /// those two fields, so neither may stay locked during a sync.
+    writing: Mutex<()>,
+    decisions: Mutex<Arc<ClusterDecisions>>,
+    level_in_use: ClusterLevel,
+    /// The API v1 mode that this store asks region 1 to adopt.
+    requested_v1: AtomicI32,
+    client_id: OnceLock<u64>,
+    /// The known stores by ID, excluding other stores that were removed.
+    members: Mutex<BTreeMap<u64, Member>>,
+    incarnations: Mutex<BTreeMap<u64, u64>>,
+    admission: Mutex<Admission>,
+    superseded: AtomicBool,
+    changed: Event,
+}
+
+impl Cluster {
+    /// Loads what the store has persisted. `addresses` are those from the command line. Blocks.
+    ///
+    /// # Errors
+    /// The engine failed, a record is corrupt, or the cluster needs a newer binary.
+    pub fn load(
+        ident: StoreIdent,
+        mut process: Process,
+        mut addresses: BTreeMap<u64, String>,
+        records: Box<dyn Records>,
+    ) -> Result<Self, String> {
+        let mut decisions = read_decisions(records.view(), process.level())?;
+        if decisions.v1() == Version1Use::Undecided && ident.api_v1 == BOOTSTRAPPED_RAW {
+            decisions.set_v1(Version1Use::Raw);
+        }
+        process.store.id = ident.store_id;
+        addresses.insert(ident.store_id, process.store.address.clone());
+        let member = |(id, address)| (id, Member::new(address));
+        let cluster = Cluster {
+            cluster_id: ident.cluster_id,
+            store_id: ident.store_id,
+            incarnation: ident.incarnation,
+            writing: Mutex::default(),
+            level_in_use: ClusterLevel::default(),
+            decisions: Mutex::new(Arc::new(decisions)),
+            requested_v1: AtomicI32::default(),
+            client_id: OnceLock::new(),
+            members: Mutex::new(addresses.into_iter().map(member).collect()),
+            incarnations: Mutex::new(records::read_incarnations(records.view())?),
+            admission: Mutex::default(),
+            superseded: AtomicBool::default(),
+            changed: Event::new(),
+            ident,
+            process,
+            records,
+        };
+        cluster.follow_decisions(&cluster.decisions());
+        cluster.begin_admission()?;
+        Ok(cluster)
+    }
+
+    /// Waits until `condition` holds. It is checked again whenever the decisions, the members or
+    /// the admission change.
+    pub async fn wait_until(&self, condition: impl Fn(&Cluster) -> bool) {
+        crate::host::wait_until(&self.changed, || condition(self)).await;
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,122 @@
+//! What a store persists about its cluster: the decisions, the other stores' incarnations, and its
+//! own admission.
+
+use std::collections::BTreeMap;
+use std::ops::ControlFlow;
+
+use bytes::Bytes;
+use strata_proto::stratapb::{ClusterDecisions, StoreIncarnation};
+use strata_storage::record::{self, RecordKind};
+use strata_storage::{
+    Cf, Direction, Durability, Engine, Engines, ReadView, WriteBatch, bootstrap, keys,
+};
+
+/// The value of `StoreIdent::api_v1` for a cluster that was bootstrapped with raw API v1 keys.
+pub const BOOTSTRAPPED_RAW: u32 = 1;
+
+/// A store's data directory. Each change is synced before its method returns, and an error is a
+/// one-line description of the failure.
+pub trait Records: Send + Sync {
+    /// Returns the data engine for reading.
+    fn view(&self) -> &dyn ReadView;
+
+    /// Writes to the data engine.
+    fn write(&self, batch: &WriteBatch) -> Result<(), String>;
+
+    /// Marks the directory's format with a cluster level, so that earlier versions refuse it.
+    fn mark_level(&self, level: u64) -> Result<(), String>;
+
+    /// Records in the store's identity that it is admitted.
+    fn mark_admitted(&self) -> Result<(), String>;
+}
+
+/// Engines without a directory, which have no format to mark.
+impl<E: Engine> Records for Engines<E> {
+    fn view(&self) -> &dyn ReadView {
+        &self.kv
+    }
+
+    fn write(&self, batch: &WriteBatch) -> Result<(), String> {
+        let written = self.kv.write(batch, Durability::Synced);
+        written.map_err(|error| error.to_string())
+    }
+
+    fn mark_level(&self, _: u64) -> Result<(), String> {
+        Ok(())
+    }
+
+    fn mark_admitted(&self) -> Result<(), String> {
+        let marked = bootstrap::mark_admitted(self);
+        marked.map(drop).map_err(|error| error.to_string())
+    }
+}
+
+/// Reads the decisions that a store has persisted.
+///
+/// # Errors
+/// The engine failed, the record is corrupt, or the cluster level exceeds the `supported` one.
+pub fn read_decisions(kv: &dyn ReadView, supported: u64) -> Result<ClusterDecisions, String> {
+    let key = keys::cluster_decisions();
+    let found = record::get(kv, Cf::Raft, RecordKind::ClusterDecisions, &key);
+    let found: ClusterDecisions = found
+        .map_err(|error| error.to_string())?
+        .unwrap_or_default();
+    match found.level > supported {
+        true => Err(format!(
+            "the cluster is at level {}, but this version supports only up to {supported}; start \
+             the node with a newer version, like the other nodes",
+            found.level
+        )),
+        false => Ok(found),
+    }
+}
+
+/// Persists the decisions.
+///
+/// # Errors
+/// The engine failed.
+pub fn write_decisions(records: &dyn Records, known: &ClusterDecisions) -> Result<(), String> {
+    let mut batch = WriteBatch::new();
+    record::put(&mut batch, Cf::Raft, keys::cluster_decisions(), known);
+    records.write(&batch)
+}
+
+/// Marks a store that has just been bootstrapped, so that its cluster chooses a random ID for
+/// clients. If the node crashes before this write, the whole cluster uses the hashed ID, which is
+/// also consistent.
+///
+/// # Errors
+/// The engine failed.
+pub fn mark_new_cluster(records: &dyn Records) -> Result<(), String> {
+    let decisions = ClusterDecisions {
+        is_new_cluster: true,
+        ..ClusterDecisions::default()
+    };
+    write_decisions(records, &decisions)
+}
+
+/// Reads the recorded incarnations of the other stores, by store ID.
+pub(super) fn read_incarnations(kv: &dyn ReadView) -> Result<BTreeMap<u64, u64>, String> {
+    let (start, end) = keys::store_incarnation_range();
+    let mut records = Vec::new();
+    let mut visit = |key: &[u8], value: &[u8]| {
+        let value = Bytes::copy_from_slice(value);
+        records.push(record::decode(RecordKind::StoreIncarnation, key, &value));
+        ControlFlow::Continue(())
+    };
+    let scanned = kv.scan(Cf::Raft, &start, Some(&end), Direction::Forward, &mut visit);
+    scanned.map_err(|error| error.to_string())?;
+    let entry = |found: StoreIncarnation| (found.store_id, found.incarnation);
+    let entries = records.into_iter().map(|found| found.map(entry));
+    (entries.collect::<Result<_, _>>()).map_err(|error| error.to_string())
+}
+
+pub(super) fn write_incarnation(
+    records: &dyn Records,
+    found: &StoreIncarnation,
+) -> Result<(), String> {
+    let mut batch = WriteBatch::new();
+    let key = keys::store_incarnation(found.store_id);
+    record::put(&mut batch, Cf::Raft, key, found);
+    records.write(&batch)
+}

@@ -1,0 +1,25 @@
+//! What every store does in the background, whether or not it leads region 1.
+
+mod api_v1;
+mod disk;
+mod evacuation;
+mod log_sync;
+mod peers;
+mod reporter;
+mod reports;
+mod splitter;
+mod throttle;
+mod wall_clocks;
+
+pub(crate) use api_v1::{raw_v1_bytes, set_api_v1};
+pub(crate) use disk::{DiskCondition, watch_space};
+pub(crate) use evacuation::evacuate;
+pub use log_sync::SLOW_SYNC;
+pub(crate) use log_sync::watch_log_syncs;
+pub(crate) use peers::PeerConditions;
+pub use peers::{LAG_ENTRIES, PeerCondition};
+pub(crate) use reporter::Reporter;
+pub use reports::StoreReports;
+pub(crate) use splitter::{Splitter, sample_load};
+pub(crate) use throttle::throttle_writes;
+pub(crate) use wall_clocks::WallClocks;

@@ -1,0 +1,226 @@
+//! The gRPC channels to the other nodes.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use futures::future::{BoxFuture, FutureExt};
+use hyper_util::rt::TokioIo;
+use parking_lot::Mutex;
+use strata_control::Cluster;
+use strata_socket::{Security, Socket, dial};
+use tonic::Status;
+use tonic::codegen::Service;
+use tonic::codegen::http::Uri;
+use tonic::transport::{Channel, Endpoint};
+
+use crate::config::TransportConfig;
+
+/// The settings with which this node connects to others.
+#[derive(Clone)]
+pub(crate) struct Connector {
+    pub(crate) config: TransportConfig,
+    pub(crate) security: Option<Arc<Security>>,
+}
+
+impl Connector {
+    /// Returns a channel that connects on first use and reconnects automatically, or `None` if the
+    /// address is invalid.
+    pub(crate) fn channel(&self, address: &str) -> Option<Channel> {
+        let endpoint = endpoint(address, &self.config)?;
+        Some(endpoint.connect_with_connector_lazy(self.dialer(address)))
+    }
+
+    /// Opens a dedicated channel to `address`, and waits until it is connected.
+    pub(crate) async fn connect(&self, address: &str) -> Result<Channel, ConnectError> {
+        let endpoint = endpoint(address, &self.config).ok_or(ConnectError::InvalidAddress)?;
+        let connected = endpoint.connect_with_connector(self.dialer(address)).await;
+        connected.map_err(ConnectError::Failed)
+    }
+
+    fn dialer(&self, address: &str) -> Dialer {
+        Dialer {
+            address: address.to_owned(),
+            timeout: self.config.handshake_time,
+            security: self.security.clone(),
+        }
+    }
+}
+
+/// The channels to the members of the cluster.
+pub(crate) struct Connections {
+    pub(crate) cluster: Arc<Cluster>,
+    pub(crate) connector: Connector,
+    channels: Mutex<BTreeMap<u64, Channels>>,
+}
+
+/// The channels to one store.
+#[derive(Clone)]
+struct Channels {
+    address: String,
+    for_calls: Channel,
+    for_clients: Channel,
+}
+
+impl Connections {
+    pub(crate) fn new(cluster: Arc<Cluster>, connector: Connector) -> Arc<Self> {
+        Arc::new(Connections {
+            cluster,
+            connector,
+            channels: Mutex::default(),
+        })
+    }
+
+    /// Returns a node's address as a URL for clients. The scheme remains `http` as long as
+    /// plaintext connections are allowed.
+    pub(crate) fn url(&self, address: &str) -> String {
+        let secure = self
+            .connector
+            .security
+            .as_ref()
+            .is_some_and(|with| !with.allow_plaintext);
+        let scheme = if secure { "https" } else { "http" };
+        format!("{scheme}://{address}")
+    }
+
+    /// Returns the shared channel for unary calls to a store, or `None` if the store is unknown or
+    /// its address is invalid.
+    pub(crate) fn channel(&self, store_id: u64) -> Option<Channel> {
+        Some(self.channels(store_id)?.for_calls)
+    }
+
+    /// Returns the channel for forwarded client calls. It is separate from the channel for the
+    /// node's own calls, because a client that does not read its response would fill the HTTP/2
+    /// connection window and block them.
+    pub(crate) fn channel_for_clients(&self, store_id: u64) -> Option<Channel> {
+        Some(self.channels(store_id)?.for_clients)
+    }
+
+    fn channels(&self, store_id: u64) -> Option<Channels> {
+        const CLIENT_WINDOW_BYTES: u32 = 256 << 20;
+        let (address, mut all) = (self.cluster.address(store_id)?, self.channels.lock());
+        if all.get(&store_id).is_none_or(|old| old.address != address) {
+            let for_clients = endpoint(&address, &self.connector.config)?
+                .initial_connection_window_size(CLIENT_WINDOW_BYTES)
+                .connect_with_connector_lazy(self.connector.dialer(&address));
+            let channels = Channels {
+                for_calls: self.connector.channel(&address)?,
+                for_clients,
+                address,
+            };
+            all.insert(store_id, channels);
+        }
+        all.get(&store_id).cloned()
+    }
+
+    /// Closes the channels to stores that have been removed.
+    pub(crate) fn close_removed(&self) {
+        let mut all = self.channels.lock();
+        all.retain(|store_id, _| self.cluster.is_member(*store_id));
+    }
+}
+
+/// Why a channel could not be opened.
+pub(crate) enum ConnectError {
+    InvalidAddress,
+    Failed(tonic::transport::Error),
+}
+
+/// A connector that makes tonic's channels use the same dialing and TLS code as the transport.
+#[derive(Clone)]
+struct Dialer {
+    address: String,
+    timeout: Duration,
+    security: Option<Arc<Security>>,
+}
+
+impl Service<Uri> for Dialer {
+    type Response = TokioIo<Socket>;
+    type Error = io::Error;
+    type Future = BoxFuture<'static, io::Result<TokioIo<Socket>>>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, _: Uri) -> Self::Future {
+        let Dialer {
+            address,
+            timeout,
+            security,
+        } = self.clone();
+        async move {
+            let socket = dial(&address, timeout, security.as_deref()).await?;
+            Ok(TokioIo::new(socket))
+        }
+        .boxed()
+    }
+}
+
+/// Returns the settings for a channel to a store, or `None` if the address is invalid.
+pub(crate) fn endpoint(address: &str, config: &TransportConfig) -> Option<Endpoint> {
+    const WINDOW_BYTES: u32 = 4 << 20;
+    let endpoint = Endpoint::from_shared(format!("http://{address}")).ok()?;
+    Some(
+        endpoint
+            .connect_timeout(config.handshake_time)
+            .http2_keep_alive_interval(config.keepalive)
+            .keep_alive_timeout(config.keepalive)
+            .keep_alive_while_idle(true)
+            .initial_stream_window_size(WINDOW_BYTES)
+            .initial_connection_window_size(WINDOW_BYTES),
+    )
+}
+
+/// Returns the root cause of a failure, because the errors that wrap it add no information.
+pub(crate) fn root_cause(status: &Status) -> String {
+    let mut cause: &dyn std::error::Error = status;
+    while let Some(next) = cause.source() {
+        cause = next;
+    }
+    match cause.downcast_ref::<Status>() {
+        Some(status) => status.message().to_owned(),
+        // Drop the OS error number, which adds nothing to the text.
+        None => {
+            let text = cause.to_string();
+            match text.split_once(" (os error") {
+                Some((system, _)) => system.to_lowercase(),
+                None => text,
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+impl Connections {
+    /// Returns the connections of an admitted store of cluster 9, whose records are in memory.
+    pub(crate) fn in_memory(
+        store_id: u64,
+        addresses: BTreeMap<u64, String>,
+        config: &crate::config::Config,
+    ) -> Arc<Self> {
+        let ident = strata_proto::stratapb::StoreIdent {
+            cluster_id: 9,
+            store_id,
+            incarnation: 70 + store_id,
+            admitted: true,
+            ..Default::default()
+        };
+        let process = strata_control::membership::Process {
+            store: strata_proto::metapb::Store {
+                address: addresses[&store_id].clone(),
+                ..Default::default()
+            },
+            election_timeout: config.raft.election_timeout(),
+        };
+        let records = Box::new(strata_storage::MemEngine::new_pair());
+        let cluster = Cluster::load(ident, process, addresses, records).unwrap();
+        let connector = Connector {
+            config: config.transport.clone(),
+            security: None,
+        };
+        Connections::new(Arc::new(cluster), connector)
+    }
+}

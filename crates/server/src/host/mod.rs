@@ -1,0 +1,246 @@
+//! Connects the control plane to this node's store, disk, connections and metrics.
+
+mod calls;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::BoxFuture;
+use slog::{Logger, info, warn};
+use strata_control::{
+    Call, CallError, Clock, DiskUsage, Host, LogSyncs, Observation, Reply, StoreInput,
+};
+use strata_proto::pdpb::RegionHeartbeatRequest;
+use strata_proto::stratapb::SplitRegionRequest;
+use strata_proto::stratapb::strata_client::StrataClient;
+use strata_raftstore::{Error, KeySample, LocalRegions, RegionResponse, Request, StoreHandle};
+use strata_socket::dial;
+use strata_storage::Cf;
+use tokio::io::AsyncReadExt;
+use tokio::sync::{Semaphore, broadcast};
+use tokio::task::spawn_blocking;
+use tokio::time::{sleep, timeout};
+use tonic::Code;
+use tonic::transport::Channel;
+use tonic_health::pb::HealthCheckRequest;
+use tonic_health::pb::health_check_response::ServingStatus;
+use tonic_health::pb::health_client::HealthClient;
+
+use crate::connections::Connections;
+use crate::disk::DiskSpace;
+use crate::load::Load;
+use crate::metrics::ServerMetrics;
+use crate::rpc::forwarding::{call_error, forwarding};
+use crate::rpc::store_call;
+use crate::wall_clock::wall_clock_ms;
+
+/// Distributes the reports that the scheduler's leader receives to the watchers of regions.
+pub(crate) type Watchers = broadcast::Sender<Arc<Vec<RegionHeartbeatRequest>>>;
+
+/// The [`Host`] of a real node.
+pub(crate) struct NodeHost {
+    pub(crate) store: StoreHandle,
+    pub(crate) connections: Arc<Connections>,
+    pub(crate) disk: DiskSpace,
+    pub(crate) metrics: Arc<ServerMetrics>,
+    pub(crate) load: Arc<Load>,
+    pub(crate) watchers: Watchers,
+    /// Has one permit, which the thread that compacts deleted values holds.
+    pub(crate) compaction: Arc<Semaphore>,
+    pub(crate) logger: Logger,
+}
+
+impl NodeHost {
+    fn channel(&self, store_id: u64) -> Result<Channel, CallError> {
+        self.connections.channel(store_id).ok_or_else(|| {
+            CallError::Unreachable(format!("the address of store {store_id} is not known"))
+        })
+    }
+}
+
+impl Clock for NodeHost {
+    fn now(&self) -> Duration {
+        self.store.now()
+    }
+
+    fn sleep_until(&self, at: Duration) -> BoxFuture<'_, ()> {
+        Box::pin(sleep(self.time_until(at)))
+    }
+}
+
+impl Host for NodeHost {
+    fn machine_wall_ms(&self) -> u64 {
+        wall_clock_ms()
+    }
+
+    fn wall_ms(&self) -> u64 {
+        self.store.wall_ms()
+    }
+
+    fn spawn(&self, task: BoxFuture<'static, ()>) {
+        tokio::spawn(task);
+    }
+
+    fn run_blocking(&self, job: Box<dyn FnOnce() + Send>) -> BoxFuture<'_, ()> {
+        Box::pin(async { drop(spawn_blocking(job).await) })
+    }
+
+    fn observe(&self, observation: Observation<'_>) {
+        let metrics = &self.metrics;
+        match observation {
+            // Sending fails only if there is no watcher.
+            Observation::RegionsReported(reports) => _ = self.watchers.send(Arc::new(reports)),
+            Observation::KeySamples(samples) => self.load.add(samples),
+            Observation::LogSyncLatency(time) => metrics.log_sync_seconds.set(time.as_secs_f64()),
+            Observation::WallClock {
+                ahead_ms,
+                has_jumped,
+            } => {
+                metrics.wall_clock_ahead.set(ahead_ms as f64 / 1000.0);
+                metrics.wall_clock_steps.inc_by(has_jumped.into());
+            }
+            Observation::OperatorEnded(_)
+            | Observation::Timestamp(_)
+            | Observation::SafePoints(_) => {}
+        }
+    }
+
+    fn local_regions(&self) -> Arc<LocalRegions> {
+        self.store.local_regions()
+    }
+
+    fn execute(&self, request: Request) -> BoxFuture<'_, Result<RegionResponse, Error>> {
+        Box::pin(store_call::call(&self.store, request))
+    }
+
+    fn send(&self, input: StoreInput) {
+        let store = &self.store;
+        match input {
+            StoreInput::Step(request) => store.execute(*request, Box::new(drop)).detach(),
+            StoreInput::Message(message) => store.deliver(vec![*message]),
+            StoreInput::ReportAll => store.report_all_regions(),
+            StoreInput::Admitted => store.set_admitted(true),
+            StoreInput::DiskNearlyFull(shortage) => store.set_disk_nearly_full(shortage),
+            StoreInput::FreeSpace(bytes) => store.set_free_space(bytes),
+            StoreInput::WriteRate(rate) => {
+                store.set_write_rate(rate);
+                self.metrics.write_rate_limit.set(rate.unwrap_or(0) as f64);
+            }
+            StoreInput::MajorityClock(offset) => store.set_majority_clock(offset),
+        }
+    }
+
+    fn take_key_samples(&self) -> Vec<KeySample> {
+        self.store.metrics().key_samples.take()
+    }
+
+    fn raw_v1_bytes(&self) -> u64 {
+        self.store.family_bytes(Cf::Raw)
+    }
+
+    fn disk_usage(&self) -> DiskUsage {
+        self.disk.usage()
+    }
+
+    fn measure_free_space(&self) -> BoxFuture<'_, Option<u64>> {
+        let disk = self.disk.clone();
+        Box::pin(async { spawn_blocking(move || disk.available()).await.ok()? })
+    }
+
+    /// A stopping node does not wait for the compaction's thread, because RocksDB recovers from an
+    /// interrupted compaction as it does from a crash.
+    fn compact_deleted(&self, free_bytes: u64) -> bool {
+        let Ok(permit) = self.compaction.clone().try_acquire_owned() else {
+            return false;
+        };
+        let (store, logger) = (self.store.clone(), self.logger.clone());
+        let compact = move || {
+            match store.compact_deleted(free_bytes) {
+                Ok(true) => info!(logger, "compacted SST files with deleted values"),
+                Ok(false) => {}
+                // Only warn: if the cause was a failed disk write, the next write terminates the
+                // process.
+                Err(error) => warn!(logger, "failed to compact deleted values"; "reason" => %error),
+            }
+            drop(permit);
+        };
+        let thread = std::thread::Builder::new().name("compact-deleted".to_owned());
+        if let Err(error) = thread.spawn(compact) {
+            warn!(self.logger, "cannot start a thread to compact deleted values"; "reason" => %error);
+        }
+        true
+    }
+
+    fn measure_write_pressure(&self) -> BoxFuture<'_, u64> {
+        let store = self.store.clone();
+        Box::pin(async {
+            // Reading the pressure takes the RocksDB mutex, so it may block.
+            let engines = spawn_blocking(move || store.pressure()).await;
+            engines.map_or(0, |engines| engines.kv.percent.max(engines.raft.percent))
+        })
+    }
+
+    fn log_syncs(&self) -> LogSyncs {
+        let metrics = self.store.metrics();
+        let (count, total) = metrics.write_stages.log_syncs();
+        LogSyncs {
+            count,
+            total,
+            pending_since: metrics.log_syncs_in_progress.oldest(),
+        }
+    }
+
+    fn call(
+        &self,
+        store_id: u64,
+        call: Call,
+        timeout: Duration,
+    ) -> BoxFuture<'_, Result<Reply, CallError>> {
+        Box::pin(async move {
+            let cluster_id = self.connections.cluster.client_cluster_id();
+            calls::send(
+                self.channel(store_id)?,
+                (store_id, cluster_id),
+                call,
+                timeout,
+            )
+            .await
+        })
+    }
+
+    fn split_at(
+        &self,
+        store_id: u64,
+        request: SplitRegionRequest,
+        timeout: Duration,
+    ) -> BoxFuture<'_, Result<(), CallError>> {
+        Box::pin(async move {
+            let mut client = StrataClient::new(self.channel(store_id)?);
+            let response = client.split_region(forwarding(request, timeout)).await;
+            response.map(drop).map_err(call_error)
+        })
+    }
+
+    fn is_serving(&self, store_id: u64, time: Duration) -> BoxFuture<'_, bool> {
+        Box::pin(async move {
+            let Ok(mut client) = self.channel(store_id).map(HealthClient::new) else {
+                return false;
+            };
+            match timeout(time, client.check(HealthCheckRequest::default())).await {
+                Ok(Ok(response)) => response.into_inner().status() == ServingStatus::Serving,
+                // The store runs an earlier version without the health service. It responded, so
+                // count it as serving.
+                Ok(Err(status)) => status.code() == Code::Unimplemented,
+                Err(_) => false,
+            }
+        })
+    }
+
+    fn probe(&self, address: String, time: Duration) -> BoxFuture<'_, Result<u64, String>> {
+        Box::pin(async move {
+            let read = async { dial(&address, time, None).await?.read_u64().await };
+            let found = timeout(time, read).await.map_err(|_| "no response")?;
+            found.map_err(|error| error.to_string())
+        })
+    }
+}

@@ -1,0 +1,133 @@
+//! How calls to the leader of region 1, and their errors, look on the wire.
+//!
+//! A header marks a call that one node forwards to another. A node that refuses such a call because
+//! it is not the leader names the leader that it knows in the error's metadata.
+
+use std::error::Error as _;
+use std::time::Duration;
+
+use strata_control::{CallError, Control, Origin, SystemCall};
+use tonic::metadata::{MetadataMap, MetadataValue};
+use tonic::{Code, Request, Response, Status};
+
+/// Marks a call that one node forwards to another.
+const FORWARDED: &str = "strata-forwarded";
+/// The metadata key with which a refusal names the store that leads region 1.
+const LEADER: &str = "strata-leader";
+/// The words by which clients and other nodes recognize [`CallError::NotLeader`].
+const NOT_LEADER: &str = "is not leader";
+
+/// Serves an RPC as a call to the leader of region 1.
+pub(crate) async fn serve<Q, C: SystemCall>(
+    control: &Control,
+    request: Request<Q>,
+    call: fn(Q) -> C,
+    time: Duration,
+) -> Result<Response<C::Response>, Status> {
+    let origin = origin(request.metadata());
+    let response = control.call(call(request.into_inner()), origin, time).await;
+    response.map(Response::new).map_err(status)
+}
+
+/// Returns whether another node has forwarded the call.
+pub(crate) fn origin(metadata: &MetadataMap) -> Origin {
+    match metadata.contains_key(FORWARDED) {
+        true => Origin::Forwarded,
+        false => Origin::Direct,
+    }
+}
+
+/// Builds a request that is marked as forwarded and has a timeout.
+pub(crate) fn forwarding<T>(message: T, time: Duration) -> Request<T> {
+    let mut request = marked(message);
+    request.set_timeout(time);
+    request
+}
+
+/// Builds a request that is marked as forwarded but has no timeout, for long-lived streams.
+pub(crate) fn marked<T>(message: T) -> Request<T> {
+    let mut request = Request::new(message);
+    let marker = MetadataValue::from_static("1");
+    request.metadata_mut().insert(FORWARDED, marker);
+    request
+}
+
+/// Converts an error for the wire.
+pub(crate) fn status(error: CallError) -> Status {
+    let code = match error {
+        CallError::NotLeader(_) | CallError::Unreachable(_) | CallError::Unavailable(_) => {
+            Code::Unavailable
+        }
+        CallError::Pending(_) => Code::Aborted,
+        CallError::Invalid(_) => Code::InvalidArgument,
+        CallError::NotFound(_) => Code::NotFound,
+        CallError::Exhausted(_) => Code::ResourceExhausted,
+        CallError::Unsupported(_) => Code::Unimplemented,
+    };
+    let mut status = Status::new(code, error.to_string());
+    if let CallError::NotLeader(Some(leader)) = error {
+        status.metadata_mut().insert(LEADER, leader.into());
+    }
+    status
+}
+
+/// Converts an error from the wire.
+pub(crate) fn call_error(status: Status) -> CallError {
+    let text = status.message().to_owned();
+    let hint = status.metadata().get(LEADER);
+    match status.code() {
+        Code::Unavailable if hint.is_some() || text.contains(NOT_LEADER) => {
+            CallError::NotLeader(hint.and_then(|hint| hint.to_str().ok()?.parse().ok()))
+        }
+        // A status with a source was made by this node's gRPC client, not by the other node.
+        Code::Unavailable if status.source().is_none() => CallError::Unavailable(text),
+        Code::Aborted => CallError::Pending(text),
+        Code::InvalidArgument => CallError::Invalid(text),
+        Code::NotFound => CallError::NotFound(text),
+        Code::ResourceExhausted => CallError::Exhausted(text),
+        Code::Unimplemented => CallError::Unsupported(text),
+        _ => CallError::Unreachable(text),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_error_of_a_leader_survives_the_wire() {
+        let reason = || "the reason".to_owned();
+        for error in [
+            CallError::NotLeader(None),
+            CallError::NotLeader(Some(3)),
+            CallError::Unavailable(reason()),
+            CallError::Pending(reason()),
+            CallError::Invalid(reason()),
+            CallError::NotFound(reason()),
+            CallError::Exhausted(reason()),
+            CallError::Unsupported(reason()),
+        ] {
+            assert_eq!(call_error(status(error.clone())), error);
+        }
+    }
+
+    #[test]
+    fn not_leader_error_has_the_code_and_words_that_clients_expect() {
+        for leader in [None, Some(3)] {
+            let refusal = status(CallError::NotLeader(leader));
+            assert_eq!(refusal.code(), Code::Unavailable);
+            assert!(refusal.message().contains("is not leader"), "{refusal}");
+        }
+    }
+
+    #[test]
+    fn forwarded_calls_carry_a_marker_and_a_timeout() {
+        let request = forwarding((), Duration::from_millis(600));
+        assert_eq!(origin(request.metadata()), Origin::Forwarded);
+        assert_eq!(
+            crate::rpc::deadline::grpc_timeout(request.metadata()),
+            Some(Duration::from_millis(600))
+        );
+        assert_eq!(origin(&MetadataMap::new()), Origin::Direct);
+    }
+}

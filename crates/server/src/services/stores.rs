@@ -1,0 +1,91 @@
+//! The calls that stores make to each other.
+
+use std::sync::Arc;
+
+use strata_control::{Control, Origin, PeerCondition, SLOW_SYNC, calls};
+use strata_proto::stratapb::store_transport_server::StoreTransport;
+use strata_proto::stratapb::*;
+use tonic::{Request, Response, Status, Streaming};
+
+use crate::config::ServerConfig;
+use crate::config::options::check_address;
+use crate::findings::is_behind;
+use crate::overview::{self, Overview};
+use crate::rpc::deadline::{election_time, request_time, scheduler_time_within};
+use crate::rpc::forwarding::{serve, status};
+use crate::transport::{SnapshotReplyStream, SnapshotServer};
+
+/// A disk counts as unresponsive if its node has not been able to measure it for this long.
+const UNMEASURED_SECONDS_MAX: f64 = 10.0;
+
+/// Serves `StoreTransport`.
+#[derive(Clone)]
+pub(crate) struct TransportService {
+    pub(crate) snapshots: SnapshotServer,
+    pub(crate) control: Arc<Control>,
+    pub(crate) overview: Arc<Overview>,
+    pub(crate) config: ServerConfig,
+}
+
+#[tonic::async_trait]
+impl StoreTransport for TransportService {
+    async fn send_snapshot(
+        &self,
+        request: Request<Streaming<SnapshotFrame>>,
+    ) -> Result<Response<SnapshotReplyStream>, Status> {
+        self.snapshots.send_snapshot(request).await
+    }
+
+    async fn report_regions(
+        &self,
+        request: Request<RegionReports>,
+    ) -> Result<Response<RegionReportsReply>, Status> {
+        let time = scheduler_time_within(request.metadata(), self.control.options().forward_time);
+        // Only stores send reports, so treat them as forwarded even without the header.
+        let call = calls::Report(request.into_inner());
+        let response = self.control.call(call, Origin::Forwarded, time).await;
+        response.map(Response::new).map_err(status)
+    }
+
+    async fn coordinate(
+        &self,
+        request: Request<CoordinateRequest>,
+    ) -> Result<Response<CoordinateResponse>, Status> {
+        let time = request_time(request.metadata(), &self.config);
+        let call = calls::Coordinate(request.into_inner());
+        let response = self.control.call(call, Origin::Forwarded, time).await;
+        response.map(Response::new).map_err(status)
+    }
+
+    async fn join(&self, request: Request<JoinRequest>) -> Result<Response<JoinResponse>, Status> {
+        let (message, time) = (request.get_ref(), election_time(request.metadata()));
+        if !message.is_restart {
+            let address = message.store.as_ref().map_or("", |store| &store.address);
+            check_address("the advertised address ", address)
+                .map_err(|error| Status::invalid_argument(error.to_string()))?;
+        }
+        serve(&self.control, request, calls::Join, time).await
+    }
+
+    async fn share(&self, request: Request<NodeSummary>) -> Result<Response<ShareReply>, Status> {
+        let summary = request.into_inner();
+        overview::check(self.control.cluster(), &summary).map_err(Status::invalid_argument)?;
+        if let Some(figures) = &summary.figures {
+            (self.control)
+                .on_peer_condition(summary.store_id, condition(figures, &summary.lagging));
+        }
+        self.overview.on_summary(summary);
+        Ok(Response::new(ShareReply {}))
+    }
+}
+
+fn condition(figures: &NodeFigures, lagging: &[LaggingReplica]) -> PeerCondition {
+    let lagging = lagging.iter().filter(|lag| is_behind(lag));
+    PeerCondition {
+        is_disk_impaired: figures.disk_is_short
+            || figures.sync_seconds >= SLOW_SYNC.as_secs_f64()
+            || figures.measured_seconds_ago >= UNMEASURED_SECONDS_MAX,
+        raw_v1_bytes: figures.raw_v1_bytes,
+        lagging_stores: lagging.map(|lag| lag.store_id).collect(),
+    }
+}

@@ -1,0 +1,320 @@
+//! The calls that the command line and other tools make.
+
+use std::pin::Pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use strata_control::{Control, Leader, LeaderAt, Origin, calls};
+use strata_proto::pdpb::RegionHeartbeatRequest;
+use strata_proto::stratapb::strata_client::StrataClient;
+use strata_proto::stratapb::strata_server::Strata;
+use strata_proto::stratapb::*;
+use strata_raftstore::{
+    Error, MAX_SPLIT_KEYS, Request as StoreRequest, RequestBody, RequestHeader, SYSTEM_REGION_ID,
+    StoreHandle,
+};
+use tokio::sync::{broadcast, mpsc};
+use tokio::time::{Instant, timeout_at};
+use tokio_stream::Stream;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::metadata::MetadataMap;
+use tonic::transport::Channel;
+use tonic::{Request, Response, Status};
+
+use crate::config::ServerConfig;
+use crate::connections::Connections;
+use crate::host::Watchers;
+use crate::rpc::deadline::{election_time, request_time, scheduler_time_within};
+use crate::rpc::forwarding::{forwarding, marked, origin, serve, status};
+use crate::rpc::store_call::call;
+
+/// Number of report batches buffered for a slow watcher.
+const BATCHES_IN_STREAM: usize = 4;
+/// Maximum number of reports in one message to a watcher.
+const REPORTS_IN_MESSAGE: usize = 1000;
+
+type Boxed<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send + 'static>>;
+
+/// Serves `Strata`.
+#[derive(Clone)]
+pub(crate) struct ToolService {
+    pub(crate) control: Arc<Control>,
+    pub(crate) connections: Arc<Connections>,
+    pub(crate) store: StoreHandle,
+    pub(crate) watchers: Watchers,
+    pub(crate) config: ServerConfig,
+}
+
+impl ToolService {
+    fn forward_time(&self, metadata: &MetadataMap) -> Duration {
+        scheduler_time_within(metadata, self.control.options().forward_time)
+    }
+
+    fn client(&self, store_id: u64) -> Result<StrataClient<Channel>, Status> {
+        let channel = self.connections.channel(store_id).ok_or_else(|| {
+            Status::unavailable(format!("the address of store {store_id} is not known"))
+        })?;
+        Ok(StrataClient::new(channel))
+    }
+
+    /// Returns the store to which a call for a region's leader must be forwarded, or `None` if this
+    /// store serves it.
+    async fn other_leader(
+        &self,
+        region_id: u64,
+        origin: Origin,
+        time: Duration,
+    ) -> Result<Option<u64>, Status> {
+        if origin == Origin::Forwarded {
+            return Ok(None);
+        }
+        let leader = self.control.region_leader(region_id, time).await;
+        Ok(Some(leader.map_err(status)?).filter(|id| *id != self.control.cluster().store_id))
+    }
+
+    async fn transfer_here(
+        &self,
+        message: &TransferLeaderRequest,
+        time: Duration,
+    ) -> Result<(), Status> {
+        let store = &self.store;
+        // Pin the region, so that balancing does not move the leader back. Do so before the
+        // transfer, so that the scheduler learns of the pin before the new leader reports.
+        let peers = store
+            .region_state(message.region_id)
+            .map(|state| state.region.peers);
+        if peers
+            .iter()
+            .flatten()
+            .any(|peer| peer.store_id == message.to_store_id)
+        {
+            self.control.reports().pin(store.now(), message.region_id);
+        }
+        let request = StoreRequest {
+            header: RequestHeader {
+                region_id: message.region_id,
+                deadline: store.now() + time,
+                ..Default::default()
+            },
+            body: RequestBody::TransferLeader {
+                to_store_id: message.to_store_id,
+            },
+        };
+        call(store, request).await.map(|_| ()).map_err(refuse)
+    }
+}
+
+/// Converts a store error to the status of a tool's call.
+fn refuse(error: Error) -> Status {
+    let text = error.to_string();
+    match error {
+        Error::RegionNotFound { .. } => Status::not_found(text),
+        Error::Invalid(_) => Status::invalid_argument(text),
+        _ => Status::unavailable(text),
+    }
+}
+
+#[tonic::async_trait]
+impl Strata for ToolService {
+    async fn watch_regions(
+        &self,
+        request: Request<WatchRegionsRequest>,
+    ) -> Result<Response<Boxed<WatchRegionsResponse>>, Status> {
+        let (origin, time) = (
+            origin(request.metadata()),
+            self.forward_time(request.metadata()),
+        );
+        let deadline = Instant::now() + time;
+        let found = self.control.find_leader(origin, time).await;
+        let stream: Boxed<_> = match found.map_err(status)? {
+            LeaderAt::Here(leader) => watch(self.control.clone(), &leader, &self.watchers),
+            LeaderAt::Store(leader) => {
+                let mut client = self.client(leader)?;
+                let opened = timeout_at(
+                    deadline,
+                    client.watch_regions(marked(WatchRegionsRequest {})),
+                );
+                let silent = |_| Status::unavailable("the scheduler's leader does not respond");
+                Box::pin(opened.await.map_err(silent)??.into_inner())
+            }
+        };
+        Ok(Response::new(stream))
+    }
+
+    async fn transfer_leader(
+        &self,
+        request: Request<TransferLeaderRequest>,
+    ) -> Result<Response<TransferLeaderResponse>, Status> {
+        let (started, time) = (
+            Instant::now(),
+            request_time(request.metadata(), &self.config),
+        );
+        let (origin, message) = (origin(request.metadata()), request.into_inner());
+        if message.region_id == SYSTEM_REGION_ID {
+            return Err(Status::not_found(
+                "region 1 holds the scheduler and cannot be moved",
+            ));
+        }
+        if let Some(leader) = self.other_leader(message.region_id, origin, time).await? {
+            let request = forwarding(message, time.saturating_sub(started.elapsed()));
+            return self.client(leader)?.transfer_leader(request).await;
+        }
+        self.transfer_here(&message, time).await?;
+        Ok(Response::new(TransferLeaderResponse {}))
+    }
+
+    async fn split_region(
+        &self,
+        request: Request<SplitRegionRequest>,
+    ) -> Result<Response<SplitRegionResponse>, Status> {
+        let (started, time) = (
+            Instant::now(),
+            request_time(request.metadata(), &self.config),
+        );
+        let (origin, message) = (origin(request.metadata()), request.into_inner());
+        // Any store rejects a split of region 1 with the reason, so there is no need to find its
+        // leader.
+        if message.region_id != SYSTEM_REGION_ID
+            && let Some(leader) = self.other_leader(message.region_id, origin, time).await?
+        {
+            let request = forwarding(message, time.saturating_sub(started.elapsed()));
+            return self.client(leader)?.split_region(request).await;
+        }
+        let header = RequestHeader {
+            region_id: message.region_id,
+            deadline: self.store.now() + time,
+            ..RequestHeader::default()
+        };
+        let split = self
+            .control
+            .split(header, message.split_keys, MAX_SPLIT_KEYS);
+        let regions = split.await.map_err(refuse)?;
+        Ok(Response::new(SplitRegionResponse { regions }))
+    }
+
+    async fn forget_store(
+        &self,
+        request: Request<ForgetStoreRequest>,
+    ) -> Result<Response<ForgetStoreResponse>, Status> {
+        let time = self.forward_time(request.metadata());
+        serve(&self.control, request, calls::ForgetStore, time).await
+    }
+
+    async fn change_cluster(
+        &self,
+        request: Request<ChangeClusterRequest>,
+    ) -> Result<Response<ChangeClusterResponse>, Status> {
+        // Forwarding would drop a change that this version does not know.
+        if request.get_ref().change.is_none() {
+            return Err(Status::invalid_argument(
+                "this version does not support the change",
+            ));
+        }
+        let time = election_time(request.metadata());
+        serve(&self.control, request, calls::ChangeCluster, time).await
+    }
+
+    async fn scheduling(
+        &self,
+        request: Request<SchedulingRequest>,
+    ) -> Result<Response<SchedulingResponse>, Status> {
+        let time = self.forward_time(request.metadata());
+        serve(&self.control, request, calls::Scheduling, time).await
+    }
+
+    async fn move_peer(
+        &self,
+        request: Request<MovePeerRequest>,
+    ) -> Result<Response<MovePeerResponse>, Status> {
+        let time = election_time(request.metadata());
+        serve(&self.control, request, calls::MovePeer, time).await
+    }
+
+    async fn restore(
+        &self,
+        request: Request<UpdateRestore>,
+    ) -> Result<Response<UpdateRestoreResponse>, Status> {
+        let time = election_time(request.metadata());
+        serve(&self.control, request, calls::Restore, time).await
+    }
+
+    async fn set_api_v1(
+        &self,
+        request: Request<SetApiV1Request>,
+    ) -> Result<Response<SetApiV1Response>, Status> {
+        let time = request_time(request.metadata(), &self.config);
+        let decided = self.control.set_api_v1(request.get_ref().api_v1(), time);
+        decided.await.map_err(status)?;
+        Ok(Response::new(SetApiV1Response {}))
+    }
+
+    async fn status(
+        &self,
+        request: Request<StatusRequest>,
+    ) -> Result<Response<StatusResponse>, Status> {
+        let (started, time) = (Instant::now(), self.forward_time(request.metadata()));
+        self.control.client_cluster_id(time).await.map_err(status)?;
+        let left = time.saturating_sub(started.elapsed());
+        serve(&self.control, request, calls::Status, left).await
+    }
+}
+
+/// Streams the current reports and then new ones, until this store loses the leadership.
+fn watch(
+    control: Arc<Control>,
+    leader: &Leader,
+    watchers: &Watchers,
+) -> Boxed<WatchRegionsResponse> {
+    let (messages, stream) = mpsc::channel(BATCHES_IN_STREAM);
+    // Subscribe first, so that no report is missed.
+    let updates = watchers.subscribe();
+    let (known, term) = (leader.region_reports(), leader.term);
+    tokio::spawn(async move {
+        let end = tokio::select! {
+            status = feed(&messages, known, updates) => status,
+            () = control.wait_for_other_term(Some(term)) => Status::unavailable("the scheduler's leader changed"),
+            () = messages.closed() => return,
+        };
+        let _ = messages.send(Err(end)).await;
+    });
+    Box::pin(ReceiverStream::new(stream))
+}
+
+async fn feed(
+    messages: &mpsc::Sender<Result<WatchRegionsResponse, Status>>,
+    known: Vec<RegionHeartbeatRequest>,
+    mut updates: broadcast::Receiver<Arc<Vec<RegionHeartbeatRequest>>>,
+) -> Status {
+    let closed = || Status::cancelled("the watcher disconnected");
+    for batch in known.chunks(REPORTS_IN_MESSAGE) {
+        if send(messages, batch).await.is_err() {
+            return closed();
+        }
+    }
+    loop {
+        let batch = match updates.recv().await {
+            Ok(batch) => batch,
+            Err(broadcast::error::RecvError::Closed) => {
+                return Status::unavailable("the scheduler's leader changed");
+            }
+            Err(broadcast::error::RecvError::Lagged(_)) => {
+                return Status::resource_exhausted("the watcher is too slow; watch again");
+            }
+        };
+        for part in batch.chunks(REPORTS_IN_MESSAGE) {
+            if send(messages, part).await.is_err() {
+                return closed();
+            }
+        }
+    }
+}
+
+async fn send(
+    messages: &mpsc::Sender<Result<WatchRegionsResponse, Status>>,
+    regions: &[RegionHeartbeatRequest],
+) -> Result<(), ()> {
+    let message = WatchRegionsResponse {
+        regions: regions.to_vec(),
+    };
+    messages.send(Ok(message)).await.map_err(|_| ())
+}
