@@ -9,6 +9,8 @@
 //!
 //! Policy:
 //! * Entries that every member has are removed once there are at least `log_gc_threshold` of them.
+//!   A leader whose log starts at an installed snapshot does not wait for that many, because its
+//!   followers may still hold the log that was retained for its recovery.
 //! * Once the log exceeds its entry or size limit, members that have been unresponsive for two
 //!   election timeouts are ignored. For a responsive but lagging follower, the log can grow to
 //!   twice the limits.
@@ -61,6 +63,8 @@ pub(crate) struct FollowerLog {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct LogFacts {
     pub truncated: u64,
+    /// Whether the log was last truncated by a snapshot rather than a compaction.
+    pub starts_at_snapshot: bool,
     pub applied: u64,
     pub last: u64,
     /// Encoded size of the log.
@@ -132,7 +136,7 @@ pub(crate) fn compact_to(limits: &LogLimits, facts: &LogFacts) -> Option<u64> {
     }
     // Within the limits, require at least two entries. A compaction adds an entry of its own, so
     // with a threshold of one, each compaction would trigger the next.
-    let worth = match over {
+    let worth = match over || facts.starts_at_snapshot {
         true => 1,
         false => limits.threshold.max(2),
     };
@@ -212,6 +216,7 @@ impl<E: Engine> Peer<E> {
         let snapshots = sent.chain(generating).chain(self.fresh_snapshot(context));
         LogFacts {
             truncated,
+            starts_at_snapshot: truncated == self.log_gc.installed_index,
             applied: storage.applied_index(),
             last: storage.last().index,
             bytes: storage.log_bytes(),
@@ -295,6 +300,7 @@ mod tests {
     fn log(truncated: u64, last: u64, followers: &[FollowerLog]) -> LogFacts {
         LogFacts {
             truncated,
+            starts_at_snapshot: false,
             applied: last,
             last,
             bytes: (last - truncated) * 10,

@@ -25,6 +25,8 @@ pub(crate) struct LogGc {
     pub outstanding: bool,
     /// The index up to which the log GC worker has deleted entries, or has been asked to.
     pub requested_to: u64,
+    /// The index of the last snapshot that this process has installed, or 0.
+    pub installed_index: u64,
 }
 
 /// A leader's last contact with a follower.

@@ -291,6 +291,7 @@ impl<E: Engine> Peer<E> {
         self.view.set_installing(false);
         self.raft.advance_apply_to(index);
         context.metrics.snapshots_installed.increment();
+        self.log_gc.installed_index = index;
         self.ask_log_gc(context);
         self.resume_apply(context);
         self.serve_reads_up_to_applied(context);
