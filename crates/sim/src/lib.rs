@@ -3,6 +3,7 @@
 //! * Cluster: [`Cluster`] runs the production stores. Its [`Network`] drops, delays, duplicates and
 //!   reorders messages and cuts links. Its [`Disk`]s keep synced data across a crash, and its
 //!   clocks drift apart. One seed determines the whole run.
+//! * Control plane: if [`ClusterOptions::scheduler`] is set, each store also runs `strata-control`.
 //! * Clients: [`Workload`]s generate random [`ClientOperation`]s. A [`history::History`] records
 //!   each operation with its outcome.
 //! * Faults: [`Faults`] injects random faults. Tests can also cut links, and crash or pause stores.
@@ -20,6 +21,7 @@
 mod checks;
 mod clients;
 mod cluster;
+mod control;
 mod faults;
 pub mod history;
 pub mod linearizability;
@@ -27,6 +29,7 @@ pub mod linearizability;
 mod planted;
 mod scenario;
 pub mod swarm;
+mod tasks;
 mod txn;
 pub mod txn_history;
 mod world;

@@ -10,7 +10,7 @@
 //! * Linearizability: the history, including these reads, is linearizable. This also covers
 //!   multi-key operations: scans, batches and range deletes.
 //! * Transactions: see `txn::finish`.
-//! * Directory: the scheduler's record of each region matches the region's leader.
+//! * Control plane: see `control::checks`.
 //! * Placement: if scheduling is enabled, each region is fully replicated (`store_changes`).
 //! * Replicas: replicas with the same applied index hold the same data, byte for byte.
 //! * Logs: the logs of a region have no gaps, are equal on all replicas, and are within their
@@ -113,8 +113,9 @@ impl Cluster {
                 "a client is still waiting for its last response".to_owned(),
             ));
         }
+        found.extend(self.finish_control());
         found.extend(self.finish_transactions());
-        if !self.run_until(CLIENTS_MAX, Cluster::splits_are_idle) {
+        if !self.run_until(CLIENTS_MAX, Cluster::requests_have_ended) {
             found.push(Violation::NoProgress("a split does not finish".to_owned()));
         }
         found.extend(self.finish_scheduling().map(Violation::Scheduling));

@@ -146,6 +146,11 @@ impl Promises {
         self.wiped.insert(store_id);
     }
 
+    /// Holds a wiped store to its earlier promises again, because its data directory has returned.
+    pub fn on_return(&mut self, store_id: u64) {
+        self.wiped.remove(&store_id);
+    }
+
     /// Checks the promises of all peers of a store against the state of its engines after a crash.
     ///
     /// # Errors

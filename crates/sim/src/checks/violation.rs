@@ -89,7 +89,7 @@ pub enum Violation {
     /// A crash has permanently reverted a region change that the store had already published (rule
     /// `change-committed-for-good`).
     #[error(
-        "region {region_id} on store {store_id}: published conf_ver {shown}, but \
+        "region {region_id} on store {store_id}: published conf_ver + version {shown}, but \
          restarted with {found}"
     )]
     MembershipTakenBack {
@@ -340,6 +340,9 @@ pub enum Violation {
     /// The scheduler's region directory has a gap, or differs from the actual regions.
     #[error("the scheduler's directory: {0}")]
     Directory(String),
+    /// A store breaks a rule of membership, cluster levels or evacuation.
+    #[error("control plane: {0}")]
+    ControlPlane(String),
     /// A scheduling step is unsafe, or the final placement of replicas is wrong.
     #[error("scheduling: {0}")]
     Scheduling(String),

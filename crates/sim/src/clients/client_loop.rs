@@ -381,7 +381,8 @@ impl Cluster {
                 | Error::EpochNotMatch { .. }
                 | Error::KeyNotInRegion { .. }
         );
-        is_unexpected(error) && !moved && !(splits && self.counters.splits > 0)
+        let is_full = matches!(error, Error::DiskFull { .. }) && self.has_filled_disk;
+        is_unexpected(error) && !moved && !is_full && !(splits && self.counters.splits > 0)
     }
 }
 

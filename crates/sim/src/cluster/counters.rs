@@ -70,6 +70,20 @@ counters! {
     splits "splits",
     /// Finished scheduler operators that changed the replicas of a region.
     operators "replica operators finished",
+    /// Stores that joined the cluster.
+    joins "stores joined",
+    /// Stores that began to use the newest level after a rolling upgrade, before the faults ended.
+    upgrades "stores upgraded under faults",
+    /// Handshakes that one of the two stores refused.
+    handshakes_refused "handshakes refused",
+    /// Stores that got their original data directory back.
+    directories_returned "data directories returned",
+    /// Leader transfers that a stopping store began.
+    leaders_evacuated "leaders evacuated",
+    /// Writes that were rejected because a disk was nearly full.
+    disk_full_refusals "writes refused by a full disk",
+    /// Writes that waited for a store's write rate limit.
+    writes_throttled "writes throttled",
     /// Timestamp batches that were allocated and checked.
     timestamps "timestamp batches",
     /// Requests that a store dropped because their deadline passed while they waited.
@@ -107,6 +121,8 @@ impl Counters {
                 "sessions_expired" => &mut self.sessions_expired,
                 "sessions_evicted" => &mut self.sessions_evicted,
                 "votes_withheld" => &mut self.votes_withheld,
+                "requests_disk_full" => &mut self.disk_full_refusals,
+                "writes_throttled_total" => &mut self.writes_throttled,
                 _ => continue,
             };
             *counter += value;

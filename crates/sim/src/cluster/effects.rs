@@ -12,7 +12,8 @@ use std::time::Duration;
 use rand::Rng;
 use strata_proto::raft_serverpb::RaftMessage;
 use strata_raftstore::{
-    ApplyTask, LogBatch, LogWritten, Now, StoreCore, StoreEffect, StoreEvent, gather_log, write_log,
+    ApplyTask, LogBatch, LogWritten, Now, Reply, ReplyFn, Request, StoreCore, StoreEffect,
+    StoreEvent, gather_log, write_log,
 };
 use strata_storage::{Durability, Engine, EngineError, MemEngine};
 
@@ -141,9 +142,15 @@ impl Cluster {
                     let now = self.queue.now();
                     self.trace
                         .note(now, "report", [id, reports.len() as u64, 0, 0]);
-                    self.keep_reports(id, reports);
+                    if let Some(sink) = self.report_sink(id) {
+                        sink.report(reports);
+                    }
                 }
-                StoreEffect::ProposeSplit(request) => self.on_split_request(id, request),
+                StoreEffect::ProposeSplit(request) => {
+                    if let Some(sink) = self.report_sink(id) {
+                        sink.request_split(request);
+                    }
+                }
                 StoreEffect::Job(job) => self.start_job(id, job),
                 StoreEffect::SendSnapshot {
                     to_store_id,
@@ -158,6 +165,26 @@ impl Cluster {
         }
     }
 
+    /// Executes a request that comes from a task of the store's own process.
+    pub(crate) fn execute_locally(&mut self, id: u64, request: Request, reply: ReplyFn) {
+        let (mut effects, region_id) = (Vec::new(), request.header.region_id);
+        let admitted = self.step_core(id, |core, now| {
+            core.admit(now, request, Reply::new(reply), &mut effects)
+                .detach();
+        });
+        if admitted.is_none() {
+            return;
+        }
+        let (now, count) = (self.now(), effects.len() as u64);
+        self.trace.note(now, "execute", [id, region_id, count, 0]);
+        self.execute_effects(id, effects);
+        // If the request had no effects, it was queued in its shard's inbox, so schedule a step to
+        // handle it.
+        if count == 0 {
+            self.schedule_step(id);
+        }
+    }
+
     /// Steps a store's core at the store's local time. If the core panics, stops the store and
     /// returns `None`.
     pub(crate) fn step_core<T>(
@@ -167,7 +194,7 @@ impl Cluster {
     ) -> Option<T> {
         let now = self.queue.now();
         let store = self.store_mut(id);
-        let local = store.clock.now(now);
+        let local = store.now(now);
         let core = store.core.as_mut().expect("the store is live");
         match guarded(|| act(core, local)) {
             Ok(done) => Some(done),
@@ -193,6 +220,9 @@ impl Cluster {
         for message in &messages {
             self.checker.on_send(message);
             self.observe_message(from, message);
+        }
+        if self.is_link_refused(from, to) {
+            return;
         }
         let now = self.queue.now();
         let count = messages.len() as u64;
@@ -236,6 +266,7 @@ impl Cluster {
     /// changes reach the engine when the write completes. If the store crashes first, some of them
     /// may be lost.
     fn maybe_write_log(&mut self, id: u64, lane: usize) {
+        let now = self.queue.now();
         let store = self.store_mut(id);
         if store.logs[lane].writing.is_some() {
             return;
@@ -245,6 +276,7 @@ impl Cluster {
         };
         let (sync, disk) = (batch.sync, store.disk);
         store.logs[lane].writing = Some(batch);
+        store.set_syncing(lane, sync, now);
         let delay = if sync {
             self.draw_time(disk.sync)
         } else {
@@ -258,6 +290,7 @@ impl Cluster {
         let lying = self.planted.disks_lie();
         let store = self.store_mut(id);
         let generation = store.generation;
+        store.set_syncing(lane, false, now);
         let batch = store.logs[lane].writing.take();
         let batch = batch.expect("a batch is being written");
         let written = match lying {
@@ -456,6 +489,7 @@ impl Cluster {
             .note(now, "crash", [id, store.generation, crash as u64, 0]);
         self.stores.insert(id, store);
         self.end_node(id);
+        self.end_control(id);
         self.break_streams_of(id);
         self.fail_calls_of(id);
     }
@@ -516,7 +550,6 @@ impl Cluster {
             | Event::StreamBroken { .. }
             | Event::Strike { .. }
             | Event::FaultStep { .. }
-            | Event::Scheduler
             | Event::Job(_)
             | Event::Faults { .. } => None,
         }

@@ -15,12 +15,9 @@ pub(crate) mod counters;
 pub(crate) mod effects;
 pub(crate) mod guard;
 pub(crate) mod options;
-pub(crate) mod scheduler;
 pub(crate) mod snapshots;
-pub(crate) mod splits;
 pub(crate) mod store;
 pub(crate) mod system;
-pub(crate) mod timestamps;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
@@ -33,11 +30,9 @@ use strata_proto::metapb::Region;
 use strata_proto::raft_serverpb::RaftMessage;
 use strata_proto::stratapb::{SnapshotFrame, SnapshotReply};
 use strata_raftstore::{
-    ClusterLevel, Error, KNOWN_LEVEL, LocalRegion, ReadTask, RegionResponse, SYSTEM_REGION_ID,
-    StoreEvent, StoreOptions, SystemStateMachine,
+    Error, LocalRegion, ReadTask, RegionResponse, SYSTEM_REGION_ID, StoreEvent, SystemStateMachine,
 };
-use strata_storage::bootstrap::{ClusterSpec, write_bootstrap};
-use strata_storage::{Cf, EngineError, Engines, Fault, MemEngine, ReadView};
+use strata_storage::{Cf, EngineError, Fault, ReadView};
 
 use crate::checks::commits::Commits;
 use crate::checks::freshness::Freshness;
@@ -50,19 +45,17 @@ use crate::clients::calls::{Call, PendingWrite};
 use crate::clients::client::{Client, ClientId};
 use crate::cluster::counters::Counters;
 use crate::cluster::options::ClusterOptions;
-use crate::cluster::scheduler::Scheduler;
 use crate::cluster::snapshots::SnapshotStream;
-use crate::cluster::splits::StoreSplits;
 use crate::cluster::store::SimStore;
 use crate::cluster::system::SystemMachine;
-use crate::cluster::timestamps::Timestamps;
+use crate::control::ControlPlanes;
 use crate::faults::combined::FaultStep;
 use crate::faults::kind::Strike;
 use crate::faults::{Armed, Repair};
 use crate::history::History;
 use crate::planted::Planted;
-use crate::txn::{Job, Transactions};
-use crate::world::clock::StoreClock;
+use crate::tasks::{Executor, Job};
+use crate::txn::Transactions;
 use crate::world::network::{Network, between};
 use crate::world::queue::EventQueue;
 use crate::world::trace::Trace;
@@ -127,9 +120,7 @@ pub(crate) enum Event {
     FaultStep { step: FaultStep },
     /// [`Faults`](crate::Faults) injects a random fault.
     Faults { round: u64 },
-    /// All nodes run one round of scheduler work.
-    Scheduler,
-    /// A timer or a message of a transactional run.
+    /// A timer or a message of a task.
     Job(Job),
 }
 
@@ -156,11 +147,9 @@ pub(crate) enum ProcessEvent {
     RegionWork { number: u64 },
     /// The log GC worker runs one step.
     LogGcWork { may_wait: bool },
-    /// The store advances its pending splits.
-    Splits,
     /// A leader learns that the stream for its snapshot could not be opened.
     SnapshotNotSent { region_id: u64, to_peer_id: u64 },
-    /// A task of a transactional run is polled, or its reader job runs.
+    /// A task is polled, or its reader job runs.
     Job(Job),
 }
 
@@ -204,9 +193,11 @@ pub struct Cluster {
     /// The time until which ranges are checked after a split.
     pub(crate) check_ranges_until: Duration,
     pub(crate) system: Arc<dyn SystemStateMachine>,
-    pub(crate) scheduler: Scheduler,
-    pub(crate) splits: BTreeMap<u64, StoreSplits>,
-    pub(crate) timestamps: Timestamps,
+    pub(crate) control: ControlPlanes,
+    pub(crate) executor: Executor,
+    /// The latest wall-clock time that any task has seen, which roughly bounds the physical part of
+    /// all timestamps.
+    pub(crate) furthest_wall_ms: u64,
     pub(crate) mailbox: Mailbox,
     pub(crate) calls: BTreeMap<u64, Call>,
     /// Maps each call that a running store has received, but not responded to, to that store.
@@ -230,6 +221,8 @@ pub struct Cluster {
     /// Whether the cluster has been healed. From then on, the plan's faults and repairs are
     /// ignored.
     pub(crate) healed: bool,
+    /// Whether any disk has been nearly full, after which clients expect that refusal.
+    pub(crate) has_filled_disk: bool,
     /// Faults that are triggered when a snapshot is sent or installed.
     pub(crate) armed: Armed,
     /// Counts the rare situations that the run has reached.
@@ -244,15 +237,14 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Creates a cluster of new stores, all started and admitted.
+    /// Creates a cluster of new stores, and starts them. Without a control plane, they are
+    /// admitted and use the newest cluster level from the start.
     ///
     /// # Panics
     /// If the numbers of stores, regions and replicas are inconsistent.
     #[must_use]
     pub fn new(options: ClusterOptions) -> Self {
-        let stores: Vec<u64> = (1..=options.stores).collect();
-        let spec = options.spec();
-        let layout = spec.layout();
+        let layout = options.spec().layout();
         assert_eq!(
             layout[0].id, SYSTEM_REGION_ID,
             "the layout must start with the system region"
@@ -277,9 +269,9 @@ impl Cluster {
             check_ranges_until: Duration::ZERO,
             system: Arc::new(SystemMachine::new(layout.clone())),
             layout,
-            scheduler: Scheduler::default(),
-            splits: BTreeMap::new(),
-            timestamps: Timestamps::default(),
+            control: ControlPlanes::default(),
+            executor: Executor::default(),
+            furthest_wall_ms: 0,
             mailbox: Mailbox::default(),
             calls: BTreeMap::new(),
             outstanding: BTreeMap::new(),
@@ -294,6 +286,7 @@ impl Cluster {
             faults: None,
             last_pause_ends: Duration::ZERO,
             healed: false,
+            has_filled_disk: false,
             armed: Armed::default(),
             counters: Counters::default(),
             next_id: FIRST_NEW_ID,
@@ -301,41 +294,14 @@ impl Cluster {
             planted: Planted::default(),
             options,
         };
-        for id in stores {
-            cluster.add_store(&spec, id);
+        for id in 1..=cluster.options.stores {
+            cluster.bootstrap_store(id);
             cluster.start_store(id);
         }
-        if cluster.options.scheduler {
-            cluster.queue.push(Duration::ZERO, Event::Scheduler);
+        if cluster.options.scheduler && cluster.options.scheduling.is_none() {
+            cluster.pause_scheduling();
         }
         cluster
-    }
-
-    pub(crate) fn add_store(&mut self, spec: &ClusterSpec, id: u64) {
-        let engines = self.new_engines(spec, id, id);
-        let start = self.draw_time((Duration::from_secs(1), Duration::from_secs(9_000)));
-        let spread = self.options.wall_spread_ms;
-        let offset = rand::Rng::random_range(&mut self.rng, -spread / 2..=spread / 2);
-        let store_options = StoreOptions {
-            seed: self.options.seed.wrapping_mul(31).wrapping_add(id),
-            cluster_level: ClusterLevel::new(KNOWN_LEVEL),
-            ..self.options.store.clone()
-        };
-        let clock = StoreClock::new(start, offset);
-        let store = SimStore::new(store_options, engines, clock, self.options.disk);
-        self.stores.insert(id, store);
-    }
-
-    pub(crate) fn new_engines(
-        &self,
-        spec: &ClusterSpec,
-        id: u64,
-        incarnation: u64,
-    ) -> Engines<MemEngine> {
-        let engines = MemEngine::new_pair();
-        write_bootstrap(&engines, &spec.ident(id, incarnation), &self.layout)
-            .unwrap_or_else(|error| panic!("bootstrap of store {id}: {error}"));
-        engines
     }
 
     /// Returns the simulation time since the cluster was created.
@@ -416,6 +382,7 @@ impl Cluster {
     /// Runs the simulation for the given time.
     pub fn run_for(&mut self, length: Duration) {
         let until = self.queue.now() + length;
+        self.run_tasks();
         while let Some(event) = self.queue.pop_until(until) {
             self.on_event(event);
             self.run_tasks();
@@ -494,7 +461,6 @@ impl Cluster {
             Event::Strike { strike } => self.on_strike(strike),
             Event::Faults { round } => self.on_faults(round),
             Event::FaultStep { step } => self.on_fault_step(step),
-            Event::Scheduler => self.on_scheduler(),
             Event::Job(job) => job(self),
         }
     }
@@ -517,7 +483,6 @@ impl Cluster {
             ProcessEvent::RegionWork { number } => self.on_region_work(store, number),
             ProcessEvent::LogGcWork { may_wait } => self.on_log_gc_work(store, may_wait),
             ProcessEvent::Job(job) => job(self),
-            ProcessEvent::Splits => self.on_splits(store),
             ProcessEvent::SnapshotNotSent {
                 region_id,
                 to_peer_id,
@@ -580,7 +545,7 @@ impl Cluster {
             self.enqueue(store, StoreEvent::Tick);
         }
         self.schedule_tick(store);
-        self.sample_load(store);
+        self.check_membership(store);
         self.ticks += 1;
         if self.ticks.is_multiple_of(TICKS_BETWEEN_CHECKSUMS) {
             self.compare_replicas();

@@ -3,9 +3,10 @@
 use std::time::Duration;
 
 use strata_proto::stratapb::RawSpace;
-use strata_raftstore::StoreOptions;
+use strata_raftstore::{KNOWN_LEVEL, StoreOptions};
 use strata_scheduler::Settings;
 use strata_storage::bootstrap::ClusterSpec;
+use strata_txn::GcOptions;
 
 use crate::world::disk::Disk;
 use crate::world::network::NetworkConditions;
@@ -45,12 +46,18 @@ pub struct ClusterOptions {
     /// Fraction of requests that the network delays past their deadline, and the minimum and
     /// maximum delay.
     pub held_requests: Option<(f64, (Duration, Duration))>,
-    /// Whether the leader of region 1 runs the scheduler, to which region leaders report.
+    /// Whether the stores run the control plane: handshakes, reports, splits and the scheduler.
     pub scheduler: bool,
-    /// If set, the scheduler also moves leaders and replicas, using these settings.
+    /// If set, the scheduler also moves leaders and replicas, using these settings. Otherwise it is
+    /// paused.
     pub scheduling: Option<Settings>,
     /// The setting `store.region-split-load`.
     pub split_load: u64,
+    /// The settings of garbage collection.
+    pub gc: GcOptions,
+    /// The cluster level of the release that the cluster starts with. If it is not the newest, the
+    /// first store and most others run that release until they are upgraded.
+    pub initial_level: u64,
 }
 
 impl ClusterOptions {
@@ -77,6 +84,10 @@ impl ClusterOptions {
             scheduler: false,
             scheduling: None,
             split_load: 0,
+            gc: GcOptions {
+                life_time: Duration::from_secs(600),
+            },
+            initial_level: KNOWN_LEVEL,
         }
     }
 
@@ -86,7 +97,7 @@ impl ClusterOptions {
         (self.scheduler, self.membership_changes) = (true, true);
         self.store.report_interval = Duration::from_millis(500);
         self.scheduling = Some(Settings {
-            random_cluster_id: 0,
+            random_cluster_id: self.seed | 1,
             max_store_down_time: Duration::from_secs(4),
             balance_delay: Duration::from_secs(1),
             bootstrap_replicas: self.replicas,

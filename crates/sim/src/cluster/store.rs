@@ -21,14 +21,17 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
+use strata_control::LogSyncs;
 use strata_raftstore::{
-    ApplyWork, DataWrite, LocalRegion, LogBatch, Peer, StoreCore, StoreEvent, StoreOptions, Ticker,
-    Workers,
+    ApplyWork, DataWrite, LocalRegion, LogBatch, Now, Peer, StoreCore, StoreEvent, StoreOptions,
+    Ticker, WallOffset, Workers, trusted_wall_ms,
 };
 use strata_storage::snapshot::MemFiles;
 use strata_storage::{Engines, MemEngine};
 
 use crate::cluster::Event;
+use crate::control::Sensors;
 use crate::world::clock::StoreClock;
 use crate::world::disk::Disk;
 
@@ -58,6 +61,21 @@ pub struct SimStore {
     /// Whether the store has lost its data directory. It then restarts empty and is not readmitted
     /// to the cluster.
     pub(crate) wiped: bool,
+    /// The original data directory of a wiped store, if it will return.
+    pub(crate) original: Option<(Engines<MemEngine>, MemFiles)>,
+    /// Whether the control plane has ever admitted the store.
+    pub(crate) was_admitted: bool,
+    /// The highest cluster level that the store's binary supports.
+    pub(crate) binary_level: u64,
+    /// The highest level that any of its binaries has supported.
+    pub(crate) highest_level: u64,
+    /// Whether the process has been told to stop gracefully.
+    pub(crate) is_stopping: bool,
+    /// Simulation time at which the process began to do so.
+    pub(crate) leaving_since: Option<Duration>,
+    /// The wall clock of most stores, as far as the control plane knows it.
+    pub(crate) majority_clock: Option<WallOffset>,
+    pub(crate) sensors: Arc<Mutex<Sensors>>,
     pub(crate) inbox: Vec<StoreEvent>,
     pub(crate) step_scheduled: bool,
     /// Counts the ticks of the current process on the store's clock.
@@ -82,6 +100,8 @@ pub(crate) struct LogLane {
     /// The batch that is being written. Its changes reach the engine when the write completes or
     /// the store crashes.
     pub writing: Option<LogBatch>,
+    /// When the sync of that batch began, on the store's clock.
+    pub syncing_since: Option<Duration>,
 }
 
 /// An apply shard's queue of work for the data engine.
@@ -114,6 +134,7 @@ impl SimStore {
         engines: Engines<MemEngine>,
         clock: StoreClock,
         disk: Disk,
+        binary_level: u64,
     ) -> Self {
         SimStore {
             options,
@@ -127,6 +148,14 @@ impl SimStore {
             held: Vec::new(),
             stalled_until: Duration::ZERO,
             wiped: false,
+            original: None,
+            was_admitted: false,
+            binary_level,
+            highest_level: binary_level,
+            is_stopping: false,
+            leaving_since: None,
+            majority_clock: None,
+            sensors: Arc::default(),
             inbox: Vec::new(),
             step_scheduled: false,
             ticker: None,
@@ -184,6 +213,8 @@ impl SimStore {
         self.ticker = None;
         self.paused_until = Duration::ZERO;
         self.stalled_until = Duration::ZERO;
+        (self.is_stopping, self.leaving_since, self.majority_clock) = (false, None, None);
+        self.sensors.lock().log_syncs = LogSyncs::default();
         self.logs.clear();
         self.applies.clear();
     }
@@ -205,6 +236,29 @@ impl SimStore {
         // Advance to the tick's due time, because the event may fire a few nanoseconds early.
         let at = local + ticker.wait(local);
         ticker.take(at).map_or(1, |due| due.ticks)
+    }
+
+    /// Returns the clocks that the store uses at a simulation time.
+    pub(crate) fn now(&self, now: Duration) -> Now {
+        let Now { monotonic, wall_ms } = self.clock.now(now);
+        let trusted = |majority| trusted_wall_ms(wall_ms, monotonic, majority);
+        Now {
+            monotonic,
+            wall_ms: self.majority_clock.map_or(wall_ms, trusted),
+        }
+    }
+
+    /// Records that a log lane begins a sync or ends one, at a simulation time.
+    pub(crate) fn set_syncing(&mut self, lane: usize, is_syncing: bool, now: Duration) {
+        let (now, syncs) = (
+            self.clock.monotonic(now),
+            &mut self.sensors.lock().log_syncs,
+        );
+        let since = &mut self.logs[lane].syncing_since;
+        if let Some(since) = std::mem::replace(since, is_syncing.then_some(now)) {
+            (syncs.count, syncs.total) = (syncs.count + 1, syncs.total + (now - since));
+        }
+        syncs.pending_since = self.logs.iter().filter_map(|lane| lane.syncing_since).min();
     }
 
     /// Returns whether the process is running.

@@ -77,6 +77,16 @@ pub enum FaultKind {
     Join,
     /// A store is drained, or its drain is cancelled.
     Drain,
+    /// One or two stores stop gracefully, and restart later.
+    GracefulStop,
+    /// A store restarts with the newest binary, or is rolled back to the plan's initial one.
+    Upgrade,
+    /// A store restarts on an empty data directory, and later on its original one.
+    WrongDirectory,
+    /// The free space of a disk falls below the reserve.
+    FullDisk,
+    /// A store's engines fall behind, so that its writes are throttled.
+    WritePressure,
 }
 
 impl FaultKind {

@@ -13,6 +13,7 @@
 
 pub(crate) mod combined;
 pub(crate) mod kind;
+mod maintenance;
 pub(crate) mod membership_churn;
 pub(crate) mod restarts;
 pub(crate) mod splits;
@@ -28,6 +29,7 @@ use strata_storage::Fault;
 use strata_storage::snapshot::FileFault;
 
 use crate::cluster::{Cluster, Event, ProcessEvent};
+use crate::control::{RESERVE_BYTES, Sensors};
 use crate::faults::kind::{FaultKind, Strike};
 use crate::world::clock::RATE_ONE;
 use crate::world::disk::{Crash, Disk};
@@ -68,6 +70,9 @@ pub(crate) enum Repair {
     Weather,
     Requests,
     Clock(u64),
+    Directory(u64),
+    Space(u64),
+    WritePressure(u64),
 }
 
 /// Kinds of random faults, and their frequency.
@@ -101,7 +106,8 @@ impl Cluster {
         self.queue.push(delay, Event::Faults { round });
     }
 
-    /// Ends all faults: starts stopped stores, and restores links, disks and clock rates.
+    /// Ends all faults: upgrades outdated stores, starts stopped ones, and restores links, disks and
+    /// clock rates.
     pub fn heal(&mut self) {
         self.faults = None;
         self.armed = Armed::default();
@@ -112,8 +118,12 @@ impl Cluster {
         self.network.set_conditions(NetworkConditions::reliable());
         self.options.client_loss = 0.0;
         let now = self.queue.now();
+        self.finish_maintenance();
         for id in self.store_ids() {
+            self.return_directory(id);
+            self.free_space(id);
             let store = self.store_mut(id);
+            store.sensors.lock().write_pressure = 0;
             store.disk = Disk::good();
             store.clock.set_rate(now, RATE_ONE);
             store.stalled_until = now;
@@ -202,6 +212,9 @@ impl Cluster {
                 self.network.set_conditions(NetworkConditions::reliable());
                 self.options.client_loss = 0.0;
             }
+            Repair::Directory(id) => self.return_directory(id),
+            Repair::Space(id) => self.free_space(id),
+            Repair::WritePressure(id) => self.store(id).sensors.lock().write_pressure = 0,
             Repair::Requests => self.options.held_requests = None,
             Repair::Clock(id) => {
                 let now = self.queue.now();
@@ -227,8 +240,11 @@ impl Cluster {
             | FaultKind::MovePeers
             | FaultKind::Split
             | FaultKind::Join
-            | FaultKind::Drain => false,
-            FaultKind::Wipe => !self.stores.values().any(|store| store.wiped),
+            | FaultKind::Drain
+            | FaultKind::GracefulStop
+            | FaultKind::Upgrade => false,
+            // `start_on_empty_directory` counts these faults, unless it skips them.
+            FaultKind::Wipe | FaultKind::WrongDirectory => false,
             // `draw_network_conditions` counts this fault, unless it makes the network reliable.
             FaultKind::Weather => false,
             _ => true,
@@ -289,7 +305,23 @@ impl Cluster {
             }
             FaultKind::BrokenStreams => self.armed.streams += rng.random_range(5..=25),
             FaultKind::CrashInstalling => self.armed.installs += rng.random_range(2..=6),
-            FaultKind::Wipe => self.draw_wipe(one, rng),
+            FaultKind::Wipe | FaultKind::WrongDirectory => {
+                let returns = kind == FaultKind::WrongDirectory;
+                // Restart at once if the directory returns, because its repair may come soon.
+                let outage = between(rng, SHORT_OUTAGE) * u32::from(!returns);
+                let is_wiped = self.start_on_empty_directory(one, outage, returns);
+                return is_wiped.then_some(Repair::Directory(one));
+            }
+            FaultKind::GracefulStop => self.draw_graceful_stop(one, rng),
+            FaultKind::Upgrade => self.draw_upgrade(one, rng),
+            FaultKind::FullDisk => {
+                self.fill_disk(one);
+                return Some(Repair::Space(one));
+            }
+            FaultKind::WritePressure => {
+                self.store(one).sensors.lock().write_pressure = rng.random_range(60..=100);
+                return Some(Repair::WritePressure(one));
+            }
             FaultKind::Join => self.draw_join(),
             FaultKind::Drain => self.draw_drain(one, rng),
             FaultKind::MovePeers => self.draw_membership_change(rng),
@@ -479,19 +511,14 @@ impl Cluster {
         }
     }
 
-    /// Wipes a store's data directory. At most one store is wiped per run, because wiping two could
-    /// lose acknowledged entries.
-    fn draw_wipe(&mut self, id: u64, rng: &mut ChaCha8Rng) {
-        if self.stores.values().any(|store| store.wiped) {
-            return;
-        }
-        if self.store(id).is_up() {
-            self.crash_store(id, Crash::Power);
-        }
-        self.wipe_store(id);
-        let now = self.queue.now();
-        self.trace.note(now, "wipe", [id, 0, 0, 0]);
-        self.schedule_restart(id, between(rng, SHORT_OUTAGE));
+    /// Reduces the free space of a store's disk to less than the reserve.
+    pub fn fill_disk(&mut self, id: u64) {
+        self.store(id).sensors.lock().free_bytes = RESERVE_BYTES / 2;
+        self.has_filled_disk = true;
+    }
+
+    fn free_space(&mut self, id: u64) {
+        self.store(id).sensors.lock().free_bytes = Sensors::default().free_bytes;
     }
 
     fn draw_transfer(&mut self, rng: &mut ChaCha8Rng) {

@@ -1,4 +1,4 @@
-//! Starts stores, and wipes their data directories.
+//! Creates and starts stores, and replaces their data directories.
 //!
 //! * At startup, the production core loads the store's engines. After an injected disk error, the
 //!   process ends and restarts. Any other startup failure is a violation.
@@ -9,14 +9,21 @@
 
 use std::time::Duration;
 
-use strata_raftstore::StoreCore;
-use strata_storage::read_raft_state;
+use rand::Rng;
+use strata_control::membership::mark_new_cluster;
+use strata_raftstore::{
+    CLIENT_CLUSTER_ID_LEVEL, ClusterLevel, KNOWN_LEVEL, StoreCore, StoreOptions,
+};
+use strata_storage::bootstrap::write_bootstrap;
 use strata_storage::snapshot::{MemFiles, SnapshotManager};
+use strata_storage::{Engines, MemEngine, read_raft_state};
 
 use crate::checks::violation::Violation;
 use crate::cluster::effects::was_injected;
 use crate::cluster::guard::guarded;
+use crate::cluster::store::SimStore;
 use crate::cluster::{Cluster, Event};
+use crate::world::clock::StoreClock;
 use crate::world::disk::{Crash, after_crash};
 
 /// Delay before restarting a store whose disk failed during startup.
@@ -25,15 +32,56 @@ const STARTUP_RETRY_DELAY: Duration = Duration::from_millis(50);
 /// Maximum total size of a store's snapshots, in bytes.
 const SNAPSHOT_BYTES_MAX: u64 = 1 << 30;
 
+/// Fraction of the initial stores that already run the newest release in a cluster that starts with
+/// an earlier one.
+const UPGRADED_AT_START: f64 = 0.25;
+
 impl Cluster {
+    /// Creates one of the initial stores.
+    pub(crate) fn bootstrap_store(&mut self, id: u64) {
+        let mut level = self.options.initial_level;
+        if level < KNOWN_LEVEL && id > 1 && self.rng.random_bool(UPGRADED_AT_START) {
+            level = KNOWN_LEVEL;
+        }
+        let engines = self.new_engines(id, id);
+        if self.options.scheduler && level >= CLIENT_CLUSTER_ID_LEVEL {
+            mark_new_cluster(&engines).expect("new engines work");
+        }
+        self.add_store(id, engines, level);
+    }
+
+    /// Adds a stopped store whose binary supports cluster levels up to `level`.
+    pub(crate) fn add_store(&mut self, id: u64, engines: Engines<MemEngine>, level: u64) {
+        let start = self.draw_time((Duration::from_secs(1), Duration::from_secs(9_000)));
+        let spread = self.options.wall_spread_ms;
+        let offset = self.rng.random_range(-spread / 2..=spread / 2);
+        let options = StoreOptions {
+            seed: self.options.seed.wrapping_mul(31).wrapping_add(id),
+            cluster_level: ClusterLevel::new(KNOWN_LEVEL),
+            ..self.options.store.clone()
+        };
+        let clock = StoreClock::new(start, offset);
+        let store = SimStore::new(options, engines, clock, self.options.disk, level);
+        self.stores.insert(id, store);
+    }
+
+    /// Bootstraps engines as `--initial-cluster` does, which must list the store itself.
+    fn new_engines(&self, id: u64, incarnation: u64) -> Engines<MemEngine> {
+        let mut ident = self.options.spec().ident(id, incarnation);
+        (ident.initial_stores).extend((id > self.options.stores).then_some(id));
+        let engines = MemEngine::new_pair();
+        write_bootstrap(&engines, &ident, &self.layout)
+            .unwrap_or_else(|error| panic!("bootstrap of store {id}: {error}"));
+        engines
+    }
+
     /// Replaces a stopped store's data directory with a new one, which is not admitted to the
     /// cluster.
     ///
     /// # Panics
     /// If the store is up.
     pub fn wipe_store(&mut self, id: u64) {
-        let spec = self.options.spec();
-        let engines = self.new_engines(&spec, id, id + 1_000);
+        let engines = self.new_engines(id, id + 1_000);
         assert!(!self.store(id).is_up(), "store {id} is wiped while it runs");
         for region in &self.regions {
             // Only synced entries were acknowledged. Injected errors do not affect this read.
@@ -48,6 +96,45 @@ impl Cluster {
         store.wiped = true;
         self.checker.forget(id);
         self.promises.on_wipe(id);
+    }
+
+    /// Starts a store on an empty data directory, as when its volume is not mounted. Returns false,
+    /// and does nothing, if that could lose acknowledged entries because another store is wiped, or
+    /// could block the bootstrap because a store still needs this one for its admission.
+    pub fn start_on_empty_directory(&mut self, id: u64, outage: Duration, returns: bool) -> bool {
+        let is_forming = |store: &SimStore| self.options.scheduler && !store.was_admitted;
+        if (self.stores.values()).any(|store| store.wiped || is_forming(store)) {
+            return false;
+        }
+        if self.store(id).is_up() {
+            self.crash_store(id, Crash::Power);
+        }
+        let store = self.store_mut(id);
+        store.original = returns.then(|| (store.engines.clone(), store.files.clone()));
+        self.wipe_store(id);
+        self.counters.faults += 1;
+        self.trace.note(self.queue.now(), "wipe", [id, 0, 0, 0]);
+        self.schedule_restart(id, outage);
+        true
+    }
+
+    /// Restarts a store on its original data directory, if that was kept.
+    pub fn return_directory(&mut self, id: u64) {
+        let Some(original) = self.store_mut(id).original.take() else {
+            return;
+        };
+        if self.store(id).is_up() {
+            self.crash_store(id, Crash::Kill);
+        }
+        let store = self.store_mut(id);
+        (store.engines, store.files) = original;
+        (store.options.admitted, store.wiped) = (true, false);
+        // The binary may have been rolled back below the level that this directory follows.
+        store.binary_level = store.highest_level;
+        self.checker.forget(id);
+        self.promises.on_return(id);
+        self.counters.directories_returned += 1;
+        self.schedule_restart(id, Duration::ZERO);
     }
 
     /// Starts a stopped store after `delay`, unless it has been started by then.
@@ -68,22 +155,27 @@ impl Cluster {
     /// If the store is up.
     pub fn start_store(&mut self, id: u64) {
         let now = self.queue.now();
-        let system = self.system.clone();
-        let store = self.store_mut(id);
+        let store = self.store(id);
         assert!(!store.is_up(), "store {id} is started while it runs");
-        let local = store.clock.now(now);
-        let engines = store.engines.clone();
         let snapshots = SnapshotManager::open(store.files.clone(), SNAPSHOT_BYTES_MAX)
             .unwrap_or_else(|error| panic!("store {id}: snapshot files: {error}"));
-        let options = store.options.clone();
-        let load = || StoreCore::load(id, &options, engines, snapshots, &system, local);
-        let loaded = match guarded(load) {
-            Ok(loaded) => loaded.map_err(|error| error.to_string()),
-            Err(panic) => Err(panic),
+        let load = || {
+            let (mut options, engines) = (store.options.clone(), store.engines.clone());
+            let membership = self.load_membership(id, &mut options)?;
+            let core = StoreCore::load(
+                id,
+                &options,
+                engines,
+                snapshots,
+                &self.system,
+                store.now(now),
+            );
+            Ok((core.map_err(|error| error.to_string())?, membership))
         };
+        let loaded = guarded(load).and_then(|loaded| loaded);
         let store = self.store_mut(id);
         match loaded {
-            Ok(core) => {
+            Ok((core, membership)) => {
                 let local_regions = core.local_regions().load();
                 store.start(core, now);
                 let generation = store.generation;
@@ -91,6 +183,9 @@ impl Cluster {
                 self.checker.on_start(id, &local_regions, engines);
                 self.trace.note(now, "start", [id, generation, 0, 0]);
                 self.observe_start(id);
+                if let Some(membership) = membership {
+                    self.start_control(id, membership);
+                }
                 self.start_node(id);
                 self.schedule_tick(id);
                 self.schedule_region_work(id, Duration::ZERO);

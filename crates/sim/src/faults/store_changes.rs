@@ -10,67 +10,32 @@ use std::time::Duration;
 use rand::Rng;
 use rand_chacha::ChaCha8Rng;
 use strata_proto::metapb::{NodeState, PeerRole, Region, RegionEpoch};
-use strata_proto::stratapb::MovePeerRequest;
 use strata_proto::stratapb::change_cluster_request::Change;
 use strata_raftstore::{PeerChangeKind, RequestBody, SYSTEM_REGION_ID};
-use strata_scheduler::{ChangeRefused, Settings};
 use strata_storage::bootstrap::system_replicas;
 use strata_storage::read_raft_state;
 
 use crate::checks::violation::Violation;
 use crate::cluster::Cluster;
-use crate::cluster::scheduler::record;
 
 /// Maximum number of stores in a run.
-const STORES_MAX: usize = 10;
+const STORES_MAX: u64 = 10;
 /// Time limit for the scheduler of a healed cluster to finish.
 const SCHEDULING_MAX: Duration = Duration::from_secs(180);
 /// Scheduling has settled once there has been no operator for this long.
 const SETTLE_TIME: Duration = Duration::from_secs(2);
 const POLL: Duration = Duration::from_millis(100);
 
-/// A user's request to the scheduler.
-#[derive(Clone, Copy, Debug)]
-pub(crate) enum StoreChange {
-    Join(u64),
-    Cluster(Change),
-    Peer(MovePeerRequest),
-}
-
 impl Cluster {
-    /// Starts an empty store and makes it join the cluster. Returns its ID.
-    pub fn join_store(&mut self) -> u64 {
-        let id = self.stores.len() as u64 + 1;
-        self.add_store(&self.options.spec(), id);
-        self.start_store(id);
-        self.scheduler.changes.push(StoreChange::Join(id));
-        id
-    }
-
-    /// Queues a request, which is retried until the scheduler accepts or refuses it.
-    pub fn change_cluster(&mut self, change: Change) {
-        self.scheduler.changes.push(StoreChange::Cluster(change));
-    }
-
-    /// Queues a `strata region move-peer` request, which is retried until it completes or is
-    /// refused.
-    pub fn move_peer(&mut self, region_id: u64, from: u64, to: u64) {
-        let request = MovePeerRequest {
-            region_id,
-            from_store_id: Some(from),
-            to_store_id: Some(to),
-        };
-        self.scheduler.changes.push(StoreChange::Peer(request));
-    }
-
     /// Returns the state of a store, if the scheduler has a leader and knows the store.
     #[must_use]
     pub fn store_state(&self, id: u64) -> Option<NodeState> {
-        Some(self.leader_state()?.0.stores().get(&id)?.node_state())
+        let (leader, _) = self.scheduler_leader()?;
+        leader.inspect(|state| Some(state.stores().get(&id)?.node_state()))
     }
 
     pub(crate) fn draw_join(&mut self) {
-        if self.stores.len() < STORES_MAX {
+        if self.options.stores + self.control.joins < STORES_MAX {
             self.join_store();
         }
     }
@@ -82,36 +47,6 @@ impl Cluster {
         } else {
             Change::Drain(id)
         });
-    }
-
-    pub(crate) fn submit_store_changes(&mut self, leader: u64, settings: &Settings) {
-        let Some(&change) = self.scheduler.changes.first() else {
-            return;
-        };
-        let has_ended = self.with_leader_state(leader, |leader_state, now| {
-            let decided = match change {
-                StoreChange::Join(id) => leader_state.join(now, &record(id), id),
-                StoreChange::Cluster(change) => leader_state.change_cluster(now, change),
-                StoreChange::Peer(request) => {
-                    match leader_state.move_peer(now, settings, request) {
-                        Ok(progress) => {
-                            return (
-                                progress.waits_for.is_empty(),
-                                Vec::from_iter(progress.update),
-                            );
-                        }
-                        Err(refused) => Err(refused),
-                    }
-                }
-            };
-            match decided {
-                Ok(update) => (update.is_none(), Vec::from_iter(update)),
-                Err(refused) => (refused != ChangeRefused::Busy, Vec::new()),
-            }
-        });
-        if has_ended == Some(true) {
-            self.scheduler.changes.remove(0);
-        }
     }
 
     pub(crate) fn check_step(&mut self, region_id: u64, epoch: RegionEpoch, body: &RequestBody) {
@@ -165,26 +100,14 @@ impl Cluster {
     }
 
     fn check_placement(&self) -> Result<(), String> {
-        let status = self
-            .leader_state()
-            .zip(self.options.scheduling)
-            .and_then(|((leader_state, now), settings)| leader_state.scheduling(now, &settings));
+        let leader = self.scheduler_leader().zip(self.options.scheduling);
+        let status = leader.and_then(|((leader, now), settings)| {
+            leader.inspect(|state| state.scheduling(now, &settings))
+        });
         let status = status.ok_or("the scheduler has no leader")?;
-        let Some(list) = &status.stores else {
-            // The store list may legitimately be missing: if a bootstrap store was wiped before it
-            // registered, the cluster level cannot be raised until a user tells the cluster to
-            // forget that store.
-            let is_blocked = (1..=self.options.stores)
-                .any(|id| self.store(id).is_wiped() && self.store_state(id).is_none());
-            return is_blocked
-                .then_some(())
-                .ok_or_else(|| "there is no store list".to_owned());
-        };
-        if !status.operators.is_empty() || !self.scheduler.changes.is_empty() {
-            return Err(format!(
-                "unfinished: {:?}, {:?}",
-                status.operators, self.scheduler.changes
-            ));
+        let list = status.stores.as_ref().ok_or("there is no store list")?;
+        if !status.operators.is_empty() {
+            return Err(format!("unfinished: {:?}", status.operators));
         }
         let stays = |id: &u64| {
             !self.store(*id).is_wiped() && self.store_state(*id) == Some(NodeState::Serving)

@@ -151,6 +151,9 @@ impl Scenario {
             regions: self.regions,
             store: self.store.clone(),
             membership_changes: self.faults.contains(&FaultKind::MovePeers),
+            // Splits need IDs from the scheduler.
+            scheduler: self.faults.contains(&FaultKind::Split)
+                || self.store.region_split_bytes < StoreOptions::default().region_split_bytes,
             ..ClusterOptions::new(self.stores, self.seed)
         }
     }

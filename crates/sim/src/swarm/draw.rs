@@ -25,6 +25,11 @@ const STRIKE_GAP_MS_MAX: u64 = 5_000;
 /// Maximum number of splits in a run. Each adds up to three regions, which slows the run down.
 const SPLITS_MAX: usize = 12;
 
+/// The cluster level of the latest release.
+pub(super) const LATEST_LEVEL: u64 = 5;
+/// The cluster levels of all releases.
+const RELEASED_LEVELS: [u64; 3] = [0, 2, LATEST_LEVEL];
+
 impl Plan {
     /// Draws the plan for a seed.
     #[must_use]
@@ -52,12 +57,15 @@ impl Plan {
         strikes.extend(draw_splits(seed));
         // Add joins and drains only if there are no random membership changes: they enable
         // scheduling, which would undo such changes.
-        if strikes
-            .iter()
-            .all(|strike| strike.kind != FaultKind::MovePeers)
-        {
+        let moves_peers = (strikes.iter()).any(|strike| strike.kind == FaultKind::MovePeers);
+        if !moves_peers {
             strikes.extend(draw_store_changes(seed));
         }
+        let (initial_level, node_faults) = draw_node_faults(seed, stores);
+        // Earlier releases never change memberships.
+        let initial_level =
+            initial_level.map(|level| if moves_peers { LATEST_LEVEL } else { level });
+        strikes.extend(node_faults);
         strikes.sort_by_key(|strike| strike.at_ms);
         Plan {
             version: PLAN_VERSION,
@@ -70,6 +78,7 @@ impl Plan {
             clients,
             mix,
             strikes,
+            initial_level,
             txn: None,
         }
     }
@@ -234,6 +243,34 @@ fn draw_store_changes(seed: u64) -> Vec<Strike> {
             salt: rng.random(),
         })
         .collect()
+}
+
+/// Draws the faults to which a node's control plane reacts, and for some seeds a rolling upgrade.
+/// Returns the level that the upgrade starts from, and the faults.
+fn draw_node_faults(seed: u64, stores: u64) -> (Option<u64>, Vec<Strike>) {
+    use FaultKind::{FullDisk, GracefulStop, Upgrade, WritePressure, WrongDirectory};
+    let mut rng = ChaCha8Rng::seed_from_u64(seed ^ 0x4e4f_4445);
+    let level = RELEASED_LEVELS.choose(&mut rng).copied();
+    let level = level.filter(|_| rng.random_bool(0.3));
+    let mut kinds = vec![Upgrade; level.map_or(0, |_| stores as usize + 3)];
+    for kind in [GracefulStop, WrongDirectory, FullDisk, WritePressure] {
+        if rng.random_bool(0.3) {
+            kinds.extend(vec![kind; rng.random_range(1..=4)]);
+        }
+    }
+    let strike = |kind| Strike {
+        // An upgrade ends early enough for the new level to be used under faults.
+        at_ms: rng.random_range(
+            0..if kind == Upgrade {
+                LENGTH_MS / 2
+            } else {
+                LENGTH_MS
+            },
+        ),
+        kind,
+        salt: rng.random(),
+    };
+    (level, kinds.into_iter().map(strike).collect())
 }
 
 fn draw_strikes(rng: &mut ChaCha8Rng) -> Vec<Strike> {

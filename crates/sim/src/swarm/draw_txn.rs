@@ -8,6 +8,7 @@ use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
+use super::draw::LATEST_LEVEL;
 use super::{Clients, LARGE, Plan};
 use crate::faults::kind::{FaultKind, Strike};
 use crate::txn::{TikvBehaviors, TxnSettings, TxnWorkload};
@@ -28,7 +29,10 @@ impl Plan {
         let mut rng = ChaCha8Rng::seed_from_u64(seed ^ 0x0054_584e);
         let mut plan = Plan::draw(seed);
         for strike in &mut plan.strikes {
-            if matches!(strike.kind, FaultKind::Join | FaultKind::Drain) {
+            if matches!(
+                strike.kind,
+                FaultKind::Join | FaultKind::Drain | FaultKind::Upgrade
+            ) {
                 strike.at_ms = strike.at_ms * LENGTH_MS / plan.length_ms;
             }
         }
@@ -74,6 +78,8 @@ impl Plan {
         Plan {
             stores: plan.stores.min(5),
             regions: 6,
+            // Earlier releases have no transactions.
+            initial_level: plan.initial_level.map(|_| LATEST_LEVEL),
             length_ms: LENGTH_MS,
             clients: Clients {
                 plain,

@@ -25,6 +25,7 @@ mod shrink;
 pub mod trace_file;
 
 use serde::{Deserialize, Serialize};
+use strata_raftstore::{KNOWN_LEVEL, MEMBERSHIP_LEVEL, TRANSACTION_LEVEL};
 
 pub use run::Failure;
 pub use shrink::{Shrunk, shrink};
@@ -71,6 +72,9 @@ pub struct Plan {
     pub mix: Mix,
     /// The faults, sorted by time.
     pub strikes: Vec<Strike>,
+    /// If set, the cluster starts with the release of this cluster level, and is upgraded.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub initial_level: Option<u64>,
     /// If set, the clients run transactions instead of the operations of `mix`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub txn: Option<TxnSettings>,
@@ -202,6 +206,7 @@ impl Plan {
         }
         let ascending = self.strikes.is_sorted_by_key(|strike| strike.at_ms);
         let last = self.strikes.last().map_or(0, |strike| strike.at_ms);
+        let initial_level = self.initial_level.unwrap_or(KNOWN_LEVEL);
         let rules = [
             (
                 matches!(self.replicas, 3 | 5) && u64::from(self.replicas) <= self.stores,
@@ -224,6 +229,14 @@ impl Plan {
                 "transactions need at least two keys",
             ),
             (
+                self.txn.is_none() || initial_level >= TRANSACTION_LEVEL,
+                "transactions need an initial_level of at least 4",
+            ),
+            (
+                !self.changes_members() || initial_level >= MEMBERSHIP_LEVEL,
+                "move-peers needs an initial_level of at least 3",
+            ),
+            (
                 ascending && last <= self.length_ms,
                 "strikes must be in time order and within the length of the run",
             ),
@@ -244,6 +257,11 @@ impl Plan {
         let mut numbers = vec![
             ("stores", self.stores, 3..=7),
             ("regions", self.regions.into(), 6..=40),
+            (
+                "initial_level",
+                self.initial_level.unwrap_or(0),
+                0..=KNOWN_LEVEL,
+            ),
             ("length_ms", self.length_ms, 1..=HOUR_MS),
             ("strikes", count(self.strikes.len()), 0..=STRIKES_MAX),
             ("raft_shards", count(settings.raft_shards), 1..=16),

@@ -3,6 +3,8 @@
 use std::fmt;
 use std::time::Duration;
 
+use strata_txn::GcOptions;
+
 use super::Plan;
 use crate::checks::RunReport;
 use crate::checks::violation::Violation;
@@ -110,7 +112,11 @@ impl Plan {
         if self.txn.is_some_and(|txn| txn.slow_syncs) {
             disk.sync = Disk::slow().sync;
         }
+        let defaults = ClusterOptions::new(self.stores, self.seed);
+        let life_time = self.txn.map(|txn| Duration::from_millis(txn.life_time_ms));
         let options = ClusterOptions {
+            gc: life_time.map_or(defaults.gc, |life_time| GcOptions { life_time }),
+            initial_level: self.initial_level.unwrap_or(defaults.initial_level),
             disk,
             regions: self.regions,
             replicas: self.replicas,
@@ -120,7 +126,7 @@ impl Plan {
             membership_changes: self.changes_members(),
             scheduler: true,
             short_deadlines: share(self.clients.short_deadlines_percent),
-            ..ClusterOptions::new(self.stores, self.seed)
+            ..defaults
         };
         match self
             .kinds()

@@ -17,11 +17,11 @@ use strata_client::txn::backend::{Backend, Failure, Position, Request, Response}
 use strata_raftstore::Error;
 use strata_txn::{Call, Refusal};
 
-use super::executor::Port;
 use super::host::serve;
-use super::rpc::{Callee, Lost, call};
 use super::system::{self, covers};
 use super::{Journal, TikvBehaviors, Transactions, TxnCounters, prefixed};
+use crate::tasks::Port;
+use crate::tasks::rpc::{Callee, Lost, call};
 use crate::world::network::between;
 
 /// Timeout of one request.

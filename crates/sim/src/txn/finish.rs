@@ -97,7 +97,7 @@ impl Cluster {
     /// ahead, the physical part of timestamps stalls until the other clocks catch up. Without this
     /// step, no lock would expire and no safe point would advance in that time.
     fn advance_wall_clocks(&mut self) {
-        let (now, furthest) = (self.now(), self.txn().furthest_wall_ms);
+        let (now, furthest) = (self.now(), self.furthest_wall_ms);
         for store in self.stores.values_mut() {
             let behind = furthest.saturating_sub(store.clock.now(now).wall_ms);
             store.clock.step_wall(behind as i64);
@@ -138,7 +138,7 @@ impl Cluster {
     #[must_use]
     pub fn txn_counters(&self) -> Option<TxnCounters> {
         let txn = self.txn.as_ref()?;
-        let (journal, life_time) = (txn.journal.lock(), self.gc_options().life_time);
+        let (journal, life_time) = (txn.journal.lock(), self.options.gc.life_time);
         let mut counters = journal.counters;
         for node in txn.nodes.values() {
             counters.add_metrics(node.service.metrics());

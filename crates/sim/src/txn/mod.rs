@@ -3,8 +3,8 @@
 //!
 //! | module | responsibility |
 //! |---|---|
-//! | `executor`, `rpc` | run futures on the event queue, and carry their calls |
-//! | `host`, `system` | host each store's service, and the coordinator on region 1's leader |
+//! | `host` | hosts each store's service |
+//! | `system` | the clients' calls to region 1's leader |
 //! | `backend` | the environment of the production client |
 //! | `workload`, `snapshots`, `session` | draw transactions, and record them in a [`TxnHistory`] |
 //! | `tikv` | behaviors of the published TiKV clients that the production client lacks |
@@ -14,12 +14,10 @@
 
 mod backend;
 mod counters;
-mod executor;
 mod faults;
 mod finish;
 mod host;
 mod live;
-mod rpc;
 mod session;
 mod snapshots;
 mod stored;
@@ -36,15 +34,15 @@ use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 use strata_client::txn::ApiVersion;
+use strata_txn::Timestamp;
 
 pub use counters::TxnCounters;
-pub(crate) use executor::Job;
 pub use tikv::TikvBehaviors;
 
 use crate::cluster::Cluster;
 use crate::swarm::Clients;
+use crate::tasks::Process;
 use crate::txn_history::TxnHistory;
-use executor::{Executor, Process};
 use host::Node;
 use live::LiveTransactions;
 
@@ -109,7 +107,6 @@ pub struct TxnSettings {
 /// The state of a transactional run.
 pub(crate) struct Transactions {
     settings: TxnSettings,
-    executor: Executor,
     /// The transaction service and related state of each running store.
     nodes: BTreeMap<u64, Arc<Node>>,
     journal: Arc<Mutex<Journal>>,
@@ -117,9 +114,6 @@ pub(crate) struct Transactions {
     keys: Arc<[Bytes]>,
     /// Number of client processes started so far.
     processes: u64,
-    /// The latest wall-clock time that any store has seen, which roughly bounds the physical part
-    /// of all timestamps.
-    furthest_wall_ms: u64,
 }
 
 /// State that the clients share with the cluster.
@@ -198,12 +192,10 @@ impl Cluster {
         };
         self.txn = Some(Transactions {
             settings,
-            executor: Executor::default(),
             nodes: BTreeMap::new(),
             journal: Arc::new(Mutex::new(journal)),
             keys: keys.into(),
             processes: 0,
-            furthest_wall_ms: 0,
         });
         for id in self.store_ids() {
             self.start_node(id);
@@ -212,6 +204,26 @@ impl Cluster {
         for client in 0..(clients.plain + clients.clerks) as usize {
             self.start_txn_client(client % count, pause_max);
         }
+    }
+
+    /// Records a timestamp before any client can use it.
+    pub(crate) fn on_timestamp(&mut self, ts: Timestamp) {
+        if let Some(txn) = &self.txn {
+            let newest = &mut txn.journal.lock().live.newest_ts;
+            *newest = ts.0.max(*newest);
+        }
+    }
+
+    pub(crate) fn on_call_cancelled(&mut self) {
+        if let Some(txn) = &self.txn {
+            txn.journal.lock().counters.cancelled_calls += 1;
+        }
+    }
+
+    /// Returns how many of a thousand client messages are lost, and how many are delayed.
+    pub(crate) fn txn_network_faults(&self) -> (u32, u32) {
+        let settings = self.txn.as_ref().map(|txn| txn.settings);
+        settings.map_or((0, 0), |txn| (txn.lost_permille, txn.stragglers_permille))
     }
 
     fn txn(&self) -> &Transactions {

@@ -14,8 +14,8 @@ use strata_client::txn::{CommitMode, Snapshot, TxnResult};
 use strata_client::{Scan, Timestamp, Transaction, TxnClient, TxnError, TxnOptions};
 
 use super::Journal;
-use super::executor::Port;
 use crate::checks::violation::Violation;
+use crate::tasks::Port;
 use crate::txn_history::{Change, Outcome, Read, TxnRecord, Write};
 
 /// Maximum length of a value that is stored inline in its write record.

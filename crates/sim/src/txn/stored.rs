@@ -158,7 +158,7 @@ impl Cluster {
     }
 
     /// Records the safe points that region 1 has returned.
-    pub(super) fn on_safe_points(&mut self, txn: u64, gc: u64) {
+    pub(crate) fn on_safe_points(&mut self, txn: u64, gc: u64) {
         let mut journal = self.journal();
         journal.txn_safe_point = journal.txn_safe_point.max(txn);
         if gc > journal.gc_safe_point {

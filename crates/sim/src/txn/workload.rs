@@ -17,11 +17,11 @@ use strata_client::txn::{CommitMode, TxnResult};
 use strata_client::{Options, TxnClient, TxnError, TxnOptions};
 
 use super::backend::{ATTEMPT_TIMEOUT, SimBackend};
-use super::executor::{Port, Process};
 use super::session::{Recorder, Session};
 use super::{TxnSettings, TxnWorkload, prefixed};
 use crate::cluster::Cluster;
 use crate::cluster::effects::INJECTED;
+use crate::tasks::{Port, Process};
 use crate::txn_history::{OPENING_BALANCE, Outcome, appended, balance_of};
 use crate::world::network::between;
 
@@ -52,9 +52,9 @@ impl Cluster {
     /// Starts a new client process for a key space.
     pub(super) fn start_process(&mut self, space: usize) -> (Recorder, Arc<SimBackend>) {
         let seed = self.rng.random();
-        let txn = self.txn_mut();
-        txn.processes += 1;
-        let port = txn.executor.port(Process::Client(txn.processes));
+        self.txn_mut().processes += 1;
+        let txn = self.txn();
+        let port = self.executor.port(Process::Client(txn.processes));
         let api = txn.journal.lock().spaces[space].api;
         let backend = Arc::new(SimBackend::new(port.clone(), txn, api, seed));
         let options = Options {
@@ -78,7 +78,7 @@ impl Cluster {
         let (recorder, backend) = self.start_process(space);
         let workload = self.journal().spaces[space].workload;
         let client = Client {
-            supervisor: self.txn().executor.port(super::SUPERVISOR),
+            supervisor: self.executor.port(super::SUPERVISOR),
             recorder,
             backend,
             settings: self.txn().settings,
@@ -447,7 +447,7 @@ async fn until_stopped<T>(
     }
     if stop == Stop::Crash {
         let process = backend.port.process;
-        let crash = move |cluster: &mut Cluster| cluster.txn_mut().executor.end(process);
+        let crash = move |cluster: &mut Cluster| cluster.executor.end(process);
         supervisor.ask(crash).await;
     }
     Err(stop)

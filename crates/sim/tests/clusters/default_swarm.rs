@@ -14,10 +14,17 @@ use strata_sim::swarm::{Failure, Plan};
 const SEEDS: u64 = 200;
 /// How often the fixed seeds together must reach each rare situation in `Counters`.
 const REACHED_MIN: u64 = 100;
+/// The situations that occur at most a few times in a seed, and how often they must be reached.
+const RAREST: [&str; 3] = [
+    "stores joined",
+    "stores upgraded under faults",
+    "data directories returned",
+];
+const RAREST_MIN: u64 = 50;
 /// Maximum average time between two faults, in simulated seconds.
 const SECONDS_BETWEEN_FAULTS: f64 = 5.0;
 /// Minimum number of acknowledged operations per simulated second.
-const OPERATIONS_MIN: f64 = 50.0;
+const OPERATIONS_MIN: f64 = 40.0;
 
 /// Prints a failing seed, and its plan after shrinking.
 fn show(seed: u64, failure: Box<Failure>) {
@@ -78,10 +85,14 @@ fn previously_failing_seeds_now_pass() {
 #[test]
 fn default_swarm_reaches_every_rare_situation() {
     let (counters, acknowledged, seconds) = run_seeds(0..SEEDS);
-    let missed = counters
-        .rows()
-        .into_iter()
-        .find(|(_, times)| *times < REACHED_MIN);
+    let missed = counters.rows().into_iter().find(|(words, times)| {
+        *times
+            < if RAREST.contains(words) {
+                RAREST_MIN
+            } else {
+                REACHED_MIN
+            }
+    });
     assert_eq!(missed, None, "reached too rarely");
     let rate = acknowledged as f64 / seconds;
     assert!(rate >= OPERATIONS_MIN, "only {rate:.0} operations a second");

@@ -6,6 +6,7 @@
 
 #[path = "../common/mod.rs"]
 mod common;
+mod control_plane;
 mod default_swarm;
 mod membership;
 mod partitions;

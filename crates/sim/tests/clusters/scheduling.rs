@@ -163,15 +163,22 @@ fn peer_can_return_to_a_store_that_is_still_clearing_its_data() {
     });
 }
 
-/// While store 1 is down, all the other members that it knows leave the cluster. No peer can then
-/// tell it that its replicas were removed, so it must ask the scheduler.
+/// While store 1 is down, it is removed, and so are the other initial stores. No peer can then tell
+/// it that its replicas were removed, so it must find the scheduler through the one member that it
+/// still knows.
 #[test]
 fn removed_store_drops_its_replicas_even_if_all_its_peers_are_gone() {
     scenario(3, |cluster| {
-        wait_state(cluster, 1, NodeState::Serving);
+        let known = cluster.join_store();
+        wait(cluster, |cluster| {
+            let members = cluster.control_of(1).unwrap().cluster();
+            members.is_member(known)
+        });
         cluster.crash_store(1, Crash::Power);
         for id in 1..=3 {
-            join(cluster);
+            if id > 1 {
+                join(cluster);
+            }
             cluster.change_cluster(Change::Drain(id));
             wait_state(cluster, id, NodeState::Removed);
         }

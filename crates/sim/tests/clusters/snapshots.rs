@@ -404,3 +404,30 @@ fn random_keys_survive_restarts_partitions_and_unreliable_links() {
         scenario.faults.push(FaultKind::IsolateLeader);
     });
 }
+
+/// The leader retains its log while a follower recovers from a snapshot. If that follower then takes
+/// over, its own log is too short to need a compaction, but those of the others are not.
+#[test]
+fn leader_that_started_from_a_snapshot_compacts_the_longer_logs_of_its_followers() {
+    let mut cluster = started_with(ClusterOptions {
+        store: StoreOptions {
+            log_gc_threshold: 20,
+            log_gc_tick_interval: 5 * SECOND,
+            ..short_logs(20)
+        },
+        ..ClusterOptions::new(3, 1)
+    });
+    let region = cluster.region_of(b"k").id;
+    crate::common::move_leader(&mut cluster, "k", 1);
+    cluster.crash_store(3, Crash::Power);
+    let write = |cluster: &mut Cluster| (0..150).for_each(|n| cluster.put("k", &n.to_string()));
+    write(&mut cluster);
+    assert!(cluster.run_until(10 * SECOND, |cluster| truncated(cluster, 1, region) > 100));
+    write(&mut cluster);
+    cluster.start_store(3);
+    assert!(cluster.run_until(3 * SECOND, |cluster| cluster.why_unconverged().is_none()));
+    crate::common::move_leader(&mut cluster, "k", 3);
+    let lead = truncated(&cluster, 3, region) - truncated(&cluster, 2, region);
+    assert!(lead > 100, "store 2 holds only {lead} more entries");
+    cluster.finish_clean();
+}

@@ -3,7 +3,7 @@
 //!
 //! The scenarios with faults come from TinyKV project 3B.
 
-use crate::common::{SECOND, appends, ms, started, started_with};
+use crate::common::{SECOND, appends, ms, started_with};
 use crate::runners::{run_region_changes, use_short_logs};
 use bytes::Bytes;
 use strata_proto::stratapb::Version1Use;
@@ -106,7 +106,11 @@ const SPLITS_AND_MOVES: &[FaultKind] = &[FaultKind::Split, FaultKind::MovePeers]
 /// the stores is cut off.
 #[test]
 fn one_split_keeps_all_keys_available() {
-    let mut cluster = started(5, 310);
+    let mut cluster = started_with(ClusterOptions {
+        scheduler: true,
+        ..ClusterOptions::new(5, 310)
+    });
+    assert!(cluster.run_until(5 * SECOND, |cluster| cluster.why_not_upgraded().is_none()));
     for n in 0..100 {
         cluster.put(&format!("k{n:02}"), &n.to_string());
     }

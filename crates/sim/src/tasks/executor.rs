@@ -31,16 +31,27 @@ pub(crate) type Job = Box<dyn FnOnce(&mut Cluster) + Send>;
 
 /// The process that a task belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Process {
-    Store { id: u64, generation: u64 },
+pub(crate) enum Process {
+    /// The control plane of a store.
+    Store {
+        id: u64,
+        generation: u64,
+    },
+    /// The transaction service of a store, which ends before the final checks.
+    Service {
+        id: u64,
+        generation: u64,
+    },
     Client(u64),
+    /// The users' commands. It never ends.
+    Operator,
 }
 
 impl Process {
-    pub(super) fn store(self) -> Option<u64> {
+    pub(crate) fn store(self) -> Option<u64> {
         match self {
-            Process::Store { id, .. } => Some(id),
-            Process::Client(_) => None,
+            Process::Store { id, .. } | Process::Service { id, .. } => Some(id),
+            Process::Client(_) | Process::Operator => None,
         }
     }
 }
@@ -53,30 +64,47 @@ enum Pending {
 #[derive(Default)]
 struct Shared {
     pending: VecDeque<Pending>,
-    /// The monotonic clock of the process that is being polled.
-    now: Duration,
+    /// The clocks of the process that is being polled.
+    clocks: Clocks,
+}
+
+/// The clocks of a process. A process outside the stores has only the simulation time.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Clocks {
+    monotonic: Duration,
+    pub machine_wall_ms: u64,
+    /// The wall clock that the store uses, which may be that of the majority.
+    pub wall_ms: u64,
 }
 
 /// A process's access to the cluster.
 #[derive(Clone)]
-pub(super) struct Port {
+pub(crate) struct Port {
     pub process: Process,
     shared: Arc<Mutex<Shared>>,
 }
 
 impl Port {
     /// Returns the store's monotonic time, or the simulation time for a client.
-    pub(super) fn now(&self) -> Duration {
-        self.shared.lock().now
+    pub(crate) fn now(&self) -> Duration {
+        self.clocks().monotonic
     }
 
-    pub(super) fn submit(&self, job: impl FnOnce(&mut Cluster) + Send + 'static) {
+    pub(crate) fn clocks(&self) -> Clocks {
+        self.shared.lock().clocks
+    }
+
+    pub(crate) fn time_until(&self, deadline: Duration) -> Duration {
+        deadline.saturating_sub(self.now())
+    }
+
+    pub(crate) fn submit(&self, job: impl FnOnce(&mut Cluster) + Send + 'static) {
         let job = Pending::Job(self.process, Box::new(job));
         self.shared.lock().pending.push_back(job);
     }
 
     /// Runs a job, and returns its result.
-    pub(super) async fn ask<T: Send + 'static>(
+    pub(crate) async fn ask<T: Send + 'static>(
         &self,
         job: impl FnOnce(&mut Cluster) -> T + Send + 'static,
     ) -> T {
@@ -90,16 +118,16 @@ impl Port {
         }
     }
 
-    pub(super) fn spawn(&self, future: BoxFuture<'static, ()>) {
+    pub(crate) fn spawn(&self, future: BoxFuture<'static, ()>) {
         let process = self.process;
         self.submit(move |cluster| cluster.spawn(process, future));
     }
 
-    pub(super) async fn sleep(&self, length: Duration) {
+    pub(crate) async fn sleep(&self, length: Duration) {
         self.sleep_until(self.now() + length).await;
     }
 
-    pub(super) async fn sleep_until(&self, at: Duration) {
+    pub(crate) async fn sleep_until(&self, at: Duration) {
         // Loop, because the clock may slow down while the timer runs.
         while self.now() < at {
             let (timer, expired) = oneshot::channel::<()>();
@@ -134,7 +162,7 @@ struct Task {
 
 /// The tasks of all processes.
 #[derive(Default)]
-pub(super) struct Executor {
+pub(crate) struct Executor {
     shared: Arc<Mutex<Shared>>,
     tasks: BTreeMap<u64, Task>,
     last_id: u64,
@@ -142,12 +170,12 @@ pub(super) struct Executor {
 }
 
 impl Executor {
-    pub(super) fn port(&self, process: Process) -> Port {
+    pub(crate) fn port(&self, process: Process) -> Port {
         let shared = self.shared.clone();
         Port { process, shared }
     }
 
-    pub(super) fn end(&mut self, process: Process) {
+    pub(crate) fn end(&mut self, process: Process) {
         self.ended.insert(process);
         self.tasks.retain(|_, task| task.process != process);
     }
@@ -171,7 +199,7 @@ impl Drop for Executor {
 impl Cluster {
     /// Runs a job after `delay` in simulation time, even if the requesting process has ended by
     /// then.
-    pub(super) fn after(
+    pub(crate) fn after(
         &mut self,
         delay: Duration,
         job: impl FnOnce(&mut Cluster) + Send + 'static,
@@ -179,8 +207,8 @@ impl Cluster {
         self.queue.push(delay, Event::Job(Box::new(job)));
     }
 
-    pub(super) fn spawn(&mut self, process: Process, future: BoxFuture<'static, ()>) {
-        let executor = &mut self.txn_mut().executor;
+    pub(crate) fn spawn(&mut self, process: Process, future: BoxFuture<'static, ()>) {
+        let executor = &mut self.executor;
         executor.last_id += 1;
         let (id, shared) = (executor.last_id, executor.shared.clone());
         let waker = Waker::from(Arc::new(TaskWaker { id, shared }));
@@ -197,9 +225,9 @@ impl Cluster {
     /// Runs the submitted jobs, and polls or schedules the tasks that were woken. Called after
     /// every event.
     pub(crate) fn run_tasks(&mut self) {
-        while let Some(pending) = self.txn.as_ref().and_then(|txn| txn.executor.next()) {
+        while let Some(pending) = self.executor.next() {
             match pending {
-                Pending::Job(process, job) if !self.txn().executor.ended.contains(&process) => {
+                Pending::Job(process, job) if !self.executor.ended.contains(&process) => {
                     job(self);
                 }
                 Pending::Job(..) => {}
@@ -209,7 +237,7 @@ impl Cluster {
     }
 
     fn on_woken(&mut self, id: u64) {
-        let task = self.txn_mut().executor.tasks.get_mut(&id);
+        let task = self.executor.tasks.get_mut(&id);
         let Some(task) = task.filter(|task| !task.is_scheduled) else {
             return;
         };
@@ -223,21 +251,34 @@ impl Cluster {
         self.schedule(store, delay, ProcessEvent::Job(poll));
     }
 
+    fn clocks_of(&self, process: Process) -> Clocks {
+        let Some(store) = process.store().map(|id| self.store(id)) else {
+            return Clocks {
+                monotonic: self.now(),
+                ..Clocks::default()
+            };
+        };
+        let used = store.now(self.now());
+        Clocks {
+            monotonic: used.monotonic,
+            machine_wall_ms: store.clock.now(self.now()).wall_ms,
+            wall_ms: used.wall_ms,
+        }
+    }
+
     fn poll_task(&mut self, id: u64) {
-        let Some(mut task) = self.txn_mut().executor.tasks.remove(&id) else {
+        let Some(mut task) = self.executor.tasks.remove(&id) else {
             return;
         };
         task.is_scheduled = false;
-        let now = match task.process.store() {
-            Some(store) => self.refresh_node(store),
-            None => self.now(),
-        };
-        self.txn().executor.shared.lock().now = now;
+        let clocks = self.clocks_of(task.process);
+        self.furthest_wall_ms = self.furthest_wall_ms.max(clocks.machine_wall_ms);
+        self.executor.shared.lock().clocks = clocks;
         let mut context = Context::from_waker(&task.waker);
         let polled = guarded(|| task.future.as_mut().poll(&mut context));
         match (polled, task.process.store()) {
             (Ok(poll), _) if poll.is_pending() => {
-                self.txn_mut().executor.tasks.insert(id, task);
+                self.executor.tasks.insert(id, task);
             }
             (Ok(_), _) => {}
             (Err(reason), Some(store)) => self.store_failed(store, reason),

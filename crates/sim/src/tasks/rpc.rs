@@ -15,7 +15,6 @@ use rand::seq::IndexedRandom;
 use strata_raftstore::SYSTEM_REGION_ID;
 
 use super::executor::Port;
-use super::host::Node;
 use crate::cluster::Cluster;
 
 /// Latency between clients and stores.
@@ -31,7 +30,7 @@ const CANCELLABLE: f64 = 0.5;
 
 /// The target of a call.
 #[derive(Clone, Copy)]
-pub(super) enum Callee {
+pub(crate) enum Callee {
     Store(u64),
     /// A store that believes it leads region 1.
     SystemLeader,
@@ -39,30 +38,39 @@ pub(super) enum Callee {
 
 /// Why a call has no response.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Lost {
+pub(crate) enum Lost {
     /// The store was down, so the request has no effect.
     Unreachable,
     /// The request may have been executed, or may be executed later.
     Unknown,
 }
 
+/// The part of a running store that serves some kind of calls.
+pub(crate) trait Endpoint: Send + Sync + 'static {
+    /// Returns that part of a store, and the port of its tasks.
+    fn find(cluster: &Cluster, store: u64) -> Option<(Arc<Self>, Port)>;
+}
+
 /// Serves a call on a store. The deadline argument is on that store's clock.
-pub(super) trait Handler<T>:
-    FnOnce(Arc<Node>, Duration) -> BoxFuture<'static, T> + Send + 'static
+pub(crate) trait Handler<N, T>:
+    FnOnce(Arc<N>, Duration) -> BoxFuture<'static, T> + Send + 'static
 {
 }
 
-impl<T, F: FnOnce(Arc<Node>, Duration) -> BoxFuture<'static, T> + Send + 'static> Handler<T> for F {}
+impl<N, T, F: FnOnce(Arc<N>, Duration) -> BoxFuture<'static, T> + Send + 'static> Handler<N, T>
+    for F
+{
+}
 
 /// The reply channel of a call. The caller sees [`Lost::Unknown`] if it is dropped.
 type Reply<T> = oneshot::Sender<Result<T, Lost>>;
 
 /// Sends one request and waits for the response. The request is sent on the first poll.
-pub(super) async fn call<T: Send + 'static>(
+pub(crate) async fn call<N: Endpoint, T: Send + 'static>(
     port: &Port,
     callee: Callee,
     timeout: Duration,
-    handler: impl Handler<T>,
+    handler: impl Handler<N, T>,
 ) -> Result<T, Lost> {
     let ((reply, response), caller) = (oneshot::channel(), port.process.store());
     port.submit(move |cluster| cluster.send_rpc(caller, callee, timeout, handler, reply));
@@ -73,12 +81,12 @@ pub(super) async fn call<T: Send + 'static>(
 }
 
 impl Cluster {
-    fn send_rpc<T: Send + 'static>(
+    fn send_rpc<N: Endpoint, T: Send + 'static>(
         &mut self,
         caller: Option<u64>,
         callee: Callee,
         timeout: Duration,
-        handler: impl Handler<T>,
+        handler: impl Handler<N, T>,
         reply: Reply<T>,
     ) {
         let store = match callee {
@@ -86,7 +94,7 @@ impl Cluster {
             Callee::SystemLeader => self.draw_system_leader(),
         };
         let Some(mut delay) = self.draw_latency(caller, Some(store)) else {
-            return self.lose(reply, timeout);
+            return self.lose(caller, reply, timeout);
         };
         if let (None, Some((share, hold))) = (caller, self.options.held_requests)
             && self.rng.random_bool(share)
@@ -98,21 +106,21 @@ impl Cluster {
         });
     }
 
-    fn on_rpc<T: Send + 'static>(
+    fn on_rpc<N: Endpoint, T: Send + 'static>(
         &mut self,
         caller: Option<u64>,
         store: u64,
         timeout: Duration,
-        handler: impl Handler<T>,
+        handler: impl Handler<N, T>,
         mut reply: Reply<T>,
     ) {
         let now = self.now();
         self.trace
             .note(now, "rpc", [caller.unwrap_or(0), store, 0, 0]);
-        let Some(node) = self.txn().nodes.get(&store).cloned() else {
+        let Some((node, port)) = N::find(self, store) else {
             return drop(reply.send(Err(Lost::Unreachable)));
         };
-        let (port, is_cancellable) = (node.host.port.clone(), self.rng.random_bool(CANCELLABLE));
+        let is_cancellable = self.rng.random_bool(CANCELLABLE);
         let process = port.process;
         let serve = async move {
             // Give the handler a shorter timeout than the caller, so that its error can still reach
@@ -127,19 +135,19 @@ impl Cluster {
             };
             port.submit(move |cluster| {
                 let Some(response) = response else {
-                    return cluster.journal().counters.cancelled_calls += 1;
+                    return cluster.on_call_cancelled();
                 };
                 match cluster.draw_latency(Some(store), caller) {
                     Some(delay) => cluster.after(delay, move |_| drop(reply.send(Ok(response)))),
-                    None => cluster.lose(reply, timeout),
+                    None => cluster.lose(caller, reply, timeout),
                 }
             });
         };
         self.spawn(process, Box::pin(serve));
     }
 
-    fn lose<T: Send + 'static>(&mut self, reply: Reply<T>, timeout: Duration) {
-        self.counters.lost_to_clients += 1;
+    fn lose<T: Send + 'static>(&mut self, caller: Option<u64>, reply: Reply<T>, timeout: Duration) {
+        self.counters.lost_to_clients += u64::from(caller.is_none());
         let delay = match self.rng.random_bool(RESETS) {
             true => self.draw_time(RESET_DELAY),
             false => timeout,
@@ -151,10 +159,10 @@ impl Cluster {
     /// `None` is a client.
     fn draw_latency(&mut self, from: Option<u64>, to: Option<u64>) -> Option<Duration> {
         let Some((from, to)) = from.zip(to) else {
-            let settings = self.txn().settings;
+            let (lost_permille, stragglers_permille) = self.txn_network_faults();
             let share = |permille: u32| f64::from(permille) / 1000.0 * f64::from(!self.healed);
-            let lost = self.options.client_loss.max(share(settings.lost_permille));
-            let straggles = share(settings.stragglers_permille);
+            let lost = self.options.client_loss.max(share(lost_permille));
+            let straggles = share(stragglers_permille);
             let straggles = self.rng.random_bool(straggles);
             let delay = self.draw_time(if straggles { STRAGGLE } else { CLIENT_LATENCY });
             return (!self.rng.random_bool(lost)).then_some(delay);

@@ -1,0 +1,137 @@
+//! Checks the control plane's safety during a run, and its progress at the end.
+//!
+//! * A store with a new data directory is never admitted under an ID that has served.
+//! * No store follows a cluster level that another member has never supported, or uses one that
+//!   another member's current binary lacks.
+//! * All stores show clients the same cluster ID.
+//! * A stopping store transfers no leader to a store that began to stop earlier.
+//! * The region directory covers every key at all times. At the end of the run, its record of each
+//!   region matches the region's leader.
+//! * In a healed cluster, every store is admitted, uses the newest level and has a store list.
+
+use std::time::Duration;
+
+use strata_raftstore::{KNOWN_LEVEL, SYSTEM_REGION_ID};
+use strata_scheduler::RegionDirectory;
+
+use crate::checks::violation::Violation;
+use crate::cluster::Cluster;
+
+/// Time limit for a healed cluster to reach the newest level, and then for users' requests to end.
+/// It includes `scheduler.store-down-time`, before which a lost store cannot be forgotten, and the
+/// minute for which a new node keeps calling the same lost store.
+const SETTLE_MAX: Duration = Duration::from_secs(180);
+
+impl Cluster {
+    /// Checks what a store believes about its cluster.
+    pub(crate) fn check_membership(&mut self, id: u64) {
+        let Some(cluster) = self.control_of(id).map(|control| control.cluster().clone()) else {
+            return;
+        };
+        let (known, mut problems) = (cluster.decisions(), Vec::new());
+        if self.store(id).is_wiped() && cluster.is_admitted() {
+            problems.push("is admitted with a new data directory".to_owned());
+        }
+        for (other, store) in &self.stores {
+            if (known.level > store.highest_level || known.in_use > store.binary_level)
+                && !store.is_wiped()
+                && !known.left_out.contains(other)
+            {
+                problems.push(format!(
+                    "follows level {} and uses {}, but store {other} supports only {}",
+                    known.level, known.in_use, store.binary_level
+                ));
+            }
+        }
+        if self.options.initial_level < known.in_use && known.in_use == KNOWN_LEVEL && !self.healed
+        {
+            self.counters.upgrades += u64::from(self.control.upgraded.insert(id));
+        }
+        let (shown, first) = (cluster.client_cluster_id(), self.control.client_cluster_id);
+        if shown != 0 && shown != first && !self.store(id).is_wiped() {
+            self.control.client_cluster_id = shown;
+            problems.extend((first != 0).then(|| format!("shows cluster ID {shown}, not {first}")));
+        }
+        let violation = |problem| Violation::ControlPlane(format!("store {id} {problem}"));
+        self.checker.report_all(problems.into_iter().map(violation));
+    }
+
+    /// Checks a leader transfer that a store's control plane has begun.
+    pub(super) fn check_evacuation(&mut self, from: u64, to: u64) {
+        let Some(since) = self.store(from).leaving_since else {
+            return;
+        };
+        self.counters.leaders_evacuated += 1;
+        if (self.store(to).leaving_since).is_some_and(|earlier| earlier <= since) {
+            let detail =
+                format!("store {from} transfers a leader to store {to}, which is stopping");
+            self.checker.report(Violation::ControlPlane(detail));
+        }
+    }
+
+    pub(super) fn check_holes(&mut self, id: u64) {
+        let leader = self.control_of(id).and_then(|control| control.leading());
+        let hole = leader
+            .and_then(|leader| leader.inspect(|state| state.directory().first_hole().cloned()));
+        if let Some(key) = hole {
+            let detail = format!("no region holds the key \"{}\"", key.escape_ascii());
+            self.checker.report(Violation::Directory(detail));
+        }
+    }
+
+    /// Runs a healed cluster until it has finished its upgrade and all requests of users.
+    pub(crate) fn finish_control(&mut self) -> Option<Violation> {
+        // A lost store blocks the upgrade until a user tells the cluster to forget it.
+        let wiped = self.stores.iter().find(|(_, store)| store.is_wiped());
+        if let (Some((&id, _)), Some(_)) = (wiped, self.why_not_upgraded()) {
+            self.forget_store(id);
+        }
+        self.run_until(SETTLE_MAX, |cluster| cluster.why_not_upgraded().is_none());
+        let problem = self.why_not_upgraded().or_else(|| {
+            let have_ended = self.run_until(SETTLE_MAX, Cluster::requests_have_ended);
+            (!have_ended).then(|| "a user's request or a split does not end".to_owned())
+        });
+        problem.map(Violation::NoProgress)
+    }
+
+    /// Describes a member that is not admitted, does not use the newest level or has no store list.
+    #[must_use]
+    pub fn why_not_upgraded(&self) -> Option<String> {
+        let nodes = self.control.nodes.iter();
+        let clusters = nodes.map(|(id, node)| (*id, node.control.cluster()));
+        let is_removed =
+            |id| (clusters.clone()).any(|(_, of)| of.decisions().left_out.contains(&id));
+        clusters.clone().find_map(|(id, cluster)| {
+            let known = cluster.decisions();
+            let is_done = cluster.is_admitted() && known.in_use == KNOWN_LEVEL;
+            let is_exempt = || self.store(id).is_wiped() || is_removed(id);
+            (!(is_done && known.stores.is_some() || is_exempt())).then(|| {
+                let reason = self.control_of(id).and_then(|node| node.unready_reason());
+                format!("store {id} has not finished the upgrade: {reason:?}, {known:?}")
+            })
+        })
+    }
+
+    /// Describes how the scheduler's region directory differs from the leaders' versions of the
+    /// regions, if it does.
+    pub(crate) fn directory_error(&self) -> Option<String> {
+        let Some((leader, _)) = self.scheduler_leader() else {
+            return Some("the scheduler has no leader".to_owned());
+        };
+        let regions = self.regions.iter();
+        let mut regions = regions.filter(|region| region.id != SYSTEM_REGION_ID);
+        leader
+            .inspect(|state| regions.find_map(|region| self.differs(state.directory(), region.id)))
+    }
+
+    fn differs(&self, directory: &RegionDirectory, region_id: u64) -> Option<String> {
+        let Some(entry) = self.leader_entry(region_id) else {
+            return Some(format!("region {region_id} has no leader"));
+        };
+        let (own, known) = (&*entry.region, directory.by_id(region_id));
+        let found = directory.find(&own.start_key);
+        (known != Some(own) || found != Some(own)).then(|| {
+            format!("lookup by ID returns {known:?}, by key {found:?}, but the leader has {own:?}")
+        })
+    }
+}

@@ -1,0 +1,317 @@
+//! Connects the control plane to a simulated store, disk and network.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::channel::oneshot;
+use futures::future::BoxFuture;
+use parking_lot::Mutex;
+use strata_control::membership::Records;
+use strata_control::{
+    Call, CallError, Clock, DiskUsage, Host, LogSyncs, Observation, Origin, Reply, StoreInput,
+};
+use strata_proto::stratapb::SplitRegionRequest;
+use strata_raftstore::{
+    Error, KeySample, LocalRegions, LocalRegionsCell, MAX_SPLIT_KEYS, RegionResponse, Request,
+    RequestBody, RequestHeader, StoreEvent, StoreMetrics,
+};
+use strata_scheduler::OperatorOutcome;
+use strata_storage::{Engines, MemEngine, ReadView, WriteBatch};
+
+use super::Node;
+use crate::cluster::Cluster;
+use crate::cluster::store::SimStore;
+use crate::tasks::rpc::{Callee, call};
+use crate::tasks::{Port, Process};
+
+/// The capacity of every disk.
+const DISK_BYTES: u64 = 1 << 40;
+/// The write rate limit is divided by this, because simulated values are so small that the
+/// production limits would never delay a write.
+const WRITE_RATE_DIVISOR: u64 = 4096;
+
+/// What the control plane measures on a store's machine.
+#[derive(Debug)]
+pub(crate) struct Sensors {
+    pub free_bytes: u64,
+    /// How close the engines are to a write stall, in percent.
+    pub write_pressure: u64,
+    pub log_syncs: LogSyncs,
+}
+
+impl Default for Sensors {
+    fn default() -> Self {
+        Sensors {
+            free_bytes: DISK_BYTES,
+            write_pressure: 0,
+            log_syncs: LogSyncs::default(),
+        }
+    }
+}
+
+pub(super) struct SimHost {
+    id: u64,
+    port: Port,
+    regions: Arc<LocalRegionsCell>,
+    metrics: Arc<StoreMetrics>,
+    sensors: Arc<Mutex<Sensors>>,
+}
+
+impl SimHost {
+    pub(super) fn new(id: u64, store: &SimStore, port: Port) -> Self {
+        let core = store.core.as_ref().expect("the store has started");
+        SimHost {
+            id,
+            port,
+            regions: core.local_regions().clone(),
+            metrics: core.metrics().clone(),
+            sensors: store.sensors.clone(),
+        }
+    }
+}
+
+/// Sends a call to a store's control plane.
+pub(crate) async fn send_call(
+    port: &Port,
+    callee: Callee,
+    (request, origin): (Call, Origin),
+    timeout: Duration,
+) -> Result<Reply, CallError> {
+    let handler = move |node: Arc<Node>, deadline| -> BoxFuture<'static, _> {
+        Box::pin(async move {
+            let time = node.port.time_until(deadline);
+            node.control.serve(request, origin, time).await
+        })
+    };
+    let result = call(port, callee, timeout, handler).await;
+    result.map_err(|lost| CallError::Unreachable(format!("{lost:?}")))?
+}
+
+impl Clock for SimHost {
+    fn now(&self) -> Duration {
+        self.port.now()
+    }
+
+    fn sleep_until(&self, at: Duration) -> BoxFuture<'_, ()> {
+        Box::pin(self.port.sleep_until(at))
+    }
+}
+
+impl Host for SimHost {
+    fn machine_wall_ms(&self) -> u64 {
+        self.port.clocks().machine_wall_ms
+    }
+
+    fn wall_ms(&self) -> u64 {
+        self.port.clocks().wall_ms
+    }
+
+    /// The scheduler's leader replicates each update in a task, so check its directory afterwards.
+    fn spawn(&self, task: BoxFuture<'static, ()>) {
+        let (id, port) = (self.id, self.port.clone());
+        self.port.spawn(Box::pin(async move {
+            task.await;
+            port.submit(move |cluster| cluster.check_holes(id));
+        }));
+    }
+
+    fn run_blocking(&self, job: Box<dyn FnOnce() + Send>) -> BoxFuture<'_, ()> {
+        Box::pin(async { job() })
+    }
+
+    fn observe(&self, observation: Observation<'_>) {
+        match observation {
+            Observation::OperatorEnded(ended) if ended.outcome == OperatorOutcome::Finished => {
+                self.port.submit(|cluster| cluster.counters.operators += 1);
+            }
+            Observation::Timestamp(ts) => self.port.submit(move |cluster| cluster.on_timestamp(ts)),
+            Observation::SafePoints(state) => {
+                let (txn, gc) = (state.txn_safe_point, state.gc_safe_point);
+                (self.port).submit(move |cluster| cluster.on_safe_points(txn, gc));
+            }
+            _ => {}
+        }
+    }
+
+    fn local_regions(&self) -> Arc<LocalRegions> {
+        self.regions.load()
+    }
+
+    fn execute(&self, request: Request) -> BoxFuture<'_, Result<RegionResponse, Error>> {
+        let (id, (reply, result)) = (self.id, oneshot::channel());
+        self.port.submit(move |cluster| {
+            if let RequestBody::TransferLeader { to_store_id } = request.body {
+                cluster.check_evacuation(id, to_store_id);
+            }
+            let reply = Box::new(move |result| drop(reply.send(result)));
+            cluster.execute_locally(id, request, reply);
+        });
+        Box::pin(async {
+            let dropped = |_| Err(Error::Stopping("the request was dropped".to_owned()));
+            result.await.unwrap_or_else(dropped)
+        })
+    }
+
+    fn send(&self, input: StoreInput) {
+        let id = self.id;
+        (self.port).submit(move |cluster| cluster.on_store_input(id, input));
+    }
+
+    fn take_key_samples(&self) -> Vec<KeySample> {
+        self.metrics.key_samples.take()
+    }
+
+    /// Simulated stores hold far less than the size at which the API v1 guard refuses.
+    fn raw_v1_bytes(&self) -> u64 {
+        0
+    }
+
+    fn disk_usage(&self) -> DiskUsage {
+        DiskUsage {
+            bytes: DISK_BYTES,
+            free_bytes: self.sensors.lock().free_bytes,
+            used_bytes: 0,
+        }
+    }
+
+    fn measure_free_space(&self) -> BoxFuture<'_, Option<u64>> {
+        Box::pin(async { Some(self.sensors.lock().free_bytes) })
+    }
+
+    /// Does nothing, because in-memory engines free deleted values immediately.
+    fn compact_deleted(&self, _: u64) -> bool {
+        true
+    }
+
+    fn measure_write_pressure(&self) -> BoxFuture<'_, u64> {
+        Box::pin(async { self.sensors.lock().write_pressure })
+    }
+
+    fn log_syncs(&self) -> LogSyncs {
+        self.sensors.lock().log_syncs
+    }
+
+    fn call(
+        &self,
+        store_id: u64,
+        call: Call,
+        timeout: Duration,
+    ) -> BoxFuture<'_, Result<Reply, CallError>> {
+        let call = (call, Origin::Forwarded);
+        Box::pin(send_call(
+            &self.port,
+            Callee::Store(store_id),
+            call,
+            timeout,
+        ))
+    }
+
+    fn split_at(
+        &self,
+        store_id: u64,
+        request: SplitRegionRequest,
+        timeout: Duration,
+    ) -> BoxFuture<'_, Result<(), CallError>> {
+        let handler = move |node: Arc<Node>, deadline| -> BoxFuture<'static, _> {
+            let header = RequestHeader {
+                region_id: request.region_id,
+                deadline,
+                ..RequestHeader::default()
+            };
+            let keys = request.split_keys;
+            Box::pin(async move { node.control.split(header, keys, MAX_SPLIT_KEYS).await })
+        };
+        Box::pin(async move {
+            match call(&self.port, Callee::Store(store_id), timeout, handler).await {
+                Ok(Ok(_)) => Ok(()),
+                Ok(Err(error)) => Err(CallError::Unavailable(error.to_string())),
+                Err(lost) => Err(CallError::Unreachable(format!("{lost:?}"))),
+            }
+        })
+    }
+
+    fn is_serving(&self, store_id: u64, timeout: Duration) -> BoxFuture<'_, bool> {
+        let handler = |node: Arc<Node>, _| -> BoxFuture<'static, _> {
+            Box::pin(async move { node.control.unready_reason().is_none() })
+        };
+        let response = call(&self.port, Callee::Store(store_id), timeout, handler);
+        Box::pin(async { response.await.unwrap_or(false) })
+    }
+
+    fn probe(&self, address: String, _: Duration) -> BoxFuture<'_, Result<u64, String>> {
+        Box::pin(self.port.ask(move |cluster| {
+            let found = cluster.control.joining.get(&address).copied();
+            found.ok_or_else(|| "connection refused".to_owned())
+        }))
+    }
+}
+
+impl Cluster {
+    fn on_store_input(&mut self, id: u64, input: StoreInput) {
+        let event = match input {
+            // Without scheduling, the scheduler is paused. Drop the steps that it sends before that,
+            // because they would conflict with random membership changes.
+            StoreInput::Step(_) if self.options.scheduling.is_none() => return,
+            StoreInput::Step(request) => {
+                let Request { header, body } = *request;
+                self.check_step(header.region_id, header.epoch.unwrap_or_default(), &body);
+                return self.call_and_forget(id, header.region_id, header.epoch, body);
+            }
+            StoreInput::Message(message) => return self.inject(id, *message),
+            StoreInput::ReportAll => StoreEvent::ReportAll,
+            StoreInput::Admitted => {
+                self.store_mut(id).was_admitted = true;
+                StoreEvent::Admitted(true)
+            }
+            StoreInput::DiskNearlyFull(shortage) => StoreEvent::DiskNearlyFull(shortage),
+            StoreInput::FreeSpace(bytes) => {
+                let core = self.store(id).core.as_ref().expect("the store is live");
+                return core.held_logs().set_free_space(bytes);
+            }
+            StoreInput::WriteRate(rate) => {
+                StoreEvent::WriteRate(rate.map(|rate| rate / WRITE_RATE_DIVISOR))
+            }
+            StoreInput::MajorityClock(offset) => return self.store_mut(id).majority_clock = offset,
+        };
+        self.enqueue(id, event);
+    }
+}
+
+/// A store's engines. A failed write ends the process, as the store's own next write would.
+pub(super) struct SimRecords {
+    pub engines: Engines<MemEngine>,
+    pub port: Port,
+}
+
+impl SimRecords {
+    fn checked(&self, result: Result<(), String>) -> Result<(), String> {
+        if let (Err(reason), Process::Store { id, generation }) =
+            (result.clone(), self.port.process)
+        {
+            self.port.submit(move |cluster| {
+                if cluster.is_live(id, generation) {
+                    cluster.store_failed(id, reason);
+                }
+            });
+        }
+        result
+    }
+}
+
+impl Records for SimRecords {
+    fn view(&self) -> &dyn ReadView {
+        self.engines.view()
+    }
+
+    fn write(&self, batch: &WriteBatch) -> Result<(), String> {
+        self.checked(self.engines.write(batch))
+    }
+
+    fn mark_level(&self, level: u64) -> Result<(), String> {
+        self.engines.mark_level(level)
+    }
+
+    fn mark_admitted(&self) -> Result<(), String> {
+        self.checked(self.engines.mark_admitted())
+    }
+}

@@ -1,0 +1,111 @@
+//! Carries the handshakes and pings between stores. The production code builds and checks them.
+//!
+//! Unlike a real stream, a link does not hold Raft messages back until its handshake has completed.
+//! They are dropped only while one of the two stores would refuse the other by its ID or level. A
+//! store with the wrong data directory is therefore stopped by its missing admission alone.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::BoxFuture;
+use strata_control::PeerCondition;
+
+use super::Node;
+use crate::cluster::Cluster;
+use crate::tasks::Process;
+use crate::tasks::rpc::{Callee, Lost, call};
+
+/// The settings `transport.reconnect-min`, `reconnect-max`, `handshake-time` and `keepalive`.
+const RECONNECT_MIN: Duration = Duration::from_millis(50);
+const RECONNECT_MAX: Duration = Duration::from_secs(1);
+const HANDSHAKE_TIME: Duration = Duration::from_secs(2);
+const KEEPALIVE: Duration = Duration::from_secs(2);
+
+/// Keeps a link to each store that is or becomes a member.
+pub(super) async fn keep_links(node: Arc<Node>) {
+    let (cluster, mut started) = (node.control.cluster(), BTreeSet::new());
+    loop {
+        let others = cluster.others();
+        for &to in others.iter().filter(|id| started.insert(**id)) {
+            node.port.spawn(Box::pin(keep_link(node.clone(), to)));
+        }
+        (cluster.wait_until(|cluster| cluster.others() != others)).await;
+    }
+}
+
+async fn keep_link(node: Arc<Node>, to: u64) {
+    let mut pause = RECONNECT_MIN;
+    while node.control.cluster().is_member(to) {
+        if let Some((peer, level)) = connect(&node, to).await {
+            node.control.on_connected(to);
+            pause = RECONNECT_MIN;
+            while ping(&node, to).await == Some(peer)
+                && node.control.cluster().refusal(to, level).is_none()
+            {
+                node.port.sleep(KEEPALIVE).await;
+            }
+        }
+        node.port.sleep(pause).await;
+        pause = (pause * 2).min(RECONNECT_MAX);
+    }
+}
+
+/// Performs the handshake. Returns the other store's process, and the level that it supports.
+async fn connect(node: &Node, to: u64) -> Option<(Process, u64)> {
+    let cluster = node.control.cluster();
+    let hello = cluster.hello(to, node.port.clocks().machine_wall_ms);
+    let handler = move |peer: Arc<Node>, _| -> BoxFuture<'static, _> {
+        Box::pin(async move {
+            let wall_ms = peer.port.clocks().machine_wall_ms;
+            let reply = peer.control.cluster().on_hello(&hello, wall_ms);
+            (peer.port.process, reply)
+        })
+    };
+    let (peer, reply) = match call(&node.port, Callee::Store(to), HANDSHAKE_TIME, handler).await {
+        Ok(response) => response,
+        Err(Lost::Unreachable) => {
+            node.control.on_refused(to);
+            return None;
+        }
+        Err(Lost::Unknown) => return None,
+    };
+    if cluster.on_reply(to, &reply).is_err() {
+        (node.port).submit(|cluster| cluster.counters.handshakes_refused += 1);
+        return None;
+    }
+    Some((peer, reply.level))
+}
+
+/// Sends this store's wall clock and condition. Returns the process that has received them.
+async fn ping(node: &Node, to: u64) -> Option<Process> {
+    let (from, wall_ms) = (
+        node.control.cluster().store_id,
+        node.port.clocks().machine_wall_ms,
+    );
+    let condition = PeerCondition {
+        is_disk_impaired: node.control.is_disk_short(),
+        ..PeerCondition::default()
+    };
+    let handler = move |peer: Arc<Node>, _| -> BoxFuture<'static, _> {
+        Box::pin(async move {
+            peer.control.on_wall_clock(from, wall_ms);
+            peer.control.on_peer_condition(from, condition);
+            peer.port.process
+        })
+    };
+    let response = call(&node.port, Callee::Store(to), KEEPALIVE, handler).await;
+    response.ok()
+}
+
+impl Cluster {
+    /// Returns whether one of two running stores refuses to exchange Raft messages with the other.
+    pub(crate) fn is_link_refused(&self, one: u64, other: u64) -> bool {
+        let refuses = |own: u64, peer: u64| {
+            let (control, store) = self.control_of(own).zip(self.stores.get(&peer))?;
+            let cluster = control.cluster();
+            Some(!cluster.is_member(peer) || cluster.refusal(peer, store.binary_level).is_some())
+        };
+        refuses(one, other) == Some(true) || refuses(other, one) == Some(true)
+    }
+}

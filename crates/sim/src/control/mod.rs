@@ -1,0 +1,213 @@
+//! Runs the production control plane on each store of a simulated cluster.
+//!
+//! | module | responsibility |
+//! |---|---|
+//! | `host` | the [`strata_control::Host`] of a simulated store |
+//! | `links` | carries handshakes and pings, as the server's transport does |
+//! | `operator` | what users do: joins, drains, settings, moves and splits |
+//! | `checks`, `timestamps` | check membership, levels, evacuation, the directory and timestamps |
+
+mod checks;
+mod host;
+mod links;
+mod operator;
+mod timestamps;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use slog::{Discard, Logger, o};
+use strata_control::membership::{self, Process as NodeProcess};
+use strata_control::{Control, Leader, Options, StoreReports};
+use strata_proto::metapb::Store;
+use strata_proto::stratapb::Version1Use;
+use strata_raftstore::{ReportSink, SYSTEM_REGION_ID, StoreOptions};
+use strata_scheduler::{Settings, set_level};
+use strata_storage::bootstrap::read_ident;
+
+use crate::cluster::Cluster;
+use crate::tasks::rpc::Endpoint;
+use crate::tasks::{Port, Process};
+use host::{SimHost, SimRecords};
+
+pub(crate) use host::{Sensors, send_call};
+
+/// The setting `scheduler.store-down-time`, as a number of report intervals.
+const DOWN_REPORTS: u32 = 3;
+/// The setting `store.reserve-space`.
+pub(crate) const RESERVE_BYTES: u64 = 1 << 30;
+
+/// The control plane of a running store.
+pub(crate) struct Node {
+    pub port: Port,
+    pub control: Arc<Control>,
+    /// The scheduler's leader of the last term in which this store led region 1. Simulated clients
+    /// keep using it after the term has ended, because safety must not depend on how soon a store
+    /// notices that.
+    pub last_leader: Mutex<Option<Arc<Leader>>>,
+}
+
+impl Endpoint for Node {
+    fn find(cluster: &Cluster, store: u64) -> Option<(Arc<Self>, Port)> {
+        let node = cluster.control.nodes.get(&store)?;
+        Some((node.clone(), node.port.clone()))
+    }
+}
+
+/// The state of the simulation around the control planes.
+#[derive(Default)]
+pub(crate) struct ControlPlanes {
+    pub nodes: BTreeMap<u64, Arc<Node>>,
+    /// The incarnation of each node that is joining, by address.
+    joining: BTreeMap<String, u64>,
+    /// Number of stores that have begun to join.
+    pub joins: u64,
+    /// Each user request that has not ended holds a clone.
+    requests: Arc<()>,
+    /// The cluster ID that the stores show to clients, or 0 until one does.
+    client_cluster_id: u64,
+    /// The stores that have been counted as upgraded.
+    upgraded: BTreeSet<u64>,
+    timestamps: timestamps::Batches,
+}
+
+fn address(id: u64) -> String {
+    format!("store-{id}:1")
+}
+
+fn no_logger() -> Logger {
+    Logger::root(Discard, o!())
+}
+
+impl Cluster {
+    /// Returns what the process of a store tells the others about itself.
+    fn node_process(&self, id: u64, level: u64) -> NodeProcess {
+        let mut store = Store {
+            id,
+            address: address(id),
+            version: format!("level {level}"),
+            start_timestamp: self.now().as_secs() as i64,
+            ..Store::default()
+        };
+        set_level(&mut store, level);
+        let options = &self.options.store;
+        NodeProcess {
+            store,
+            election_timeout: options.tick_interval * options.election_ticks as u32,
+        }
+    }
+
+    /// Loads what a starting store knows about its cluster, and adapts its options to that. Returns
+    /// `None` if the cluster runs no control plane.
+    pub(crate) fn load_membership(
+        &self,
+        id: u64,
+        options: &mut StoreOptions,
+    ) -> Result<Option<membership::Cluster>, String> {
+        if !self.options.scheduler {
+            return Ok(None);
+        }
+        let store = self.store(id);
+        let ident = read_ident(&store.engines).map_err(|error| error.to_string())?;
+        let ident = ident.ok_or("the data directory has no identity")?;
+        // A node that has joined knows other addresses only from its store list.
+        let is_initial = ident.initial_stores.contains(&id);
+        let initial = ident.initial_stores.iter().filter(|_| is_initial);
+        let addresses = initial.map(|id| (*id, address(*id))).collect();
+        let records = SimRecords {
+            engines: store.engines.clone(),
+            port: self.executor.port(Process::Store {
+                id,
+                generation: store.generation + 1,
+            }),
+        };
+        let process = self.node_process(id, store.binary_level);
+        let cluster = membership::Cluster::load(ident, process, addresses, Box::new(records))?;
+        options.admitted = cluster.is_admitted();
+        options.cluster_level = cluster.level_in_use().clone();
+        Ok(Some(cluster))
+    }
+
+    /// Starts the control plane of a store that has just started.
+    pub(crate) fn start_control(&mut self, id: u64, membership: membership::Cluster) {
+        let store = self.store_mut(id);
+        store.was_admitted |= membership.is_admitted();
+        let generation = store.generation;
+        let port = self.executor.port(Process::Store { id, generation });
+        let control = Control::new(
+            Arc::new(SimHost::new(id, self.store(id), port.clone())),
+            Arc::new(membership),
+            Arc::new(StoreReports::default()),
+            self.control_options(),
+            no_logger(),
+        );
+        let mut tasks = control.tasks();
+        let node = Arc::new(Node {
+            port: port.clone(),
+            control,
+            last_leader: Mutex::default(),
+        });
+        tasks.push(Box::pin(links::keep_links(node.clone())));
+        tasks.push(Box::pin(timestamps::follow_terms(node.clone())));
+        for task in tasks {
+            self.spawn(port.process, task);
+        }
+        self.control.nodes.insert(id, node);
+    }
+
+    /// Drops the control plane of a store whose process has ended.
+    pub(crate) fn end_control(&mut self, id: u64) {
+        if let Some(node) = self.control.nodes.remove(&id) {
+            self.executor.end(node.port.process);
+        }
+    }
+
+    fn control_options(&self) -> Options {
+        let report_interval = self.options.store.report_interval;
+        Options {
+            report_interval,
+            store_down_time: report_interval * DOWN_REPORTS,
+            forward_time: Duration::from_millis(500),
+            timestamp_window: Duration::from_secs(1),
+            scheduling: self.options.scheduling.unwrap_or(Settings {
+                max_store_down_time: Duration::from_secs(600),
+                balance_delay: Duration::from_secs(10),
+                bootstrap_replicas: self.options.replicas,
+                random_cluster_id: self.options.seed | 1,
+            }),
+            gc: self.options.gc,
+            split_load: self.options.split_load,
+            reserve_bytes: RESERVE_BYTES,
+            space_check_interval: Duration::from_millis(500),
+            layout: self.layout.clone(),
+            data_dir: String::new(),
+        }
+    }
+
+    /// Returns the control plane of a store, if it runs one.
+    #[must_use]
+    pub fn control_of(&self, id: u64) -> Option<&Arc<Control>> {
+        self.control.nodes.get(&id).map(|node| &node.control)
+    }
+
+    /// Returns where a store sends its reports and split proposals.
+    pub(crate) fn report_sink(&self, id: u64) -> Option<&dyn ReportSink> {
+        Some(self.control_of(id)?.reports())
+    }
+
+    /// Returns the scheduler's leader, and the monotonic time of its store.
+    pub(crate) fn scheduler_leader(&self) -> Option<(Arc<Leader>, Duration)> {
+        let id = self.leader_of(SYSTEM_REGION_ID)?;
+        let now = self.store(id).clock.monotonic(self.now());
+        Some((self.control_of(id)?.leading()?, now))
+    }
+
+    /// Returns the API v1 mode (raw or transactional keys) that a running store has learned.
+    #[must_use]
+    pub fn version1_use(&self, id: u64) -> Version1Use {
+        let decisions = self.control_of(id).map(|node| node.cluster().decisions());
+        decisions.map_or(Version1Use::Undecided, |decisions| decisions.v1())
+    }
+}

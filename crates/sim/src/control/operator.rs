@@ -1,0 +1,219 @@
+//! What users ask of the control plane. Like the command line, each request goes to any store, and
+//! is retried until it succeeds or is refused.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use rand::Rng;
+use rand::seq::IndexedRandom;
+use strata_control::membership::{Dialer, Joined, Joiner, write_decisions};
+use strata_control::{Call, CallError, Clock, Origin, Reply, SystemCall, calls};
+use strata_proto::pdpb::SplitRegionsRequest;
+use strata_proto::stratapb::change_cluster_request::Change;
+use strata_proto::stratapb::*;
+use strata_raftstore::{KNOWN_LEVEL, MAX_SPLIT_KEYS, RequestHeader};
+use strata_storage::bootstrap::write_bootstrap;
+use strata_storage::{MemEngine, keys};
+
+use super::{address, no_logger, send_call};
+use crate::cluster::Cluster;
+use crate::tasks::rpc::Callee;
+use crate::tasks::{Port, Process};
+
+/// Timeout of each attempt, and the pause before the next one.
+const ATTEMPT_TIME: Duration = Duration::from_secs(2);
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
+/// Fraction of joins that are interrupted before the node has persisted its identity.
+const INTERRUPTED_JOINS: f64 = 0.25;
+/// Fraction of splits that are requested from the scheduler instead of the region's leader.
+const SPLITS_BY_SCHEDULER: f64 = 0.25;
+
+impl Cluster {
+    /// Starts an empty node with `--join` and `--id`, and restarts it until it has joined. Returns
+    /// its ID. The store exists only from then on.
+    pub fn join_store(&mut self) -> u64 {
+        self.control.joins += 1;
+        let id = self.options.stores + self.control.joins;
+        let port = self.executor.port(Process::Operator);
+        self.start_request(Process::Operator, join(port, id));
+        id
+    }
+
+    /// Drains a store or changes a setting.
+    pub fn change_cluster(&mut self, change: Change) {
+        let change = Some(change);
+        let call = Call::ChangeCluster(ChangeClusterRequest { change });
+        self.request(call, |result| result.is_ok() || is_refusal(result));
+    }
+
+    /// Runs `strata region move-peer`.
+    pub fn move_peer(&mut self, region_id: u64, from: u64, to: u64) {
+        let call = Call::MovePeer(MovePeerRequest {
+            region_id,
+            from_store_id: Some(from),
+            to_store_id: Some(to),
+        });
+        self.request(call, |result| match result {
+            Ok(Reply::MovePeer(progress)) => progress.waits_for.is_empty(),
+            _ => is_refusal(result),
+        });
+    }
+
+    /// Runs `strata store forget` until the store has been silent for long enough.
+    pub fn forget_store(&mut self, store_id: u64) {
+        let call = Call::ForgetStore(ForgetStoreRequest { store_id });
+        self.request(call, Result::is_ok);
+    }
+
+    /// Pauses scheduling as soon as the cluster level allows it.
+    pub(crate) fn pause_scheduling(&mut self) {
+        let change = Some(Change::Paused(true));
+        let call = Call::ChangeCluster(ChangeClusterRequest { change });
+        self.request(call, Result::is_ok);
+    }
+
+    /// Makes one attempt to split a region before each of these keys.
+    ///
+    /// # Panics
+    /// If the cluster runs no control plane.
+    pub fn split_region(&mut self, region_id: u64, keys: Vec<Bytes>) {
+        assert!(self.options.scheduler, "splits need IDs from the scheduler");
+        let space = self.options.space;
+        let boundary = |key: &Bytes| Bytes::from(keys::compared_form(space, key).into_owned());
+        let split_keys: Vec<Bytes> = keys.iter().map(boundary).collect();
+        if self.rng.random_bool(SPLITS_BY_SCHEDULER) {
+            let call = Call::SplitRegions(SplitRegionsRequest {
+                split_keys,
+                ..SplitRegionsRequest::default()
+            });
+            return self.request(call, |_| true);
+        }
+        let leader = self.leader_of(region_id);
+        let Some(node) = leader.and_then(|id| self.control.nodes.get(&id)).cloned() else {
+            return;
+        };
+        let epoch = self.current_region(region_id).region_epoch;
+        self.start_request(node.port.process, async move {
+            let header = RequestHeader {
+                region_id,
+                epoch,
+                deadline: node.port.now() + ATTEMPT_TIME,
+                ..RequestHeader::default()
+            };
+            let _ = node.control.split(header, split_keys, MAX_SPLIT_KEYS).await;
+        });
+    }
+
+    /// Returns whether all requests have ended, and no store is splitting a region.
+    #[must_use]
+    pub fn requests_have_ended(&self) -> bool {
+        let mut nodes = self.control.nodes.values();
+        Arc::strong_count(&self.control.requests) == 1
+            && nodes.all(|node| !node.control.is_splitting())
+    }
+
+    /// Repeats a call until `is_final` accepts its result.
+    fn request(&mut self, call: Call, is_final: fn(&Result<Reply, CallError>) -> bool) {
+        let port = self.executor.port(Process::Operator);
+        self.start_request(Process::Operator, async move {
+            loop {
+                let callee = Callee::Store(port.ask(Cluster::draw_endpoint).await);
+                let request = (call.clone(), Origin::Direct);
+                if is_final(&send_call(&port, callee, request, ATTEMPT_TIME).await) {
+                    return;
+                }
+                port.sleep(RETRY_PAUSE).await;
+            }
+        });
+    }
+
+    fn start_request(&mut self, process: Process, task: impl Future<Output = ()> + Send + 'static) {
+        let pending = self.control.requests.clone();
+        let task = async move {
+            task.await;
+            drop(pending);
+        };
+        self.spawn(process, Box::pin(task));
+    }
+
+    /// Picks a store that a user may know. It may be down.
+    fn draw_endpoint(&mut self) -> u64 {
+        *self.store_ids().choose(&mut self.rng).expect("a store")
+    }
+
+    fn add_joined_store(&mut self, Joined { ident, decisions }: Joined) {
+        let engines = MemEngine::new_pair();
+        write_bootstrap(&engines, &ident, &[]).expect("new engines work");
+        write_decisions(&engines, &decisions).expect("new engines work");
+        self.counters.joins += 1;
+        self.add_store(ident.store_id, engines, KNOWN_LEVEL);
+        self.start_store(ident.store_id);
+    }
+}
+
+fn is_refusal(result: &Result<Reply, CallError>) -> bool {
+    matches!(result, Err(CallError::Invalid(_) | CallError::NotFound(_)))
+}
+
+async fn join(port: Port, id: u64) {
+    loop {
+        let dialer = SimDialer(port.clone());
+        let started = port.ask(move |cluster| {
+            let incarnation = cluster.rng.random::<u64>() | 1 << 63;
+            cluster.control.joining.insert(address(id), incarnation);
+            let mut others = [(); 2].map(|()| address(cluster.draw_endpoint())).to_vec();
+            others.dedup();
+            let joiner = Joiner {
+                dialer,
+                others,
+                process: cluster.node_process(id, KNOWN_LEVEL),
+                token_hash: cluster.options.spec().ident(id, 0).cluster_token_hash,
+                restart_time: ATTEMPT_TIME,
+                logger: no_logger(),
+            };
+            (
+                joiner,
+                incarnation,
+                cluster.rng.random_bool(INTERRUPTED_JOINS),
+            )
+        });
+        let (joiner, incarnation, is_interrupted) = started.await;
+        let known = ClusterDecisions::default();
+        if let Ok(Some(joined)) = joiner.join(incarnation, None, &known).await
+            && !is_interrupted
+        {
+            return port.submit(move |cluster| {
+                cluster.control.joining.remove(&address(id));
+                cluster.add_joined_store(joined);
+            });
+        }
+        port.sleep(RETRY_PAUSE).await;
+    }
+}
+
+struct SimDialer(Port);
+
+impl Clock for SimDialer {
+    fn now(&self) -> Duration {
+        self.0.now()
+    }
+
+    fn sleep_until(&self, at: Duration) -> BoxFuture<'_, ()> {
+        Box::pin(self.0.sleep_until(at))
+    }
+}
+
+impl Dialer for SimDialer {
+    fn join(
+        &self,
+        at: &str,
+        request: JoinRequest,
+    ) -> BoxFuture<'_, Result<JoinResponse, CallError>> {
+        let id = (1..).find(|id| address(*id) == at).expect("a store");
+        let call = (Call::Join(request), Origin::Direct);
+        let reply = send_call(&self.0, Callee::Store(id), call, ATTEMPT_TIME);
+        Box::pin(async { reply.await.map(calls::Join::response) })
+    }
+}

@@ -1,0 +1,90 @@
+//! Stops stores gracefully, and replaces their binaries.
+//!
+//! An earlier release is imitated by today's code with a lower supported cluster level. That
+//! exercises how the level is agreed on. The imitation still understands every newer command.
+
+use std::time::Duration;
+
+use rand::Rng;
+use rand::seq::IndexedRandom;
+use rand_chacha::ChaCha8Rng;
+use strata_raftstore::KNOWN_LEVEL;
+
+use super::SHORT_OUTAGE;
+use crate::cluster::Cluster;
+use crate::world::disk::Crash;
+use crate::world::network::between;
+
+/// Half of the setting `server.shutdown-time`, in which a node transfers its leaders.
+const EVACUATION_TIME: Duration = Duration::from_millis(1_500);
+/// Fraction of graceful stops in which a second store stops at the same time.
+const DOUBLE_STOPS: f64 = 0.4;
+/// Fraction of the steps of an upgrade that roll a store back instead.
+const ROLLBACKS: f64 = 0.2;
+
+impl Cluster {
+    /// Stops a running store gracefully, and restarts it after `outage` with a binary that supports
+    /// cluster levels up to `level`. The binary stays if the store already follows a higher level,
+    /// because the earlier one would refuse to start.
+    pub fn restart_gracefully(&mut self, id: u64, outage: Duration, level: u64) {
+        let Some(node) = self.control.nodes.get(&id).cloned() else {
+            return;
+        };
+        if std::mem::replace(&mut self.store_mut(id).is_stopping, true) {
+            return;
+        }
+        let stop = async move {
+            let began = move |cluster: &mut Cluster| {
+                cluster.store_mut(id).leaving_since = Some(cluster.now());
+            };
+            node.port.submit(began);
+            node.control.leave(EVACUATION_TIME).await;
+            node.control.stop();
+            let cluster = node.control.cluster().clone();
+            node.port.submit(move |simulated| {
+                if cluster.decisions().level <= level {
+                    simulated.replace_binary(id, level);
+                }
+                simulated.crash_and_restart(id, Crash::Kill, outage);
+            });
+        };
+        self.spawn(self.control.nodes[&id].port.process, Box::pin(stop));
+    }
+
+    fn replace_binary(&mut self, id: u64, level: u64) {
+        let store = self.store_mut(id);
+        store.highest_level = store.highest_level.max(level);
+        store.binary_level = level;
+    }
+
+    pub(super) fn draw_graceful_stop(&mut self, one: u64, rng: &mut ChaCha8Rng) {
+        let other = *self.store_ids().choose(rng).expect("a store");
+        let other = rng.random_bool(DOUBLE_STOPS).then_some(other);
+        for id in other.into_iter().chain([one]) {
+            let level = self.store(id).binary_level;
+            self.restart_gracefully(id, between(rng, SHORT_OUTAGE), level);
+        }
+    }
+
+    /// Upgrades one outdated store, or rolls store `one` back.
+    pub(super) fn draw_upgrade(&mut self, one: u64, rng: &mut ChaCha8Rng) {
+        let mut outdated = self.store_ids();
+        outdated.retain(|id| self.store(*id).binary_level < KNOWN_LEVEL);
+        let (id, level) = match outdated.choose(rng) {
+            Some(id) if !rng.random_bool(ROLLBACKS) => (*id, KNOWN_LEVEL),
+            _ => (one, self.options.initial_level),
+        };
+        self.restart_gracefully(id, between(rng, SHORT_OUTAGE), level);
+    }
+
+    /// Ends all graceful stops, and stops the outdated stores to install the newest binary.
+    pub(super) fn finish_maintenance(&mut self) {
+        for id in self.store_ids() {
+            let store = self.store(id);
+            if store.is_up() && (store.is_stopping || store.binary_level < KNOWN_LEVEL) {
+                self.crash_store(id, Crash::Kill);
+            }
+            self.replace_binary(id, KNOWN_LEVEL);
+        }
+    }
+}

@@ -1,0 +1,220 @@
+//! Bootstraps, upgrades, graceful stops, and a node's reactions to its disk and clock.
+
+use strata_proto::metapb::NodeState;
+use strata_proto::stratapb::change_cluster_request::Change;
+use strata_raftstore::KNOWN_LEVEL;
+use strata_sim::{Cluster, ClusterOptions, Crash, Disk, Workload};
+
+use crate::common::{SECOND, appends, ms, seeds_or, started_with};
+
+fn options(stores: u64, seed: u64) -> ClusterOptions {
+    ClusterOptions {
+        scheduler: true,
+        ..ClusterOptions::new(stores, seed)
+    }
+}
+
+#[track_caller]
+fn wait(cluster: &mut Cluster, condition: impl Fn(&Cluster) -> bool) {
+    let seed = cluster.options.seed;
+    assert!(cluster.run_until(60 * SECOND, condition), "seed {seed}");
+}
+
+fn wait_for_upgrade(cluster: &mut Cluster) {
+    wait(cluster, |cluster| cluster.why_not_upgraded().is_none());
+}
+
+/// Runs a scenario on a cluster of three stores that has finished its bootstrap.
+fn scenario(run: impl Fn(&mut Cluster)) {
+    for seed in seeds_or(0..4) {
+        let mut cluster = started_with(options(3, seed));
+        wait_for_upgrade(&mut cluster);
+        wait(&mut cluster, Cluster::requests_have_ended);
+        run(&mut cluster);
+        cluster.finish_clean();
+    }
+}
+
+fn add_writer(cluster: &mut Cluster) {
+    let mut workload = Workload::new(vec![vec!["a".into()]], appends());
+    workload.pause = (ms(10), ms(50));
+    cluster.add_clerk(Some(workload));
+}
+
+/// Returns the cluster level that a running store uses.
+fn level(cluster: &Cluster, id: u64) -> Option<u64> {
+    Some(cluster.control_of(id)?.cluster().level_in_use().get())
+}
+
+fn is_admitted(cluster: &Cluster, id: u64) -> bool {
+    (cluster.control_of(id)).is_some_and(|control| control.cluster().is_admitted())
+}
+
+fn leaders_on(cluster: &Cluster, id: u64) -> usize {
+    let regions = cluster.regions().iter();
+    let led = regions.filter(|region| cluster.leader_of(region.id) == Some(id));
+    led.count()
+}
+
+/// Restarts a store gracefully. Returns the number of regions that it led when it exited.
+fn restart(cluster: &mut Cluster, id: u64, level: u64) -> usize {
+    cluster.restart_gracefully(id, ms(100), level);
+    let mut led = leaders_on(cluster, id);
+    let has_exited = cluster.run_until(10 * SECOND, |cluster| {
+        let is_up = cluster.store(id).is_up();
+        led = if is_up { leaders_on(cluster, id) } else { led };
+        !is_up
+    });
+    assert!(has_exited);
+    wait(cluster, |cluster| cluster.why_unconverged().is_none());
+    led
+}
+
+#[test]
+fn new_cluster_waits_for_all_its_initial_stores() {
+    let mut cluster = Cluster::new(options(3, 1));
+    cluster.crash_store(3, Crash::Power);
+    cluster.run_for(10 * SECOND);
+    assert!(!is_admitted(&cluster, 1) && !is_admitted(&cluster, 2));
+    assert_eq!(cluster.leader_of(1), None);
+    cluster.start_store(3);
+    wait_for_upgrade(&mut cluster);
+    cluster.finish_clean();
+}
+
+#[test]
+fn rolling_upgrade_raises_the_level_only_after_the_last_store() {
+    for (initial_level, seed) in [0, 2, 5].into_iter().zip(1..) {
+        let mut cluster = started_with(ClusterOptions {
+            initial_level,
+            ..options(3, seed).with_scheduling()
+        });
+        add_writer(&mut cluster);
+        let joined = cluster.join_store();
+        for id in [3, 2, 1] {
+            cluster.run_for(2 * SECOND);
+            assert_eq!(level(&cluster, id), Some(initial_level));
+            restart(&mut cluster, id, KNOWN_LEVEL);
+        }
+        wait(&mut cluster, |cluster| {
+            cluster.store_state(joined) == Some(NodeState::Serving)
+        });
+        wait_for_upgrade(&mut cluster);
+        assert!(cluster.finish_clean().acknowledged > 100);
+    }
+}
+
+#[test]
+fn lost_store_blocks_an_upgrade_until_it_is_forgotten() {
+    let mut cluster = started_with(ClusterOptions {
+        initial_level: 2,
+        ..options(3, 1)
+    });
+    wait(&mut cluster, |cluster| level(cluster, 2) == Some(2));
+    assert!(cluster.start_on_empty_directory(1, ms(1), false));
+    for id in [2, 3] {
+        restart(&mut cluster, id, KNOWN_LEVEL);
+    }
+    cluster.run_for(20 * SECOND);
+    assert_eq!(level(&cluster, 2), Some(2));
+    cluster.forget_store(1);
+    wait(&mut cluster, |cluster| {
+        level(cluster, 2) == Some(KNOWN_LEVEL)
+    });
+    cluster.finish_clean();
+}
+
+#[test]
+fn store_on_an_empty_directory_is_refused_until_its_own_returns() {
+    scenario(|cluster| {
+        add_writer(cluster);
+        assert!(cluster.start_on_empty_directory(2, ms(1), true));
+        cluster.run_for(5 * SECOND);
+        assert!(cluster.store(2).is_up() && !is_admitted(cluster, 2));
+        assert!(cluster.counters().handshakes_refused >= 4);
+        cluster.return_directory(2);
+        wait(cluster, |cluster| is_admitted(cluster, 2));
+    });
+}
+
+#[test]
+fn stopping_store_hands_over_all_its_leaders() {
+    scenario(|cluster| {
+        let id = cluster.leader_of(1).unwrap();
+        let led = leaders_on(cluster, id) as u64;
+        assert_eq!(restart(cluster, id, KNOWN_LEVEL), 0);
+        assert!(cluster.counters().leaders_evacuated >= led);
+    });
+}
+
+#[test]
+fn stopping_store_gives_no_leaders_to_a_store_with_a_full_disk() {
+    scenario(|cluster| {
+        let stopping = cluster.leader_of(1).unwrap();
+        let full = stopping % 3 + 1;
+        cluster.fill_disk(full);
+        cluster.run_for(3 * SECOND);
+        let before = leaders_on(cluster, full);
+        assert_eq!(restart(cluster, stopping, KNOWN_LEVEL), 0);
+        assert_eq!(leaders_on(cluster, full), before);
+    });
+}
+
+#[test]
+fn no_leader_moves_when_the_whole_cluster_stops() {
+    scenario(|cluster| {
+        (1..=3).for_each(|id| cluster.restart_gracefully(id, SECOND, KNOWN_LEVEL));
+        wait(cluster, |cluster| {
+            (1..=3).all(|id| !cluster.store(id).is_up())
+        });
+        assert_eq!(cluster.counters().leaders_evacuated, 0);
+    });
+}
+
+#[test]
+fn store_with_a_hung_disk_hands_over_the_regions_with_writes() {
+    scenario(|cluster| {
+        add_writer(cluster);
+        let region = cluster.region_of(b"a").id;
+        let hung = cluster.leader_of(region).unwrap();
+        cluster.store_mut(hung).disk.sync = (8 * SECOND, 8 * SECOND);
+        cluster.run_for(2 * SECOND);
+        assert_eq!(cluster.leader_of(region), Some(hung));
+        let has_moved = |cluster: &Cluster| cluster.leader_of(region).is_some_and(|id| id != hung);
+        assert!(cluster.run_until(4 * SECOND, has_moved));
+        cluster.store_mut(hung).disk = Disk::good();
+        cluster.run_for(10 * SECOND);
+    });
+}
+
+#[test]
+fn store_whose_clock_is_far_ahead_stamps_entries_with_the_time_of_the_majority() {
+    const DAY_MS: i64 = 86_400_000;
+    scenario(|cluster| {
+        add_writer(cluster);
+        cluster.run_for(3 * SECOND);
+        let region = cluster.region_of(b"a").id;
+        let id = cluster.leader_of(region).unwrap();
+        let clock_ms = |cluster: &Cluster| {
+            let entry = cluster.store(id).entry(region).unwrap();
+            entry.view.numbers().clock_ms
+        };
+        let before = clock_ms(cluster);
+        cluster.store_mut(id).clock.step_wall(DAY_MS);
+        cluster.run_for(10 * SECOND);
+        let passed_ms = clock_ms(cluster) - before;
+        assert!((9_000..11_000).contains(&passed_ms), "{passed_ms} ms");
+    });
+}
+
+#[test]
+fn drained_store_learns_of_its_removal() {
+    let mut cluster = started_with(options(4, 1).with_scheduling());
+    wait_for_upgrade(&mut cluster);
+    cluster.change_cluster(Change::Drain(4));
+    wait(&mut cluster, |cluster| {
+        let of = |id| cluster.control_of(id).unwrap().cluster();
+        of(4).is_removed() && of(1).others() == [2, 3]
+    });
+    cluster.finish_clean();
+}
