@@ -60,6 +60,13 @@ impl Threads {
                 status.lines().find_map(count).unwrap()
             })
         };
+        // Wait until the threads have gone back to sleep after any earlier work.
+        let is_awake = |stat: &str| u64::from(!stat.rsplit_once(") ").unwrap().1.starts_with('S'));
+        eventually_sync(&format!("{pool} to be idle"), || {
+            let awake = self.sum(pool, "stat", is_awake);
+            (awake == 0).then_some(()).ok_or(awake)
+        })
+        .await;
         let before = sleeps();
         work.await;
         eventually_sync(&format!("{pool} to work on {what}"), || {
