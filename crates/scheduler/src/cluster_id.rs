@@ -15,11 +15,10 @@
 //!   time it enables a cluster level. Later leaders learn both the level and the flag from its
 //!   decisions.
 //! * Once [`CLIENT_CLUSTER_ID_LEVEL`] is in use, all stores refuse to talk to earlier versions.
+//!
+//! [`CLIENT_CLUSTER_ID_LEVEL`]: strata_raftstore::CLIENT_CLUSTER_ID_LEVEL
 
 use strata_proto::stratapb::ClusterDecisions;
-use strata_raftstore::CLIENT_CLUSTER_ID_LEVEL;
-
-use crate::leader_state::LeaderState;
 
 /// Returns the ID that a store with these decisions shows to clients, or `None` if it is undecided.
 #[must_use]
@@ -28,12 +27,5 @@ pub fn client_cluster_id(known: &ClusterDecisions, hashed_id: u64) -> Option<u64
         Some(list) if list.client_cluster_id != 0 => Some(list.client_cluster_id),
         None if known.is_new_cluster => None,
         _ => Some(hashed_id),
-    }
-}
-
-impl LeaderState {
-    /// Returns whether the first store list may contain a random cluster ID for clients.
-    pub(crate) fn may_generate_cluster_id(&self, known: &ClusterDecisions) -> bool {
-        known.in_use >= CLIENT_CLUSTER_ID_LEVEL && known.is_new_cluster && !self.has_old_store
     }
 }

@@ -18,8 +18,7 @@ use std::ops::Bound;
 use bytes::Bytes;
 use strata_planted::planted;
 use strata_proto::metapb::{Region, RegionEpoch};
-
-use crate::records::SYSTEM_REGION_ID;
+use strata_raftstore::SYSTEM_REGION_ID;
 
 /// An index of all regions except region 1, by ID and by key.
 #[derive(Debug, Clone, Default, PartialEq)]
@@ -258,7 +257,16 @@ impl RegionDirectory {
             .scan(&region.start_key, &region.end_key)
             .cloned()
             .collect();
+        // A gap could only appear beside the new range. Gaps that were there before are ignored,
+        // because releases below cluster level 2 left them.
+        let first = overlapped.first().map(|other| other.start_key.clone());
+        let end = self.find(&region.end_key).map(|_| region.end_key.clone());
         for other in overlapped {
+            let version = |region: &Region| region.region_epoch.unwrap_or_default().version;
+            assert!(
+                other.id == region.id || version(&other) < version(&region),
+                "{region:?} would replace {other:?}, which is not older"
+            );
             self.ranges.remove(&other.start_key);
             changes.push(Change::Range(other.start_key.clone(), None));
             // Keep the parts of the older range that the report does not cover, so that no gap
@@ -274,6 +282,18 @@ impl RegionDirectory {
         changes.push(Change::Range(start_key.clone(), Some(region.clone())));
         changes.push(Change::Region(region.id, Some(region.clone())));
         self.ranges.insert(start_key, region.clone());
+        let inside = || self.scan(&region.start_key, &region.end_key);
+        assert!(
+            inside().eq([&region]),
+            "{region:?} overlaps {:?}",
+            Vec::from_iter(inside())
+        );
+        for key in first.iter().chain(&end) {
+            assert!(
+                self.find(key).is_some() || planted!(UncoveredRangeDropped),
+                "{region:?} leaves a gap at {key:?}"
+            );
+        }
         self.by_id.insert(region.id, region);
         for id in older {
             let Some(known) = self.by_id.get(id) else {

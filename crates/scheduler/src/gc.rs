@@ -35,6 +35,7 @@ pub fn read_gc_state(view: &dyn SystemView) -> Result<GcState, SystemViewError> 
 
 /// Returns the state after a change, or the reason why the change is refused.
 pub(crate) fn apply(mut state: GcState, now_ms: u64, change: Change) -> Result<GcState, String> {
+    let before = (state.txn_safe_point, state.gc_safe_point);
     match change {
         Change::BeginRound(target) => {
             state.services.retain(|service| service.expires_ms > now_ms);
@@ -47,7 +48,25 @@ pub(crate) fn apply(mut state: GcState, now_ms: u64, change: Change) -> Result<G
         Change::Request(point) => state.requested = state.requested.max(point),
         Change::Service(service) => set_service(&mut state, now_ms, service)?,
     }
+    assert_moved_safely(before, &state, now_ms);
     Ok(state)
+}
+
+/// Panics if a change has broken the module's invariants. Only a safe point that has moved is
+/// checked, so that no stored state, even a damaged one, can stop every replica.
+fn assert_moved_safely((old_txn, old_gc): (u64, u64), state: &GcState, now_ms: u64) {
+    let (txn, gc) = (state.txn_safe_point, state.gc_safe_point);
+    assert!(
+        gc == old_gc || (old_gc < gc && gc <= txn),
+        "the GC safe point moved from {old_gc} to {gc}, with the transaction safe point at {txn}"
+    );
+    let is_passed =
+        |service: &&ServiceSafePoint| service.expires_ms > now_ms && service.safe_point < txn;
+    let passed = state.services.iter().find(is_passed);
+    assert!(
+        txn == old_txn || (old_txn < txn && passed.is_none()),
+        "the transaction safe point moved from {old_txn} to {txn}, passing the service {passed:?}"
+    );
 }
 
 fn set_service(state: &mut GcState, now_ms: u64, service: ServiceSafePoint) -> Result<(), String> {

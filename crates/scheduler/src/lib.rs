@@ -8,11 +8,19 @@
 //!   starts both from scratch.
 //! * Lookups: [`RegionDirectory`] finds regions by key or ID. [`LeaderState::leader`] returns the
 //!   leader to send a client to, or `None` if the client has to wait.
-//! * Stores: `stores` maintains the store list as stores join, drain, fall silent and are removed.
+//! * Stores: the leader updates the store list as stores join, drain, fall silent and are removed.
 //! * Scheduling: in `schedule`, policies turn a view of the cluster into operators. Each store's
 //!   [`Agent`] receives their steps in the responses to its reports.
 //! * Splits: each store decides when to split the regions that it leads ([`AutoSplits`]), and runs
 //!   the splits itself ([`Split`]).
+//!
+//! Layers, from the bottom up. A module imports only from lower layers.
+//! 1. `command`, `directory`, `level`, `loads`, `lookup`, `cluster_id` and `split`.
+//! 2. `records`, `update`, `oracle` and `agent`.
+//! 3. `gc`, `restore`, `reports` and `stores`.
+//! 4. `machine` and `cluster_state`.
+//! 5. `schedule`.
+//! 6. `leader_state`.
 //!
 //! Invariants
 //! * The directory starts as the bootstrap layout, so it covers the key space before the first
@@ -23,6 +31,7 @@
 
 mod agent;
 mod cluster_id;
+mod cluster_state;
 mod command;
 mod directory;
 mod gc;
@@ -38,6 +47,7 @@ mod restore;
 mod schedule;
 mod split;
 mod stores;
+mod update;
 
 pub use agent::{Action, Agent};
 pub use cluster_id::client_cluster_id;
@@ -47,7 +57,9 @@ pub use command::{
 };
 pub use directory::{RegionDirectory, ReportRefused, ReportVerdict};
 pub use gc::{read_gc_state, update_gc};
-pub use leader_state::{LeaderState, ReportOutcome, Update, UpdateOutcome};
+pub use leader_state::{
+    ChangeRefused, ForgetRefused, LeaderState, REMOVED_STORES_MAX, ReportOutcome, UpdateOutcome,
+};
 pub use level::{decisions, is_removed_store, level_of, record_of, set_level};
 pub use lookup::{choose_leader, substitute_leader};
 pub use machine::SchedulerMachine;
@@ -57,9 +69,8 @@ pub use reports::{Reports, StoreReport};
 pub use restore::update_restore;
 pub use schedule::{EndedOperator, MoveProgress, OperatorOutcome, Settings, spread_leaders};
 pub use split::{AutoSplits, BusyRegion, IdBlock, Split, SplitStep};
-pub use stores::{
-    ChangeRefused, ForgetRefused, PLACEMENT_LABELS, REMOVED_STORES_MAX, check_labels, find_record,
-};
+pub use stores::{PLACEMENT_LABELS, check_labels, find_record};
+pub use update::Update;
 
 #[cfg(test)]
 mod tests;

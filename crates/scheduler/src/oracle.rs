@@ -193,15 +193,29 @@ impl TimestampOracle {
             (self.physical_ms + 1, 0)
         };
         if physical_ms >= self.reserved_until_ms {
-            return Ok(Grant::Reserve {
-                until_ms: physical_ms + self.window_ms,
-            });
+            let until_ms = physical_ms + self.window_ms;
+            // Otherwise the driver would replicate the same mark forever.
+            assert!(
+                until_ms > self.reserved_until_ms,
+                "the new mark {until_ms} is not above {}",
+                self.reserved_until_ms
+            );
+            return Ok(Grant::Reserve { until_ms });
         }
         let (last, next) = (
             (self.physical_ms, self.logical),
             (physical_ms, used + needed),
         );
-        assert!(next > last, "the timestamp {next:?} is not after {last:?}");
+        let first = (physical_ms, used + 1);
+        assert!(
+            last < first && first <= next,
+            "the batch {first:?}..={next:?} is not after {last:?}"
+        );
+        assert!(
+            physical_ms >= now.wall_ms,
+            "the timestamp {next:?} is behind the wall clock {}",
+            now.wall_ms
+        );
         assert!(
             physical_ms < self.reserved_until_ms && next.1 < LOGICAL_END,
             "the timestamp {next:?} is beyond the mark {} or the {LOGICAL_BITS} bits of a logical part",

@@ -34,16 +34,18 @@ impl<S: Storage> Replica<S> {
             context,
             ..Entry::default()
         };
-        self.pending_conf_index = self.append_proposal(entry)?;
-        Ok(self.pending_conf_index)
+        let index = self.append_proposal(entry)?;
+        self.set_pending_change(index);
+        Ok(index)
     }
 
     /// Appends a command, such as a split, that is serialized with membership changes: only one of
     /// them may be pending.
     pub fn propose_change(&mut self, entry: Entry) -> Result<Index, Error> {
         self.check_change()?;
-        self.pending_conf_index = self.append_proposal(entry)?;
-        Ok(self.pending_conf_index)
+        let index = self.append_proposal(entry)?;
+        self.set_pending_change(index);
+        Ok(index)
     }
 
     fn check_change(&self) -> Result<(), Error> {
@@ -54,6 +56,22 @@ impl<S: Storage> Replica<S> {
             }),
             false => Ok(()),
         }
+    }
+
+    /// Records the change that the leader has just appended at `index`.
+    fn set_pending_change(&mut self, index: Index) {
+        let (previous, applied) = (self.pending_conf_index, self.log.applied());
+        assert!(
+            previous <= applied,
+            "a change at {index} follows the change at {previous}, but only {applied} is applied"
+        );
+        // An entry of an earlier term may be a change that this leader does not know of.
+        assert!(
+            self.term_start <= applied + 1,
+            "a change at {index} in a term that starts at {}, but only {applied} is applied",
+            self.term_start
+        );
+        self.pending_conf_index = index;
     }
 
     /// Applies a committed membership change.
@@ -72,6 +90,16 @@ impl<S: Storage> Replica<S> {
         if !self.is_leader() {
             return Ok(state);
         }
+        let members = self.tracker.membership();
+        let tracked = || self.tracker.all_progress().map(|(id, _)| id);
+        assert!(
+            tracked().all(|id| members.contains(id))
+                && members
+                    .members()
+                    .all(|id| self.tracker.progress(id).is_some()),
+            "the leader tracks {:?}, but the membership is {state:?}",
+            Vec::from_iter(tracked())
+        );
         if !self.tracker.is_voter(self.id) {
             self.maybe_commit();
             self.send_appends();
@@ -98,7 +126,8 @@ impl<S: Storage> Replica<S> {
                 entry_type: EntryType::EntryConfChangeV2 as i32,
                 ..Entry::default()
             };
-            self.pending_conf_index = self.append_own(entry);
+            let index = self.append_own(entry);
+            self.set_pending_change(index);
         }
     }
 }

@@ -26,6 +26,11 @@ impl<S: Storage> Replica<S> {
         let Some(leader) = self.leader else {
             return Err(Error::NotLeader { leader: None });
         };
+        assert_ne!(
+            leader, self.id,
+            "a {:?} forwards a read to itself",
+            self.role
+        );
         let mut message = self.message(leader, MessageType::MsgReadIndex);
         message.context = context;
         self.send(message);
@@ -75,6 +80,17 @@ impl<S: Storage> Replica<S> {
     /// Completes a confirmed read, either locally or by responding to the follower that forwarded
     /// it.
     pub(super) fn complete_read(&mut self, from: Option<PeerId>, context: Bytes, index: Index) {
+        assert!(
+            self.is_leader() && index <= self.log.committed(),
+            "a {:?} with commit index {} confirms a read at {index}",
+            self.role,
+            self.log.committed()
+        );
+        assert!(
+            index >= self.term_start || planted!(ReadIndexBeforeOwnTerm),
+            "a read at {index} is confirmed in a term that starts at {}",
+            self.term_start
+        );
         let Some(to) = from else {
             return self.complete_local_read(index, context);
         };

@@ -142,6 +142,11 @@ impl<S: Storage> Replica<S> {
             .append_from_leader(prev, std::mem::take(&mut message.entries))
         {
             Ok(last_new) => {
+                let last = self.log.last_index();
+                assert!(
+                    last_new <= last,
+                    "acknowledging entry {last_new}, but the log ends at {last}"
+                );
                 self.log.commit_to(commit.min(last_new));
                 response.index = last_new;
             }
@@ -200,12 +205,17 @@ impl<S: Storage> Replica<S> {
     }
 
     fn on_append_accepted(&mut self, message: &Message) {
-        let first_index = self.log.first_index();
+        let (first_index, last) = (self.log.first_index(), self.log.last_index());
         let Some(progress) = self.tracker.progress_mut(message.from) else {
             return;
         };
         progress.recent_active = true;
         let advanced = progress.maybe_update(message.index);
+        assert!(
+            progress.matched <= last,
+            "a follower matches up to {}, but the leader's log ends at {last}",
+            progress.matched
+        );
         match progress.state {
             ProgressState::Probe if advanced || progress.matched == message.index => {
                 progress.become_replicate();
@@ -243,6 +253,14 @@ impl<S: Storage> Replica<S> {
         let moved = index > before
             && (self.log.term(index) == Ok(self.term) || planted!(OldTermCommittedByCounting))
             && self.log.commit_to(index);
+        assert!(
+            !moved
+                || (self.is_leader() && index >= self.term_start)
+                || planted!(OldTermCommittedByCounting),
+            "a {:?} whose term starts at {} committed entry {index} by counting",
+            self.role,
+            self.term_start
+        );
         // Scan for newly committed changes only if there can be any: a leader's log has no change
         // after `pending_conf_index`.
         if moved && self.pending_conf_index > before {

@@ -1,10 +1,10 @@
 //! The updates that the leader replicates after reports and after failed writes.
 
 use super::*;
+use crate::command::{report_region, report_regions};
 use crate::directory::tests::region;
 use crate::level::set_level;
 use crate::machine::tests::Records;
-use crate::stores::ForgetRefused;
 
 impl LeaderState {
     fn written(&mut self, update: Update, is_done: bool) -> UpdateOutcome {

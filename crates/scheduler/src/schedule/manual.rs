@@ -11,9 +11,8 @@ use strata_proto::stratapb::MovePeerRequest;
 use super::Settings;
 use super::operator::{Plan, Reason, can_spare};
 use super::view::{RegionView, View};
-use crate::leader_state::{LeaderState, Update};
-use crate::records::SYSTEM_REGION_ID;
-use crate::stores::ChangeRefused;
+use crate::cluster_state::ClusterState;
+use crate::update::Update;
 
 /// The progress of a requested move.
 #[derive(Debug, Default, PartialEq)]
@@ -24,83 +23,36 @@ pub struct MoveProgress {
     pub update: Option<Update>,
 }
 
-fn waiting(waits_for: impl Into<String>) -> MoveProgress {
-    MoveProgress {
-        waits_for: waits_for.into(),
-        update: None,
-    }
-}
-
-impl LeaderState {
-    /// Starts an operator for the request if it needs one, even while scheduling is paused.
-    ///
-    /// # Errors
-    /// Returns [`ChangeRefused`] if the request is invalid or cannot be carried out now.
-    pub fn move_peer(
-        &mut self,
-        now: Duration,
-        settings: &Settings,
-        request: MovePeerRequest,
-    ) -> Result<MoveProgress, ChangeRefused> {
-        self.list_to_change(now)?;
-        self.check_move(request)?;
-        match self.check_joining(now, 1, |id| Some(id) == request.to_store_id) {
-            Err(ChangeRefused::Joining(id)) => {
-                return Ok(waiting(format!("store {id} to come up")));
-            }
-            checked => checked?,
-        }
-        let id = request.region_id;
-        if let Some(operator) = self.schedule.operators.get(&id) {
-            let status = operator.status(now, id);
-            return Ok(waiting(format!(
-                "the step {} of a {} operator",
-                status.step, status.reason
-            )));
-        }
-        if !self.is_informed(now) {
-            return Ok(waiting("the reports of all stores"));
-        }
-        let mut schedule = std::mem::take(&mut self.schedule);
-        let progress = schedule.start_move(now, self, View::new(self, now, settings), request);
-        self.schedule = schedule;
-        progress.map_err(|why| ChangeRefused::Invalid(format!("region {id} {why}")))
-    }
-
-    fn check_move(&self, request: MovePeerRequest) -> Result<(), ChangeRefused> {
-        let (from, to) = (request.from_store_id, request.to_store_id);
-        match from
-            .into_iter()
-            .chain(to)
-            .find(|id| !self.stores().contains_key(id))
-        {
-            Some(unknown) => Err(ChangeRefused::Unknown(unknown)),
-            None if from == to => Err(ChangeRefused::Invalid(
-                "the source and the target must be different stores".into(),
-            )),
-            None if request.region_id == SYSTEM_REGION_ID => Err(ChangeRefused::Invalid(
-                "region 1 holds the scheduler and is placed automatically".into(),
-            )),
-            None => Ok(()),
+impl MoveProgress {
+    pub(crate) fn waiting(waits_for: impl Into<String>) -> MoveProgress {
+        MoveProgress {
+            waits_for: waits_for.into(),
+            update: None,
         }
     }
 }
 
 impl super::Schedule {
-    fn start_move(
+    /// Starts an operator for the request if it needs one, or returns why it is impossible.
+    pub(crate) fn start_move(
         &mut self,
         now: Duration,
-        leader_state: &LeaderState,
-        mut view: View,
+        settings: &Settings,
+        cluster: &ClusterState,
         request: MovePeerRequest,
     ) -> Result<MoveProgress, String> {
-        let view_of = |id| {
-            Some(RegionView::new(
-                leader_state,
-                now,
-                leader_state.directory.by_id(id)?,
-            ))
-        };
+        if let Some(operator) = self.operators.get(&request.region_id) {
+            let status = operator.status(now, request.region_id);
+            return Ok(MoveProgress::waiting(format!(
+                "the step {} of a {} operator",
+                status.step, status.reason
+            )));
+        }
+        if !cluster.is_informed(now) {
+            return Ok(MoveProgress::waiting("the reports of all stores"));
+        }
+        let mut view = View::new(cluster, now, settings);
+        let view_of = |id| Some(RegionView::new(cluster, now, cluster.directory.by_id(id)?));
         let region =
             view_of(request.region_id).ok_or("does not exist: see `strata region list`")?;
         view.count_region(&region);
@@ -111,7 +63,7 @@ impl super::Schedule {
             }
         }
         if !self.is_free(&view, &region) {
-            return Ok(waiting("a report of the region's leader"));
+            return Ok(MoveProgress::waiting("a report of the region's leader"));
         }
         let cooldown = self.cooldowns.get(&request.region_id);
         let failed = cooldown.map_or(&[][..], |cooldown| &cooldown.failed);
@@ -123,16 +75,16 @@ impl super::Schedule {
             let is_down = |id: &u64| Some(*id) != plan.from && !view.store(*id).is_live;
             return match region.voters().find(is_down) {
                 Some(down) => Err(format!("needs that replica while store {down} is down")),
-                None => Ok(waiting("the other replicas to catch up")),
+                None => Ok(MoveProgress::waiting("the other replicas to catch up")),
             };
         }
         let earlier = self.started;
         if !self.start(now, &mut view, &region, plan) {
-            return Ok(waiting("other snapshots to finish"));
+            return Ok(MoveProgress::waiting("other snapshots to finish"));
         }
         Ok(MoveProgress {
             update: self.ids_since(earlier),
-            ..waiting("the operator to start")
+            ..MoveProgress::waiting("the operator to start")
         })
     }
 }

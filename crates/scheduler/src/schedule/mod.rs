@@ -19,14 +19,12 @@ mod view;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use strata_proto::metapb::NodeState;
 use strata_proto::stratapb::{OperatorStatus, PinnedLeader, RegionStep, SchedulingResponse};
 use strata_raftstore::is_joint;
 
 use crate::agent::PIN_TIME;
-use crate::leader_state::{LeaderState, Update};
-use crate::level::is_removed_store;
-use crate::stores::find_record;
+use crate::cluster_state::ClusterState;
+use crate::update::Update;
 use operator::{Operator, Plan, Progress, Reason};
 use policy::{leaders, repair, replicas};
 use scatter::Scatter;
@@ -114,7 +112,8 @@ pub(crate) struct Schedule {
     /// examined.
     cursor: usize,
     stuck: Option<String>,
-    ended: Vec<EndedOperator>,
+    /// The ended operators that the driver has not taken yet.
+    pub(crate) ended: Vec<EndedOperator>,
 }
 
 impl Schedule {
@@ -381,86 +380,56 @@ impl Schedule {
         }
         is_admitted
     }
-}
 
-impl LeaderState {
-    /// Runs a round if one is due. Returns the update that allocates peer IDs for its new
-    /// operators.
-    pub(crate) fn run_round(&mut self, now: Duration, settings: &Settings) -> Option<Update> {
-        if now < self.schedule.next_round {
-            return None;
-        }
-        self.loads.expire(now);
-        let mut schedule = std::mem::take(&mut self.schedule);
-        let mut view = View::new(self, now, settings);
-        let regions: Vec<_> = self.region_views(now).collect();
+    /// Returns whether the pause after the last round has ended.
+    pub(crate) fn is_due(&self, now: Duration) -> bool {
+        now >= self.next_round
+    }
+
+    /// Runs a round. Returns the update that allocates peer IDs for its new operators.
+    pub(crate) fn run_round(
+        &mut self,
+        now: Duration,
+        settings: &Settings,
+        cluster: &ClusterState,
+    ) -> Option<Update> {
+        let mut view = View::new(cluster, now, settings);
+        let regions: Vec<_> = RegionView::all(cluster, now).collect();
         regions.iter().for_each(|region| view.count_region(region));
-        schedule.advance(now, &mut view, &regions);
-        let earlier = schedule.started;
-        schedule.stuck = None;
-        schedule.scatter.expire(now);
-        if !self.is_paused() && self.is_informed(now) {
-            schedule.cursor = (schedule.cursor + SEARCHES_MAX) % regions.len();
-            let (before, after) = regions.split_at(schedule.cursor);
-            schedule.plan_repairs(now, &mut view, after.iter().chain(before));
-            schedule.plan_scatter(now, &mut view, &regions);
-            schedule.plan_balance(now, &mut view, after.iter().chain(before));
+        self.advance(now, &mut view, &regions);
+        let earlier = self.started;
+        self.stuck = None;
+        self.scatter.expire(now);
+        if !cluster.is_paused() && cluster.is_informed(now) {
+            self.cursor = (self.cursor + SEARCHES_MAX) % regions.len();
+            let (before, after) = regions.split_at(self.cursor);
+            self.plan_repairs(now, &mut view, after.iter().chain(before));
+            self.plan_scatter(now, &mut view, &regions);
+            self.plan_balance(now, &mut view, after.iter().chain(before));
         }
-        let idle = IDLE_PAUSE * u32::from(schedule.operators.is_empty());
-        schedule.next_round = now + idle + PAUSE_PER_REGION * regions.len() as u32;
-        self.schedule = schedule;
-        self.schedule.ids_since(earlier)
+        let idle = IDLE_PAUSE * u32::from(self.operators.is_empty());
+        self.next_round = now + idle + PAUSE_PER_REGION * regions.len() as u32;
+        self.ids_since(earlier)
     }
 
-    /// Iterates over all regions in ID order, including region 1.
-    fn region_views(&self, now: Duration) -> impl Iterator<Item = RegionView<'_>> {
-        self.system
-            .iter()
-            .chain(self.directory.iter())
-            .map(move |region| RegionView::new(self, now, region))
-    }
-
-    fn is_paused(&self) -> bool {
-        self.stores.list().is_some_and(|list| list.paused)
-    }
-
-    /// Returns whether all live stores and their regions have reported in this term.
-    pub(crate) fn is_informed(&self, now: Duration) -> bool {
-        let is_known = |id| {
-            let record = self.stores.list().and_then(|list| find_record(list, id));
-            let is_away = record.is_some_and(|(store, record)| {
-                record.lost || store.node_state() == NodeState::Preparing
-            });
-            is_away || self.reports.store(id).is_some() || self.reports.is_down(now, id)
-        };
-        self.stores()
-            .values()
-            .all(|store| is_removed_store(store) || is_known(store.id))
-            && self.unreported_region(now).is_none()
-    }
-
-    /// Returns the operators that have ended since the last call, except successful routine leader
-    /// transfers.
-    pub fn take_ended(&mut self) -> Vec<EndedOperator> {
-        std::mem::take(&mut self.schedule.ended)
-    }
-
-    /// Returns the running operators, the remaining work and any reason why it is stuck, or `None`
-    /// before the first tick.
-    #[must_use]
-    pub fn scheduling(&self, now: Duration, settings: &Settings) -> Option<SchedulingResponse> {
-        self.system.as_ref()?;
-        let view = View::new(self, now, settings);
-        let operators = self.schedule.operators.iter();
+    /// Returns the running operators, the remaining work and any reason why it is stuck.
+    pub(crate) fn status(
+        &self,
+        now: Duration,
+        settings: &Settings,
+        cluster: &ClusterState,
+    ) -> SchedulingResponse {
+        let view = View::new(cluster, now, settings);
+        let operators = self.operators.iter();
         let mut response = SchedulingResponse {
-            stores: self.stores.list().cloned(),
+            stores: cluster.stores.list().cloned(),
             operators: operators
                 .map(|(id, operator)| operator.status(now, *id))
                 .collect(),
             ..SchedulingResponse::default()
         };
-        for region in self.region_views(now) {
-            response.regions_left += u64::from(self.schedule.need(now, &view, &region).is_some());
+        for region in RegionView::all(cluster, now) {
+            response.regions_left += u64::from(self.need(now, &view, &region).is_some());
             for peer in &region.region.peers {
                 *response.replicas.entry(peer.store_id).or_default() += 1;
             }
@@ -471,11 +440,11 @@ impl LeaderState {
             .find(|operator| Duration::from_millis(operator.age_ms) > SLOW_OPERATOR);
         let slow = slow.map(|slow| format!("region {} is slow at the step {}: check the logs, disks and network of stores {:?}", slow.region_id, slow.step, [&slow.from_stores[..], &slow.to_stores].concat()));
         if response.regions_left > 0 {
-            response.stuck = match self.is_paused() {
+            response.stuck = match cluster.is_paused() {
                 true => "scheduling is paused: run `strata operator resume`".to_owned(),
-                false => self.schedule.stuck.clone().or(slow).unwrap_or_default(),
+                false => self.stuck.clone().or(slow).unwrap_or_default(),
             };
         }
-        Some(response)
+        response
     }
 }

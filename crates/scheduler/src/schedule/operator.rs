@@ -117,6 +117,31 @@ impl Step {
         }
     }
 
+    /// Panics if a step that is about to be sent endangers the region. No report can cause that,
+    /// because the decision to send it was based on the same view.
+    fn assert_safe(&self, view: &View, region: &RegionView) {
+        let is_healthy = |store: &u64| view.is_healthy(region, *store);
+        match self {
+            Step::AddLearner(store) => assert!(
+                view.store(*store).stays,
+                "region {} would get a replica on {:?}",
+                region.region.id,
+                view.store(*store)
+            ),
+            Step::ChangeVoters { promote, demote } => {
+                let gained = promote.iter().copied().filter(is_healthy).count();
+                let lost = usize::from(demote.as_ref().is_some_and(is_healthy));
+                let mut remaining = region.voters().filter(|voter| Some(*voter) != *demote);
+                let is_safe = gained >= lost || remaining.all(|voter| is_healthy(&voter));
+                assert!(
+                    is_safe || planted!(PromotedBeforeCatchUp),
+                    "{self:?} replaces {lost} healthy voters with {gained} in {region:?}"
+                );
+            }
+            Step::TransferLeader(_) | Step::RemoveLearner(_) => {}
+        }
+    }
+
     /// Returns how much the step raises `conf_ver`. With joint consensus, each changed peer counts
     /// twice: on entering and on leaving the joint configuration.
     fn conf_changes(&self) -> u64 {
@@ -163,8 +188,19 @@ pub(super) struct Operator {
 
 impl Operator {
     pub fn new(now: Duration, number: u64, region: &RegionView, plan: Plan) -> Self {
+        let steps = steps_of(region, &plan);
+        // The steps are derived from the region's peers, which must therefore be settled.
+        assert!(
+            region.is_current && !is_joint(region.region),
+            "{plan:?} is based on the outdated or joint {region:?}"
+        );
+        assert!(
+            !steps.is_empty() && plan.from.is_none_or(|from| !plan.to.contains(&from)),
+            "region {}: {plan:?} with the steps {steps:?} moves nothing",
+            region.region.id
+        );
         Operator {
-            steps: steps_of(region, &plan),
+            steps,
             plan,
             number,
             peer_ids: Vec::new(),
@@ -219,7 +255,10 @@ impl Operator {
             return Progress::Cancelled;
         }
         match self.request(step, view, region) {
-            Ok(request) => self.due = Some(request),
+            Ok(request) => {
+                step.assert_safe(view, region);
+                self.due = Some(request);
+            }
             Err(progress) => return progress,
         }
         Progress::Running
@@ -304,6 +343,12 @@ impl Operator {
 
     pub fn take_step(&mut self, now: Duration) -> Option<RegionStep> {
         let step = self.due.take_if(|_| now >= self.resend_at)?;
+        assert_eq!(
+            step.epoch,
+            Some(self.epoch),
+            "region {}: a step has outlived its epoch",
+            step.region_id
+        );
         self.transfers += u32::from(step.changes.is_empty());
         self.resend_at = now + RESEND_INTERVAL * self.transfers.max(1);
         Some(step)

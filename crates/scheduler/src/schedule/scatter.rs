@@ -9,7 +9,6 @@ use std::time::Duration;
 use super::operator::{Plan, Reason};
 use super::view::{RegionView, View};
 use super::{FAILURE_COOLDOWN, MOVE_COOLDOWN, SEARCHES_MAX, Schedule};
-use crate::leader_state::LeaderState;
 
 /// Maximum number of regions waiting to be scattered.
 const WAITING_MAX: usize = 16_384;
@@ -36,6 +35,26 @@ impl Scatter {
 }
 
 impl Schedule {
+    /// Queues a region to be scattered. Returns false if the queue is full.
+    pub(crate) fn queue_scatter(&mut self, now: Duration, region_id: u64) -> bool {
+        let has_space = self.scatter.waiting.len() < WAITING_MAX;
+        if has_space {
+            self.scatter.waiting.insert(region_id, now + WAIT_MAX);
+        }
+        has_space
+    }
+
+    pub(crate) fn operator_reason(&self, region_id: u64) -> Option<&'static str> {
+        let running = self.operators.get(&region_id);
+        let waiting = self
+            .scatter
+            .is_waiting(region_id)
+            .then_some(Reason::Scatter);
+        waiting
+            .or(running.map(|operator| operator.plan.reason))
+            .map(Reason::name)
+    }
+
     pub(super) fn plan_scatter(&mut self, now: Duration, view: &mut View, regions: &[RegionView]) {
         let waiting = self.scatter.waiting.keys().take(SEARCHES_MAX);
         let found = waiting.filter_map(|id| {
@@ -79,36 +98,5 @@ impl Schedule {
             }
             self.scatter.waiting.remove(&id);
         }
-    }
-}
-
-impl LeaderState {
-    /// Queues a region to be scattered. Returns false if it is unknown, the queue is full, or
-    /// scheduling is paused.
-    pub fn scatter(&mut self, now: Duration, region_id: u64) -> bool {
-        let is_accepted = self.directory.by_id(region_id).is_some()
-            && self.schedule.scatter.waiting.len() < WAITING_MAX
-            && !self.is_paused();
-        if is_accepted {
-            self.schedule
-                .scatter
-                .waiting
-                .insert(region_id, now + WAIT_MAX);
-        }
-        is_accepted
-    }
-
-    /// Returns the reason for a region's waiting or running operator.
-    #[must_use]
-    pub fn operator_reason(&self, region_id: u64) -> Option<&'static str> {
-        let running = self.schedule.operators.get(&region_id);
-        let waiting = self
-            .schedule
-            .scatter
-            .is_waiting(region_id)
-            .then_some(Reason::Scatter);
-        waiting
-            .or(running.map(|operator| operator.plan.reason))
-            .map(Reason::name)
     }
 }

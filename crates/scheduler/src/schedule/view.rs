@@ -7,7 +7,7 @@ use strata_proto::metapb::{NodeState, Peer, PeerRole, Region, Store};
 
 use super::Settings;
 use super::operator::Plan;
-use crate::leader_state::LeaderState;
+use crate::cluster_state::ClusterState;
 use crate::level::is_removed_store;
 use crate::records::SYSTEM_REGION_ID;
 use crate::stores::{PLACEMENT_LABELS, find_record};
@@ -70,8 +70,8 @@ pub(super) struct RegionView<'a> {
 }
 
 impl<'a> RegionView<'a> {
-    pub fn new(leader_state: &'a LeaderState, now: Duration, region: &'a Region) -> Self {
-        let report = leader_state
+    pub fn new(cluster: &'a ClusterState, now: Duration, region: &'a Region) -> Self {
+        let report = cluster
             .reports
             .recent(now, region.id)
             .map(|(report, _)| report);
@@ -86,8 +86,14 @@ impl<'a> RegionView<'a> {
             bytes: report
                 .map_or(0, |report| report.approximate_size)
                 .clamp(REGION_BYTES_MIN, REGION_BYTES_MAX),
-            load: leader_state.loads.of(region.id),
+            load: cluster.loads.of(region.id),
         }
+    }
+
+    /// Iterates over all regions in ID order, including region 1.
+    pub fn all(cluster: &'a ClusterState, now: Duration) -> impl Iterator<Item = Self> {
+        let regions = cluster.system.iter().chain(cluster.directory.iter());
+        regions.map(move |region| RegionView::new(cluster, now, region))
     }
 
     pub fn is_system(&self) -> bool {
@@ -133,22 +139,23 @@ pub(super) struct View {
 
 impl View {
     /// Creates a view of the stores, with no regions counted yet.
-    pub fn new(leader_state: &LeaderState, now: Duration, settings: &Settings) -> Self {
-        let list = leader_state.stores.list();
+    pub fn new(cluster: &ClusterState, now: Duration, settings: &Settings) -> Self {
+        let list = cluster.stores.list();
         let state = |store: &Store| list.map_or(NodeState::Serving, |_| store.node_state());
-        let members = leader_state
-            .stores()
+        let members = cluster
+            .stores
+            .by_id()
             .values()
             .filter(|store| !is_removed_store(store));
         let mut places = BTreeMap::new();
         let view = |store: &Store| {
-            let report = leader_state.reports.store(store.id);
+            let report = cluster.reports.store(store.id);
             let condition = report.and_then(|report| report.condition);
             let is_lost = list
                 .and_then(|list| find_record(list, store.id))
                 .is_some_and(|(_, record)| record.lost);
             let stays = state(store) == NodeState::Serving && !is_lost;
-            let is_live = report.is_some() && !leader_state.reports.is_down(now, store.id);
+            let is_live = report.is_some() && !cluster.reports.is_down(now, store.id);
             let takes_replicas =
                 stays && is_live && condition.is_some_and(|is| !is.stopping && is.spare_bytes > 0);
             let is_fit = is_live

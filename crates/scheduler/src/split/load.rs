@@ -284,8 +284,8 @@ mod tests {
         );
     }
 
-    /// The last minute's keys are busy and new keys keep arriving, so each split helps only for a
-    /// while.
+    /// Clients write ascending keys and use only those of the last minute. The busy range therefore
+    /// moves past each split key, and the load returns to a single region.
     #[test]
     fn splits_back_off_when_the_load_keeps_moving() {
         let mut busy = BusyRegions::default();

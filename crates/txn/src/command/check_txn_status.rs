@@ -78,7 +78,14 @@ fn check_lock(
     }
     let can_push = lock.min_commit_ts != Timestamp::ZERO && caller_ts != Timestamp::MAX;
     if can_push && lock.min_commit_ts <= caller_ts {
-        lock.min_commit_ts = caller_ts.next().max(current_ts);
+        let pushed = caller_ts.next().max(current_ts);
+        // Earlier readers rely on the old value, and this reader on the new one.
+        assert!(
+            pushed > lock.min_commit_ts && pushed > caller_ts,
+            "a reader at {caller_ts} pushes min_commit_ts from {} to {pushed}",
+            lock.min_commit_ts
+        );
+        lock.min_commit_ts = pushed;
         batch.put_lock(key, lock.clone());
     }
     // `MinCommitTsPushed` tells the caller that it may ignore the transaction's locks when it

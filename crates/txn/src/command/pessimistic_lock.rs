@@ -67,6 +67,18 @@ pub(crate) fn pessimistic_lock(
         if is_current || (request.lock_only_if_exists && !exists) {
             continue;
         }
+        if let Some(own) = &own {
+            assert!(
+                own.start_ts == start_ts
+                    && own.is_pessimistic()
+                    && own.for_update_ts <= for_update_ts,
+                "the lock of transaction {start_ts} at {for_update_ts} would replace a {:?} lock \
+                 of transaction {} at {}",
+                own.kind,
+                own.start_ts,
+                own.for_update_ts
+            );
+        }
         let own = own.unwrap_or_default();
         let lock = Lock {
             kind: Op::PessimisticLock,

@@ -181,6 +181,15 @@ impl KeyCheck<'_> {
     fn stage(&self, reader: &Reader<'_>, lock: Option<Lock>) -> Result<Option<StagedKey>> {
         let (request, Mutation { key, value, .. }) = (self.request, self.mutation);
         let own = self.check_conflicts(lock)?;
+        if let Some(own) = &own {
+            assert!(
+                own.start_ts == self.start_ts() && own.is_pessimistic(),
+                "the prewrite of transaction {} would replace a {:?} lock of transaction {}",
+                self.start_ts(),
+                own.kind,
+                own.start_ts
+            );
+        }
         let op = self.mutation.op();
         let assertion = match request.assertion_level() {
             AssertionLevel::Off => Assertion::None,
@@ -341,6 +350,17 @@ impl Staged {
         request: &PrewriteRequest,
         computed: Option<Timestamp>,
     ) -> (Batch, PrewriteResponse) {
+        assert_eq!(
+            computed.is_some(),
+            self.needs_timestamp(request),
+            "transaction {} got the commit timestamp {computed:?}",
+            request.start_version
+        );
+        assert!(
+            computed.is_none_or(|ts| ts >= self.floor),
+            "the commit timestamp {computed:?} is below the floor {}",
+            self.floor
+        );
         let mut batch = Batch {
             needs_space: true,
             ..Batch::new(api)

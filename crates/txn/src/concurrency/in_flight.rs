@@ -147,6 +147,11 @@ impl InFlight {
             .unwrap_or(table.max_ts)
             .next()
             .max(Timestamp(lock.min_commit_ts));
+        assert!(
+            min_commit_ts > table.max_ts || planted!(MaxTsBeforeInFlight),
+            "a commit at {min_commit_ts} would change a read at {}",
+            table.max_ts
+        );
         let prewrite = Arc::new(Prewrite {
             region_id,
             lock: LockInfo {

@@ -126,6 +126,7 @@ impl RegionLatches {
             .remove(&ticket)
             .expect("a latch is released once");
         let mut candidates: Vec<u64> = self.commands.keys().next().copied().into_iter().collect();
+        let mut released = 0;
         for key in command.keys {
             let queue = self
                 .queues
@@ -135,6 +136,7 @@ impl RegionLatches {
                 .binary_search(&ticket)
                 .expect("tickets ascend in a queue");
             queue.remove(place);
+            released += usize::from(place == 0);
             match queue.front() {
                 None => drop(self.queues.remove(&key)),
                 Some(next) if place == 0 => {
@@ -147,6 +149,11 @@ impl RegionLatches {
                 Some(_) => {}
             }
         }
+        // `may_run` trusts the count, so a wrong one would let two commands write the same key.
+        assert_eq!(
+            released, command.held,
+            "command {ticket} miscounted its latches"
+        );
         if self.exclusive.remove(&ticket) {
             let next = self
                 .exclusive
@@ -196,8 +203,21 @@ impl Drop for Latch {
             .expect("the region has this command");
         let wakers = region.remove(self.ticket);
         if region.commands.is_empty() {
+            assert!(
+                region.queues.is_empty() && region.exclusive.is_empty(),
+                "region {} has no commands, but the queues {:?} and {:?}",
+                self.region_id,
+                region.queues,
+                region.exclusive
+            );
             table.regions.remove(&self.region_id);
         }
+        assert!(
+            table.commands > 0 || (table.bytes == 0 && table.regions.is_empty()),
+            "no command is left, but {} bytes in {} regions are",
+            table.bytes,
+            table.regions.len()
+        );
         drop(table);
         wakers.into_iter().for_each(Waker::wake);
     }

@@ -35,6 +35,13 @@ impl Coverage {
                 end = to;
             }
         }
+        let before = self.0.range::<Bytes, _>(..&start).next_back();
+        let after = self.0.range::<Bytes, _>(&start..).next();
+        assert!(
+            before.is_none_or(|(_, to)| !reaches(to, &start))
+                && after.is_none_or(|(from, _)| !reaches(&end, from)),
+            "{start:?}..{end:?} touches {before:?} or {after:?}"
+        );
         self.0.insert(start, end);
     }
 

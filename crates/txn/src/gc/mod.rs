@@ -216,6 +216,11 @@ impl TxnService {
         while !pass.is_done {
             let target = Target::local(region_id, api, self.host.now() + STEP_TIME);
             let snapshot = self.snapshot(&target).await?;
+            assert!(
+                safe_point <= snapshot.safe.gc || planted!(CollectedBeforeRoundEnds),
+                "collecting up to {safe_point}, but reads are served from {}",
+                snapshot.safe.gc
+            );
             let slice = self.compute(
                 &snapshot,
                 ReadClass::Scan,

@@ -64,7 +64,7 @@ fn cluster_with_a_legacy_store_keeps_the_hashed_id() {
         assert_eq!(shown(&model), Some(HASHED));
         model.level = KNOWN_LEVEL;
         model.run(2);
-        assert!(model.leader_state.stores.has_list());
+        assert!(model.leader_state.cluster.stores.has_list());
         assert_eq!(shown(&model), Some(HASHED));
     }
 }

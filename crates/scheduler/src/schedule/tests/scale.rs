@@ -35,7 +35,7 @@ fn region_view((region, leader): &(Region, u64)) -> RegionView<'_> {
 /// snapshot limits the moves would take days of simulated time. Returns each store's size and
 /// leader count before the pass, and the numbers of moves and transfers.
 fn pass(model: &Model, regions: &mut [(Region, u64)]) -> (Vec<[u64; 2]>, u64, u64) {
-    let mut view = View::new(&model.leader_state, model.now, &model.settings);
+    let mut view = View::new(&model.leader_state.cluster, model.now, &model.settings);
     (regions.iter()).for_each(|region| view.count_region(&region_view(region)));
     let before = Vec::from_iter(view.stores.iter().map(|store| [store.bytes, store.leaders]));
     let (mut moves, mut transfers) = (0, 0);
@@ -114,8 +114,10 @@ fn round_over_a_hundred_stores_respects_the_operator_limits() {
     model.settings.balance_delay = Duration::ZERO;
     model.run(6);
     for _ in 0..5 {
-        model.leader_state.schedule.next_round = Duration::ZERO;
-        model.leader_state.run_round(model.now, &model.settings);
+        let LeaderState {
+            schedule, cluster, ..
+        } = &mut model.leader_state;
+        schedule.run_round(model.now, &model.settings, cluster);
     }
     let operators = model.status().operators;
     let moves = operators

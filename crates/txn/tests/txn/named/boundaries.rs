@@ -61,6 +61,18 @@ fn reader_pushes_min_commit_ts_past_its_own_timestamp() {
 }
 
 #[test]
+fn reader_before_min_commit_ts_does_not_push_it() {
+    around(
+        "prewrite 10 a=1 --min-commit=20\nstatus 10 a --caller=TS --current=30",
+        [
+            "live: ... min_commit=20 ...",
+            "live: ... min_commit=30 ...",
+            "live: ... min_commit=30 ...",
+        ],
+    );
+}
+
+#[test]
 fn lock_expires_only_after_its_full_ttl() {
     around(
         "prewrite 10 a=1\nstatus 10 a --current=MSms",

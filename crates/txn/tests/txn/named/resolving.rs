@@ -211,7 +211,7 @@ fn resolve_with_rollback_affects_only_the_given_transaction() {
 }
 
 #[test]
-fn resolve_with_commit_leaves_written_keys_unchanged() {
+fn resolve_as_commit_skips_keys_whose_outcome_is_already_written() {
     script(
         "write 10 20 a=1
          rollback 11 b
@@ -223,7 +223,7 @@ fn resolve_with_commit_leaves_written_keys_unchanged() {
 }
 
 #[test]
-fn resolve_with_rollback_leaves_written_keys_unchanged() {
+fn resolve_as_rollback_skips_keys_whose_outcome_is_already_written() {
     script(
         "write 10 20 a=1
          rollback 11 b

@@ -15,22 +15,23 @@
 //! * Regions that are reported together are replicated together, up to a limit. So all parts of a
 //!   split are in one update, provided that all stores support that command.
 
+mod forget_store;
+mod scheduling;
+mod store_requests;
+mod store_upkeep;
+
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
 use std::time::Duration;
 
-use bytes::Bytes;
 use strata_proto::metapb::{Peer, Region, Store};
 use strata_proto::pdpb::RegionHeartbeatRequest;
 use strata_proto::stratapb::{
-    ClusterDecisions, RegionReports, RegionReportsReply, StalePeer, StoreList, Version1Use,
+    ClusterDecisions, RegionReports, RegionReportsReply, StalePeer, Version1Use,
 };
 use strata_raftstore::{MEMBERSHIP_LEVEL, SPLIT_LEVEL};
 
-use crate::command::{
-    Response, allocate_ids, decide_v1_mode, put_store, replace_stores, report_region,
-    report_regions,
-};
+use crate::cluster_state::ClusterState;
+use crate::command::Response;
 use crate::directory::{RegionDirectory, ReportRefused, ReportVerdict};
 use crate::level::{decisions, is_removed_store, record_of};
 use crate::loads::Loads;
@@ -39,57 +40,13 @@ use crate::records::{SYSTEM_REGION_ID, SystemState};
 use crate::reports::Reports;
 use crate::schedule::{Schedule, Settings};
 use crate::stores::Stores;
+use crate::update::Update;
+
+pub use forget_store::{ForgetRefused, REMOVED_STORES_MAX};
+pub use store_requests::ChangeRefused;
 
 /// Maximum number of regions in one update.
 const REGIONS_IN_UPDATE: usize = 256;
-
-/// A change to be replicated.
-#[derive(Clone, Debug, PartialEq)]
-pub enum Update {
-    /// Regions whose range or peers changed.
-    Regions(Vec<Region>),
-    /// A store's record.
-    Store(Box<Store>),
-    /// The API v1 mode.
-    V1Mode(Version1Use),
-    /// The next store list.
-    Stores(StoreList),
-    /// Allocates IDs for new peers, one per element. Each element identifies the operator that
-    /// needs the ID, by region ID and operator number.
-    PeerIds(Vec<(u64, u64)>),
-}
-
-impl Update {
-    /// Builds the command that replicates this update at the cluster level `in_use`.
-    #[must_use]
-    pub fn command(&self, in_use: u64) -> Bytes {
-        match self {
-            Update::Regions(regions) => match &regions[..] {
-                [region] if in_use < SPLIT_LEVEL => report_region(region.clone()),
-                _ => report_regions(regions.clone()),
-            },
-            Update::Store(store) => put_store((**store).clone()),
-            Update::V1Mode(requested) => decide_v1_mode(*requested),
-            Update::Stores(list) => replace_stores(list.clone()),
-            Update::PeerIds(operators) => allocate_ids(operators.len() as u32),
-        }
-    }
-}
-
-impl fmt::Display for Update {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Update::Regions(regions) => {
-                let ids: Vec<u64> = regions.iter().map(|region| region.id).collect();
-                write!(f, "regions {ids:?}")
-            }
-            Update::Store(store) => write!(f, "store {}", store.id),
-            Update::V1Mode(_) => f.write_str("the API v1 mode"),
-            Update::Stores(list) => write!(f, "version {} of the store list", list.version),
-            Update::PeerIds(_) => f.write_str("peer ids"),
-        }
-    }
-}
 
 /// The result of handling a store's reports.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -118,18 +75,13 @@ pub struct UpdateOutcome {
 #[derive(Debug)]
 pub struct LeaderState {
     own_store: u64,
-    pub(crate) directory: RegionDirectory,
-    /// Region 1 as of the last tick.
-    pub(crate) system: Option<Region>,
-    pub(crate) stores: Stores,
-    pub(crate) reports: Reports,
-    pub(crate) loads: Loads,
+    pub(crate) cluster: ClusterState,
     pub(crate) schedule: Schedule,
     /// The cluster level that each store has acknowledged in its reports.
     followed: BTreeMap<u64, u64>,
     /// Whether any store has reported that the cluster is not new. Such a store may already have
     /// shown clients the hashed cluster ID, which rules out a random ID.
-    pub(crate) has_old_store: bool,
+    has_old_store: bool,
     /// The replicated API v1 mode.
     v1: Version1Use,
     /// The first API v1 mode that a store requested in this term. A failed write of this mode may
@@ -150,12 +102,14 @@ impl LeaderState {
     pub fn new(own_store: u64, now: Duration, down_time: Duration, system: SystemState) -> Self {
         LeaderState {
             own_store,
-            directory: system.directory,
-            system: None,
-            stores: Stores::new(system.stores, system.list),
-            loads: Loads::default(),
+            cluster: ClusterState {
+                directory: system.directory,
+                system: None,
+                stores: Stores::new(system.stores, system.list),
+                reports: Reports::new(now, down_time),
+                loads: Loads::default(),
+            },
             schedule: Schedule::default(),
-            reports: Reports::new(now, down_time),
             followed: BTreeMap::new(),
             has_old_store: false,
             v1: system.v1,
@@ -184,7 +138,7 @@ impl LeaderState {
                 .collect(),
             ..RegionReportsReply::default()
         };
-        if !self.stores.accepts(store_id, message.condition) {
+        if !self.cluster.stores.accepts(store_id, message.condition) {
             let decisions = self.decisions(members, known);
             return ReportOutcome {
                 decisions,
@@ -194,7 +148,7 @@ impl LeaderState {
         }
         let mut updates = Vec::new();
         if let Some(store) = message.store.as_ref().filter(|store| store.id == store_id)
-            && !self.stores.has_list()
+            && !self.cluster.stores.has_list()
         {
             let before = self.stores().get(&store_id);
             let record = record_of(before, store, known.level);
@@ -209,17 +163,24 @@ impl LeaderState {
         self.has_old_store |= !message.is_new_cluster;
         let (store, stats) = (message.store, message.store_stats);
         let fresh = self
+            .cluster
             .reports
             .on_report(now, store_id, store, stats, message.regions);
-        self.reports.on_condition(store_id, message.condition);
+        self.cluster
+            .reports
+            .on_condition(store_id, message.condition);
         for (region_id, load) in message.region_loads {
-            let leader = self.reports.leader(region_id).map(|peer| peer.store_id);
-            if leader == Some(store_id) && self.directory.by_id(region_id).is_some() {
-                self.loads.on_report(now, region_id, store_id, load);
+            let leader = self
+                .cluster
+                .reports
+                .leader(region_id)
+                .map(|peer| peer.store_id);
+            if leader == Some(store_id) && self.cluster.directory.by_id(region_id).is_some() {
+                self.cluster.loads.on_report(now, region_id, store_id, load);
             }
         }
         for pin in message.pinned {
-            if self.directory.by_id(pin.region_id).is_some() {
+            if self.cluster.directory.by_id(pin.region_id).is_some() {
                 self.schedule.pin(now, pin);
             }
         }
@@ -256,16 +217,9 @@ impl LeaderState {
     }
 
     fn lagging_region(&self, now: Duration, store_id: u64) -> Option<u64> {
-        self.unreported_region(now)
-            .or_else(|| self.reports.lagging_region(now, store_id))
-    }
-
-    /// Returns a region whose first report of this term is still expected.
-    pub(crate) fn unreported_region(&self, now: Duration) -> Option<u64> {
-        let mut ids = self.directory.iter().map(|region| region.id);
-        self.reports
-            .is_new(now)
-            .then(|| ids.find(|id| self.reports.region(*id).is_none()))?
+        self.cluster
+            .unreported_region(now)
+            .or_else(|| self.cluster.reports.lagging_region(now, store_id))
     }
 
     /// Handles a leaderless peer's inquiry about whether it is still a member. Returns the peer as
@@ -277,8 +231,8 @@ impl LeaderState {
             .filter(|_| inquiry.leader.is_none())?;
         let peer = inquiry.down_peers.first()?.peer?;
         let known = match asked.id {
-            SYSTEM_REGION_ID => self.system.as_ref(),
-            id => self.directory.by_id(id),
+            SYSTEM_REGION_ID => self.cluster.system.as_ref(),
+            id => self.cluster.directory.by_id(id),
         }?;
         let is_newer = known.region_epoch?.conf_ver > asked.region_epoch?.conf_ver;
         (is_newer && known.peers.iter().all(|member| member.id != peer.id)).then_some(StalePeer {
@@ -297,13 +251,16 @@ impl LeaderState {
         system: Region,
         known: &ClusterDecisions,
     ) -> Vec<Update> {
-        self.system = Some(system);
+        self.cluster.system = Some(system);
         let may_list = known.in_use >= MEMBERSHIP_LEVEL
             && self.writing_stores.is_empty()
             && self.leaving.is_empty();
-        let ids = self.run_round(now, settings);
+        let ids = self.schedule.is_due(now).then(|| {
+            self.cluster.loads.expire(now);
+            self.schedule.run_round(now, settings, &self.cluster)
+        });
         let list = may_list.then(|| self.maintain_stores(now, settings, known));
-        ids.into_iter().chain(list.flatten()).collect()
+        ids.into_iter().chain(list).flatten().collect()
     }
 
     /// Handles the response to an update. `None` means that it failed or that its outcome is
@@ -315,7 +272,7 @@ impl LeaderState {
         let mut written = UpdateOutcome::default();
         let is_done = response.is_some();
         match update {
-            Update::Stores(_) => self.stores.on_response(response),
+            Update::Stores(_) => self.cluster.stores.on_response(response),
             Update::PeerIds(operators) => self
                 .schedule
                 .on_ids(&operators, response.map(|response| response.first_id)),
@@ -326,7 +283,7 @@ impl LeaderState {
                     let was_written = self.writing_regions.remove(&id);
                     assert!(was_written, "region {id} was not being written");
                     if let Err(reason) = match is_done {
-                        true => self.directory.take(region).map(drop),
+                        true => self.cluster.directory.take(region).map(drop),
                         false => Ok(()),
                     } {
                         written.refused = Some((id, reason));
@@ -341,7 +298,7 @@ impl LeaderState {
                 assert!(was_written, "store {} was not being written", store.id);
                 if is_done {
                     self.leaving.remove(&store.id);
-                    self.stores.put(*store);
+                    self.cluster.stores.put(*store);
                 }
             }
             Update::V1Mode(requested) => {
@@ -374,12 +331,14 @@ impl LeaderState {
         Some(Update::V1Mode(self.proposed_v1))
     }
 
-    /// Returns an update for the regions in `ids` that were reported with further changes while
-    /// they were being written. Skips regions that have another write in flight.
+    /// Returns the follow-up to a completed write of the regions `ids`. A region may have changed
+    /// again during that write, so each one whose latest report differs from the directory is
+    /// written again, unless another write of it is already in flight.
     fn reported_meanwhile(&mut self, ids: &[u64]) -> Option<Update> {
         let mut changed = Vec::new();
         for id in ids {
             let report = self
+                .cluster
                 .reports
                 .region(*id)
                 .and_then(|report| report.region.clone());
@@ -393,7 +352,7 @@ impl LeaderState {
     /// Marks a region as being written. Returns false if a write is already in flight, or if the
     /// report would not change the directory.
     fn begin_region(&mut self, region: &Region) -> bool {
-        let verdict = self.directory.check(region);
+        let verdict = self.cluster.directory.check(region);
         matches!(verdict, Ok(ReportVerdict::Changed { .. }))
             && self.writing_regions.insert(region.id)
     }
@@ -412,7 +371,7 @@ impl LeaderState {
                 Version1Use::Undecided => known.v1,
                 decided => decided.into(),
             },
-            stores: self.stores.list().cloned(),
+            stores: self.cluster.stores.list().cloned(),
             is_new_cluster: known.is_new_cluster && !self.has_old_store,
             ..decided
         }
@@ -422,44 +381,44 @@ impl LeaderState {
     /// the leader known to this store's peer of the region.
     #[must_use]
     pub fn leader(&self, now: Duration, region: &Region, own: Option<&Peer>) -> Option<Peer> {
-        let reported = self.reports.leader(region.id);
+        let reported = self.cluster.reports.leader(region.id);
         choose_leader(region, reported, own, |store_id| {
             // This store is up, regardless of the reports.
-            store_id != self.own_store && self.reports.is_down(now, store_id)
+            store_id != self.own_store && self.cluster.reports.is_down(now, store_id)
         })
     }
 
     /// Returns the replicated regions.
     #[must_use]
     pub fn directory(&self) -> &RegionDirectory {
-        &self.directory
+        &self.cluster.directory
     }
 
     /// Returns the replicated stores, by ID.
     #[must_use]
     pub fn stores(&self) -> &BTreeMap<u64, Store> {
-        self.stores.by_id()
+        self.cluster.stores.by_id()
     }
 
     /// Returns the reports received in this term.
     #[must_use]
     pub fn reports(&self) -> &Reports {
-        &self.reports
+        &self.cluster.reports
     }
 
     /// Records that a connection to a store was opened.
     pub fn on_connected(&mut self, store_id: u64) {
-        self.reports.on_connected(store_id);
+        self.cluster.reports.on_connected(store_id);
     }
 
     /// Records that a store's machine refused a connection.
     pub fn on_refused(&mut self, now: Duration, store_id: u64) {
-        self.reports.on_refused(now, store_id);
+        self.cluster.reports.on_refused(now, store_id);
     }
 
     /// Starts removing a store, which counts as removed from now on. Returns false if its record is
     /// already being written.
-    pub(crate) fn begin_removal(&mut self, store_id: u64) -> bool {
+    fn begin_removal(&mut self, store_id: u64) -> bool {
         let begins = self.writing_stores.insert(store_id);
         if begins {
             self.leaving.insert(store_id);
@@ -468,13 +427,9 @@ impl LeaderState {
     }
 
     /// Returns whether a store has been removed, or may have been.
-    pub(crate) fn may_be_removed(&self, store_id: u64) -> bool {
+    fn may_be_removed(&self, store_id: u64) -> bool {
         self.leaving.contains(&store_id)
             || self.stores().get(&store_id).is_some_and(is_removed_store)
-    }
-
-    pub(crate) fn own_store(&self) -> u64 {
-        self.own_store
     }
 }
 

@@ -8,9 +8,10 @@ use std::time::Duration;
 
 use strata_proto::metapb::{NodeState, PeerRole, Region, Store, StoreState};
 
-use super::set_state;
-use crate::leader_state::{LeaderState, Update};
+use super::LeaderState;
 use crate::level::is_removed_store;
+use crate::stores::set_state;
+use crate::update::Update;
 
 /// Maximum number of removed stores. The limit exists because every handshake between stores lists
 /// all of them.
@@ -80,7 +81,7 @@ impl LeaderState {
         });
         let store = known.or(listed);
         let store = store.ok_or(ForgetRefused::Unknown(store_id))?;
-        if store_id == self.own_store() || !self.reports().is_silent(now, store_id) {
+        if store_id == self.own_store || !self.reports().is_silent(now, store_id) {
             return Err(ForgetRefused::Alive(store_id));
         }
         if self.leaving_stores(store_id) >= REMOVED_STORES_MAX {
@@ -94,10 +95,10 @@ impl LeaderState {
                 store_id,
             });
         }
-        if self.stores.has_list() {
-            let mut list = self.stores.editable().ok_or(ForgetRefused::Busy)?;
+        if self.cluster.stores.has_list() {
+            let mut list = self.cluster.stores.editable().ok_or(ForgetRefused::Busy)?;
             set_state(&mut list, store_id, NodeState::Removed);
-            return Ok(self.stores.propose(list));
+            return Ok(self.cluster.stores.propose(list));
         }
         if !self.begin_removal(store_id) {
             return Err(ForgetRefused::Busy);

@@ -16,10 +16,6 @@
 //!   checked against.
 //! * A joining store has no replica. A removed store stays removed.
 
-mod forget_store;
-mod requests;
-mod upkeep;
-
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -27,11 +23,8 @@ use strata_proto::metapb::{NodeState, Store, StoreLabel, StoreState};
 use strata_proto::stratapb::{StoreCondition, StoreList, StoreRecord};
 
 use crate::command::Response;
-use crate::leader_state::Update;
 use crate::level::is_removed_store;
-
-pub use forget_store::{ForgetRefused, REMOVED_STORES_MAX};
-pub use requests::ChangeRefused;
+use crate::update::Update;
 
 /// The labels that define the failure domains across which replicas are spread, widest first.
 pub const PLACEMENT_LABELS: [&str; 2] = ["zone", "host"];
@@ -65,13 +58,13 @@ pub fn find_record(list: &StoreList, store_id: u64) -> Option<(&Store, &StoreRec
     entries(list).find(|(store, _)| store.id == store_id)
 }
 
-fn entries(list: &StoreList) -> impl Iterator<Item = (&Store, &StoreRecord)> {
+pub(crate) fn entries(list: &StoreList) -> impl Iterator<Item = (&Store, &StoreRecord)> {
     list.records
         .iter()
         .filter_map(|record| Some((record.store.as_ref()?, record)))
 }
 
-fn set_state(list: &mut StoreList, store_id: u64, state: NodeState) {
+pub(crate) fn set_state(list: &mut StoreList, store_id: u64, state: NodeState) {
     let stores = list.records.iter_mut().flat_map(|record| &mut record.store);
     for store in stores.filter(|store| store.id == store_id) {
         assert!(
@@ -93,10 +86,10 @@ pub(crate) struct Stores {
     by_id: BTreeMap<u64, Store>,
     list: Option<StoreList>,
     /// The proposed list, which is rewritten until its outcome is known.
-    proposed: Option<StoreList>,
+    pub(crate) proposed: Option<StoreList>,
     is_writing: bool,
     /// How long each store had been silent, as recorded by earlier leaders of region 1.
-    inherited_silence: BTreeMap<u64, Duration>,
+    pub(crate) inherited_silence: BTreeMap<u64, Duration>,
 }
 
 impl Stores {
@@ -149,14 +142,24 @@ impl Stores {
     }
 
     /// Returns a copy of the list to modify, unless another change is in flight.
-    fn editable(&self) -> Option<StoreList> {
+    pub(crate) fn editable(&self) -> Option<StoreList> {
         self.list().filter(|_| self.proposed.is_none()).cloned()
     }
 
     /// Proposes `list` as the next version of the store list. Returns `None` if nothing has
     /// changed.
-    fn propose(&mut self, mut list: StoreList) -> Option<Update> {
+    pub(crate) fn propose(&mut self, mut list: StoreList) -> Option<Update> {
         assert_eq!(self.proposed, None, "{list:?} is a second change");
+        if let Some(known) = self.list() {
+            assert_eq!(
+                list.version, known.version,
+                "the change was checked against another version of the store list"
+            );
+            assert_eq!(
+                list.client_cluster_id, known.client_cluster_id,
+                "the cluster ID that clients see would change"
+            );
+        }
         if self.list() != Some(&list) {
             list.version += 1;
             self.proposed = Some(list);
@@ -164,13 +167,18 @@ impl Stores {
         self.next_write()
     }
 
-    fn next_write(&mut self) -> Option<Update> {
+    pub(crate) fn next_write(&mut self) -> Option<Update> {
         let list = self.proposed.clone().filter(|_| !self.is_writing)?;
         self.is_writing = true;
         Some(Update::Stores(list))
     }
 
     pub(crate) fn on_response(&mut self, response: Option<Response>) {
+        assert!(
+            self.is_writing,
+            "no store list was being written; proposed: {:?}",
+            self.proposed
+        );
         self.is_writing = false;
         if let Some(response) = response {
             self.proposed = None;

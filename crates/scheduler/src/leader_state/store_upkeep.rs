@@ -4,28 +4,30 @@ use std::time::Duration;
 
 use strata_proto::metapb::{NodeState, Store};
 use strata_proto::stratapb::{ClusterDecisions, StoreList, StoreRecord};
-use strata_raftstore::MEMBERSHIP_LEVEL;
+use strata_raftstore::{CLIENT_CLUSTER_ID_LEVEL, MEMBERSHIP_LEVEL};
 
-use super::set_state;
-use crate::leader_state::{LeaderState, Update};
+use super::LeaderState;
 use crate::level::{is_removed_store, record_of};
 use crate::schedule::Settings;
+use crate::stores::set_state;
+use crate::update::Update;
 
 /// The duration of a store's silence is replicated in this many increments of the maximum down
 /// time. A leader change therefore loses at most one increment.
 const SILENCE_STEPS: u32 = 10;
 
 impl LeaderState {
-    pub(crate) fn maintain_stores(
+    pub(super) fn maintain_stores(
         &mut self,
         now: Duration,
         settings: &Settings,
         known: &ClusterDecisions,
     ) -> Option<Update> {
-        if self.stores.proposed.is_some() {
-            return self.stores.next_write();
+        if self.cluster.stores.proposed.is_some() {
+            return self.cluster.stores.next_write();
         }
         let mut list = self
+            .cluster
             .stores
             .editable()
             .unwrap_or_else(|| self.first_list(settings, known));
@@ -36,7 +38,7 @@ impl LeaderState {
             let next = match store.node_state() {
                 _ if is_removed_store(store) => NodeState::Removed,
                 NodeState::Preparing
-                    if list.version == 0 || self.reports.store(store.id).is_some() =>
+                    if list.version == 0 || self.cluster.reports.store(store.id).is_some() =>
                 {
                     NodeState::Serving
                 }
@@ -47,7 +49,7 @@ impl LeaderState {
                 set_state(&mut list, store.id, next);
             }
         }
-        self.stores.propose(list)
+        self.cluster.stores.propose(list)
     }
 
     fn first_list(&self, settings: &Settings, known: &ClusterDecisions) -> StoreList {
@@ -66,6 +68,11 @@ impl LeaderState {
         }
     }
 
+    /// Returns whether the first store list may contain a random cluster ID for clients.
+    fn may_generate_cluster_id(&self, known: &ClusterDecisions) -> bool {
+        known.in_use >= CLIENT_CLUSTER_ID_LEVEL && known.is_new_cluster && !self.has_old_store
+    }
+
     fn refresh(&self, now: Duration, settings: &Settings, record: &mut StoreRecord) {
         let Some(store) = record
             .store
@@ -74,14 +81,16 @@ impl LeaderState {
         else {
             return;
         };
-        let (id, report) = (store.id, self.reports.store(store.id));
-        if self.reports.is_silent(now, id) {
+        let (id, report) = (store.id, self.cluster.reports.store(store.id));
+        if self.cluster.reports.is_silent(now, id) {
             let inherited = self
+                .cluster
                 .stores
                 .inherited_silence
                 .get(&id)
                 .filter(|_| report.is_none());
-            let silence = self.reports.silence(now, id) + inherited.copied().unwrap_or_default();
+            let silence =
+                self.cluster.reports.silence(now, id) + inherited.copied().unwrap_or_default();
             let limit = settings.max_store_down_time;
             let next_step = Duration::from_millis(record.silent_ms) + limit / SILENCE_STEPS;
             if !record.lost && silence >= next_step.min(limit) {
@@ -107,9 +116,13 @@ impl LeaderState {
     /// before it is promoted, so this sees every voter, even a voter that a delayed step of an
     /// earlier leader creates.
     fn is_drained(&self, now: Duration, store_id: u64) -> bool {
-        let mut regions = self.system.iter().chain(self.directory.ranges());
+        let mut regions = self
+            .cluster
+            .system
+            .iter()
+            .chain(self.cluster.directory.ranges());
         !self.schedule.involves(store_id)
             && regions.all(|region| region.peers.iter().all(|peer| peer.store_id != store_id))
-            && self.is_informed(now)
+            && self.cluster.is_informed(now)
     }
 }

@@ -12,10 +12,11 @@ use strata_proto::stratapb::change_cluster_request::Change;
 use strata_proto::stratapb::{StoreList, StoreRecord};
 use strata_raftstore::MEMBERSHIP_LEVEL;
 
-use super::{REMOVED_STORES_MAX, entries, find_record, set_state};
-use crate::leader_state::{LeaderState, Update};
+use super::{LeaderState, REMOVED_STORES_MAX};
 use crate::level::{is_removed_store, level_of, record_of};
 use crate::records::FIRST_ID;
+use crate::stores::{entries, find_record, set_state};
+use crate::update::Update;
 
 /// Limits on the number and size of records, because every handshake between stores carries the
 /// whole list.
@@ -102,7 +103,7 @@ impl LeaderState {
                 .is_some_and(|known| known.address == store.address)
             {
                 record.lost = true;
-                self.reports.on_displaced(id_of(record));
+                self.cluster.reports.on_displaced(id_of(record));
             }
         }
         let mut joined = Store {
@@ -118,8 +119,8 @@ impl LeaderState {
             ..StoreRecord::default()
         });
         list.records.sort_by_key(id_of);
-        self.reports.on_joined(now, id);
-        Ok(self.stores.propose(list))
+        self.cluster.reports.on_joined(now, id);
+        Ok(self.cluster.stores.propose(list))
     }
 
     /// Starts or cancels the drain of a store, or changes a cluster setting.
@@ -166,7 +167,7 @@ impl LeaderState {
             }
             Change::Paused(paused) => list.paused = paused,
         }
-        Ok(self.stores.propose(list))
+        Ok(self.cluster.stores.propose(list))
     }
 
     fn check_drain(&self, now: Duration, list: &StoreList, id: u64) -> Result<(), ChangeRefused> {
@@ -178,9 +179,10 @@ impl LeaderState {
             list.replicas,
         );
         let mut peers = self
+            .cluster
             .system
             .iter()
-            .chain(self.directory.ranges())
+            .chain(self.cluster.directory.ranges())
             .flat_map(|region| &region.peers);
         let is_needed =
             usable(list).any(|other| other == id) || peers.any(|peer| peer.store_id == id);
@@ -198,7 +200,7 @@ impl LeaderState {
     /// enough joining stores satisfy `would_help`, returns an error that says so. The caller would
     /// otherwise tell the user to add a node, although the node is running and only its first
     /// report is outstanding.
-    pub(crate) fn check_joining(
+    pub(super) fn check_joining(
         &self,
         now: Duration,
         missing: usize,
@@ -209,11 +211,11 @@ impl LeaderState {
             .values()
             .filter(|store| store.node_state() == NodeState::Preparing && would_help(store.id))
             .collect();
-        joining.sort_by_key(|store| self.reports.silence(now, store.id));
+        joining.sort_by_key(|store| self.cluster.reports.silence(now, store.id));
         let Some(Store { id, address, .. }) = joining.get(missing.saturating_sub(1)) else {
             return Ok(());
         };
-        if self.reports.silence(now, *id) > JOIN_WAIT_MAX {
+        if self.cluster.reports.silence(now, *id) > JOIN_WAIT_MAX {
             refuse!(
                 "this needs store {id}, which has joined at {address} but has not come up within \
                  {JOIN_WAIT_MAX:?}: start its node or check its log; if it is lost, add another node with \
@@ -223,19 +225,20 @@ impl LeaderState {
         Err(ChangeRefused::Joining(*id))
     }
 
-    pub(crate) fn list_to_change(&self, now: Duration) -> Result<StoreList, ChangeRefused> {
+    pub(super) fn list_to_change(&self, now: Duration) -> Result<StoreList, ChangeRefused> {
         let stores = self
             .stores()
             .values()
-            .filter(|store| !self.stores.has_list() && !is_removed_store(store));
+            .filter(|store| !self.cluster.stores.has_list() && !is_removed_store(store));
         for store @ Store { id, address, .. } in stores {
-            if self.reports.is_silent(now, *id) {
+            if self.cluster.reports.is_silent(now, *id) {
                 refuse!(
                     "this needs cluster level {MEMBERSHIP_LEVEL}, which waits for store {id} at {address}: start it \
                      with this version or, if it is permanently lost, run `strata store forget {id}`"
                 );
             }
             let reported = self
+                .cluster
                 .reports
                 .store(*id)
                 .and_then(|report| report.store.as_ref());
@@ -250,14 +253,16 @@ impl LeaderState {
         // A joining or lost store that has just reported becomes usable only at the next tick.
         // Until then, return `Busy`, so that the request is not judged without that store.
         let is_arriving = |(store, record): (&Store, &StoreRecord)| {
-            let is_back =
-                record.lost && !is_removed_store(store) && !self.reports.is_silent(now, store.id);
+            let is_back = record.lost
+                && !is_removed_store(store)
+                && !self.cluster.reports.is_silent(now, store.id);
             (store.node_state() == NodeState::Preparing || is_back)
-                && self.reports.store(store.id).is_some()
+                && self.cluster.reports.store(store.id).is_some()
         };
-        self.stores
+        self.cluster
+            .stores
             .editable()
-            .filter(|list| self.system.is_some() && !entries(list).any(is_arriving))
+            .filter(|list| self.cluster.system.is_some() && !entries(list).any(is_arriving))
             .ok_or(ChangeRefused::Busy)
     }
 }
