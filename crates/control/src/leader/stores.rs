@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use slog::info;
-use strata_proto::metapb::Store;
+use strata_proto::metapb::{NodeState, Store};
 use strata_proto::pdpb::{GetAllStoresRequest, GetAllStoresResponse, GetStoreResponse};
 use strata_proto::stratapb::*;
 use strata_raftstore::SYSTEM_REGION_ID;
@@ -114,8 +114,30 @@ impl Leader {
         deadline: Duration,
     ) -> Result<JoinResponse, CallError> {
         let (store, incarnation) = (request.store.unwrap_or_default(), request.incarnation);
-        self.change(deadline, |state, now| state.join(now, &store, incarnation))
+        // This call may be a delayed one from a process that has since been restarted. Before it
+        // replaces the record of another attempt, check again which of the two is at the address.
+        let mut outlived = None;
+        loop {
+            let mut rival = None;
+            self.change(deadline, |state, now| {
+                rival = joining_at(state, &store.address)
+                    .filter(|other| *other != incarnation && Some(*other) != outlived);
+                match rival {
+                    Some(_) => Ok(None),
+                    None => state.join(now, &store, incarnation),
+                }
+            })
             .await?;
+            if rival.is_none() {
+                break;
+            }
+            let host = &self.context.host;
+            let found = host.probe(store.address.clone(), host.time_until(deadline));
+            (self.context.cluster)
+                .check_probe(&store.address, incarnation, found.await)
+                .map_err(CallError::unavailable)?;
+            outlived = rival;
+        }
         info!(self.context.logger, "a store joined"; "address" => &store.address);
         let decisions = self.decisions();
         let mut records = decisions.stores.iter().flat_map(|list| &list.records);
@@ -196,4 +218,14 @@ impl Leader {
         }
         Err(CallError::unavailable(ChangeRefused::Busy))
     }
+}
+
+/// Returns the incarnation of the store that has joined at an address but has not reported yet.
+fn joining_at(state: &LeaderState, address: &str) -> Option<u64> {
+    let list = state.decisions([], &ClusterDecisions::default()).stores?;
+    let is_joining =
+        |store: &Store| store.node_state() == NodeState::Preparing && store.address == address;
+    let mut records = list.records.iter();
+    let record = records.find(|record| record.store.as_ref().is_some_and(is_joining))?;
+    Some(record.incarnation)
 }

@@ -9,8 +9,9 @@
 //!    it as up.
 //!
 //! A node that is interrupted before step 4 calls `Join` again, and takes over its earlier record
-//! in the store list. A node that restarts with `--join` uses the same call to check that its data
-//! directory belongs to that cluster.
+//! in the store list, once the leader has confirmed that it is the one at the address. A node that
+//! restarts with `--join` uses the same call to check that its data directory belongs to that
+//! cluster.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -124,6 +124,26 @@ fn lost_store_blocks_an_upgrade_until_it_is_forgotten() {
     cluster.finish_clean();
 }
 
+/// A new node calls two members, one of which has a slow link to the scheduler. If the node is
+/// interrupted and restarted, the first process's call can arrive after the second has joined.
+#[test]
+fn delayed_call_of_an_interrupted_join_does_not_replace_the_restarted_node() {
+    for seed in seeds_or(0..40) {
+        let mut cluster = started_with(options(3, seed));
+        wait_for_upgrade(&mut cluster);
+        let leader = cluster.leader_of(1).unwrap();
+        cluster
+            .network
+            .slow_down(leader % 3 + 1, leader, (ms(120), ms(160)));
+        for _ in 0..6 {
+            let id = cluster.join_store();
+            wait(&mut cluster, |cluster| {
+                cluster.store_state(id) == Some(NodeState::Serving)
+            });
+        }
+    }
+}
+
 #[test]
 fn store_on_an_empty_directory_is_refused_until_its_own_returns() {
     scenario(|cluster| {
