@@ -1,6 +1,7 @@
 //! Tests of membership that need no running store. The simulator tests whole clusters.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use strata_proto::metapb::{NodeState, Store};
@@ -8,7 +9,7 @@ use strata_proto::stratapb::{ClusterDecisions, StoreHello, StoreList, StoreRecor
 use strata_raftstore::KNOWN_LEVEL;
 use strata_scheduler::{REMOVED_STORES_MAX, set_level};
 use strata_storage::bootstrap::{ClusterSpec, read_ident, write_bootstrap};
-use strata_storage::{Engines, Fault, MemEngine};
+use strata_storage::{Engines, Fault, MemEngine, ReadView, WriteBatch};
 
 use super::decisions::{Standing, contradict, standing};
 use super::*;
@@ -99,16 +100,41 @@ fn admission_needs_a_response_from_every_other_store_and_survives_a_restart() {
     assert!(start(&engines).is_admitted());
 }
 
+/// Engines whose first attempt to record the admission fails.
+struct FailsOnce(Engines<MemEngine>, AtomicBool);
+
+impl Records for FailsOnce {
+    fn view(&self) -> &dyn ReadView {
+        self.0.view()
+    }
+
+    fn write(&self, batch: &WriteBatch) -> Result<(), String> {
+        self.0.write(batch)
+    }
+
+    fn mark_level(&self, level: u64) -> Result<(), String> {
+        self.0.mark_level(level)
+    }
+
+    fn mark_admitted(&self) -> Result<(), String> {
+        match self.1.swap(true, Ordering::Relaxed) {
+            true => self.0.mark_admitted(),
+            false => Err("disk full".to_owned()),
+        }
+    }
+}
+
 #[test]
-fn store_is_not_admitted_if_persisting_fails() {
+fn store_is_not_admitted_until_persisting_succeeds() {
     let engines = directory(1, 10);
-    let one = start(&engines);
+    let one = Cluster {
+        records: Box::new(FailsOnce(engines.clone(), AtomicBool::new(false))),
+        ..start(&engines)
+    };
     connect(&one, &store(2)).unwrap();
-    engines.raft.fail_next(Fault::Sync);
     let error = connect(&one, &store(3)).unwrap_err();
     assert!(matches!(error, HandshakeError::NotPersisted(_)), "{error}");
     assert!(!one.is_admitted());
-    engines.raft.forget_faults();
     connect(&one, &store(3)).unwrap();
     assert!(one.is_admitted());
 }
