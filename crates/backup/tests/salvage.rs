@@ -71,6 +71,10 @@ fn salvage_with_snapshots(
         if cluster.store(*id).is_up() {
             cluster.crash_store(*id, Crash::Power);
         }
+        // An error that was injected while the store was down would otherwise hit the salvage.
+        let engines = &cluster.store(*id).engines;
+        engines.kv.forget_faults();
+        engines.raft.forget_faults();
     }
     let survivor = |id: &u64| {
         let store = cluster.store(*id);

@@ -382,7 +382,8 @@ impl Cluster {
                 | Error::KeyNotInRegion { .. }
         );
         let is_full = matches!(error, Error::DiskFull { .. }) && self.has_filled_disk;
-        is_unexpected(error) && !moved && !is_full && !(splits && self.counters.splits > 0)
+        let is_explained = moved || is_full || (splits && self.counters.splits > 0);
+        is_unexpected(error) && !is_explained
     }
 }
 

@@ -372,8 +372,11 @@ mod tests {
 
     #[test]
     fn bad_input_out_of_bounds_number_is_refused_with_its_field_name() {
-        let whole: serde_json::Value =
-            serde_json::from_str(&Plan::draw(1).to_json()).expect("a plan");
+        let plan = Plan {
+            initial_level: Some(5),
+            ..Plan::draw(1)
+        };
+        let whole: serde_json::Value = serde_json::from_str(&plan.to_json()).expect("a plan");
         let refused = |place: &str, value: serde_json::Value| {
             let mut plan = whole.clone();
             *plan.pointer_mut(place).expect("a field") = value;
@@ -409,7 +412,7 @@ mod tests {
                 }
             }
         }
-        assert_eq!(seen, 23, "numbers of a plan");
+        assert_eq!(seen, 24, "numbers of a plan");
         assert_eq!(
             refused("/settings/raft_shards", 100_000_000.into()),
             "invalid plan: raft_shards is 100000000, but must be 1 to 16"

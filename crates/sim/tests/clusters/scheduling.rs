@@ -69,7 +69,9 @@ fn cluster_grows_from_one_store_to_six_and_drains_three() {
         (4..=6).for_each(|_| _ = join(cluster));
         (1..=3).for_each(|id| cluster.change_cluster(Change::Drain(id)));
         (1..=3).for_each(|id| wait_state(cluster, id, NodeState::Removed));
-        assert_eq!(cluster.current_region(REGION).peers.len(), 3);
+        wait(cluster, |cluster| {
+            cluster.current_region(REGION).peers.len() == 3
+        });
     });
 }
 
@@ -169,7 +171,7 @@ fn peer_can_return_to_a_store_that_is_still_clearing_its_data() {
 #[test]
 fn removed_store_drops_its_replicas_even_if_all_its_peers_are_gone() {
     scenario(3, |cluster| {
-        let known = cluster.join_store();
+        let known = join(cluster);
         wait(cluster, |cluster| {
             let members = cluster.control_of(1).unwrap().cluster();
             members.is_member(known)

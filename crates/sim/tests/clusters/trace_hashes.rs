@@ -12,11 +12,11 @@ use strata_sim::{FaultKind, Mix, Scenario};
 
 /// Seeds of the default swarm with the hashes of their traces.
 const HASHES: [(u64, u64); 5] = [
-    (1, 0x93612ab05d29fc67),
-    (2, 0xd38715a90cbe1e8c),
-    (3, 0xfc436f1c9449aa15),
-    (5, 0x16accced77bc3605),
-    (8, 0xfbd42edb8f78e142),
+    (1, 0x7829a1ef202ab59b),
+    (2, 0x1a177ace3e62c10b),
+    (3, 0x09373ef85b9c43b9),
+    (5, 0xd1fd8feeffe9905c),
+    (8, 0x34c533b0c92cf263),
 ];
 
 fn hash(seed: u64) -> u64 {
