@@ -147,12 +147,16 @@ impl Cluster {
             store.tick_interval * (store.heartbeat_ticks as u32 + 1) + store.log_gc_tick_interval;
         // Wait twice as long, because the log GC worker may have postponed a deletion.
         self.run_for(round * 2 + LOG_GC_WAIT * 2);
-        let unconverged = self.run_until_none(CONVERGENCE_MAX, Cluster::why_unconverged);
-        found.extend(unconverged.map(Violation::NoProgress));
         if self.options.scheduler {
             let error = self.run_until_none(CONVERGENCE_MAX, Cluster::directory_error);
             found.extend(error.map(Violation::Directory));
         }
+        // The control plane may write to region 1 at any time, and those entries are compacted only
+        // by the next tick.
+        self.run_until(CONVERGENCE_MAX, |cluster| {
+            cluster.why_unconverged().is_none() && check_log_limits(cluster).is_empty()
+        });
+        found.extend(self.why_unconverged().map(Violation::NoProgress));
         found.extend(check_log_limits(self));
         found.extend(check_replicas(self));
         found.extend(self.check_memberships());
