@@ -1,7 +1,6 @@
 //! The host, membership and settings that all parts of a node's control plane share.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use slog::Logger;
@@ -12,6 +11,7 @@ use strata_txn::GcOptions;
 
 use crate::host::Host;
 use crate::membership::Cluster;
+use crate::pulses::Pulses;
 
 /// The settings of the control plane.
 #[derive(Clone, Debug)]
@@ -38,6 +38,8 @@ pub struct Options {
     pub layout: Vec<Region>,
     /// The path of the data directory, for log messages.
     pub data_dir: String,
+    /// A number other than 0 that tells this process from earlier ones of the same store.
+    pub boot: u64,
 }
 
 pub(crate) struct Context {
@@ -45,8 +47,7 @@ pub(crate) struct Context {
     pub(crate) cluster: Arc<Cluster>,
     pub(crate) options: Options,
     pub(crate) logger: Logger,
-    /// Whether the node has begun to shut down.
-    pub(crate) is_leaving: AtomicBool,
+    pub(crate) pulses: Pulses,
 }
 
 impl Context {
@@ -54,8 +55,9 @@ impl Context {
         self.host.now()
     }
 
+    /// Returns whether the node has begun to shut down.
     pub(crate) fn is_leaving(&self) -> bool {
-        self.is_leaving.load(Ordering::Relaxed)
+        self.pulses.health().stopping
     }
 
     /// Returns this store's peer of a region, if there is one.

@@ -2,7 +2,6 @@
 //! tasks.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -12,7 +11,8 @@ use slog::{Logger, info, warn};
 use strata_proto::metapb::{Peer, Region};
 use strata_proto::pdpb::{GetAllStoresRequest, GetRegionByIdRequest, GetRegionRequest};
 use strata_proto::stratapb::{
-    CoordinateRequest, CoordinateResponse, Version1Use, coordinate_request,
+    Connectivity, CoordinateRequest, CoordinateResponse, Pulse, StoreHealth, Version1Use,
+    coordinate_request,
 };
 use strata_raftstore::{Error, RequestHeader, TRANSACTION_LEVEL};
 use strata_scheduler::level_of;
@@ -23,6 +23,7 @@ use crate::host::{Host, StoreInput, within};
 use crate::leader::{Leader, response};
 use crate::locator::{LeaderAt, Locator};
 use crate::membership::{BOOTSTRAPPING, Cluster};
+use crate::pulses::Pulses;
 use crate::store::{
     self, DiskCondition, PeerCondition, PeerConditions, Reporter, Splitter, StoreReports,
     WallClocks,
@@ -56,12 +57,13 @@ impl Control {
         options: Options,
         logger: Logger,
     ) -> Arc<Self> {
+        let election_timeout = cluster.process.election_timeout;
         let context = Arc::new(Context {
+            pulses: Pulses::new(cluster.store_id, options.boot, election_timeout),
             host,
             cluster,
             options,
             logger,
-            is_leaving: AtomicBool::new(false),
         });
         let locator = Arc::new(Locator::new(context.clone()));
         Arc::new(Control {
@@ -79,7 +81,7 @@ impl Control {
     /// Returns the background tasks. The host runs them until the node stops, and then calls
     /// [`Control::stop`] and drops them.
     pub fn tasks(self: &Arc<Self>) -> Vec<BoxFuture<'static, ()>> {
-        let tasks: [for<'a> fn(&'a Control) -> BoxFuture<'a, ()>; 9] = [
+        let tasks: &[for<'a> fn(&'a Control) -> BoxFuture<'a, ()>] = &[
             |this| this.await_admission().boxed(),
             |this| this.locator.run(&this.reports.system_changed).boxed(),
             |this| this.reporter().run().boxed(),
@@ -88,13 +90,15 @@ impl Control {
             |this| store::watch_space(&this.context, &this.disk).boxed(),
             |this| store::watch_log_syncs(&this.context, &this.disk).boxed(),
             |this| store::throttle_writes(&this.context).boxed(),
+            |this| store::send_pulses(&this.context).boxed(),
+            |this| store::hand_over_leaders(&this.context).boxed(),
             |this| this.wall_clocks.watch().boxed(),
         ];
         let start = |task: fn(&Control) -> BoxFuture<'_, ()>| {
             let this = self.clone();
             async move { task(&this).await }.boxed()
         };
-        tasks.map(start).into()
+        tasks.iter().copied().map(start).collect()
     }
 
     fn reporter(&self) -> Reporter<'_> {
@@ -126,7 +130,7 @@ impl Control {
     /// Begins a graceful shutdown: reports that the node is not serving, and transfers its leaders
     /// to other stores for at most `time`. The node still responds to calls.
     pub async fn leave(&self, time: Duration) {
-        self.context.is_leaving.store(true, Ordering::Relaxed);
+        (self.context.pulses).change_health(|health| health.stopping = true);
         store::evacuate(&self.context, &self.peers, self.context.now() + time).await;
     }
 
@@ -191,6 +195,33 @@ impl Control {
         self.wall_clocks.on_clock(store_id, wall_ms);
     }
 
+    /// Records a pulse that another store has just sent.
+    pub fn on_pulse(&self, store_id: u64, pulse: Pulse) {
+        (self.context.pulses).on_pulse(self.context.now(), store_id, pulse);
+    }
+
+    /// Returns which stores and links have failed, or `None` if stores have not exchanged pulses
+    /// yet.
+    pub fn connectivity(&self) -> Option<Connectivity> {
+        self.context.pulses.connectivity()
+    }
+
+    /// Returns the health of this store or of one that it reaches.
+    pub fn health_of(&self, store_id: u64) -> Option<StoreHealth> {
+        match store_id == self.cluster().store_id {
+            true => Some(self.context.pulses.health()),
+            false => self.context.pulses.reachable().remove(&store_id),
+        }
+    }
+
+    /// Returns the members and their addresses for clients, with the unreachable ones last. The Rust
+    /// and Python clients call the members in this order, without a timeout.
+    pub fn members_for_clients(&self) -> Vec<(u64, String)> {
+        let mut members = Vec::from_iter(self.cluster().client_addresses());
+        members.sort_by_cached_key(|(id, _)| self.context.pulses.is_unreachable(*id));
+        members
+    }
+
     /// Records the condition that another store has just sent.
     pub fn on_peer_condition(&self, store_id: u64, condition: PeerCondition) {
         self.peers.record(self.cluster(), store_id, condition);
@@ -218,6 +249,11 @@ impl Control {
     /// Waits until this store leads in another term than `term`, where `None` means not at all.
     pub async fn wait_for_other_term(&self, term: Option<u64>) {
         self.locator.wait_for_other_term(term).await;
+    }
+
+    /// Waits until there is no point in waiting for a response from this leader of region 1.
+    pub async fn wait_until_replaced(&self, leader: u64) {
+        self.locator.wait_until_replaced(leader).await;
     }
 
     /// Finds the leader of region 1 for a stream, which cannot be retried like a call.

@@ -8,7 +8,7 @@ use event_listener::Event;
 use futures::future::{BoxFuture, Either, select};
 use strata_proto::pdpb::RegionHeartbeatRequest;
 use strata_proto::raft_serverpb::RaftMessage;
-use strata_proto::stratapb::{GcState, SplitRegionRequest};
+use strata_proto::stratapb::{GcState, Pulse, SplitRegionRequest};
 use strata_raftstore::{
     DiskShortage, Error, KeySample, LocalRegions, RegionResponse, Request, WallOffset,
 };
@@ -83,6 +83,9 @@ pub trait Host: Clock + 'static {
 
     /// Returns the statistics of the Raft log's syncs.
     fn log_syncs(&self) -> LogSyncs;
+
+    /// Sends a pulse to another store, ahead of the queued Raft messages. It may be lost.
+    fn send_pulse(&self, store_id: u64, pulse: Pulse);
 
     /// Sends a call to another store, marked as [forwarded](crate::Origin::Forwarded).
     fn call(

@@ -14,6 +14,7 @@
 //! | `locator` | finding the leader of region 1, and forwarding calls to it |
 //! | `leader` | what the leader of region 1 does during its term |
 //! | `context` | the host, membership and settings that the modules above share |
+//! | `pulses` | which stores reach each other, and whether their disks work |
 //! | `membership` | [`Cluster`]: the members, the cluster-wide decisions, handshakes and joins |
 //! | `host`, `calls` | the [`Host`], and the calls that the leader of region 1 serves |
 
@@ -24,6 +25,7 @@ mod host;
 mod leader;
 mod locator;
 pub mod membership;
+mod pulses;
 mod store;
 
 pub use calls::{Call, CallError, Origin, Reply, SystemCall};

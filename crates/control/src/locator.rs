@@ -93,7 +93,23 @@ impl Locator {
     pub(crate) fn leader(&self) -> Option<u64> {
         match self.trusts_own_peer() {
             true => self.leader_by_own_peer(),
-            false => *self.last_responder.lock(),
+            false => (*self.last_responder.lock()).filter(|id| !self.is_unreachable(*id)),
+        }
+    }
+
+    fn is_unreachable(&self, store_id: u64) -> bool {
+        self.context.pulses.is_unreachable(store_id)
+    }
+
+    /// Waits until another store is known to lead region 1, or this leader has become unreachable
+    /// and nothing says that it still leads.
+    pub(crate) async fn wait_until_replaced(&self, leader: u64) {
+        loop {
+            self.context.host.sleep(LEADER_POLL).await;
+            let known = self.leader();
+            if known.map_or_else(|| self.is_unreachable(leader), |known| known != leader) {
+                return;
+            }
         }
     }
 
@@ -113,10 +129,11 @@ impl Locator {
         self.doubts_own_peer.store(true, Ordering::Relaxed);
     }
 
-    /// Returns the store to try next: the known leader, or else each other store in turn.
+    /// Returns the store to try next: the known leader, or else each reachable store in turn.
     fn candidate(&self) -> Option<u64> {
         self.leader().or_else(|| {
-            let others = (!self.trusts_own_peer()).then(|| self.context.cluster.others())?;
+            let mut others = (!self.trusts_own_peer()).then(|| self.context.cluster.others())?;
+            others.retain(|id| !self.is_unreachable(*id));
             let turn = self.turn.fetch_add(1, Ordering::Relaxed);
             others.get(turn.checked_rem(others.len())?).copied()
         })
@@ -237,12 +254,7 @@ impl Locator {
         let sent = host.call(store_id, call.clone(), timeout);
         let sent = pin!(within(&**host, host.now() + timeout, sent));
         // Do not wait for a former leader that hangs.
-        let replaced = pin!(async {
-            host.sleep(LEADER_POLL).await;
-            while self.leader().is_none_or(|known| known == store_id) {
-                host.sleep(LEADER_POLL).await;
-            }
-        });
+        let replaced = pin!(self.wait_until_replaced(store_id));
         let Either::Left((result, _)) = select(sent, replaced).await else {
             return None;
         };

@@ -116,6 +116,8 @@ faults! {
     LevelIgnoresSilentStores = "level raised without the silent stores",
     /// A stopping store transfers its leaders to stores that are stopping too.
     EvacuatedToStoppingStore = "leaders evacuated to a stopping store",
+    /// The stores at both ends of a cut link keep their leaders.
+    LeadersStayAtCutLink = "leaders stay at a cut link",
     /// A transactional command's writes are proposed in a later term than the one in which it took
     /// its snapshot.
     ChangesInAnotherTerm = "changes proposed in another term",
@@ -244,10 +246,10 @@ mod tests {
 
     #[test]
     fn simulator_faults_have_unique_names() {
-        assert_eq!(Fault::ALL.len(), 59);
+        assert_eq!(Fault::ALL.len(), 60);
         let mut names: Vec<_> = Fault::ALL.iter().map(|fault| fault.name()).collect();
         names.sort_unstable();
         names.dedup();
-        assert_eq!(names.len(), 59, "two faults of one name: {names:?}");
+        assert_eq!(names.len(), 60, "two faults of one name: {names:?}");
     }
 }

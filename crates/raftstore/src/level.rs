@@ -13,12 +13,13 @@
 //! | 4 | transactions: `ChangesCommand`, the column families of API v2 in snapshots, region 1's GC state |
 //! | 5 | restores: `LoadCommand`, region 1's restore marker |
 //! | 6 | rollback records that point to the key's last change; the cluster ID that clients see |
+//! | 7 | pulses between stores, and the decisions that rely on them |
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 /// The highest level that this binary supports.
-pub const KNOWN_LEVEL: u64 = 6;
+pub const KNOWN_LEVEL: u64 = 7;
 /// Minimum level for writing the empty key. Older stores refuse such writes when they apply them.
 pub const EMPTY_KEY_LEVEL: u64 = 1;
 /// Minimum level for region splits. Older binaries do not know the command.
@@ -35,6 +36,8 @@ pub const RESTORE_LEVEL: u64 = 5;
 pub const ROLLBACK_POINTER_LEVEL: u64 = 6;
 /// Minimum level at which region 1 can hold a random cluster ID for clients.
 pub const CLIENT_CLUSTER_ID_LEVEL: u64 = 6;
+/// Minimum level for pulses. Older versions would close the stream that carries one.
+pub const PULSE_LEVEL: u64 = 7;
 
 /// The cluster level as known to this store. Clones share the value, which rises while the store
 /// runs.

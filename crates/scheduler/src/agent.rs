@@ -126,6 +126,7 @@ impl Agent {
                 is.stopping,
                 is.disk_slow,
                 is.catching_up,
+                is.refuses_leaders,
                 is.spare_bytes == 0,
             )
         };

@@ -33,6 +33,11 @@ pub struct StoreReport {
     pub restarted_at: Duration,
 }
 
+/// Returns whether a store should get no leaders, whatever its free space.
+pub(crate) fn is_impaired(store: &StoreCondition) -> bool {
+    store.stopping || store.disk_slow || store.catching_up || store.refuses_leaders
+}
+
 /// The latest reports from all stores since this store became the leader of region 1.
 #[derive(Debug, Clone)]
 pub struct Reports {
@@ -102,7 +107,7 @@ impl Reports {
     pub(crate) fn on_condition(&mut self, store_id: u64, condition: Option<StoreCondition>) {
         if let Some(known) = self.stores.get_mut(&store_id) {
             known.condition = condition;
-            if condition.is_some_and(|is| is.stopping || is.disk_slow || is.catching_up) {
+            if condition.as_ref().is_some_and(is_impaired) {
                 known.healthy_since = known.at;
             }
         }

@@ -97,6 +97,7 @@ pub(crate) async fn watch_space(context: &Context, disk: &DiskCondition) {
                         "free_bytes" => free_bytes, "folder" => &options.data_dir),
                 }
                 disk.is_short.store(is_short, Ordering::Relaxed);
+                (context.pulses).change_health(|health| health.disk_short = is_short);
                 host.send(StoreInput::DiskNearlyFull(is_short.then_some(
                     DiskShortage {
                         free_bytes,

@@ -16,12 +16,14 @@ use std::time::Duration;
 use futures::{StreamExt, stream};
 use slog::{debug, info};
 use strata_planted::planted;
+use strata_proto::metapb::PeerRole;
 use strata_raftstore::{LocalRegion, Request, RequestBody, RequestHeader};
 use strata_scheduler::spread_leaders;
 
 use super::peers::{LAG_ENTRIES, PeerConditions};
 use crate::context::Context;
 use crate::host::within;
+use crate::pulses::Impairment;
 
 /// Delay before checking the health of the other stores. If the whole cluster is being stopped,
 /// they have begun to shut down by then, and so receive no leaders.
@@ -57,6 +59,12 @@ fn led_regions(context: &Context) -> Vec<Arc<LocalRegion>> {
     led.cloned().collect()
 }
 
+/// Iterates over the stores of a region's voters.
+pub(super) fn voters(local: &LocalRegion) -> impl Iterator<Item = u64> {
+    let voters = (local.region.peers.iter()).filter(|peer| peer.role() == PeerRole::Voter);
+    voters.map(|peer| peer.store_id)
+}
+
 /// Returns the other stores that are serving.
 async fn serving_stores(context: &Context, time: Duration) -> BTreeSet<u64> {
     // The planted fault hands leaders to stores that are stopping too.
@@ -72,7 +80,7 @@ async fn serving_stores(context: &Context, time: Duration) -> BTreeSet<u64> {
         .await
 }
 
-/// Returns the stores whose disk is impaired, or that lag in any region.
+/// Returns the stores that are impaired, or that lag in any region.
 fn unfit_stores(context: &Context, peers: &PeerConditions) -> BTreeSet<u64> {
     let mut unfit: BTreeSet<u64> = (led_regions(context).into_iter())
         .flat_map(|region| region.view.lagging())
@@ -82,6 +90,10 @@ fn unfit_stores(context: &Context, peers: &PeerConditions) -> BTreeSet<u64> {
     for (store_id, peer) in peers.all() {
         unfit.extend(peer.is_disk_impaired.then_some(store_id));
         unfit.extend(peer.lagging_stores);
+    }
+    for (store_id, health) in context.pulses.reachable() {
+        let is_impaired = context.pulses.impairment(store_id, health) != Impairment::None;
+        unfit.extend(is_impaired.then_some(store_id));
     }
     unfit
 }

@@ -4,20 +4,22 @@
 //!
 //! A slow disk is logged once, and again when it recovers.
 //!
-//! If the disk hangs, this store transfers its leaders away in two steps. First it moves the
-//! regions whose writes a majority has committed without this disk; the stores that take over are
-//! evidently healthy. Then it moves the regions that have a majority on those stores, because their
-//! next write would hang here. Leaders stay if other disks hang too, or if too few stores are up.
+//! A disk that is slow or hangs for several seconds impairs the store's health, so that it
+//! [hands over its leaders](super::hand_over).
+//!
+//! In a cluster with older nodes, no pulses say whose disks work. A store whose disk hangs then
+//! transfers its leaders in two steps. First it moves the regions whose writes a majority has
+//! committed without this disk; the stores that take over are evidently healthy. Then it moves the
+//! regions that have a majority on those stores, because their next write would hang here.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use slog::{info, warn};
-use strata_proto::metapb::PeerRole;
-use strata_raftstore::LocalRegion;
+use strata_raftstore::{LocalRegion, PULSE_LEVEL};
 
 use super::disk::DiskCondition;
-use super::evacuation::transfer_leaders;
+use super::evacuation::{transfer_leaders, voters};
 use crate::context::Context;
 use crate::host::Observation;
 
@@ -32,6 +34,8 @@ const SYNCS_MIN: u64 = 5;
 pub const SLOW_SYNC: Duration = Duration::from_millis(100);
 /// A sync that takes this long counts as hanging.
 const HANGING_SYNC: Duration = Duration::from_secs(3);
+/// Number of slow samples, with no fast one between them, after which the disk impairs the store.
+const IMPAIRING_SAMPLES: usize = 6;
 /// Timeout for the leader transfers.
 const TRANSFER_TIME: Duration = Duration::from_secs(3);
 
@@ -46,19 +50,22 @@ pub(crate) async fn watch_log_syncs(context: &Context, disk: &DiskCondition) {
         let event = times.add_sample(syncs.count, syncs.total, in_flight);
         let latency = times.mean().max(in_flight);
         disk.set_slow(latency >= SLOW_SYNC);
+        (context.pulses).change_health(|health| health.disk_slow = times.is_impaired);
         host.observe(Observation::LogSyncLatency(latency));
         match event {
             Some(SyncEvent::Slow(mean)) => warn!(logger,
                 "the disk is slow: writes are waiting for Raft log syncs";
                 "sync_ms" => mean.as_millis() as u64, "folder" => dir),
             Some(SyncEvent::Recovered) => info!(logger, "Raft log sync latency is back to normal"),
-            // A node that is shutting down already transfers all its leaders.
-            Some(SyncEvent::Hangs) if !context.is_leaving() => {
+            Some(SyncEvent::Hangs) => {
                 warn!(logger, "the disk is unresponsive: transferring leadership of regions with writes to other nodes";
                     "sync_ms" => in_flight.as_millis() as u64, "folder" => dir);
-                transfer_stuck_leaders(context).await;
+                // A node that is shutting down already transfers all its leaders.
+                if context.cluster.level_in_use().get() < PULSE_LEVEL && !context.is_leaving() {
+                    transfer_stuck_leaders(context).await;
+                }
             }
-            Some(SyncEvent::Hangs) | None => {}
+            None => {}
         }
         host.sleep(SAMPLE_INTERVAL).await;
     }
@@ -72,9 +79,7 @@ async fn transfer_stuck_leaders(context: &Context) {
     let waits = |local: &LocalRegion| !local.view.is_applied_to_commit();
     let healthy = transfer_leaders(context, &others, waits, end).await;
     let has_majority = |local: &LocalRegion| {
-        let voters = (local.region.peers.iter()).filter(|peer| peer.role() == PeerRole::Voter);
-        let on_healthy = (voters.clone()).filter(|peer| healthy.contains(&peer.store_id));
-        on_healthy.count() > voters.count() / 2
+        voters(local).filter(|id| healthy.contains(id)).count() > voters(local).count() / 2
     };
     transfer_leaders(context, &healthy, has_majority, end).await;
 }
@@ -99,17 +104,21 @@ struct SyncTimes {
     /// Number of samples to wait before reporting a hang again. Each report retries the leader
     /// transfers, in case other stores have recovered.
     quiet_samples: usize,
+    is_impaired: bool,
+    /// Number of samples that contradict `is_impaired`, since the last one that confirmed it.
+    contrary_samples: usize,
 }
 
 impl SyncTimes {
     /// Adds a sample. `count` and `sum` are the number and total duration of completed syncs, and
     /// `in_flight` is the age of the oldest pending sync.
     fn add_sample(&mut self, count: u64, sum: Duration, in_flight: Duration) -> Option<SyncEvent> {
-        if let Some((before, _)) = self.samples.last() {
+        if let Some(&(before, total)) = self.samples.last() {
             assert!(
-                *before <= count,
+                before <= count,
                 "the count of syncs fell: {before} -> {count}"
             );
+            self.judge(count - before, sum.saturating_sub(total), in_flight);
         }
         if self.samples.len() > SAMPLES {
             self.samples.remove(0);
@@ -131,6 +140,28 @@ impl SyncTimes {
             (false, true) => Some(SyncEvent::Slow(mean)),
             (true, false) => Some(SyncEvent::Recovered),
             _ => None,
+        }
+    }
+
+    /// Updates `is_impaired` from the syncs of one sample. The average over all samples would react
+    /// too late, because a disk completes far more syncs while it is fast.
+    fn judge(&mut self, syncs: u64, total: Duration, in_flight: Duration) {
+        let syncs = u32::try_from(syncs).unwrap_or(u32::MAX);
+        let is_slow = in_flight.max(total / syncs.max(1)) >= SLOW_SYNC;
+        // An idle disk recovers too, because it may get no writes until the store leads again.
+        let is_idle = syncs == 0 && !is_slow;
+        match self.is_impaired {
+            false if is_idle => return,
+            is_impaired if is_impaired == is_slow => self.contrary_samples = 0,
+            _ => self.contrary_samples += 1,
+        }
+        let needed = if self.is_impaired {
+            SAMPLES
+        } else {
+            IMPAIRING_SAMPLES
+        };
+        if self.contrary_samples == needed {
+            (self.is_impaired, self.contrary_samples) = (is_slow, 0);
         }
     }
 
@@ -174,6 +205,27 @@ mod tests {
         assert_eq!(sample(1, 900 * MS), Some(SyncEvent::Slow(900 * MS)));
         assert_eq!(sample(1, 300 * MS), None);
         assert_eq!(sample(100, MS), Some(SyncEvent::Recovered));
+    }
+
+    #[test]
+    fn only_lasting_slowness_impairs_the_store() {
+        let mut times = SyncTimes::default();
+        let (mut count, mut sum) = (0, Duration::ZERO);
+        let mut sample = |repeats: usize, syncs: u32, each: Duration| {
+            for _ in 0..repeats {
+                (count, sum) = (count + u64::from(syncs), sum + each * syncs);
+                times.add_sample(count, sum, Duration::ZERO);
+            }
+            times.is_impaired
+        };
+        assert!(!sample(SAMPLES, 1000, MS));
+        assert!(!sample(IMPAIRING_SAMPLES - 1, 2, 200 * MS));
+        assert!(!sample(1, 1, MS));
+        assert!(!sample(IMPAIRING_SAMPLES - 1, 2, 200 * MS));
+        assert!(!sample(3, 0, MS), "idle samples prove nothing");
+        assert!(sample(1, 2, 200 * MS));
+        assert!(sample(SAMPLES - 1, 1000, MS));
+        assert!(!sample(1, 0, MS));
     }
 
     #[test]

@@ -3,6 +3,7 @@
 mod api_v1;
 mod disk;
 mod evacuation;
+mod hand_over;
 mod log_sync;
 mod peers;
 mod reporter;
@@ -14,6 +15,7 @@ mod wall_clocks;
 pub(crate) use api_v1::{raw_v1_bytes, set_api_v1};
 pub(crate) use disk::{DiskCondition, watch_space};
 pub(crate) use evacuation::evacuate;
+pub(crate) use hand_over::{hand_over_leaders, send_pulses};
 pub use log_sync::SLOW_SYNC;
 pub(crate) use log_sync::watch_log_syncs;
 pub(crate) use peers::PeerConditions;

@@ -15,6 +15,7 @@ use crate::calls;
 use crate::context::Context;
 use crate::host::{StoreInput, within};
 use crate::locator::Locator;
+use crate::pulses::Impairment;
 
 /// Delay before resending reports that no leader accepted.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
@@ -85,6 +86,7 @@ impl Reporter<'_> {
             incarnation: cluster.incarnation,
             stopping: context.is_leaving(),
             disk_slow: self.disk.is_slow(),
+            refuses_leaders: context.pulses.own_impairment() != Impairment::None,
             spare_bytes: match self.disk.is_short() {
                 true => 0,
                 false => (usage.free_bytes).saturating_sub(context.options.reserve_bytes),

@@ -10,6 +10,7 @@ use super::operator::Plan;
 use crate::cluster_state::ClusterState;
 use crate::level::is_removed_store;
 use crate::records::SYSTEM_REGION_ID;
+use crate::reports::is_impaired;
 use crate::stores::{PLACEMENT_LABELS, find_record};
 
 /// Minimum size assumed for a region, so that empty regions are balanced by count.
@@ -28,7 +29,7 @@ pub(super) struct StoreView {
     /// The store has reported and is not down.
     pub is_live: bool,
     pub executes_steps: bool,
-    /// The store is neither stopping nor lagging, and its disk is neither slow nor full.
+    /// The store is not [impaired](is_impaired), and its disk is not full.
     pub is_fit: bool,
     pub takes_replicas: bool,
     pub takes_leaders: bool,
@@ -158,10 +159,8 @@ impl View {
             let is_live = report.is_some() && !cluster.reports.is_down(now, store.id);
             let takes_replicas =
                 stays && is_live && condition.is_some_and(|is| !is.stopping && is.spare_bytes > 0);
-            let is_fit = is_live
-                && condition.is_some_and(|is| {
-                    !is.stopping && !is.disk_slow && !is.catching_up && is.spare_bytes > 0
-                });
+            let is_fit =
+                is_live && condition.is_some_and(|is| !is_impaired(&is) && is.spare_bytes > 0);
             StoreView {
                 id: store.id,
                 stays,

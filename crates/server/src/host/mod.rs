@@ -11,8 +11,8 @@ use strata_control::{
     Call, CallError, Clock, DiskUsage, Host, LogSyncs, Observation, Reply, StoreInput,
 };
 use strata_proto::pdpb::RegionHeartbeatRequest;
-use strata_proto::stratapb::SplitRegionRequest;
 use strata_proto::stratapb::strata_client::StrataClient;
+use strata_proto::stratapb::{Pulse, SplitRegionRequest};
 use strata_raftstore::{Error, KeySample, LocalRegions, RegionResponse, Request, StoreHandle};
 use strata_socket::dial;
 use strata_storage::Cf;
@@ -32,6 +32,7 @@ use crate::load::Load;
 use crate::metrics::ServerMetrics;
 use crate::rpc::forwarding::{call_error, forwarding};
 use crate::rpc::store_call;
+use crate::transport::RaftTransport;
 use crate::wall_clock::wall_clock_ms;
 
 /// Distributes the reports that the scheduler's leader receives to the watchers of regions.
@@ -41,6 +42,7 @@ pub(crate) type Watchers = broadcast::Sender<Arc<Vec<RegionHeartbeatRequest>>>;
 pub(crate) struct NodeHost {
     pub(crate) store: StoreHandle,
     pub(crate) connections: Arc<Connections>,
+    pub(crate) transport: Arc<RaftTransport>,
     pub(crate) disk: DiskSpace,
     pub(crate) metrics: Arc<ServerMetrics>,
     pub(crate) load: Arc<Load>,
@@ -188,6 +190,10 @@ impl Host for NodeHost {
             total,
             pending_since: metrics.log_syncs_in_progress.oldest(),
         }
+    }
+
+    fn send_pulse(&self, store_id: u64, pulse: Pulse) {
+        self.transport.send_pulse(store_id, pulse);
     }
 
     fn call(

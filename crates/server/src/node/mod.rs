@@ -242,6 +242,7 @@ impl Node {
         let host = Arc::new(NodeHost {
             store: store.handle(),
             connections: connections.clone(),
+            transport: transport.clone(),
             disk: DiskSpace::new(&options.data_dir),
             metrics,
             load: Arc::default(),
@@ -406,6 +407,7 @@ fn control_options(options: &NodeOptions, layout: Vec<Region>) -> Result<Options
         space_check_interval: store.space_check_interval,
         layout,
         data_dir: options.data_dir.display().to_string(),
+        boot: open::random_number()?,
     })
 }
 

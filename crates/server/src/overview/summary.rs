@@ -105,6 +105,9 @@ impl SummaryBuilder {
             gc: transactions::gc(&self.sources),
             oversized: transactions::oversized(&self.sources),
             api_v1: self.sources.control.cluster().decisions().v1,
+            connectivity: control.connectivity(),
+            damage: String::new(),
+            repair: String::new(),
         }
     }
 
@@ -124,6 +127,7 @@ impl SummaryBuilder {
             operators: all.operators.into_iter().take(OPERATORS_MAX).collect(),
             regions_left: all.regions_left,
             stuck: all.stuck,
+            badly_placed: all.badly_placed,
             paused: all.stores.is_some_and(|list| list.paused),
         })
     }

@@ -84,8 +84,7 @@ impl EtcdCluster for EtcdService {
         let members = self
             .pd
             .control
-            .cluster()
-            .client_addresses()
+            .members_for_clients()
             .into_iter()
             .map(member)
             .collect();

@@ -108,7 +108,7 @@ impl PdService {
             client_urls: vec![self.connections.url(&address)],
             ..Default::default()
         };
-        let addresses = self.control.cluster().client_addresses();
+        let addresses = self.control.members_for_clients();
         let members: Vec<_> = addresses.into_iter().map(member).collect();
         let leader = members
             .iter()
@@ -137,8 +137,16 @@ impl PdService {
             request.set_timeout(ends_at.saturating_duration_since(Instant::now()));
         }
         let responses = PdClient::new(channel).tso(request).await?.into_inner();
-        let (stopping, logger) = (self.stopping.clone(), self.logger.clone());
-        Ok(timestamps::forward(stopping, responses, ends_at, logger))
+        let (mut stopping, control) = (self.stopping.clone(), self.control.clone());
+        let lost = async move {
+            tokio::select! {
+                // An error means that the sender was dropped because the node has stopped.
+                _ = stopping.wait_for(|stopping| *stopping) => {}
+                () = control.wait_until_replaced(leader) => {}
+            }
+        };
+        let logger = self.logger.clone();
+        Ok(timestamps::forward(responses, lost, ends_at, logger))
     }
 }
 

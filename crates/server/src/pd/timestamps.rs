@@ -12,7 +12,7 @@ use slog::{Logger, debug};
 use strata_control::{CallError, Control, Leader, response};
 use strata_proto::pdpb::{TsoRequest, TsoResponse};
 use strata_scheduler::{OracleError, TimestampRound};
-use tokio::sync::{mpsc, watch};
+use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until};
 use tokio_stream::Stream;
 use tokio_stream::wrappers::ReceiverStream;
@@ -47,10 +47,10 @@ pub(super) fn serve(
     )
 }
 
-/// Forwards the leader's responses until it closes the stream or this node stops.
+/// Forwards the leader's responses until it closes the stream or `lost` completes.
 pub(super) fn forward(
-    mut stopping: watch::Receiver<bool>,
     mut from_leader: Streaming<TsoResponse>,
+    lost: impl Future<Output = ()> + Send + 'static,
     ends_at: Option<Instant>,
     logger: Logger,
 ) -> TsoStream {
@@ -64,10 +64,7 @@ pub(super) fn forward(
                 }
             }
         },
-        async move {
-            // An error means that the sender was dropped because the node has stopped.
-            let _ = stopping.wait_for(|stopping| *stopping).await;
-        },
+        lost,
         ends_at,
         logger,
     )

@@ -1,7 +1,7 @@
 //! The wire format of a Raft message stream: a preface, followed by length-prefixed frames.
 //!
 //! ```text
-//! sender   d7 "strata" 01 | length, StoreHello | length, messages | ping | ...
+//! sender   d7 "strata" 01 | length, StoreHello | length, messages | ping | pulse | ...
 //! receiver                  length, StoreReply                      pong | ...
 //! ```
 //!
@@ -13,6 +13,8 @@
 //! case it is a zero byte followed by the sender's wall clock, as milliseconds since 1970 in 8
 //! little-endian bytes. The zero byte distinguishes it from a frame of messages, which never starts
 //! with an empty message.
+//!
+//! A pulse is the byte 1 followed by a Protobuf `Pulse`. No message is one byte long either.
 //!
 //! Messages are length-delimited Protobuf `RaftMessage`s. Frame lengths are 4 bytes, little-endian.
 //! A length above the reader's limit ends the stream.
@@ -31,12 +33,17 @@ use bytes::{Buf, Bytes, BytesMut};
 use prost::Message;
 use strata_proto::metapb::Peer;
 use strata_proto::raft_serverpb::RaftMessage;
+use strata_proto::stratapb::Pulse;
 use tokio::io::{AsyncRead, AsyncReadExt};
 
 /// The bytes that start every stream. The last byte is the version.
 pub(crate) const PREFACE: [u8; 8] = *b"\xd7strata\x01";
 /// An empty frame: a ping from the sender, a pong from the receiver.
 pub(crate) const EMPTY_FRAME: [u8; LENGTH_BYTES] = [0; LENGTH_BYTES];
+/// The first byte of a pulse.
+const PULSE_MARK: u8 = 1;
+/// Maximum size of a pulse, which is enough to list thousands of stores.
+const PULSE_BYTES_MAX: usize = 64 << 10;
 const LENGTH_BYTES: usize = size_of::<u32>();
 /// Typical buffer size for one read from the socket.
 const READ_BYTES: usize = 64 << 10;
@@ -122,6 +129,25 @@ impl Ping {
         (*mark == Self::MARK).then_some(Ping {
             wall_ms: Some(u64::from_le_bytes(wall_ms)),
         })
+    }
+}
+
+/// Appends a pulse as a frame.
+pub(super) fn put_pulse(into: &mut Vec<u8>, pulse: &Pulse) {
+    put_length(into, 1 + pulse.encoded_len());
+    into.push(PULSE_MARK);
+    (pulse.encode(into)).expect("a growable buffer has space for any message");
+}
+
+/// Parses a frame as a pulse. Returns `None` for any other frame.
+pub(super) fn pulse_of_frame(frame: &[u8]) -> Result<Option<Pulse>, FrameError> {
+    match frame {
+        [PULSE_MARK, ..] if frame.len() > PULSE_BYTES_MAX => Err(FrameError::TooLarge {
+            bytes: frame.len(),
+            bytes_max: PULSE_BYTES_MAX,
+        }),
+        [PULSE_MARK, pulse @ ..] => Ok(Some(Pulse::decode(pulse)?)),
+        _ => Ok(None),
     }
 }
 

@@ -29,6 +29,7 @@ use parking_lot::Mutex;
 use slog::Logger;
 use strata_control::{Cluster, Control};
 use strata_proto::raft_serverpb::RaftMessage;
+use strata_proto::stratapb::Pulse;
 use strata_raftstore::StoreHandle;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
@@ -136,6 +137,11 @@ impl RaftTransport {
     /// Makes the sender for a store reconnect immediately if it is backing off.
     pub(crate) fn poke(&self, store_id: u64) {
         self.queue(store_id).poke();
+    }
+
+    /// Sends a pulse to a store. Never blocks.
+    pub(crate) fn send_pulse(&self, store_id: u64, pulse: Pulse) {
+        self.queue(store_id).pulse(pulse);
     }
 
     fn queue(&self, store_id: u64) -> Arc<MessageQueue> {

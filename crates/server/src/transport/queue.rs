@@ -21,10 +21,11 @@ use parking_lot::Mutex;
 use prometheus::IntCounter;
 use prost::Message as _;
 use strata_proto::raft_serverpb::RaftMessage;
+use strata_proto::stratapb::Pulse;
 use strata_socket::WriteHalf;
 use tokio::sync::Notify;
 
-use super::frames::{Ping, framed_bytes, put_messages};
+use super::frames::{Ping, framed_bytes, put_messages, put_pulse};
 
 /// Maximum number of frames that a pushing thread writes itself. The sender task writes the rest.
 const PUSHED_FRAMES_MAX: usize = 2;
@@ -62,6 +63,7 @@ struct State {
     messages: VecDeque<(RaftMessage, usize)>,
     bytes: usize,
     ping: Option<Ping>,
+    pulse: Option<Pulse>,
     /// Generation number of the current stream. A writer with an older number is discarded.
     stream: u64,
     role: Role,
@@ -106,7 +108,7 @@ pub(super) enum Written {
 }
 
 impl MessageQueue {
-    /// Creates an empty queue. `frames` counts the frames sent, excluding pings.
+    /// Creates an empty queue. `frames` counts the frames sent, excluding pings and pulses.
     pub(super) fn new(limits: QueueLimits, frames: IntCounter) -> Self {
         MessageQueue {
             limits,
@@ -167,6 +169,12 @@ impl MessageQueue {
         self.state.lock().ping = Some(ping);
     }
 
+    /// Sends a pulse ahead of the queued messages. It replaces one that is still waiting.
+    pub(super) fn pulse(&self, pulse: Pulse) {
+        self.state.lock().pulse = Some(pulse);
+        self.push(Vec::new());
+    }
+
     /// Writes queued messages unless another thread is doing so. Called by the sender task.
     pub(super) fn write_pending(&self) -> Written {
         let mut state = self.state.lock();
@@ -199,12 +207,13 @@ impl MessageQueue {
                     break;
                 }
                 let (ping, messages) = state.take_frame(self.limits.frame_bytes);
-                if ping.is_none() && messages.is_empty() {
+                let pulse = state.pulse.take();
+                if ping.is_none() && pulse.is_none() && messages.is_empty() {
                     state.put_back(writer, Role::Idle);
                     return Written::All;
                 }
                 drop(state);
-                writer.add(ping, &messages);
+                writer.add(ping, pulse, &messages);
                 self.frames.inc_by(u64::from(!messages.is_empty()));
             }
             match writer.write() {
@@ -293,12 +302,15 @@ impl State {
 }
 
 impl Writer {
-    fn add(&mut self, ping: Option<Ping>, messages: &[(RaftMessage, usize)]) {
+    fn add(&mut self, ping: Option<Ping>, pulse: Option<Pulse>, messages: &[(RaftMessage, usize)]) {
         if self.outgoing.capacity() > KEPT_BYTES_MAX {
             self.outgoing = Vec::new();
         }
         if let Some(ping) = ping {
             ping.put(&mut self.outgoing);
+        }
+        if let Some(pulse) = pulse {
+            put_pulse(&mut self.outgoing, &pulse);
         }
         if !messages.is_empty() {
             put_messages(&mut self.outgoing, messages);

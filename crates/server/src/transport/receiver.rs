@@ -25,7 +25,9 @@ use tokio::io::AsyncWriteExt;
 use tokio::sync::watch;
 use tokio::time::{Instant, MissedTickBehavior, interval_at, timeout};
 
-use super::frames::{EMPTY_FRAME, FrameError, FrameReader, Ping, messages_between, put_frame};
+use super::frames::{
+    EMPTY_FRAME, FrameError, FrameReader, Ping, messages_between, pulse_of_frame, put_frame,
+};
 use super::handshake::{HANDSHAKE_BYTES_MAX, HandshakeAcceptor, refusal};
 use crate::metrics::ServerMetrics;
 use crate::security::Access;
@@ -166,6 +168,10 @@ impl ExchangeServer {
             }
             // Let other tasks run, because a TLS read may never yield while data is available.
             tokio::task::coop::consume_budget().await;
+            if let Some(pulse) = pulse_of_frame(&frame)? {
+                self.control.on_pulse(stream.store_id, pulse);
+                continue;
+            }
             let (fitting, refused) = messages_between(frame, stream.store_id, to_store_id)?;
             self.metrics.transport_refused.inc_by(refused);
             if !fitting.is_empty() {

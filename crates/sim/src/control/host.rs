@@ -10,7 +10,7 @@ use strata_control::membership::Records;
 use strata_control::{
     Call, CallError, Clock, DiskUsage, Host, LogSyncs, Observation, Origin, Reply, StoreInput,
 };
-use strata_proto::stratapb::SplitRegionRequest;
+use strata_proto::stratapb::{Pulse, SplitRegionRequest};
 use strata_raftstore::{
     Error, KeySample, LocalRegions, LocalRegionsCell, MAX_SPLIT_KEYS, RegionResponse, Request,
     RequestBody, RequestHeader, StoreEvent, StoreMetrics,
@@ -189,6 +189,11 @@ impl Host for SimHost {
 
     fn log_syncs(&self) -> LogSyncs {
         self.sensors.lock().log_syncs
+    }
+
+    fn send_pulse(&self, store_id: u64, pulse: Pulse) {
+        let id = self.id;
+        (self.port).submit(move |cluster| cluster.send_pulse(id, store_id, pulse));
     }
 
     fn call(

@@ -1,4 +1,4 @@
-//! Carries the handshakes and pings between stores. The production code builds and checks them.
+//! Carries the handshakes, pings and pulses between stores. Production code builds and checks them.
 //!
 //! Unlike a real stream, a link does not hold Raft messages back until its handshake has completed.
 //! They are dropped only while one of the two stores would refuse the other by its ID or level. A
@@ -10,6 +10,8 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use strata_control::PeerCondition;
+use strata_proto::stratapb::Pulse;
+use strata_raftstore::PULSE_LEVEL;
 
 use super::Node;
 use crate::cluster::Cluster;
@@ -99,6 +101,27 @@ async fn ping(node: &Node, to: u64) -> Option<Process> {
 }
 
 impl Cluster {
+    /// Carries a pulse. A paused store loses it, because it would be stale by the end of the pause.
+    pub(super) fn send_pulse(&mut self, from: u64, to: u64, pulse: Pulse) {
+        let Some(delay) = self.draw_latency(Some(from), Some(to)) else {
+            return;
+        };
+        self.after(delay, move |cluster| {
+            let Some(control) = cluster.control_of(to) else {
+                return;
+            };
+            let store = cluster.store(to);
+            assert!(
+                store.binary_level >= PULSE_LEVEL,
+                "store {from} sent a pulse to store {to}, which supports level {}",
+                store.binary_level
+            );
+            if cluster.now() >= store.paused_until && !cluster.is_link_refused(from, to) {
+                control.on_pulse(from, pulse);
+            }
+        });
+    }
+
     /// Returns whether one of two running stores refuses to exchange Raft messages with the other.
     pub(crate) fn is_link_refused(&self, one: u64, other: u64) -> bool {
         let refuses = |own: u64, peer: u64| {

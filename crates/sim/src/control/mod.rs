@@ -3,7 +3,7 @@
 //! | module | responsibility |
 //! |---|---|
 //! | `host` | the [`strata_control::Host`] of a simulated store |
-//! | `links` | carries handshakes and pings, as the server's transport does |
+//! | `links` | carries handshakes, pings and pulses, as the server's transport does |
 //! | `operator` | what users do: joins, drains, settings, moves and splits |
 //! | `checks`, `timestamps` | check membership, levels, evacuation, the directory and timestamps |
 
@@ -140,7 +140,7 @@ impl Cluster {
             Arc::new(SimHost::new(id, self.store(id), port.clone())),
             Arc::new(membership),
             Arc::new(StoreReports::default()),
-            self.control_options(),
+            self.control_options(generation + 1),
             no_logger(),
         );
         let mut tasks = control.tasks();
@@ -164,7 +164,7 @@ impl Cluster {
         }
     }
 
-    fn control_options(&self) -> Options {
+    fn control_options(&self, boot: u64) -> Options {
         let report_interval = self.options.store.report_interval;
         Options {
             report_interval,
@@ -183,6 +183,7 @@ impl Cluster {
             space_check_interval: Duration::from_millis(500),
             layout: self.layout.clone(),
             data_dir: String::new(),
+            boot,
         }
     }
 

@@ -157,7 +157,7 @@ impl Cluster {
 
     /// Draws the latency of a message, or returns `None` if the message is lost. An endpoint of
     /// `None` is a client.
-    fn draw_latency(&mut self, from: Option<u64>, to: Option<u64>) -> Option<Duration> {
+    pub(crate) fn draw_latency(&mut self, from: Option<u64>, to: Option<u64>) -> Option<Duration> {
         let Some((from, to)) = from.zip(to) else {
             let (lost_permille, stragglers_permille) = self.txn_network_faults();
             let share = |permille: u32| f64::from(permille) / 1000.0 * f64::from(!self.healed);

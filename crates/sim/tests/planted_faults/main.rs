@@ -66,6 +66,7 @@ planted_faults! {
     planted_fault_unchecked_incarnation_is_detected IncarnationNotChecked 0,
     planted_fault_level_raised_without_the_silent_stores_is_detected LevelIgnoresSilentStores 36,
     planted_fault_evacuation_to_a_stopping_store_is_detected EvacuatedToStoppingStore 1,
+    planted_fault_leaders_staying_at_a_cut_link_is_detected LeadersStayAtCutLink 0,
     planted_fault_proposal_in_another_term_is_detected ChangesInAnotherTerm 7,
     planted_fault_latch_release_at_the_deadline_is_detected LatchesReleasedAtDeadline 60,
     planted_fault_snapshot_taken_before_latching_is_detected SnapshotBeforeLatches 0,

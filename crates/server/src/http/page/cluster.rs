@@ -351,6 +351,7 @@ mod tests {
                 regions_left: 31,
                 stuck: "region 9 <needs> a store".into(),
                 paused: false,
+                badly_placed: None,
             });
         }));
         for text in [

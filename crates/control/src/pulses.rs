@@ -1,0 +1,323 @@
+//! Tracks which stores reach each other, and whether their disks work.
+//!
+//! Every store sends each other store a [`Pulse`] ten times a second. A pulse echoes the last pulse
+//! of its receiver, so a recent echo proves that the link works in both directions. The receiver
+//! then *supports* the sender. A pulse also lists the stores that its sender does and does not
+//! support, which tells a cut link from a store that is down: somebody still supports both ends of
+//! a cut link.
+//!
+//! Pulses affect only availability. No lease, vote or commit depends on them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use strata_proto::stratapb::{Connectivity, CutLink, Pulse, StoreHealth};
+
+/// Interval between the pulses of a store.
+pub(crate) const PULSE_INTERVAL: Duration = Duration::from_millis(100);
+/// Minimum age of an echo at which support ends. A long election timeout extends it.
+const SUPPORT_TIME_MIN: Duration = Duration::from_secs(1);
+
+/// The main reason why a store should not lead regions, from least to most severe.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Impairment {
+    None,
+    CutLink,
+    DiskShort,
+    DiskSlow,
+    Damaged,
+    Stopping,
+}
+
+/// This store's health, and what it has learned from the pulses of the others.
+pub(crate) struct Pulses {
+    own_id: u64,
+    boot: u64,
+    support_time: Duration,
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+struct State {
+    health: StoreHealth,
+    /// When this store sent its first pulses.
+    started: Option<Duration>,
+    /// The other members, as of the last round.
+    peers: BTreeMap<u64, Peer>,
+    /// When each link that appears cut began to do so. The lower store ID comes first.
+    suspected: BTreeMap<(u64, u64), Duration>,
+    /// `None` until the other stores have had time to respond.
+    connectivity: Option<Connectivity>,
+}
+
+#[derive(Default)]
+struct Peer {
+    last: Pulse,
+    /// When this store sent the newest pulse that the peer has echoed.
+    echoed: Option<Duration>,
+    is_supported: bool,
+}
+
+impl Pulses {
+    /// Creates the state of a process that is identified by `boot`.
+    pub(crate) fn new(own_id: u64, boot: u64, election_timeout: Duration) -> Self {
+        Pulses {
+            own_id,
+            boot,
+            support_time: SUPPORT_TIME_MIN.max(election_timeout * 2),
+            state: Mutex::default(),
+        }
+    }
+
+    /// Returns this store's health.
+    pub(crate) fn health(&self) -> StoreHealth {
+        self.state.lock().health
+    }
+
+    /// Changes this store's health. The next pulses carry it.
+    pub(crate) fn change_health(&self, change: impl FnOnce(&mut StoreHealth)) {
+        change(&mut self.state.lock().health);
+    }
+
+    /// Records a pulse, unless its sender is unknown or has already sent a newer one.
+    pub(crate) fn on_pulse(&self, now: Duration, store_id: u64, pulse: Pulse) {
+        let mut state = self.state.lock();
+        let Some(peer) = state.peers.get_mut(&store_id) else {
+            return;
+        };
+        if pulse.boot == peer.last.boot && pulse.sent_ms < peer.last.sent_ms {
+            return;
+        }
+        let echoed = Duration::from_millis(pulse.echo_sent_ms);
+        if pulse.echo_boot == self.boot && echoed <= now {
+            peer.echoed = peer.echoed.max(Some(echoed));
+        }
+        peer.last = pulse;
+    }
+
+    /// Updates the diagnosis, and returns the pulse for each of the `others`. Only the `active`
+    /// ones among them count towards a majority.
+    pub(crate) fn round(&self, now: Duration, others: &[u64], active: &[u64]) -> Vec<(u64, Pulse)> {
+        let state = &mut *self.state.lock();
+        state.peers.retain(|id, _| others.contains(id));
+        for id in others {
+            let peer = state.peers.entry(*id).or_default();
+            peer.is_supported = peer.echoed.is_some_and(|at| now <= at + self.support_time);
+        }
+        let (supported, unsupported) = (others.iter()).partition(|id| state.peers[id].is_supported);
+        let own = Pulse {
+            boot: self.boot,
+            sent_ms: now.as_millis() as u64,
+            supported,
+            unsupported,
+            health: Some(state.health),
+            ..Pulse::default()
+        };
+        let connectivity = self.diagnose(now, state, &own, active);
+        let is_informed = now >= *state.started.get_or_insert(now) + self.support_time;
+        state.connectivity = is_informed.then_some(connectivity);
+        let addressed = |(id, peer): (&u64, &Peer)| {
+            let pulse = Pulse {
+                echo_boot: peer.last.boot,
+                echo_sent_ms: peer.last.sent_ms,
+                ..own.clone()
+            };
+            (*id, pulse)
+        };
+        state.peers.iter().map(addressed).collect()
+    }
+
+    fn diagnose(
+        &self,
+        now: Duration,
+        state: &mut State,
+        own: &Pulse,
+        active: &[u64],
+    ) -> Connectivity {
+        let State {
+            peers, suspected, ..
+        } = state;
+        let heard = peers.iter().filter(|(_, peer)| peer.is_supported);
+        let heard = heard.map(|(id, peer)| (*id, &peer.last));
+        let witnesses = || heard.clone().chain([(self.own_id, own)]);
+        let is_alive = |id: &u64| {
+            peers.contains_key(id) && witnesses().any(|(_, pulse)| pulse.supported.contains(id))
+        };
+        let alive: BTreeSet<u64> = peers.keys().copied().filter(is_alive).collect();
+        let mut cut = BTreeMap::new();
+        for (one, pulse) in witnesses() {
+            for &other in pulse.unsupported.iter().filter(|id| alive.contains(id)) {
+                let link = (one.min(other), one.max(other));
+                cut.insert(link, suspected.get(&link).copied().unwrap_or(now));
+            }
+        }
+        *suspected = cut;
+        // Stores notice at different times that another one has stopped or started. Until all have,
+        // its links appear to be cut.
+        let lasting = (suspected.iter()).filter(|(_, since)| now >= **since + self.support_time);
+        let reached = own.supported.iter().filter(|id| active.contains(id));
+        Connectivity {
+            silent: (peers.keys().copied())
+                .filter(|id| !alive.contains(id))
+                .collect(),
+            cut_links: lasting
+                .map(|(&(one, other), _)| CutLink { one, other })
+                .collect(),
+            is_cut_off: (reached.count() + 1) * 2 <= active.len() + 1,
+        }
+    }
+
+    /// Returns the diagnosis of the last round, or `None` if stores have not exchanged pulses yet.
+    pub(crate) fn connectivity(&self) -> Option<Connectivity> {
+        self.state.lock().connectivity.clone()
+    }
+
+    /// Returns the health of each other store whose link to this store works.
+    pub(crate) fn reachable(&self) -> BTreeMap<u64, StoreHealth> {
+        let state = self.state.lock();
+        let supported = state.peers.iter().filter(|(_, peer)| peer.is_supported);
+        supported
+            .map(|(id, peer)| (*id, peer.last.health.unwrap_or_default()))
+            .collect()
+    }
+
+    /// Returns whether the pulses show that this store cannot reach another one.
+    pub(crate) fn is_unreachable(&self, store_id: u64) -> bool {
+        let state = self.state.lock();
+        let peer = state.peers.get(&store_id);
+        state.connectivity.is_some() && peer.is_some_and(|peer| !peer.is_supported)
+    }
+
+    /// Returns why a store with this health should not lead regions.
+    pub(crate) fn impairment(&self, store_id: u64, health: StoreHealth) -> Impairment {
+        match health {
+            StoreHealth { stopping: true, .. } => Impairment::Stopping,
+            StoreHealth { damaged: true, .. } => Impairment::Damaged,
+            _ if health.disk_slow => Impairment::DiskSlow,
+            _ if health.disk_short => Impairment::DiskShort,
+            _ if self.is_poorly_connected(store_id) => Impairment::CutLink,
+            _ => Impairment::None,
+        }
+    }
+
+    /// Returns why this store should not lead regions.
+    pub(crate) fn own_impairment(&self) -> Impairment {
+        self.impairment(self.own_id, self.health())
+    }
+
+    /// Returns whether a store is to blame for a cut link. That is the end with more cut links, or
+    /// both ends if they have equally many.
+    fn is_poorly_connected(&self, store_id: u64) -> bool {
+        let state = self.state.lock();
+        let links = (state.connectivity.as_ref()).map_or(&[][..], |known| &known.cut_links);
+        let far_ends = |id: u64| {
+            let own = (links.iter()).filter(move |link| link.one == id || link.other == id);
+            own.map(move |link| if link.one == id { link.other } else { link.one })
+        };
+        far_ends(store_id).any(|far| far_ends(far).count() <= far_ends(store_id).count())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Stores 1 to `n`, whose pulses arrive at once.
+    struct Stores {
+        all: Vec<Pulses>,
+        now: Duration,
+    }
+
+    fn process(id: u64, boot: u64) -> Pulses {
+        Pulses::new(id, boot, Duration::from_millis(400))
+    }
+
+    impl Stores {
+        fn new(n: u64) -> Self {
+            let all = (1..=n).map(|id| process(id, id)).collect();
+            let now = Duration::ZERO;
+            let mut stores = Stores { all, now };
+            stores.run(15, |_, _| false);
+            stores
+        }
+
+        fn run(&mut self, rounds: u32, is_dropped: impl Fn(u64, u64) -> bool) {
+            for _ in 0..rounds {
+                self.now += PULSE_INTERVAL;
+                for (from, pulses) in (1..).zip(&self.all) {
+                    let others =
+                        Vec::from_iter((1..=self.all.len() as u64).filter(|id| *id != from));
+                    for (to, pulse) in pulses.round(self.now, &others, &others) {
+                        if !is_dropped(from, to) {
+                            self.all[to as usize - 1].on_pulse(self.now, from, pulse);
+                        }
+                    }
+                }
+            }
+        }
+
+        fn seen_by(&self, id: usize) -> Connectivity {
+            self.all[id - 1].connectivity().expect("a diagnosis")
+        }
+
+        fn poorly_connected(&self) -> Vec<u64> {
+            let impaired = (self.all.iter()).filter(|one| one.own_impairment() != Impairment::None);
+            impaired.map(|one| one.own_id).collect()
+        }
+    }
+
+    #[test]
+    fn every_store_names_a_link_that_is_cut_in_one_direction() {
+        let mut stores = Stores::new(3);
+        stores.run(25, |from, to| (from, to) == (3, 1));
+        let expected = Connectivity {
+            cut_links: vec![CutLink { one: 1, other: 3 }],
+            ..Connectivity::default()
+        };
+        (1..=3).for_each(|id| assert_eq!(stores.seen_by(id), expected));
+        assert_eq!(stores.poorly_connected(), [1, 3]);
+        stores.run(4, |_, _| false);
+        (1..=3).for_each(|id| assert_eq!(stores.seen_by(id), Connectivity::default()));
+    }
+
+    #[test]
+    fn isolated_store_is_silent_and_never_causes_a_cut_link() {
+        let mut stores = Stores::new(3);
+        // Store 1 loses the isolated store before store 3 does.
+        stores.run(5, |from, to| (from, to) == (2, 1));
+        for _ in 0..30 {
+            stores.run(1, |from, to| from == 2 || to == 2);
+            assert_eq!(stores.poorly_connected(), [0; 0]);
+        }
+        assert_eq!(stores.seen_by(1).silent, [2]);
+        let cut_off = [1, 2, 3].map(|id| stores.seen_by(id).is_cut_off);
+        assert_eq!(cut_off, [false, true, false]);
+    }
+
+    #[test]
+    fn only_the_store_with_more_cut_links_is_blamed() {
+        let mut stores = Stores::new(5);
+        stores.run(25, |from, to| from == 5 && to != 1);
+        assert_eq!(stores.seen_by(2).cut_links.len(), 3);
+        assert_eq!(stores.poorly_connected(), [5]);
+    }
+
+    #[test]
+    fn echo_of_an_earlier_process_or_of_the_future_gives_no_support() {
+        let mut stores = Stores::new(2);
+        stores.all[0] = process(1, 7);
+        stores.run(15, |from, _| from == 1);
+        assert!(stores.all[0].is_unreachable(2));
+        let forged = Pulse {
+            echo_boot: 7,
+            echo_sent_ms: u64::MAX,
+            ..Pulse::default()
+        };
+        stores.all[0].on_pulse(stores.now, 2, forged);
+        stores.run(1, |from, _| from == 1);
+        assert!(stores.all[0].is_unreachable(2));
+        stores.run(2, |_, _| false);
+        assert!(!stores.all[0].is_unreachable(2));
+    }
+}

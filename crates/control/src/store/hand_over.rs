@@ -1,0 +1,118 @@
+//! Moves the leaders of an impaired store to stores that are less impaired.
+//!
+//! Raft replaces only a leader that a majority cannot hear. It keeps one that cannot reach the
+//! scheduler or one of its followers, or whose disk is slow, full or damaged. Each store detects
+//! these conditions from the [pulses](crate::pulses), and transfers its own leaders, because the
+//! scheduler may be on the far side of the fault.
+//!
+//! A transfer always goes to a store with a lesser impairment, so leaders cannot move in a cycle.
+//! They return by ordinary balancing once the store has recovered.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use slog::{info, warn};
+use strata_planted::planted;
+use strata_raftstore::{LocalRegion, PULSE_LEVEL};
+
+use super::evacuation::{transfer_leaders, voters};
+use crate::context::Context;
+use crate::pulses::{Impairment, PULSE_INTERVAL};
+
+/// How long an impairment must last before leaders move. If all stores have the same problem, their
+/// pulses say so by then.
+const SETTLE_TIME: Duration = Duration::from_millis(600);
+/// Timeout for one pass of leader transfers.
+const TRANSFER_TIME: Duration = Duration::from_secs(3);
+/// Minimum and maximum pause after a pass that left leaders behind. The pause grows, because a
+/// transfer that fails blocks the region's writes for an election timeout.
+const RETRY_PAUSE_MIN: Duration = Duration::from_millis(200);
+const RETRY_PAUSE_MAX: Duration = Duration::from_secs(10);
+
+/// Sends this store's pulses, once the cluster level allows them.
+pub(crate) async fn send_pulses(context: &Context) {
+    let (host, cluster) = (&context.host, &context.cluster);
+    (cluster.wait_until(|cluster| cluster.level_in_use().get() >= PULSE_LEVEL)).await;
+    loop {
+        let (others, active) = (cluster.others(), cluster.active_others());
+        for (store_id, pulse) in context.pulses.round(host.now(), &others, &active) {
+            host.send_pulse(store_id, pulse);
+        }
+        host.sleep(PULSE_INTERVAL).await;
+    }
+}
+
+/// Transfers this store's leaders whenever it is impaired.
+pub(crate) async fn hand_over_leaders(context: &Context) {
+    let (host, logger) = (&context.host, &context.logger);
+    let (mut last, mut due, mut pause) = (Impairment::None, Duration::ZERO, RETRY_PAUSE_MIN);
+    loop {
+        host.sleep(PULSE_INTERVAL).await;
+        let own = context.pulses.own_impairment();
+        match own {
+            // A node that is shutting down already transfers all its leaders.
+            Impairment::Stopping => return,
+            _ if own == last => {}
+            Impairment::None => info!(logger, "this store accepts leaders again"),
+            _ => {
+                warn!(logger, "this store hands its leaders to healthier stores"; "reason" => reason(own));
+                (due, pause) = (host.now() + SETTLE_TIME, RETRY_PAUSE_MIN);
+            }
+        }
+        last = own;
+        if own == Impairment::None || host.now() < due {
+            continue;
+        }
+        // The planted fault leaves the leaders on both ends of a cut link.
+        if own == Impairment::CutLink && planted!(LeadersStayAtCutLink) {
+            continue;
+        }
+        pause = match transfer_to_healthier(context, own).await {
+            true => RETRY_PAUSE_MIN,
+            false => (pause * 2).min(RETRY_PAUSE_MAX),
+        };
+        due = host.now() + pause;
+    }
+}
+
+fn reason(impairment: Impairment) -> &'static str {
+    match impairment {
+        Impairment::None => "none",
+        Impairment::CutLink => "it cannot reach a store that others reach",
+        Impairment::DiskShort => "its disk is nearly full",
+        Impairment::DiskSlow => "its disk is slow or unresponsive",
+        Impairment::Damaged => "its data is damaged",
+        Impairment::Stopping => "it is stopping",
+    }
+}
+
+/// Transfers each leader to the least impaired store that can take it. Returns false if a transfer
+/// has failed.
+async fn transfer_to_healthier(context: &Context, own: Impairment) -> bool {
+    let (pulses, end) = (&context.pulses, context.now() + TRANSFER_TIME);
+    let reachable = pulses.reachable();
+    let mut healthier = BTreeMap::<Impairment, BTreeSet<u64>>::new();
+    for (&store_id, &health) in &reachable {
+        let impairment = pulses.impairment(store_id, health);
+        if impairment < own {
+            healthier.entry(impairment).or_default().insert(store_id);
+        }
+    }
+    // Without a majority of working disks, the target could not be elected, and the region would
+    // lose its reads too.
+    let has_majority = |local: &LocalRegion| {
+        let is_working = |id: &u64| reachable.get(id).is_some_and(|health| !health.disk_slow);
+        let own_vote = usize::from(!pulses.health().disk_slow);
+        voters(local).filter(is_working).count() + own_vote > voters(local).count() / 2
+    };
+    let mut is_complete = true;
+    for targets in healthier.values() {
+        let can_move = |local: &LocalRegion| {
+            voters(local).any(|id| targets.contains(&id)) && has_majority(local)
+        };
+        transfer_leaders(context, targets, can_move, end).await;
+        let regions = context.host.local_regions();
+        is_complete &= !regions.iter().any(|local| local.leads() && can_move(local));
+    }
+    is_complete
+}
