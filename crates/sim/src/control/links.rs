@@ -107,7 +107,7 @@ impl Cluster {
             return;
         };
         self.after(delay, move |cluster| {
-            let Some(control) = cluster.control_of(to) else {
+            let Some(node) = cluster.control.nodes.get(&to) else {
                 return;
             };
             let store = cluster.store(to);
@@ -117,7 +117,8 @@ impl Cluster {
                 store.binary_level
             );
             if cluster.now() >= store.paused_until && !cluster.is_link_refused(from, to) {
-                control.on_pulse(from, pulse);
+                cluster.enter(node.port.process);
+                node.control.on_pulse(from, pulse);
             }
         });
     }

@@ -266,6 +266,11 @@ impl Cluster {
         }
     }
 
+    /// Makes all ports show the clocks of a process, so that its code can be called outside a task.
+    pub(crate) fn enter(&self, process: Process) {
+        self.executor.shared.lock().clocks = self.clocks_of(process);
+    }
+
     fn poll_task(&mut self, id: u64) {
         let Some(mut task) = self.executor.tasks.remove(&id) else {
             return;
