@@ -87,7 +87,8 @@ SOAK := STRATA_SOAK=1 NEXTEST_TEST_THREADS=1 $(WITH_RELEASE) default
 soak: build ## fresh seeds, long fault runs, latency bounds, fuzzing, older releases; needs an idle machine
 	scripts/test-tools.sh chromium go java
 	first=$$(($$(date +%s) * 2000)) && $(STRATA_BIN) sim --seeds $$first..$$((first + 2000)) && \
-		$(STRATA_BIN) sim --txn --seeds $$first..$$((first + 2000))
+		$(STRATA_BIN) sim --txn --seeds $$first..$$((first + 2000)) && \
+		$(STRATA_BIN) sim --liveness --seeds $$first..$$((first + 2000))
 	released=$$(scripts/released.sh 3ee33d5) && STRATA_RELEASED=$$released $(UPGRADE) first_release
 	released=$$(scripts/released.sh a383571) && STRATA_RELEASED=$$released $(UPGRADE) second_release
 	seed=$$(date +%s) && echo "FUZZ_SALT and PROPTEST_RNG_SEED: $$seed" && \
@@ -137,6 +138,7 @@ hot-paths: build ## count instructions of the hot paths; fails at 10 % above doc
 sim: build ## simulate clusters under faults, for example: make sim SEEDS=0..10000
 	$(STRATA_BIN) sim --seeds $(SEEDS)
 	$(STRATA_BIN) sim --txn --seeds $(SEEDS)
+	$(STRATA_BIN) sim --liveness --seeds $(SEEDS)
 	@cargo build $(ALL) -q --example checker_speed
 	@$(CARGO_TARGET_DIR)/release/examples/checker_speed
 	@$(MAKE) --no-print-directory planted

@@ -118,8 +118,10 @@ impl Locator {
         system.leader().map(|peer| peer.store_id)
     }
 
+    /// A peer on a slow disk learns of a new leader late, because it must persist the term first.
     fn trusts_own_peer(&self) -> bool {
         !self.doubts_own_peer.load(Ordering::Relaxed)
+            && !self.context.pulses.health().disk_slow
             && self.context.local_region(SYSTEM_REGION_ID).is_some()
     }
 

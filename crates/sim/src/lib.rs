@@ -10,6 +10,7 @@
 //! * Checks: checkers run on every event. [`Cluster::finish`] heals all faults, waits until the
 //!   replicas have converged, and checks the final state. [`linearizability`] checks the history.
 //! * Runs: [`Scenario`] describes a run in a few lines, and [`swarm`] generates a run from a seed.
+//! * Liveness: [`Cluster::check_liveness`] checks that service continues during a lasting fault.
 //! * Transactions: a transactional plan runs the production client and `strata-txn` on the stores,
 //!   and [`txn_history`] checks the resulting history.
 //!
@@ -25,6 +26,7 @@ mod control;
 mod faults;
 pub mod history;
 pub mod linearizability;
+mod liveness;
 #[cfg_attr(not(feature = "planted-faults"), path = "not_planted.rs")]
 mod planted;
 mod scenario;
@@ -50,6 +52,7 @@ pub use cluster::store::SimStore;
 pub use cluster::system::SystemMachine;
 pub use faults::Faults;
 pub use faults::kind::{FaultKind, Strike};
+pub use liveness::{LastingFault, LastingKind};
 pub use planted::Planted;
 pub use scenario::Scenario;
 pub use txn::{TikvBehaviors, TxnCounters, TxnSettings, TxnWorkload};

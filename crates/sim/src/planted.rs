@@ -18,13 +18,15 @@ use crate::checks::observers::states_written;
 use crate::swarm::Plan;
 
 impl Plan {
-    /// Draws the plan for a seed: a transactional plan if `fault` affects transactions, and a raw
-    /// plan otherwise.
+    /// Draws the plan for a seed, in the mode that can detect `fault`.
     #[must_use]
     pub fn draw_for(fault: Fault, seed: u64) -> Self {
-        match (Fault::ChangesInAnotherTerm..=Fault::MaximumExpiresLiveLock).contains(&fault) {
-            true => Plan::draw_txn(seed),
-            false => Plan::draw(seed),
+        match fault {
+            Fault::LeadersStayAtCutLink => Plan::draw_liveness(seed),
+            _ if (Fault::ChangesInAnotherTerm..=Fault::MaximumExpiresLiveLock).contains(&fault) => {
+                Plan::draw_txn(seed)
+            }
+            _ => Plan::draw(seed),
         }
     }
 }

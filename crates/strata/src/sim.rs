@@ -49,9 +49,10 @@ pub fn run(global: &Global, args: SimArgs) -> Outcome {
 }
 
 fn draw(args: &SimArgs, seed: u64) -> Plan {
-    match args.txn {
-        true => Plan::draw_txn(seed),
-        false => Plan::draw(seed),
+    match (args.txn, args.liveness) {
+        (true, _) => Plan::draw_txn(seed),
+        (_, true) => Plan::draw_liveness(seed),
+        _ => Plan::draw(seed),
     }
 }
 
@@ -174,8 +175,12 @@ fn print_failing_seed(
     let ops = args
         .ops
         .map_or(String::new(), |ops| format!(" --ops {ops}"));
-    let txn = if args.txn { " --txn" } else { "" };
-    let again = format!("strata sim{txn} --seeds {seed}..{}{ops}", seed + 1);
+    let mode = match (args.txn, args.liveness) {
+        (true, _) => " --txn",
+        (_, true) => " --liveness",
+        _ => "",
+    };
+    let again = format!("strata sim{mode} --seeds {seed}..{}{ops}", seed + 1);
     let violations = texts(&failure.violations);
     let line = json!({ "seed": seed, "violations": violations, "again": again });
     output::print(global.format, &line, || {

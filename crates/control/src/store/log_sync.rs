@@ -36,6 +36,11 @@ pub const SLOW_SYNC: Duration = Duration::from_millis(100);
 const HANGING_SYNC: Duration = Duration::from_secs(3);
 /// Number of slow samples, with no fast one between them, after which the disk impairs the store.
 const IMPAIRING_SAMPLES: usize = 6;
+/// The impairment ends after [`SAMPLES`] fast samples, or after this many without a sync, because
+/// the disk may get no writes until the store leads again.
+const IDLE_SAMPLES: usize = 120;
+/// The weight of evidence at which the impairment begins or ends. All three counts divide it.
+const EVIDENCE: usize = 120;
 /// Timeout for the leader transfers.
 const TRANSFER_TIME: Duration = Duration::from_secs(3);
 
@@ -69,6 +74,12 @@ pub(crate) async fn watch_log_syncs(context: &Context, disk: &DiskCondition) {
         }
         host.sleep(SAMPLE_INTERVAL).await;
     }
+}
+
+/// Returns whether a sync is not completing.
+pub(super) fn is_disk_hung(context: &Context) -> bool {
+    let pending_since = context.host.log_syncs().pending_since;
+    pending_since.is_some_and(|since| context.now() >= since + HANGING_SYNC)
 }
 
 async fn transfer_stuck_leaders(context: &Context) {
@@ -105,8 +116,8 @@ struct SyncTimes {
     /// transfers, in case other stores have recovered.
     quiet_samples: usize,
     is_impaired: bool,
-    /// Number of samples that contradict `is_impaired`, since the last one that confirmed it.
-    contrary_samples: usize,
+    /// The weight of the samples against `is_impaired`, since the last one that confirmed it.
+    evidence: usize,
 }
 
 impl SyncTimes {
@@ -148,20 +159,19 @@ impl SyncTimes {
     fn judge(&mut self, syncs: u64, total: Duration, in_flight: Duration) {
         let syncs = u32::try_from(syncs).unwrap_or(u32::MAX);
         let is_slow = in_flight.max(total / syncs.max(1)) >= SLOW_SYNC;
-        // An idle disk recovers too, because it may get no writes until the store leads again.
         let is_idle = syncs == 0 && !is_slow;
-        match self.is_impaired {
-            false if is_idle => return,
-            is_impaired if is_impaired == is_slow => self.contrary_samples = 0,
-            _ => self.contrary_samples += 1,
+        if is_slow == self.is_impaired && !is_idle {
+            self.evidence = 0;
+            return;
         }
-        let needed = if self.is_impaired {
-            SAMPLES
-        } else {
-            IMPAIRING_SAMPLES
+        self.evidence += match (self.is_impaired, is_idle) {
+            (false, false) => EVIDENCE / IMPAIRING_SAMPLES,
+            (false, true) => 0,
+            (true, false) => EVIDENCE / SAMPLES,
+            (true, true) => EVIDENCE / IDLE_SAMPLES,
         };
-        if self.contrary_samples == needed {
-            (self.is_impaired, self.contrary_samples) = (is_slow, 0);
+        if self.evidence >= EVIDENCE {
+            (self.is_impaired, self.evidence) = (is_slow, 0);
         }
     }
 
@@ -225,6 +235,9 @@ mod tests {
         assert!(!sample(3, 0, MS), "idle samples prove nothing");
         assert!(sample(1, 2, 200 * MS));
         assert!(sample(SAMPLES - 1, 1000, MS));
+        assert!(!sample(1, 1, MS));
+        assert!(sample(IMPAIRING_SAMPLES, 1, SLOW_SYNC));
+        assert!(sample(IDLE_SAMPLES - 1, 0, MS));
         assert!(!sample(1, 0, MS));
     }
 

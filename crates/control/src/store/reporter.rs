@@ -10,6 +10,7 @@ use strata_raftstore::{Request, RequestHeader, SYSTEM_REGION_ID};
 use strata_scheduler::Action;
 
 use super::disk::DiskCondition;
+use super::log_sync::is_disk_hung;
 use super::reports::StoreReports;
 use crate::calls;
 use crate::context::Context;
@@ -79,6 +80,12 @@ impl Reporter<'_> {
         // Send no reports before admission, because this may be a wiped node that is using an
         // existing store's ID.
         if !cluster.is_admitted() {
+            return None;
+        }
+        // A store whose disk hangs stores nothing. Once its leaders have left, it falls silent, so
+        // that the scheduler rebuilds its replicas in time.
+        let leads = || (context.host.local_regions().iter()).any(|region| region.leads());
+        if is_disk_hung(context) && !leads() {
             return None;
         }
         let usage = context.host.disk_usage();

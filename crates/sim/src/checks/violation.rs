@@ -369,6 +369,9 @@ pub enum Violation {
     /// The cluster did not converge in time after all faults were healed.
     #[error("no progress: {0}")]
     NoProgress(String),
+    /// The cluster did not survive, explain or repair a lasting fault in time.
+    #[error("liveness: {0}")]
+    Liveness(String),
     /// A store received a request and never responded.
     #[error("store {store_id} never responded to call {call}")]
     NeverAnswered {

@@ -80,6 +80,7 @@ impl Plan {
             strikes,
             initial_level,
             txn: None,
+            lasting: None,
         }
     }
 

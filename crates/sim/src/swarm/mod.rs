@@ -3,7 +3,8 @@
 //! * [`Plan::draw`] generates a plan from a seed: the size of the cluster, the settings of its
 //!   stores, the workload of its clients, and a list of faults, each with its own time, kind and
 //!   seed. A plan is plain data, so it can be saved, shrunk and replayed. [`Plan::draw_txn`]
-//!   generates a plan whose clients run transactions.
+//!   generates a plan whose clients run transactions, and [`Plan::draw_liveness`] one that ends
+//!   with a lasting fault.
 //! * [`Plan::run`] runs a plan, heals all faults, and runs all checks
 //!   ([`Cluster::finish`](crate::Cluster::finish)).
 //! * Each run counts the rare situations that it has reached ([`Counters`](crate::Counters)).
@@ -19,6 +20,7 @@
 use std::ops::RangeInclusive;
 
 mod draw;
+mod draw_liveness;
 mod draw_txn;
 mod run;
 mod shrink;
@@ -32,6 +34,7 @@ pub use shrink::{Shrunk, shrink};
 
 use crate::clients::workload::Mix;
 use crate::faults::kind::{FaultKind, Strike};
+use crate::liveness::LastingFault;
 use crate::txn::TxnSettings;
 
 /// Version of the plan format. Plans of other versions are refused.
@@ -78,6 +81,9 @@ pub struct Plan {
     /// If set, the clients run transactions instead of the operations of `mix`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub txn: Option<TxnSettings>,
+    /// If set, the cluster must survive this fault after it has recovered from the others.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lasting: Option<LastingFault>,
 }
 
 /// Settings of the stores that differ from the defaults.
@@ -237,6 +243,11 @@ impl Plan {
                 "move-peers needs an initial_level of at least 3",
             ),
             (
+                self.lasting.is_none()
+                    || !self.changes_members() && !self.kinds().contains(&FaultKind::Wipe),
+                "a lasting fault cannot follow move-peers or wipe",
+            ),
+            (
                 ascending && last <= self.length_ms,
                 "strikes must be in time order and within the length of the run",
             ),
@@ -346,7 +357,7 @@ mod tests {
     #[test]
     fn plan_round_trips_through_json() {
         for seed in 0..200 {
-            for plan in [Plan::draw(seed), Plan::draw_txn(seed)] {
+            for plan in [Plan::draw, Plan::draw_txn, Plan::draw_liveness].map(|draw| draw(seed)) {
                 assert_eq!(plan.check(), Ok(()), "seed {seed}");
                 assert_eq!(Plan::from_json(&plan.to_json()), Ok(plan));
             }

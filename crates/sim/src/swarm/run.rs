@@ -82,6 +82,9 @@ impl Plan {
         cluster.trace = trace;
         let finished = guarded(|| {
             self.run_workload(&mut cluster);
+            if let Some(fault) = self.lasting {
+                cluster.check_liveness(fault);
+            }
             cluster.finish()
         });
         let violations = match finished {
@@ -128,11 +131,8 @@ impl Plan {
             short_deadlines: share(self.clients.short_deadlines_percent),
             ..defaults
         };
-        match self
-            .kinds()
-            .iter()
-            .any(|kind| matches!(kind, FaultKind::Join | FaultKind::Drain))
-        {
+        let changes_stores = |kind: &FaultKind| matches!(kind, FaultKind::Join | FaultKind::Drain);
+        match self.lasting.is_some() || self.kinds().iter().any(changes_stores) {
             true => options.with_scheduling(),
             false => options,
         }

@@ -181,7 +181,9 @@ impl Cluster {
         let mut ids = self.store_ids();
         ids.retain(|id| {
             let entry = self.store(*id).entry(SYSTEM_REGION_ID);
-            entry.is_some_and(|entry| entry.leads())
+            // Clients abandon a store that is frozen for good, which only a healed cluster has.
+            let is_abandoned = self.healed && self.now() < self.store(*id).paused_until;
+            entry.is_some_and(|entry| entry.leads()) && !is_abandoned
         });
         ids.choose(&mut self.rng).copied().unwrap_or(1)
     }

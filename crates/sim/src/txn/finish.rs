@@ -43,7 +43,7 @@ impl Cluster {
         if self.txn.is_none() {
             return Vec::new();
         }
-        self.journal().is_stopping = true;
+        self.stop_transactions();
         let settled = self.settle();
         for id in self.store_ids() {
             self.end_node(id);
@@ -63,6 +63,29 @@ impl Cluster {
         });
         let anomalies = results.filter_map(Result::err);
         anomalies.map(Violation::Isolation).collect()
+    }
+
+    /// Lets the clients finish their transactions, and start no more.
+    pub(crate) fn stop_transactions(&mut self) {
+        if self.txn.is_some() {
+            self.journal().is_stopping = true;
+        }
+    }
+
+    /// Retries [`visit_all`] in each key space with a new client, until it succeeds or until `end`.
+    pub(crate) fn probe_transactions(&mut self, end: Duration) -> Result<(), String> {
+        let spaces = self.journal().spaces.len();
+        for space in 0..spaces {
+            loop {
+                let (recorder, _) = self.start_process(space);
+                match self.run_task_until(end, async move { visit_all(&recorder, true).await }) {
+                    Some(Ok(_)) => break,
+                    Some(Err(_)) if self.now() + PAUSE < end => self.run_for(PAUSE),
+                    result => return Err(format!("no transaction commits: {result:?}")),
+                }
+            }
+        }
+        Ok(())
     }
 
     fn settle(&mut self) -> Result<(), Violation> {

@@ -238,3 +238,35 @@ fn drained_store_learns_of_its_removal() {
     });
     cluster.finish_clean();
 }
+
+#[test]
+fn frozen_member_is_listed_last_for_clients() {
+    scenario(|cluster| {
+        let order = |cluster: &Cluster| {
+            let members = cluster.control_of(3).unwrap().members_for_clients();
+            Vec::from_iter(members.into_iter().map(|(id, _)| id))
+        };
+        cluster.run_for(2 * SECOND);
+        assert_eq!(order(cluster), [1, 2, 3]);
+        cluster.pause_store(1, 5 * SECOND);
+        cluster.run_for(ms(1_300));
+        assert_eq!(order(cluster), [2, 3, 1]);
+        wait(cluster, |cluster| order(cluster) == [1, 2, 3]);
+    });
+}
+
+#[test]
+fn leaders_stay_if_every_disk_is_slow() {
+    scenario(|cluster| {
+        add_writer(cluster);
+        cluster.run_for(2 * SECOND);
+        let leaders = |cluster: &Cluster| [1, 2, 3].map(|id| leaders_on(cluster, id));
+        let (before, changes) = (leaders(cluster), cluster.counters().leader_changes);
+        (1..=3).for_each(|id| cluster.store_mut(id).disk.sync = (ms(150), ms(200)));
+        cluster.run_for(15 * SECOND);
+        let control = cluster.control_of(1).unwrap();
+        assert!((1..=3).all(|id| control.health_of(id).unwrap().disk_slow));
+        assert_eq!(leaders(cluster), before);
+        assert_eq!(cluster.counters().leader_changes, changes);
+    });
+}

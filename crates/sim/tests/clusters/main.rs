@@ -8,6 +8,7 @@
 mod common;
 mod control_plane;
 mod default_swarm;
+mod liveness;
 mod membership;
 mod partitions;
 mod reads;

@@ -12,6 +12,7 @@ const SEEDS_MAX: u64 = 10_000_000;
   strata sim                            simulate 200 clusters and print a coverage table
   strata sim --seeds 0..2000            run more seeds, one thread per core
   strata sim --txn --seeds 0..2000      run transactions instead of raw operations
+  strata sim --liveness                 check that service continues during a lasting fault
   strata sim --seeds 17..18             show one seed's failure, last events and minimal faults
   strata sim --plan plan.json           run the minimized plan of a failing seed
   strata sim --seeds 17..18 --trace run.txt     record every event
@@ -26,6 +27,9 @@ pub struct SimArgs {
     /// Run transactions in all commit modes, with garbage collection, instead of raw operations.
     #[arg(long, conflicts_with_all = ["plan", "replay"])]
     pub txn: bool,
+    /// End each run with one lasting fault, which the cluster must survive, explain and repair.
+    #[arg(long, conflicts_with_all = ["txn", "plan", "replay"])]
+    pub liveness: bool,
     /// Maximum number of client operations or transactions per run (default: as many as fit).
     #[arg(long, value_parser = clap::value_parser!(u64).range(1..=1_000_000))]
     pub ops: Option<u64>,

@@ -33,6 +33,34 @@ fn message(region_id: u64, bytes: usize) -> (RaftMessage, usize) {
     (message, bytes)
 }
 
+fn pulse(stores: u64) -> Pulse {
+    Pulse {
+        boot: 7,
+        supported: (1..=stores).collect(),
+        ..Pulse::default()
+    }
+}
+
+#[test]
+fn pulse_is_told_from_other_frames_and_limited_in_size() {
+    let parse = |put: &dyn Fn(&mut Vec<u8>)| {
+        let mut stream = Vec::new();
+        put(&mut stream);
+        pulse_of_frame(&stream[LENGTH_BYTES..]).map_err(|error| error.to_string())
+    };
+    assert_eq!(
+        parse(&|into| put_pulse(into, &pulse(3))),
+        Ok(Some(pulse(3)))
+    );
+    assert_eq!(
+        parse(&|into| put_messages(into, &[message(1, 0)])),
+        Ok(None)
+    );
+    assert_eq!(parse(&|into| Ping { wall_ms: Some(1) }.put(into)), Ok(None));
+    let large = parse(&|into| put_pulse(into, &pulse(50_000)));
+    assert!(large.unwrap_err().contains("exceeds the limit"));
+}
+
 /// A reader that returns its bytes in pieces of a fixed size.
 struct Pieces<'a> {
     rest: &'a [u8],
@@ -168,6 +196,7 @@ fn fuzz_damaged_streams_end_and_do_not_panic() {
     let mut good = Vec::new();
     put_messages(&mut good, &[message(1, 10), message(2, 200)]);
     good.extend_from_slice(&EMPTY_FRAME);
+    put_pulse(&mut good, &pulse(3));
     put_messages(&mut good, &[message(3, 40)]);
     let runtime = tokio::runtime::Builder::new_current_thread()
         .build()
@@ -179,6 +208,7 @@ fn fuzz_damaged_streams_end_and_do_not_panic() {
         let frames = runtime.block_on(async {
             let mut frames = 0;
             while let Ok(frame) = reader.next(FRAME_BYTES_MAX).await {
+                let _ = pulse_of_frame(&frame);
                 let _ = messages_between(frame, 2, 1);
                 frames += 1;
             }

@@ -2,6 +2,7 @@
 //! and the remote store, which reads frames and checks the order of their messages.
 
 use super::*;
+use crate::transport::frames::pulse_of_frame;
 use bytes::Bytes;
 use std::time::Duration;
 use strata_proto::metapb::Peer;
@@ -275,6 +276,23 @@ async fn messages_from_each_thread_stay_in_order() {
         thread.join().unwrap();
     }
     task.abort();
+}
+
+#[tokio::test]
+async fn newest_pulse_overtakes_the_queued_messages() {
+    let queue = queue(LIMITS);
+    let pulse = |sent_ms| Pulse {
+        sent_ms,
+        ..Pulse::default()
+    };
+    queue.push(vec![message(1, 10)]);
+    queue.pulse(pulse(1));
+    queue.pulse(pulse(2));
+    let (socket, mut frames) = connection().await;
+    attach(&queue, &socket).await;
+    let first = frames.next(1 << 10).await.unwrap();
+    assert_eq!(pulse_of_frame(&first).unwrap(), Some(pulse(2)));
+    assert_eq!(next(&mut frames).await, [1]);
 }
 
 #[tokio::test]

@@ -1,0 +1,156 @@
+//! The faults that a cluster must survive indefinitely, and the choice of their victims.
+
+use std::fmt;
+use std::time::Duration;
+
+use rand::seq::IndexedRandom;
+use rand::{Rng, SeedableRng};
+use rand_chacha::ChaCha8Rng;
+use serde::{Deserialize, Serialize};
+use strata_proto::stratapb::StoreHealth;
+use strata_raftstore::SYSTEM_REGION_ID;
+
+use crate::cluster::Cluster;
+use crate::world::disk::Crash;
+
+/// Longer than any run.
+const FOREVER: Duration = Duration::from_secs(86_400);
+/// Duration of a sync on a slow disk. It exceeds the time limit of a probe.
+const SLOW_SYNC: (Duration, Duration) =
+    (Duration::from_millis(1_100), Duration::from_millis(2_500));
+/// The errors of a wrong wall clock, in milliseconds: five minutes, a day and a year.
+const CLOCK_ERRORS_MS: [i64; 3] = [300_000, 86_400_000, 365 * 86_400_000];
+
+/// What happens to the store.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum LastingKind {
+    /// It loses power.
+    Crash,
+    /// Its process is paused.
+    Freeze,
+    /// Its links to all other stores are cut. Clients still reach it.
+    Isolation,
+    /// Its link to one other store is cut.
+    CutLink,
+    /// Its link to one other store is cut in one direction.
+    OneWay,
+    /// Its disk completes no sync or read.
+    HungDisk,
+    /// Each sync takes more than a second.
+    SlowDisk,
+    /// Its disk has less free space than the reserve.
+    FullDisk,
+    /// Its wall clock jumps forwards or backwards.
+    WrongClock,
+}
+
+impl LastingKind {
+    /// All kinds.
+    pub const ALL: [LastingKind; 9] = [
+        LastingKind::Crash,
+        LastingKind::Freeze,
+        LastingKind::Isolation,
+        LastingKind::CutLink,
+        LastingKind::OneWay,
+        LastingKind::HungDisk,
+        LastingKind::SlowDisk,
+        LastingKind::FullDisk,
+        LastingKind::WrongClock,
+    ];
+
+    /// Returns whether no other store hears from the store.
+    pub(super) fn is_silent(self) -> bool {
+        matches!(self, Self::Crash | Self::Freeze | Self::Isolation)
+    }
+
+    /// Returns whether the store's replicas still count as redundancy.
+    pub(super) fn keeps_replicas(self) -> bool {
+        !self.is_silent() && !matches!(self, Self::HungDisk | Self::FullDisk)
+    }
+
+    /// Returns the health that the store must report.
+    pub(super) fn health(self) -> StoreHealth {
+        StoreHealth {
+            disk_slow: matches!(self, Self::HungDisk | Self::SlowDisk),
+            disk_short: self == Self::FullDisk,
+            ..StoreHealth::default()
+        }
+    }
+}
+
+/// One fault that is never repaired.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct LastingFault {
+    /// What happens.
+    pub kind: LastingKind,
+    /// Whether it happens to the leader of region 1, or else to the leader of a region in use.
+    pub hits_scheduler: bool,
+    /// Seed of the remaining choices.
+    pub salt: u64,
+}
+
+/// A lasting fault with its victims.
+#[derive(Clone, Copy)]
+pub(super) struct Injected {
+    pub kind: LastingKind,
+    pub store: u64,
+    /// The far end of a cut link.
+    pub other: Option<u64>,
+}
+
+impl fmt::Display for Injected {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:?} of store {}", self.kind, self.store)?;
+        (self.other).map_or(Ok(()), |other| write!(f, " and store {other}"))
+    }
+}
+
+impl Cluster {
+    pub(super) fn inject_lasting(&mut self, fault: LastingFault) -> Result<Injected, String> {
+        let (kind, mut rng) = (fault.kind, ChaCha8Rng::seed_from_u64(fault.salt));
+        let in_use = *(self.probed_regions()?.choose(&mut rng)).ok_or("no region is in use")?;
+        let region = [in_use, SYSTEM_REGION_ID][usize::from(fault.hits_scheduler)];
+        let store = (self.leader_of(region)).ok_or(format!("region {region} has no leader"))?;
+        let mut others = self.members();
+        others.retain(|id| *id != store);
+        // Prefer the link that transactions on the region depend on.
+        let leaders = [in_use, SYSTEM_REGION_ID].map(|region| self.leader_of(region));
+        let leader = leaders.into_iter().flatten().find(|id| *id != store);
+        let any = *others.choose(&mut rng).ok_or("there is only one store")?;
+        let other = leader.filter(|_| rng.random_bool(0.7)).unwrap_or(any);
+        let now = self.now();
+        (self.trace).note(now, "lasting fault", [kind as u64, store, other, 0]);
+        self.counters.faults += 1;
+        match kind {
+            LastingKind::Crash => self.crash_store(store, Crash::Power),
+            LastingKind::Freeze => self.pause_store(store, FOREVER),
+            LastingKind::Isolation => self.network.isolate(store, &self.store_ids()),
+            LastingKind::CutLink => self.network.cut_both(store, other),
+            LastingKind::OneWay if rng.random() => self.network.cut(store, other),
+            LastingKind::OneWay => self.network.cut(other, store),
+            LastingKind::HungDisk => {
+                let (disk, never) = (&mut self.store_mut(store).disk, (FOREVER, FOREVER));
+                (disk.sync, disk.read, disk.worker) = (never, never, never);
+            }
+            LastingKind::SlowDisk => self.store_mut(store).disk.sync = SLOW_SYNC,
+            LastingKind::FullDisk => self.fill_disk(store),
+            LastingKind::WrongClock => {
+                let by = *CLOCK_ERRORS_MS.choose(&mut rng).expect("an error");
+                let by = if rng.random() { by } else { -by };
+                self.store_mut(store).clock.step_wall(by);
+            }
+        }
+        let is_link = matches!(kind, LastingKind::CutLink | LastingKind::OneWay);
+        let other = is_link.then_some(other);
+        Ok(Injected { kind, store, other })
+    }
+
+    /// Kills a store whose disk hangs, because healing the disk would not complete its pending work.
+    pub(super) fn end_hang(&mut self, fault: Injected) {
+        if fault.kind == LastingKind::HungDisk && self.store(fault.store).is_up() {
+            self.crash_store(fault.store, Crash::Power);
+        }
+    }
+}

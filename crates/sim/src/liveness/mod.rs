@@ -1,0 +1,215 @@
+//! Checks that a cluster survives any single fault, however long it lasts.
+//!
+//! The safety checks run after all faults are healed, so they pass even if a cluster serves nothing
+//! while a fault lasts. A liveness run goes further: after its usual faults, it lets the cluster
+//! recover, and injects one [`LastingFault`] that is never repaired. It then checks three promises
+//! in simulated time.
+//!
+//! 1. Service continues: reads, writes and calls to the scheduler work again within a few seconds,
+//!    and keep working (`probes`).
+//! 2. The fault is explained: every store of the majority names it, and nothing else.
+//! 3. Redundancy returns, if there are enough other stores.
+
+mod fault;
+mod probes;
+
+use std::time::Duration;
+
+use strata_proto::metapb::{NodeState, PeerRole};
+use strata_proto::stratapb::{Connectivity, CutLink, StoreHealth};
+use strata_raftstore::{SYSTEM_REGION_ID, WALL_AHEAD_MAX};
+
+use crate::checks::violation::Violation;
+use crate::cluster::Cluster;
+use fault::Injected;
+use probes::PROBE_TIME;
+
+pub use fault::{LastingFault, LastingKind};
+
+/// Time limit for recovering from the earlier faults.
+const RECOVERY_MAX: Duration = Duration::from_secs(90);
+/// Time limits, from the start of the fault, for the three promises.
+const SERVICE_MAX: Duration = Duration::from_secs(5);
+const SERVICE_AFTER_DISK_FAULT_MAX: Duration = Duration::from_secs(10);
+const EXPLANATION_MAX: Duration = Duration::from_secs(15);
+const REDUNDANCY_MAX: Duration = Duration::from_secs(90);
+/// Pause between two rounds of probes.
+const PROBE_PAUSE: Duration = Duration::from_millis(250);
+
+impl Cluster {
+    /// Heals the cluster, injects a lasting fault, and checks the three promises. The fault lasts
+    /// until the next [`Cluster::heal`].
+    pub fn check_liveness(&mut self, fault: LastingFault) {
+        let result = self.recover().and_then(|()| {
+            let injected = self.inject_lasting(fault)?;
+            let result = self.observe(injected);
+            self.end_hang(injected);
+            result.map_err(|problem| format!("with {injected}, {problem}"))
+        });
+        (self.checker).report_all(result.err().map(Violation::Liveness));
+    }
+
+    /// Ends the workload and its faults, and waits until nothing of them is left.
+    fn recover(&mut self) -> Result<(), String> {
+        self.stop_clients();
+        self.stop_transactions();
+        self.heal();
+        for id in self.store_ids() {
+            self.store_mut(id).clock.set_wall_offset(0);
+        }
+        let unsettled = self.finish_control().map(|problem| problem.to_string());
+        if let Some(problem) = unsettled.or_else(|| self.finish_scheduling()) {
+            return Err(format!("before the lasting fault, {problem}"));
+        }
+        let end = self.now() + RECOVERY_MAX;
+        loop {
+            let members = self.members();
+            let result = self
+                .probe(&members)
+                .and_then(|()| (members.iter()).try_for_each(|id| self.check_diagnosis(*id, None)));
+            self.run_for(PROBE_PAUSE);
+            match result.and_then(|()| self.check_redundancy(None)) {
+                Err(_) if self.now() < end => {}
+                result => return result.map_err(|why| format!("before the lasting fault, {why}")),
+            }
+        }
+    }
+
+    fn observe(&mut self, fault: Injected) -> Result<(), String> {
+        let (began, mut serving) = (self.now(), self.members());
+        serving.retain(|id| *id != fault.store || !fault.kind.is_silent());
+        let service_max = match fault.kind {
+            LastingKind::HungDisk | LastingKind::SlowDisk => SERVICE_AFTER_DISK_FAULT_MAX,
+            _ => SERVICE_MAX,
+        };
+        // Earlier probes may fail. They provide the writes by which a store notices its disk.
+        let strict_from = began + service_max - PROBE_TIME;
+        while self.now() + PROBE_TIME + PROBE_PAUSE <= strict_from {
+            let _ = self.probe(&serving);
+            self.run_for(PROBE_PAUSE);
+        }
+        self.run_for(strict_from - self.now());
+        loop {
+            let age = self.now() - began;
+            let late = |problem| format!("after {:.1} s, {problem}", age.as_secs_f64());
+            self.probe(&serving).map_err(late)?;
+            self.check_leaders_left(fault).map_err(late)?;
+            self.run_for(PROBE_PAUSE);
+            if self.now() + PROBE_TIME < began + EXPLANATION_MAX {
+                continue;
+            }
+            let explains = |id: &u64| self.check_diagnosis(*id, Some(fault));
+            self.members().iter().try_for_each(explains).map_err(late)?;
+            match self.check_redundancy(Some(fault)) {
+                Err(_) if age < REDUNDANCY_MAX => {}
+                result => return result.map_err(late),
+            }
+        }
+    }
+
+    /// Returns the stores that have not been removed from the cluster.
+    fn members(&self) -> Vec<u64> {
+        let mut members = self.store_ids();
+        let nodes = self.control.nodes.values();
+        for known in nodes.map(|node| node.control.cluster().decisions()) {
+            members.retain(|id| !known.left_out.contains(id));
+        }
+        members
+    }
+
+    /// Checks that the affected stores lead no region, so that regions without probes work too.
+    fn check_leaders_left(&self, fault: Injected) -> Result<(), String> {
+        let affected = match fault.kind {
+            LastingKind::WrongClock => return Ok(()),
+            _ => [Some(fault.store), fault.other],
+        };
+        let mut regions = self.regions.iter().map(|region| region.id);
+        let kept = regions.find_map(|id| {
+            let leader = self.leader_of(id)?;
+            (affected.contains(&Some(leader))).then(|| format!("store {leader} leads region {id}"))
+        });
+        kept.map_or(Ok(()), Err)
+    }
+
+    /// Checks that a store names the fault, and blames nothing else.
+    fn check_diagnosis(&self, id: u64, fault: Option<Injected>) -> Result<(), String> {
+        let own_kind = fault.filter(|fault| fault.store == id).map(|own| own.kind);
+        let (Some(control), false) = (self.control_of(id), own_kind == Some(LastingKind::Freeze))
+        else {
+            return Ok(());
+        };
+        let found = (control.connectivity()).ok_or(format!("store {id} has no diagnosis"))?;
+        if own_kind == Some(LastingKind::Isolation) {
+            return (found.is_cut_off.then_some(()))
+                .ok_or(format!("store {id} does not know that it is cut off"));
+        }
+        let silent = fault.filter(|fault| fault.kind.is_silent());
+        let link = fault.and_then(|fault| {
+            let (store, other) = (fault.store, fault.other?);
+            Some(CutLink {
+                one: store.min(other),
+                other: store.max(other),
+            })
+        });
+        let expected = Connectivity {
+            silent: Vec::from_iter(silent.map(|fault| fault.store)),
+            cut_links: Vec::from_iter(link),
+            is_cut_off: false,
+        };
+        if found != expected {
+            return Err(format!("store {id} reports {found:?}"));
+        }
+        for member in self.members() {
+            let kind = fault
+                .filter(|fault| fault.store == member)
+                .map(|it| it.kind);
+            let expected = kind.map_or(StoreHealth::default(), LastingKind::health);
+            if let Some(health) = control.health_of(member).filter(|is| *is != expected) {
+                return Err(format!("store {id} reports {health:?} for store {member}"));
+            }
+        }
+        self.enter(self.control.nodes[&id].port.process);
+        let ahead_ms = control.wall_clock_ahead_ms().unwrap_or(0);
+        let is_wrong = u128::from(ahead_ms.unsigned_abs()) > WALL_AHEAD_MAX.as_millis();
+        match is_wrong == (own_kind == Some(LastingKind::WrongClock)) {
+            true => Ok(()),
+            false => Err(format!(
+                "store {id} believes its clock is {ahead_ms} ms ahead"
+            )),
+        }
+    }
+
+    /// Checks that each region has as many up-to-date voters as the usable stores allow.
+    fn check_redundancy(&self, fault: Option<Injected>) -> Result<(), String> {
+        let victim = fault.map(|fault| (fault.store, fault.kind));
+        let mut usable = self.members();
+        usable.retain(|id| {
+            self.store_state(*id) == Some(NodeState::Serving)
+                && victim.is_none_or(|(store, kind)| store != *id || kind.keeps_replicas())
+        });
+        for id in self.regions.iter().map(|region| region.id) {
+            let leader = (self.leader_entry(id)).ok_or(format!("region {id} has no leader"))?;
+            // A slow disk lags for as long as writes continue.
+            let is_current = |store: u64| {
+                let peer = self.store(store).entry(id);
+                victim == Some((store, LastingKind::SlowDisk))
+                    || peer.is_some_and(|peer| {
+                        peer.view.numbers().applied >= leader.view.numbers().last
+                    })
+            };
+            let voters = (leader.region.peers.iter()).filter(|peer| peer.role() == PeerRole::Voter);
+            let stores = voters.map(|peer| peer.store_id);
+            let good = Vec::from_iter(stores.filter(|id| usable.contains(id) && is_current(*id)));
+            let wanted = match id {
+                SYSTEM_REGION_ID => 3,
+                _ => self.options.replicas as usize,
+            };
+            if good.len() < wanted.min(usable.len()) {
+                return Err(format!(
+                    "region {id} is up to date only on stores {good:?} of {usable:?}"
+                ));
+            }
+        }
+        Ok(())
+    }
+}

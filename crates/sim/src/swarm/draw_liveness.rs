@@ -1,0 +1,40 @@
+//! Draws a liveness plan for a seed: a short raw or transactional plan, followed by one lasting
+//! fault.
+
+use rand::seq::IndexedRandom;
+use rand::{Rng, SeedableRng};
+use rand_chacha::ChaCha8Rng;
+
+use super::Plan;
+use crate::faults::kind::FaultKind;
+use crate::liveness::{LastingFault, LastingKind};
+
+/// How long the usual faults last at most.
+const LENGTH_MS: u64 = 6_000;
+
+impl Plan {
+    /// Draws the liveness plan for a seed.
+    #[must_use]
+    pub fn draw_liveness(seed: u64) -> Self {
+        let mut rng = ChaCha8Rng::seed_from_u64(seed ^ 0x4c49_5645);
+        let mut plan = match rng.random() {
+            true => Plan::draw_txn(seed),
+            false => Plan::draw(seed),
+        };
+        // A wiped store would be a second lasting fault, and the scheduler would undo random
+        // membership changes.
+        plan.strikes.retain(|strike| {
+            strike.at_ms < LENGTH_MS
+                && !matches!(strike.kind, FaultKind::Wipe | FaultKind::MovePeers)
+        });
+        Plan {
+            length_ms: LENGTH_MS,
+            lasting: Some(LastingFault {
+                kind: *LastingKind::ALL.choose(&mut rng).expect("a kind"),
+                hits_scheduler: rng.random(),
+                salt: rng.random(),
+            }),
+            ..plan
+        }
+    }
+}
