@@ -25,8 +25,8 @@ use crate::locator::{LeaderAt, Locator};
 use crate::membership::{BOOTSTRAPPING, Cluster};
 use crate::pulses::Pulses;
 use crate::store::{
-    self, DiskCondition, PeerCondition, PeerConditions, Reporter, Splitter, StoreReports,
-    WallClocks,
+    self, DiskCondition, PeerCondition, PeerConditions, PendingSync, Reporter, Splitter,
+    StoreReports, WallClocks,
 };
 
 /// Interval between log lines that list the stores that admission is waiting for.
@@ -41,6 +41,7 @@ pub struct Control {
     reports: Arc<StoreReports>,
     splitter: Splitter,
     disk: DiskCondition,
+    pending_sync: PendingSync,
     peers: PeerConditions,
     wall_clocks: WallClocks,
     /// Whether the store was admitted before this process started.
@@ -70,6 +71,7 @@ impl Control {
             splitter: Splitter::new(locator.clone()),
             wall_clocks: WallClocks::new(context.clone()),
             disk: DiskCondition::default(),
+            pending_sync: PendingSync::default(),
             peers: PeerConditions::default(),
             was_admitted: context.cluster.is_admitted(),
             context,
@@ -88,7 +90,8 @@ impl Control {
             |this| this.splitter.run(&this.reports).boxed(),
             |this| store::sample_load(&this.context, &this.reports).boxed(),
             |this| store::watch_space(&this.context, &this.disk).boxed(),
-            |this| store::watch_log_syncs(&this.context, &this.disk).boxed(),
+            |this| store::watch_log_syncs(&this.context, &this.disk, &this.pending_sync).boxed(),
+            |this| store::probe_idle_disk(&this.context, &this.pending_sync).boxed(),
             |this| store::throttle_writes(&this.context).boxed(),
             |this| store::send_pulses(&this.context).boxed(),
             |this| store::hand_over_leaders(&this.context).boxed(),
@@ -106,6 +109,7 @@ impl Control {
             locator: &self.locator,
             reports: &self.reports,
             disk: &self.disk,
+            pending_sync: &self.pending_sync,
         }
     }
 

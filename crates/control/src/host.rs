@@ -84,6 +84,9 @@ pub trait Host: Clock + 'static {
     /// Returns the statistics of the Raft log's syncs.
     fn log_syncs(&self) -> LogSyncs;
 
+    /// Syncs something to the disk, to find out whether it responds. An error is a response too.
+    fn probe_disk(&self) -> BoxFuture<'_, ()>;
+
     /// Sends a pulse to another store, ahead of the queued Raft messages. It may be lost.
     fn send_pulse(&self, store_id: u64, pulse: Pulse);
 

@@ -1,7 +1,10 @@
 //! Measures the disk of the data directory.
 
+use std::fs::File;
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::SystemTime;
 
 use parking_lot::Mutex;
 use strata_control::DiskUsage;
@@ -45,6 +48,13 @@ impl DiskSpace {
             free_bytes,
             used_bytes,
         };
+    }
+
+    /// Touches and syncs the directory, which needs the disk but no free space.
+    pub(crate) fn probe(&self) -> io::Result<()> {
+        let dir = File::open(&self.dir)?;
+        dir.set_modified(SystemTime::now())?;
+        dir.sync_all()
     }
 
     /// Returns the disk's capacity and the bytes available to this user, or zeros if they are

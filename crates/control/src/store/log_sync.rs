@@ -15,6 +15,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use slog::{info, warn};
 use strata_raftstore::{LocalRegion, PULSE_LEVEL};
 
@@ -25,6 +26,8 @@ use crate::host::Observation;
 
 /// Interval between samples.
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(500);
+/// Interval between probes of an idle disk.
+const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 /// Number of samples over which the sync latency is averaged.
 const SAMPLES: usize = 20;
 /// Minimum number of syncs for a meaningful average.
@@ -44,14 +47,52 @@ const EVIDENCE: usize = 120;
 /// Timeout for the leader transfers.
 const TRANSFER_TIME: Duration = Duration::from_secs(3);
 
+/// The oldest sync that is in progress: one of the Raft log, or a probe.
+#[derive(Default)]
+pub(crate) struct PendingSync {
+    probe_began: Mutex<Option<Duration>>,
+}
+
+impl PendingSync {
+    /// Returns its age, or zero if there is none. A probe counts only once it hangs, because it is
+    /// no measure of the log's latency.
+    fn age(&self, context: &Context) -> Duration {
+        let age = |began: Duration| context.now().saturating_sub(began);
+        let probe = self.probe_began.lock().map(age);
+        let log = context.host.log_syncs().pending_since.map(age);
+        (log.max(probe.filter(|age| *age >= HANGING_SYNC))).unwrap_or_default()
+    }
+
+    pub(super) fn hangs(&self, context: &Context) -> bool {
+        self.age(context) >= HANGING_SYNC
+    }
+}
+
+/// Syncs a probe while the log is idle. Without one, a disk that hangs in a read could go unnoticed,
+/// because the writes that would reveal it wait for that read.
+pub(crate) async fn probe_idle_disk(context: &Context, pending: &PendingSync) {
+    let host = &context.host;
+    loop {
+        let before = host.log_syncs().count;
+        host.sleep(PROBE_INTERVAL).await;
+        if host.log_syncs().count == before {
+            *pending.probe_began.lock() = Some(host.now());
+            host.probe_disk().await;
+            *pending.probe_began.lock() = None;
+        }
+    }
+}
+
 /// Samples the syncs, and reacts when they are slow or hang.
-pub(crate) async fn watch_log_syncs(context: &Context, disk: &DiskCondition) {
+pub(crate) async fn watch_log_syncs(
+    context: &Context,
+    disk: &DiskCondition,
+    pending: &PendingSync,
+) {
     let (host, logger, dir) = (&context.host, &context.logger, &context.options.data_dir);
     let mut times = SyncTimes::default();
     loop {
-        let syncs = host.log_syncs();
-        let age = |since| host.now().saturating_sub(since);
-        let in_flight = syncs.pending_since.map_or(Duration::ZERO, age);
+        let (syncs, in_flight) = (host.log_syncs(), pending.age(context));
         let event = times.add_sample(syncs.count, syncs.total, in_flight);
         let latency = times.mean().max(in_flight);
         disk.set_slow(latency >= SLOW_SYNC);
@@ -74,12 +115,6 @@ pub(crate) async fn watch_log_syncs(context: &Context, disk: &DiskCondition) {
         }
         host.sleep(SAMPLE_INTERVAL).await;
     }
-}
-
-/// Returns whether a sync is not completing.
-pub(super) fn is_disk_hung(context: &Context) -> bool {
-    let pending_since = context.host.log_syncs().pending_since;
-    pending_since.is_some_and(|since| context.now() >= since + HANGING_SYNC)
 }
 
 async fn transfer_stuck_leaders(context: &Context) {
@@ -165,6 +200,7 @@ impl SyncTimes {
             return;
         }
         self.evidence += match (self.is_impaired, is_idle) {
+            (false, false) if in_flight >= HANGING_SYNC => EVIDENCE,
             (false, false) => EVIDENCE / IMPAIRING_SAMPLES,
             (false, true) => 0,
             (true, false) => EVIDENCE / SAMPLES,

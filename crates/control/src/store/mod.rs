@@ -17,7 +17,7 @@ pub(crate) use disk::{DiskCondition, watch_space};
 pub(crate) use evacuation::evacuate;
 pub(crate) use hand_over::{hand_over_leaders, send_pulses};
 pub use log_sync::SLOW_SYNC;
-pub(crate) use log_sync::watch_log_syncs;
+pub(crate) use log_sync::{PendingSync, probe_idle_disk, watch_log_syncs};
 pub(crate) use peers::PeerConditions;
 pub use peers::{LAG_ENTRIES, PeerCondition};
 pub(crate) use reporter::Reporter;

@@ -10,7 +10,7 @@ use strata_raftstore::{Request, RequestHeader, SYSTEM_REGION_ID};
 use strata_scheduler::Action;
 
 use super::disk::DiskCondition;
-use super::log_sync::is_disk_hung;
+use super::log_sync::PendingSync;
 use super::reports::StoreReports;
 use crate::calls;
 use crate::context::Context;
@@ -32,6 +32,7 @@ pub(crate) struct Reporter<'a> {
     pub(crate) locator: &'a Locator,
     pub(crate) reports: &'a StoreReports,
     pub(crate) disk: &'a DiskCondition,
+    pub(crate) pending_sync: &'a PendingSync,
 }
 
 impl Reporter<'_> {
@@ -85,7 +86,7 @@ impl Reporter<'_> {
         // A store whose disk hangs stores nothing. Once its leaders have left, it falls silent, so
         // that the scheduler rebuilds its replicas in time.
         let leads = || (context.host.local_regions().iter()).any(|region| region.leads());
-        if is_disk_hung(context) && !leads() {
+        if self.pending_sync.hangs(context) && !leads() {
             return None;
         }
         let usage = context.host.disk_usage();

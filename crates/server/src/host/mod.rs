@@ -192,6 +192,11 @@ impl Host for NodeHost {
         }
     }
 
+    fn probe_disk(&self) -> BoxFuture<'_, ()> {
+        let disk = self.disk.clone();
+        self.run_blocking(Box::new(move || drop(disk.probe())))
+    }
+
     fn send_pulse(&self, store_id: u64, pulse: Pulse) {
         self.transport.send_pulse(store_id, pulse);
     }

@@ -191,6 +191,12 @@ impl Host for SimHost {
         self.sensors.lock().log_syncs
     }
 
+    fn probe_disk(&self) -> BoxFuture<'_, ()> {
+        let id = self.id;
+        let time = (self.port).ask(move |cluster| cluster.draw_time(cluster.store(id).disk.sync));
+        Box::pin(async { self.sleep(time.await).await })
+    }
+
     fn send_pulse(&self, store_id: u64, pulse: Pulse) {
         let id = self.id;
         (self.port).submit(move |cluster| cluster.send_pulse(id, store_id, pulse));

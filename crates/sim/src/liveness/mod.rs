@@ -33,6 +33,9 @@ const SERVICE_MAX: Duration = Duration::from_secs(5);
 const SERVICE_AFTER_DISK_FAULT_MAX: Duration = Duration::from_secs(10);
 const EXPLANATION_MAX: Duration = Duration::from_secs(15);
 const REDUNDANCY_MAX: Duration = Duration::from_secs(90);
+/// Number of rounds that may find a leader on an affected store. Such a store can still win the
+/// election that follows a membership change, and then hands the region over.
+const LEADER_RETURNS_MAX: u32 = 2;
 /// Pause between two rounds of probes.
 const PROBE_PAUSE: Duration = Duration::from_millis(250);
 
@@ -89,11 +92,17 @@ impl Cluster {
             self.run_for(PROBE_PAUSE);
         }
         self.run_for(strict_from - self.now());
+        let mut returns = 0;
         loop {
             let age = self.now() - began;
             let late = |problem| format!("after {:.1} s, {problem}", age.as_secs_f64());
             self.probe(&serving).map_err(late)?;
-            self.check_leaders_left(fault).map_err(late)?;
+            if let Err(problem) = self.check_leaders_left(fault) {
+                returns += 1;
+                if returns > LEADER_RETURNS_MAX {
+                    return Err(late(problem));
+                }
+            }
             self.run_for(PROBE_PAUSE);
             if self.now() + PROBE_TIME < began + EXPLANATION_MAX {
                 continue;
