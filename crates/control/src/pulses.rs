@@ -182,11 +182,13 @@ impl Pulses {
             .collect()
     }
 
-    /// Returns whether the pulses show that this store cannot reach another one.
+    /// Returns whether the pulses show that this store cannot reach another one. They show nothing
+    /// while this store is cut off: a removed store gets no pulses, but must still call the others.
     pub(crate) fn is_unreachable(&self, store_id: u64) -> bool {
         let state = self.state.lock();
         let peer = state.peers.get(&store_id);
-        state.connectivity.is_some() && peer.is_some_and(|peer| !peer.is_supported)
+        (state.connectivity.as_ref()).is_some_and(|known| !known.is_cut_off)
+            && peer.is_some_and(|peer| !peer.is_supported)
     }
 
     /// Returns why a store with this health should not lead regions.
@@ -293,6 +295,7 @@ mod tests {
         assert_eq!(stores.seen_by(1).silent, [2]);
         let cut_off = [1, 2, 3].map(|id| stores.seen_by(id).is_cut_off);
         assert_eq!(cut_off, [false, true, false]);
+        assert!(stores.all[0].is_unreachable(2) && !stores.all[1].is_unreachable(1));
     }
 
     #[test]
@@ -308,7 +311,7 @@ mod tests {
         let mut stores = Stores::new(2);
         stores.all[0] = process(1, 7);
         stores.run(15, |from, _| from == 1);
-        assert!(stores.all[0].is_unreachable(2));
+        assert_eq!(stores.seen_by(1).silent, [2]);
         let forged = Pulse {
             echo_boot: 7,
             echo_sent_ms: u64::MAX,
@@ -316,8 +319,8 @@ mod tests {
         };
         stores.all[0].on_pulse(stores.now, 2, forged);
         stores.run(1, |from, _| from == 1);
-        assert!(stores.all[0].is_unreachable(2));
+        assert_eq!(stores.seen_by(1).silent, [2]);
         stores.run(2, |_, _| false);
-        assert!(!stores.all[0].is_unreachable(2));
+        assert_eq!(stores.seen_by(1), Connectivity::default());
     }
 }
