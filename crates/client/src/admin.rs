@@ -14,6 +14,9 @@ use strata_proto::{kvrpcpb, metapb, stratapb};
 
 type Client = StrataClient<Connection>;
 
+/// The region that holds the scheduler's state. Region lookups never return it.
+const SYSTEM_REGION_ID: u64 = 1;
+
 /// A client for StrataKV's administrative service. Clones share connections.
 #[derive(Clone)]
 pub struct Admin {
@@ -46,7 +49,7 @@ impl Admin {
             Err(refused @ Error::Scheduler { .. }) => return Err(refused),
             Err(_) => {}
         }
-        for address in self.scheduler.endpoints() {
+        for address in self.scheduler.nodes().in_turn() {
             if !nodes.contains(&address) {
                 nodes.push(address);
             }
@@ -80,7 +83,7 @@ impl Admin {
     }
 
     /// Transfers the leadership of a region to its peer on the given store, and waits until the
-    /// scheduler reports the new leader.
+    /// scheduler reports the new leader. A transfer of region 1 moves the scheduler's leader.
     ///
     /// # Errors
     /// [`Error::NotFound`] if the region is unknown, [`Error::InvalidArgument`] if the store has no
@@ -89,19 +92,7 @@ impl Admin {
     pub async fn transfer_leader(&self, region_id: u64, to_store_id: u64) -> Result<()> {
         let mut budget = self.scheduler.budget();
         loop {
-            let info = self.scheduler.region_by_id(region_id).await?;
-            if !info
-                .region
-                .peers
-                .iter()
-                .any(|peer| peer.store_id == to_store_id)
-            {
-                return Err(Error::InvalidArgument(format!(
-                    "region {region_id} has no replica on store {to_store_id}: \
-                     choose one of its stores (`strata region show {region_id}`)"
-                )));
-            }
-            let leader = info.leader.map(|leader| leader.store_id);
+            let leader = self.leader_for_transfer(region_id, to_store_id).await?;
             if leader == Some(to_store_id) {
                 return Ok(());
             }
@@ -127,12 +118,36 @@ impl Admin {
                                 message: first_line(status.message()),
                             });
                         }
+                        Ok(Err(status))
+                            if region_id == SYSTEM_REGION_ID
+                                && status.code() == tonic::Code::NotFound =>
+                        {
+                            return Err(older_version(&address));
+                        }
                         Ok(Err(status)) => budget.note(channels::describe(&status)),
                     }
                 }
             }
             budget.pause(Duration::from_millis(20)).await;
         }
+    }
+
+    /// Returns the store that leads a region, if known. Fails if a user region has no replica on
+    /// the target store. For region 1, its leader checks that.
+    async fn leader_for_transfer(&self, region_id: u64, to_store_id: u64) -> Result<Option<u64>> {
+        if region_id == SYSTEM_REGION_ID {
+            let leader = self.scheduler.members().await?.leader;
+            return Ok(leader.map(|leader| leader.member_id));
+        }
+        let info = self.scheduler.region_by_id(region_id).await?;
+        let mut peers = info.region.peers.iter();
+        if !peers.any(|peer| peer.store_id == to_store_id) {
+            return Err(Error::InvalidArgument(format!(
+                "region {region_id} has no replica on store {to_store_id}: \
+                 choose one of its stores (`strata region show {region_id}`)"
+            )));
+        }
+        Ok(info.leader.map(|leader| leader.store_id))
     }
 
     /// Splits a region so that each of `keys` starts a new region. The keys must be encoded like

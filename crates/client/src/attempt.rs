@@ -8,10 +8,12 @@
 //!     no connection -> not sent: drop the route, back off, retry
 //!     other status  -> read: retry; write: outcome unknown, retry only if allowed
 //! ```
+//!
+//! After a failure, the next route prefers another replica, which either leads or names the leader.
 
 use crate::budget::Budget;
 use crate::cache::{Cache, Route, contains, reaches_up_to};
-use crate::scheduler::{RegionInfo, first_line, is_final};
+use crate::scheduler::{Leader, RegionInfo, first_line, is_final};
 use crate::verdict::{self, Verdict};
 use crate::{Connection, Error, Result, Scheduler, channels};
 use std::future::Future;
@@ -125,6 +127,17 @@ enum Failed {
     Timeout(Duration),
 }
 
+impl Failed {
+    /// Returns whether the store seems to be down, frozen or unreachable.
+    fn is_silence(&self) -> bool {
+        match self {
+            Failed::Region(_) => false,
+            Failed::Status(status) => channels::was_never_sent(status),
+            Failed::Timeout(_) => true,
+        }
+    }
+}
+
 impl Core {
     pub(crate) fn new(scheduler: Scheduler) -> Self {
         Self {
@@ -145,7 +158,7 @@ impl Core {
         self.row_bytes[usize::from(keys_only)].store(bytes.saturating_add(1), Ordering::Relaxed);
     }
 
-    /// Returns the route of the region that contains `key`, waiting until the region has a leader.
+    /// Returns the route of the region that contains `key`.
     pub(crate) async fn route(&self, key: &[u8], budget: &mut Budget) -> Result<Arc<Route>> {
         match self.cache.route(key) {
             Some(route) => Ok(route),
@@ -158,7 +171,10 @@ impl Core {
             if let Some(route) = self.cache.route(key) {
                 return Ok(route);
             }
-            let info = self.scheduler.region_within(key, budget).await;
+            let info = self
+                .scheduler
+                .region_within(key, Leader::Presumed, budget)
+                .await;
             let info = info.map_err(|error| budget.final_error(error))?;
             if let Some(route) = self.cache_region(info, |region| contains(region, key), budget) {
                 return Ok(route);
@@ -193,7 +209,10 @@ impl Core {
             if above.region.start_key.as_ref() < upper {
                 return Ok(above);
             }
-            let info = self.scheduler.previous_region_within(upper, budget).await;
+            let info = self
+                .scheduler
+                .previous_region_within(upper, Leader::Presumed, budget)
+                .await;
             let info = info.map_err(|error| budget.final_error(error))?;
             let fits = |region: &metapb::Region| reaches_up_to(region, upper);
             if let Some(route) = self.cache_region(info, fits, budget) {
@@ -208,7 +227,7 @@ impl Core {
     }
 
     /// Caches a region that the scheduler returned, and returns its route. Returns `None`, and
-    /// records the reason in `budget`, if the region has no leader or does not cover the requested
+    /// records the reason in `budget`, if the region has no replica or does not cover the requested
     /// key.
     ///
     /// If a store has already reported a newer range for the region, the cache keeps the newer
@@ -226,7 +245,7 @@ impl Core {
             ));
             return None;
         }
-        let Some(leader) = info.leader else {
+        let Some(leader) = self.cache.choose_peer(&info.region, info.leader) else {
             budget.note(format!("region {id} has no leader"));
             return None;
         };
@@ -248,14 +267,14 @@ impl Core {
     ) -> Result<Option<Arc<str>>> {
         let store_id = route.leader.store_id;
         let found = self.scheduler.store_within(store_id, budget).await;
-        let found = found.inspect(|store| self.scheduler.learn_endpoint(&store.address));
+        let found = found.inspect(|store| self.scheduler.nodes().learn(&store.address));
         match found.and_then(|store| channels::normalize(&store.address)) {
             Ok(address) => Ok(Some(self.cache.set_address(store_id, &address))),
             // The route was wrong, or the scheduler does not know the new store yet.
             Err(
                 error @ (Error::NotFound(_) | Error::Scheduler { .. } | Error::BadEndpoint { .. }),
             ) => {
-                self.cache.forget(route);
+                self.cache.on_failure(route);
                 budget.note(format!("region {}: {error}", route.region.id));
                 budget.next_attempt(Duration::ZERO)?;
                 budget.pause(Duration::ZERO).await;
@@ -320,6 +339,10 @@ impl Core {
             Ok(Err(status)) => Failed::Status(status),
             Err(_) => Failed::Timeout(time),
         };
+        if failure.is_silence() {
+            self.cache.on_silence(route);
+            self.scheduler.nodes().avoid(&address);
+        }
         // Box the failure handler's future too, so that successful calls do not pay for its size.
         let target = format!("region {} on {address}", route.region.id);
         Box::pin(self.on_failure(route, kind, budget, &target, failure)).await?;
@@ -340,14 +363,11 @@ impl Core {
                     .await
             }
             Failed::Status(status) => self.on_status(route, kind, budget, target, &status).await,
-            Failed::Timeout(time) => {
-                self.cache.forget(route);
-                on_lost(
-                    kind,
-                    budget,
-                    format!("{target}: no response within {time:?}"),
-                )
-            }
+            Failed::Timeout(time) => on_lost(
+                kind,
+                budget,
+                format!("{target}: no response within {time:?}"),
+            ),
         }
     }
 
@@ -368,9 +388,9 @@ impl Core {
                     pause = None;
                 }
             }
-            Verdict::Leader(_) | Verdict::Forget => self.cache.forget(route),
+            Verdict::Leader(_) | Verdict::Forget => self.cache.on_failure(route),
             Verdict::ForgetStore => {
-                self.cache.forget(route);
+                self.cache.on_failure(route);
                 self.cache.forget_address(route.leader.store_id);
             }
             Verdict::Regions(regions) => {
@@ -393,7 +413,7 @@ impl Core {
             Verdict::Unknown { message, leader } => {
                 match leader {
                     Some(leader) => self.cache.set_leader(route, leader),
-                    None => self.cache.forget(route),
+                    None => self.cache.on_failure(route),
                 }
                 on_lost(kind, budget, format!("{target}: {message}"))?;
                 budget.pause(Duration::ZERO).await;
@@ -426,7 +446,6 @@ impl Core {
     ) -> Result<()> {
         let reason = format!("{target}: {}", channels::describe(status));
         if channels::was_never_sent(status) {
-            self.cache.forget(route);
             self.cache.forget_address(route.leader.store_id);
             budget.note(reason);
             budget.pause(Duration::ZERO).await;
@@ -441,7 +460,7 @@ impl Core {
                 message: channels::describe(status),
             }));
         }
-        self.cache.forget(route);
+        self.cache.on_failure(route);
         on_lost(kind, budget, reason)?;
         budget.pause(Duration::ZERO).await;
         Ok(())

@@ -3,13 +3,21 @@
 //! Routes are indexed by start key. A new route replaces all routes that it overlaps, so a key has
 //! at most one route. The cache may be stale at any time: stores validate every request, and the
 //! client corrects the cache from their errors.
+//!
+//! The scheduler's information may be stale too. The cache therefore remembers which stores have
+//! just failed, so that the client asks a region's other replicas for its leader.
 
 use bytes::Bytes;
 use parking_lot::RwLock;
 use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::Arc;
+use std::time::Duration;
 use strata_proto::metapb;
+use tokio::time::Instant;
+
+/// How long other replicas are tried first after a request to a store has failed.
+const FAILURE_MEMORY: Duration = Duration::from_secs(5);
 
 /// A region and its presumed leader.
 #[derive(Debug, Clone, PartialEq)]
@@ -43,6 +51,8 @@ pub(crate) fn reaches_up_to(region: &metapb::Region, upper: &[u8]) -> bool {
 pub(crate) struct Cache {
     routes: RwLock<BTreeMap<Bytes, Arc<Route>>>,
     addresses: RwLock<BTreeMap<u64, Arc<str>>>,
+    /// When a request to each store last failed.
+    failures: RwLock<BTreeMap<u64, Instant>>,
 }
 
 impl Cache {
@@ -124,6 +134,44 @@ impl Cache {
         {
             routes.remove(&old.region.start_key);
         }
+    }
+
+    /// Removes a route whose store neither served the request nor named a leader.
+    pub(crate) fn on_failure(&self, route: &Arc<Route>) {
+        self.forget(route);
+        let mut failures = self.failures.write();
+        failures.retain(|_, at| at.elapsed() < FAILURE_MEMORY);
+        failures.insert(route.leader.store_id, Instant::now());
+    }
+
+    /// Removes all routes to a store that did not respond, so that the client does not wait for it
+    /// again in every region that it led.
+    pub(crate) fn on_silence(&self, route: &Arc<Route>) {
+        let mut routes = self.routes.write();
+        // Requests that time out together need only one pass over the routes.
+        let current = routes.get(&route.region.start_key);
+        if current.is_some_and(|current| Arc::ptr_eq(current, route)) {
+            routes.retain(|_, other| other.leader.store_id != route.leader.store_id);
+        }
+        drop(routes);
+        self.on_failure(route);
+    }
+
+    /// Returns the peer to call: the one that the scheduler `named`, unless its store has just
+    /// failed, or else the voter whose store has gone longest without a failure.
+    pub(crate) fn choose_peer(
+        &self,
+        region: &metapb::Region,
+        named: Option<metapb::Peer>,
+    ) -> Option<metapb::Peer> {
+        let failures = self.failures.read();
+        let failed_at = |peer: &metapb::Peer| {
+            let at = failures.get(&peer.store_id).copied();
+            at.filter(|at| at.elapsed() < FAILURE_MEMORY)
+        };
+        let peers = region.peers.iter().copied();
+        let voters = peers.filter(|peer| peer.role() != metapb::PeerRole::Learner);
+        named.into_iter().chain(voters).min_by_key(failed_at)
     }
 
     /// Returns the cached address of a store.

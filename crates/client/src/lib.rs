@@ -8,7 +8,8 @@
 //! A client starts with the addresses of one or more nodes, and discovers the others from them. It
 //! looks up regions and their leaders through any node, caches the results, and sends each request
 //! directly to the leader. A store that cannot serve a request returns a region error. The client
-//! then updates its cache, backs off and retries, until the operation times out.
+//! then updates its cache, backs off and retries, until the operation times out. If a node fails,
+//! the client uses other nodes for lookups, and the region's other replicas to find its leader.
 //!
 //! # Guarantees
 //! * Every operation returns a value or a typed error within its timeout.
@@ -29,6 +30,7 @@ mod cache;
 mod channels;
 pub mod clerk;
 mod connection;
+mod endpoints;
 mod error;
 mod options;
 mod ranges;

@@ -6,7 +6,7 @@
 
 use crate::budget::Budget;
 use crate::channels;
-use crate::scheduler::first_line;
+use crate::scheduler::{ATTEMPT_TIMEOUT, first_line};
 use crate::{Error, Result, Scheduler};
 use std::time::Duration;
 use strata_proto::pdpb;
@@ -73,8 +73,16 @@ impl Timestamps {
     pub async fn take(&mut self, count: u32) -> Result<Timestamp> {
         let mut budget = self.scheduler.budget();
         loop {
-            let time = budget.next_attempt(self.scheduler.options().attempt_timeout)?;
-            match tokio::time::timeout(time, self.attempt(count)).await {
+            let leader = match self.stream {
+                Some(_) => None,
+                None => match self.find_leader(&mut budget).await? {
+                    None => continue,
+                    found => found,
+                },
+            };
+            let longest = ATTEMPT_TIMEOUT.min(self.scheduler.options().attempt_timeout);
+            let time = budget.next_attempt(longest)?;
+            match tokio::time::timeout(time, self.attempt(leader, count)).await {
                 Ok(Ok(response)) => {
                     let taken = self.check(count, &response);
                     match taken {
@@ -122,14 +130,34 @@ impl Timestamps {
         budget.pause(Duration::ZERO).await;
     }
 
-    async fn attempt(&mut self, count: u32) -> std::result::Result<pdpb::TsoResponse, String> {
+    /// Returns the address of the scheduler's leader. Backs off and returns `None` if it is unknown.
+    async fn find_leader(&mut self, budget: &mut Budget) -> Result<Option<String>> {
+        budget.next_attempt(Duration::ZERO)?;
+        let reason = match self.scheduler.members_within(budget).await {
+            Ok(members) => match leader_address(&members) {
+                Some(address) => return Ok(Some(address)),
+                None => "the scheduler's leader is unknown".to_owned(),
+            },
+            Err(exhausted @ Error::Exhausted { .. }) => return Err(exhausted),
+            Err(error) => error.to_string(),
+        };
+        self.reset_and_back_off(budget, reason).await;
+        Ok(None)
+    }
+
+    /// Requests timestamps on a new stream to `leader`, or else on the open stream.
+    async fn attempt(
+        &mut self,
+        leader: Option<String>,
+        count: u32,
+    ) -> std::result::Result<pdpb::TsoResponse, String> {
         let request = pdpb::TsoRequest {
             header: Some(self.scheduler.header()),
             count,
             ..Default::default()
         };
-        if self.stream.is_none() {
-            self.stream = Some(open(&self.scheduler, request.clone()).await?);
+        if let Some(address) = leader {
+            self.stream = Some(open(&self.scheduler, &address, request).await?);
         } else if let Some(stream) = &self.stream {
             stream
                 .requests
@@ -158,16 +186,12 @@ impl Timestamps {
 /// Opens a stream to the leader and sends the first request.
 async fn open(
     scheduler: &Scheduler,
+    address: &str,
     first: pdpb::TsoRequest,
 ) -> std::result::Result<Stream, String> {
-    let members = scheduler
-        .members()
-        .await
-        .map_err(|error| error.to_string())?;
-    let address = leader_address(&members).ok_or("the scheduler's leader is unknown")?;
     let channel = scheduler
         .channels()
-        .to(&address)
+        .to(address)
         .map_err(|error| error.to_string())?;
     let (requests, queue) = mpsc::channel(1);
     requests

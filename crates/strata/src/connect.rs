@@ -84,7 +84,8 @@ pub async fn connect_with(global: &Global, options: Options) -> Result<RawClient
     let security = security(global)?;
     wait_for_resolver(global, &global.endpoints).await?;
     match Scheduler::connect_with(&global.endpoints, first_call, security.clone()).await {
-        Ok(_) => Ok(RawClient::connect_with(&global.endpoints, options, security).await?),
+        // Include the nodes that the first call has discovered, in case the listed ones are cut off.
+        Ok(first) => Ok(RawClient::connect_with(&first.endpoints(), options, security).await?),
         Err(strata_client::Error::Exhausted { last, .. }) => Err(Failure::error(format!(
             "no node responded at {} ({last}): {}",
             global.endpoints.join(","),

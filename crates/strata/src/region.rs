@@ -10,6 +10,7 @@ use crate::{output, text};
 use replica::Replica;
 use serde_json::{Value, json};
 use strata_client::{RegionInfo, Scheduler};
+use strata_storage::bootstrap::SYSTEM_REGION_ID;
 
 /// Runs one subcommand.
 pub async fn run(global: &Global, command: RegionCommand) -> Outcome {
@@ -78,7 +79,12 @@ pub async fn run(global: &Global, command: RegionCommand) -> Outcome {
 }
 
 fn missing(id: u64) -> String {
-    format!("region {id} does not exist: see `strata region list`")
+    match id {
+        SYSTEM_REGION_ID => {
+            "region 1 holds the scheduler and no keys: `strata status` shows its leader".to_owned()
+        }
+        _ => format!("region {id} does not exist: see `strata region list`"),
+    }
 }
 
 /// Prints the region as in `region list`, followed by the state that each replica's store reports.

@@ -150,11 +150,6 @@ impl Strata for ToolService {
             request_time(request.metadata(), &self.config),
         );
         let (origin, message) = (origin(request.metadata()), request.into_inner());
-        if message.region_id == SYSTEM_REGION_ID {
-            return Err(Status::not_found(
-                "region 1 holds the scheduler and cannot be moved",
-            ));
-        }
         if let Some(leader) = self.other_leader(message.region_id, origin, time).await? {
             let request = forwarding(message, time.saturating_sub(started.elapsed()));
             return self.client(leader)?.transfer_leader(request).await;

@@ -67,7 +67,7 @@ pub enum RegionCommand {
     #[command(after_help = "Examples:
   strata region transfer-leader 2 --to 3")]
     TransferLeader {
-        /// Region ID.
+        /// Region ID. Region 1 moves the scheduler's leader.
         id: u64,
         /// Store ID of the new leader.
         #[arg(long, value_name = "STORE")]

@@ -8,23 +8,21 @@
 //! * Each request carries the cluster ID from the first `GetMembers` response, so a client never
 //!   mixes up two clusters, even if one takes over the other's addresses.
 
+mod failover;
+
 use crate::budget::Budget;
 use crate::channels::{self, Channels};
-use crate::{Connection, Error, Options, Result};
+use crate::endpoints::Endpoints;
+use crate::{Error, Options, Result};
 use bytes::Bytes;
-use parking_lot::RwLock;
-use std::future::Future;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
-use strata_proto::pdpb::pd_client::PdClient;
 use strata_proto::{KNOWN_LEADER_ONLY, metapb, pdpb};
 use strata_socket::Security;
 
-/// Timeout of one attempt. A node spends at most 500 ms on forwarding; the rest is for the network.
-const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(1500);
-/// Maximum number of endpoints. Nodes that are discovered beyond this limit are ignored.
-const ENDPOINTS_MAX: usize = 1024;
+pub(crate) use failover::ATTEMPT_TIMEOUT;
+
 /// Maximum length of a server's message in an error, in characters.
 const LINE_CHARS_MAX: usize = 500;
 
@@ -37,6 +35,15 @@ pub struct RegionInfo {
     pub leader: Option<metapb::Peer>,
 }
 
+/// Which peer a lookup may return as a region's leader.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Leader {
+    /// Only a leader that the scheduler knows.
+    Known,
+    /// If the scheduler knows none, a replica on a live store, which can name the leader.
+    Presumed,
+}
+
 /// A client for the scheduler, StrataKV's equivalent of PD. Clones share connections.
 #[derive(Clone)]
 pub struct Scheduler {
@@ -46,15 +53,9 @@ pub struct Scheduler {
 struct Shared {
     options: Options,
     channels: Channels,
-    endpoints: RwLock<Endpoints>,
+    endpoints: Endpoints,
     cluster_id: AtomicU64,
     operations: AtomicU64,
-}
-
-/// The known nodes. `preferred` is the index of the node that responded last.
-struct Endpoints {
-    addresses: Vec<String>,
-    preferred: usize,
 }
 
 /// Access to the header that every response of the PD service has.
@@ -106,20 +107,15 @@ impl Scheduler {
             .iter()
             .map(|endpoint| channels::normalize(endpoint.as_ref()))
             .collect::<Result<Vec<_>>>()?;
-        if addresses.is_empty() {
-            return Err(Error::BadEndpoint {
-                endpoint: String::new(),
-                reason: "the list of endpoints is empty".into(),
-            });
-        }
+        let endpoints = Endpoints::new(addresses).ok_or_else(|| Error::BadEndpoint {
+            endpoint: String::new(),
+            reason: "the list of endpoints is empty".into(),
+        })?;
         let scheduler = Self {
             shared: Arc::new(Shared {
                 channels: Channels::new(&options, security),
                 options,
-                endpoints: RwLock::new(Endpoints {
-                    addresses,
-                    preferred: 0,
-                }),
+                endpoints,
                 cluster_id: AtomicU64::new(0),
                 operations: AtomicU64::new(0),
             }),
@@ -140,7 +136,11 @@ impl Scheduler {
 
     /// Returns the addresses of all known nodes, starting with those that the caller listed.
     pub fn endpoints(&self) -> Vec<String> {
-        self.shared.endpoints.read().addresses.clone()
+        self.shared.endpoints.all()
+    }
+
+    pub(crate) fn nodes(&self) -> &Endpoints {
+        &self.shared.endpoints
     }
 
     /// Returns the TLS configuration, or `None` if connections are not encrypted.
@@ -170,22 +170,12 @@ impl Scheduler {
     }
 
     /// Returns the scheduler's members and leader, and adds their addresses to the known endpoints.
+    /// The leader is absent only if the other nodes, too, failed to name one.
     ///
     /// # Errors
     /// [`Error::Exhausted`] if no node responds in time.
     pub async fn members(&self) -> Result<pdpb::GetMembersResponse> {
-        let mut budget = self.budget();
-        let response = self
-            .unary(&mut budget, |mut client, header, time| async move {
-                let request = pdpb::GetMembersRequest {
-                    header: Some(header),
-                };
-                client.get_members(timed(request, time)).await
-            })
-            .await?;
-        self.check_cluster(&response)?;
-        self.learn_members(&response);
-        Ok(response)
+        self.members_within(&mut self.budget()).await
     }
 
     /// Records the cluster ID of the first response, and rejects later responses with a different
@@ -214,18 +204,20 @@ impl Scheduler {
     /// [`Error::Exhausted`] if no node responds in time, and [`Error::Scheduler`] if the scheduler
     /// refuses the call.
     pub async fn region(&self, key: &[u8]) -> Result<RegionInfo> {
-        self.region_within(key, &mut self.budget()).await
+        self.region_within(key, Leader::Known, &mut self.budget())
+            .await
     }
 
     pub(crate) async fn region_within(
         &self,
         key: &[u8],
+        leader: Leader,
         budget: &mut Budget,
     ) -> Result<RegionInfo> {
         let response = self
             .unary(budget, |mut client, header, time| {
                 let request = region_request(header, key);
-                async move { client.get_region(lookup(request, time)).await }
+                async move { client.get_region(lookup(request, leader, time)).await }
             })
             .await?;
         region_info(response, || format!("a region for key {key:02x?}"))
@@ -236,18 +228,20 @@ impl Scheduler {
     /// # Errors
     /// [`Error::NotFound`] if `key` is in the first region; otherwise the same as [`Self::region`].
     pub async fn previous_region(&self, key: &[u8]) -> Result<RegionInfo> {
-        self.previous_region_within(key, &mut self.budget()).await
+        self.previous_region_within(key, Leader::Known, &mut self.budget())
+            .await
     }
 
     pub(crate) async fn previous_region_within(
         &self,
         key: &[u8],
+        leader: Leader,
         budget: &mut Budget,
     ) -> Result<RegionInfo> {
         let response = self
             .unary(budget, |mut client, header, time| {
                 let request = region_request(header, key);
-                async move { client.get_prev_region(lookup(request, time)).await }
+                async move { client.get_prev_region(lookup(request, leader, time)).await }
             })
             .await?;
         region_info(response, || format!("a region before key {key:02x?}"))
@@ -265,7 +259,9 @@ impl Scheduler {
                     region_id,
                     ..Default::default()
                 };
-                client.get_region_by_id(lookup(request, time)).await
+                client
+                    .get_region_by_id(lookup(request, Leader::Known, time))
+                    .await
             })
             .await?;
         region_info(response, || format!("region {region_id}"))
@@ -395,119 +391,6 @@ impl Scheduler {
             .await?;
         Ok(response.id)
     }
-
-    /// Calls each node in turn until one responds or the budget runs out.
-    pub(crate) async fn unary<T, F, Fut>(&self, budget: &mut Budget, call: F) -> Result<T>
-    where
-        T: PdResponse,
-        F: Fn(PdClient<Connection>, pdpb::RequestHeader, Duration) -> Fut,
-        Fut: Future<Output = std::result::Result<tonic::Response<T>, tonic::Status>>,
-    {
-        let mut failures = 0;
-        loop {
-            let time = budget.next_attempt(ATTEMPT_TIMEOUT)?;
-            let (index, address, nodes) = self.preferred();
-            let mut client = PdClient::new(self.channels().to(&address)?)
-                .max_decoding_message_size(channels::MESSAGE_BYTES_MAX);
-            let response =
-                tokio::time::timeout(time, call(client.clone(), self.header(), time)).await;
-            match response {
-                Ok(Ok(response)) => {
-                    let response = response.into_inner();
-                    match response.header().and_then(|header| header.error.as_ref()) {
-                        None => return Ok(response),
-                        Some(error) if is_transient(error) => {
-                            budget.note(format!("{address}: {}", first_line(&error.message)));
-                        }
-                        Some(error) => {
-                            return Err(Error::Scheduler {
-                                kind: error.r#type,
-                                message: first_line(&error.message),
-                            });
-                        }
-                    }
-                }
-                Ok(Err(status)) if is_final(&status) => {
-                    return Err(Error::Scheduler {
-                        kind: pdpb::ErrorType::Unknown as i32,
-                        message: channels::describe(&status),
-                    });
-                }
-                Ok(Err(status)) => {
-                    budget.note(format!("{address}: {}", channels::describe(&status)));
-                    // If this node was removed from the cluster, ask it for the addresses of the
-                    // remaining nodes, and then stop using it.
-                    if status.message().ends_with("its store was removed") {
-                        let time = budget.next_attempt(ATTEMPT_TIMEOUT)?;
-                        let request = timed(
-                            pdpb::GetMembersRequest {
-                                header: Some(self.header()),
-                            },
-                            time,
-                        );
-                        if let Ok(Ok(members)) =
-                            tokio::time::timeout(time, client.get_members(request)).await
-                        {
-                            self.learn_members(members.get_ref());
-                            self.forget_endpoint(&address);
-                        }
-                    }
-                }
-                Err(_) => budget.note(format!("{address}: no response within {time:?}")),
-            }
-            self.prefer_next(index);
-            failures += 1;
-            if failures % nodes == 0 {
-                budget.pause(Duration::ZERO).await;
-            }
-        }
-    }
-
-    fn learn_members(&self, response: &pdpb::GetMembersResponse) {
-        let urls = response
-            .members
-            .iter()
-            .flat_map(|member| &member.client_urls);
-        urls.for_each(|url| self.learn_endpoint(url));
-    }
-
-    /// Drops the endpoint of a removed store, because another cluster may take over its address.
-    /// The last endpoint is always kept.
-    fn forget_endpoint(&self, address: &str) {
-        let mut endpoints = self.shared.endpoints.write();
-        if endpoints.addresses.iter().any(|other| other != address) {
-            endpoints.addresses.retain(|other| other != address);
-            endpoints.preferred %= endpoints.addresses.len();
-        }
-    }
-
-    /// Adds an endpoint for scheduler calls. Any store's address is worth adding, because every
-    /// store serves these calls and may outlive the nodes known so far.
-    pub(crate) fn learn_endpoint(&self, url: &str) {
-        let addresses = &mut self.shared.endpoints.write().addresses;
-        if let Ok(address) = channels::normalize(url)
-            && addresses.len() < ENDPOINTS_MAX
-            && !addresses.contains(&address)
-        {
-            addresses.push(address);
-        }
-    }
-
-    /// Returns the index and address of the node to call next, and the number of nodes.
-    fn preferred(&self) -> (usize, String, usize) {
-        let endpoints = self.shared.endpoints.read();
-        let index = endpoints.preferred;
-        let nodes = endpoints.addresses.len();
-        (index, endpoints.addresses[index].clone(), nodes)
-    }
-
-    /// Switches to the node after `index`, unless another call has already switched.
-    fn prefer_next(&self, index: usize) {
-        let mut endpoints = self.shared.endpoints.write();
-        if endpoints.preferred == index {
-            endpoints.preferred = (index + 1) % endpoints.addresses.len();
-        }
-    }
 }
 
 /// Wraps a message in a request with the given timeout.
@@ -517,12 +400,13 @@ pub(crate) fn timed<T>(message: T, time: Duration) -> tonic::Request<T> {
     request
 }
 
-/// Builds a region lookup that asks the scheduler to omit the leader unless it actually knows the
-/// leader.
-fn lookup<T>(message: T, time: Duration) -> tonic::Request<T> {
+/// Builds a region lookup.
+fn lookup<T>(message: T, leader: Leader, time: Duration) -> tonic::Request<T> {
     let mut request = timed(message, time);
-    let set = tonic::metadata::MetadataValue::from_static("1");
-    request.metadata_mut().insert(KNOWN_LEADER_ONLY, set);
+    if leader == Leader::Known {
+        let set = tonic::metadata::MetadataValue::from_static("1");
+        request.metadata_mut().insert(KNOWN_LEADER_ONLY, set);
+    }
     request
 }
 
@@ -545,11 +429,6 @@ fn region_info(response: pdpb::GetRegionResponse, what: impl Fn() -> String) -> 
 /// Filters out a peer with ID 0, which the protocol also uses for "no peer".
 fn known_peer(peer: Option<metapb::Peer>) -> Option<metapb::Peer> {
     peer.filter(|peer| peer.id != 0)
-}
-
-/// Returns whether the error is transient, because the cluster is still starting.
-fn is_transient(error: &pdpb::Error) -> bool {
-    error.r#type == pdpb::ErrorType::NotBootstrapped as i32
 }
 
 /// Returns whether the status is final: every node would return it, so retrying is pointless. An

@@ -1,0 +1,90 @@
+//! The known nodes, and the one among them that receives scheduler calls.
+//!
+//! A client stays with its preferred node until a call to that node fails.
+//!
+//! Invariant: there is always at least one endpoint.
+
+use crate::channels;
+use parking_lot::RwLock;
+use std::collections::VecDeque;
+
+/// Maximum number of endpoints. Nodes that are discovered beyond this limit are ignored.
+const ENDPOINTS_MAX: usize = 1024;
+
+pub(crate) struct Endpoints(RwLock<State>);
+
+struct State {
+    addresses: Vec<String>,
+    /// Index of the preferred node.
+    preferred: usize,
+}
+
+impl Endpoints {
+    /// Returns `None` if `addresses` is empty.
+    pub(crate) fn new(addresses: Vec<String>) -> Option<Self> {
+        (!addresses.is_empty()).then(|| {
+            Self(RwLock::new(State {
+                addresses,
+                preferred: 0,
+            }))
+        })
+    }
+
+    /// Returns all addresses, in the order in which they were added.
+    pub(crate) fn all(&self) -> Vec<String> {
+        self.0.read().addresses.clone()
+    }
+
+    /// Returns all addresses in the order in which to try them, starting with the preferred one.
+    pub(crate) fn in_turn(&self) -> VecDeque<String> {
+        let state = self.0.read();
+        let mut addresses = VecDeque::from(state.addresses.clone());
+        addresses.rotate_left(state.preferred);
+        addresses
+    }
+
+    /// Returns the address of the node to call next, and the number of nodes.
+    pub(crate) fn preferred(&self) -> (String, usize) {
+        let state = self.0.read();
+        let address = state.addresses[state.preferred].clone();
+        (address, state.addresses.len())
+    }
+
+    /// Switches to a node that has just worked.
+    pub(crate) fn prefer(&self, address: &str) {
+        let mut state = self.0.write();
+        if let Some(index) = state.addresses.iter().position(|other| other == address) {
+            state.preferred = index;
+        }
+    }
+
+    /// Switches to the next node if the node that has just failed is the preferred one.
+    pub(crate) fn avoid(&self, address: &str) {
+        let mut state = self.0.write();
+        if state.addresses[state.preferred] == address {
+            state.preferred = (state.preferred + 1) % state.addresses.len();
+        }
+    }
+
+    /// Adds an endpoint. Any store's address is worth adding, because every store serves scheduler
+    /// calls and may outlive the nodes known so far.
+    pub(crate) fn learn(&self, url: &str) {
+        let addresses = &mut self.0.write().addresses;
+        if let Ok(address) = channels::normalize(url)
+            && addresses.len() < ENDPOINTS_MAX
+            && !addresses.contains(&address)
+        {
+            addresses.push(address);
+        }
+    }
+
+    /// Drops the endpoint of a removed store, because another cluster may take over its address.
+    /// The last endpoint is always kept.
+    pub(crate) fn forget(&self, address: &str) {
+        let mut state = self.0.write();
+        if state.addresses.iter().any(|other| other != address) {
+            state.addresses.retain(|other| other != address);
+            state.preferred %= state.addresses.len();
+        }
+    }
+}

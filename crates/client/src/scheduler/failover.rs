@@ -1,0 +1,186 @@
+//! Sends scheduler calls to a node that works.
+//!
+//! A node may be down, frozen, or cut off from the other nodes. A frozen node accepts connections
+//! but never responds. A node that is cut off responds to `GetMembers`, but names no leader.
+
+use super::{PdResponse, Scheduler, first_line, is_final, timed};
+use crate::budget::Budget;
+use crate::{Connection, Error, Result, channels};
+use futures::stream::{FuturesUnordered, StreamExt};
+use std::future::Future;
+use std::time::Duration;
+use strata_proto::pdpb::pd_client::PdClient;
+use strata_proto::pdpb::{self, GetMembersResponse};
+
+/// Timeout of one attempt. A node spends at most 500 ms on forwarding; the rest is for the network.
+pub(crate) const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(1500);
+/// How long to wait for a node's member list before the next node is called as well.
+const NEXT_NODE_DELAY: Duration = Duration::from_millis(250);
+/// Number of member lists without a leader after which no further nodes are called.
+const LEADERLESS_MAX: usize = 3;
+
+/// Why a call to one node failed.
+enum Failed {
+    /// Another node or a later attempt may succeed.
+    Transient(String),
+    /// The node's store was removed from the cluster.
+    Removed(String),
+    /// The node refused the call.
+    Final(Error),
+}
+
+impl Scheduler {
+    /// Calls each node in turn until one responds or the budget runs out.
+    pub(crate) async fn unary<T, F, Fut>(&self, budget: &mut Budget, call: F) -> Result<T>
+    where
+        T: PdResponse,
+        F: Fn(PdClient<Connection>, pdpb::RequestHeader, Duration) -> Fut,
+        Fut: Future<Output = tonic::Result<tonic::Response<T>>>,
+    {
+        let endpoints = &self.shared.endpoints;
+        let mut failures = 0;
+        loop {
+            let time = budget.next_attempt(ATTEMPT_TIMEOUT)?;
+            let (address, nodes) = endpoints.preferred();
+            match self.call_node(&address, time, &call).await {
+                Ok(response) => return Ok(response),
+                Err(Failed::Final(error)) => return Err(error),
+                Err(Failed::Transient(reason)) => budget.note(reason),
+                // Ask the node for the addresses of the remaining nodes, and then stop using it.
+                Err(Failed::Removed(reason)) => {
+                    budget.note(reason);
+                    let time = budget.next_attempt(ATTEMPT_TIMEOUT)?;
+                    if let Ok(members) = self.call_node(&address, time, &get_members).await {
+                        self.learn_members(&members);
+                        endpoints.forget(&address);
+                    }
+                }
+            }
+            endpoints.avoid(&address);
+            failures += 1;
+            if failures % nodes == 0 {
+                budget.pause(Duration::ZERO).await;
+            }
+        }
+    }
+
+    /// Like [`Scheduler::members`], within the budget of another operation.
+    pub(crate) async fn members_within(&self, budget: &mut Budget) -> Result<GetMembersResponse> {
+        loop {
+            if let Some((address, response)) = self.find_members(budget).await? {
+                self.check_cluster(&response)?;
+                self.learn_members(&response);
+                match response.leader {
+                    Some(_) => self.shared.endpoints.prefer(&address),
+                    None => self.shared.endpoints.avoid(&address),
+                }
+                return Ok(response);
+            }
+            budget.pause(Duration::ZERO).await;
+            if budget.left().is_zero() {
+                return Err(budget.timeout_error());
+            }
+        }
+    }
+
+    /// Returns the first member list that names a leader, or else any list, with the address of the
+    /// node that sent it. Calls each node at most once, without waiting for a slow one.
+    async fn find_members(
+        &self,
+        budget: &mut Budget,
+    ) -> Result<Option<(String, GetMembersResponse)>> {
+        let mut untried = self.shared.endpoints.in_turn();
+        let mut calls = FuturesUnordered::new();
+        let (mut leaderless, mut refusal) = (Vec::new(), None);
+        loop {
+            if leaderless.len() < LEADERLESS_MAX
+                && let Some(address) = untried.pop_front()
+                && let Ok(time) = budget.next_attempt(ATTEMPT_TIMEOUT)
+            {
+                calls.push(async move {
+                    let result = self.call_node(&address, time, &get_members).await;
+                    (address, result)
+                });
+            }
+            let (address, result) = match tokio::time::timeout(NEXT_NODE_DELAY, calls.next()).await
+            {
+                Ok(Some(ended)) => ended,
+                Ok(None) => break,
+                Err(_) => continue,
+            };
+            match result {
+                Ok(response) if response.leader.is_some() => return Ok(Some((address, response))),
+                Ok(response) => leaderless.push((address, response)),
+                Err(Failed::Transient(reason) | Failed::Removed(reason)) => budget.note(reason),
+                // Another cluster may have taken over only this address.
+                Err(Failed::Final(error)) => refusal = refusal.or(Some(error)),
+            }
+        }
+        match (leaderless.into_iter().next(), refusal) {
+            (None, Some(refusal)) => Err(refusal),
+            (found, _) => Ok(found),
+        }
+    }
+
+    /// Makes one attempt on one node.
+    async fn call_node<T, F, Fut>(
+        &self,
+        address: &str,
+        time: Duration,
+        call: &F,
+    ) -> Result<T, Failed>
+    where
+        T: PdResponse,
+        F: Fn(PdClient<Connection>, pdpb::RequestHeader, Duration) -> Fut,
+        Fut: Future<Output = tonic::Result<tonic::Response<T>>>,
+    {
+        let connection = self.channels().to(address).map_err(Failed::Final)?;
+        let client =
+            PdClient::new(connection).max_decoding_message_size(channels::MESSAGE_BYTES_MAX);
+        let transient = |reason: String| Failed::Transient(format!("{address}: {reason}"));
+        let response = tokio::time::timeout(time, call(client, self.header(), time))
+            .await
+            .map_err(|_| transient(format!("no response within {time:?}")))?
+            .map_err(|status| {
+                let message = channels::describe(&status);
+                if is_final(&status) {
+                    let kind = pdpb::ErrorType::Unknown as i32;
+                    Failed::Final(Error::Scheduler { kind, message })
+                } else if status.message().ends_with("its store was removed") {
+                    Failed::Removed(format!("{address}: {message}"))
+                } else {
+                    transient(message)
+                }
+            })?
+            .into_inner();
+        match response.header().and_then(|header| header.error.as_ref()) {
+            None => Ok(response),
+            // The cluster is still starting.
+            Some(error) if error.r#type == pdpb::ErrorType::NotBootstrapped as i32 => {
+                Err(transient(first_line(&error.message)))
+            }
+            Some(error) => Err(Failed::Final(Error::Scheduler {
+                kind: error.r#type,
+                message: first_line(&error.message),
+            })),
+        }
+    }
+
+    fn learn_members(&self, response: &GetMembersResponse) {
+        let members = response.members.iter();
+        for url in members.flat_map(|member| &member.client_urls) {
+            self.shared.endpoints.learn(url);
+        }
+    }
+}
+
+async fn get_members(
+    mut client: PdClient<Connection>,
+    header: pdpb::RequestHeader,
+    time: Duration,
+) -> tonic::Result<tonic::Response<GetMembersResponse>> {
+    let request = pdpb::GetMembersRequest {
+        header: Some(header),
+    };
+    client.get_members(timed(request, time)).await
+}
