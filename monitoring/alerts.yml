@@ -1,6 +1,6 @@
 # Prometheus alerts for StrataKV: one for each kind of finding in `strata why`, with the same wording.
-# Every node reports its findings, so one responding node is enough. However, a partitioned node sees the
-# others as down, so the alerts for majorities and leaders require most nodes to agree.
+# Every node reports its findings, so one responding node is enough. However, a node that is cut off also
+# reports `no-majority` here, so the alerts for majorities and leaders require most nodes to agree.
 groups:
   - name: strata
     rules:
@@ -11,7 +11,7 @@ groups:
           severity: warning
         annotations:
           summary: "node {{ $labels.instance }} cannot be scraped by Prometheus"
-          description: "start the node or check its log; if it is lost, add a new node and run `strata store drain`; run `strata why` to see the impact"
+          description: "start the node, or check its log and network; only if it is permanently lost, add a new node and run `strata store drain`; run `strata why` to see the impact"
       - alert: StrataNoMajority
         expr: avg by (job, kind) (strata_finding{kind="no-majority"}) > 0.5
         for: 0s
@@ -20,7 +20,7 @@ groups:
           severity: critical
         annotations:
           summary: "some keys cannot be read or written"
-          description: "start the unresponsive nodes, or check their logs; if they are permanently lost, see `strata backup salvage --help`"
+          description: "start the unresponsive nodes, or check their logs and network; only if they are permanently lost, see `strata backup salvage --help`"
       - alert: StrataNoLeader
         expr: avg by (job, kind) (strata_finding{kind="no-leader"}) > 0.5
         for: 0s
@@ -57,6 +57,15 @@ groups:
         annotations:
           summary: "new TLS connections may fail, now or after the node restarts"
           description: "replace the certificate files; the node logs the cause and reloads them without a restart"
+      - alert: StrataCutOff
+        expr: max by (job, kind) (strata_finding{kind="cut-off"}) > 0
+        for: 1m
+        labels:
+          kind: cut-off
+          severity: warning
+        annotations:
+          summary: "the node cannot serve requests"
+          description: "check the node's network, and run `strata why` on another node; if the other nodes are down instead, start them"
       - alert: StrataNodeSilent
         expr: max by (job, kind) (strata_finding{kind="node-silent"}) > 0
         for: 1m
@@ -65,7 +74,16 @@ groups:
           severity: warning
         annotations:
           summary: "fault tolerance is reduced"
-          description: "start the node or check its log; if it is lost, add a new node and run `strata store drain`"
+          description: "start the node, or check its log and network; only if it is permanently lost, add a new node and run `strata store drain`"
+      - alert: StrataLinkCut
+        expr: max by (job, kind) (strata_finding{kind="link-cut"}) > 0
+        for: 1m
+        labels:
+          kind: link-cut
+          severity: warning
+        annotations:
+          summary: "fault tolerance is reduced"
+          description: "repair the network or firewall between these nodes; leaders move to well-connected nodes in the meantime"
       - alert: StrataNodeUnready
         expr: max by (job, kind) (strata_finding{kind="node-unready"}) > 0
         for: 1m

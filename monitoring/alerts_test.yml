@@ -58,7 +58,7 @@ tests:
               severity: warning
             exp_annotations:
               summary: "node a:2379 cannot be scraped by Prometheus"
-              description: "start the node or check its log; if it is lost, add a new node and run `strata store drain`; run `strata why` to see the impact"
+              description: "start the node, or check its log and network; only if it is permanently lost, add a new node and run `strata store drain`; run `strata why` to see the impact"
       - eval_time: 8m
         alertname: StrataNodeSilent
         exp_alerts:
@@ -68,7 +68,7 @@ tests:
               severity: warning
             exp_annotations:
               summary: "fault tolerance is reduced"
-              description: "start the node or check its log; if it is lost, add a new node and run `strata store drain`"
+              description: "start the node, or check its log and network; only if it is permanently lost, add a new node and run `strata store drain`"
   - name: an unusable certificate, until it is replaced
     interval: 1m
     input_series:

@@ -33,3 +33,21 @@ pub async fn json_page(
         (status, _) => Err(format!("HTTP status {status}")),
     }
 }
+
+/// Like [`json_page`], for a page that removed stores and older versions do not serve.
+///
+/// # Errors
+/// Same as [`json_page`], but with an explanation in those two cases.
+pub async fn explained_page(
+    address: &str,
+    path: &str,
+    time: Duration,
+    security: Option<&Security>,
+) -> Result<Value, String> {
+    match http_get(address, path, time, security).await? {
+        (200, body) => serde_json::from_str(&body).map_err(|error| error.to_string()),
+        (410, _) => Err("its store was removed".to_owned()),
+        (404, _) => Err("its version does not support this request".to_owned()),
+        (status, _) => Err(format!("HTTP {status}")),
+    }
+}

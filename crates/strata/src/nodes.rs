@@ -3,12 +3,13 @@
 use crate::args::Global;
 use crate::connect;
 use crate::exit::Failure;
-use crate::http_get::json_page;
+use crate::http_get::{explained_page, json_page};
 use serde_json::Value;
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::time::Duration;
 use strata_client::Security;
-use strata_proto::stratapb::NodeSummary;
+use strata_proto::stratapb::{Connectivity, CutLink, NodeSummary};
 use strata_server::findings::{Finding, NodeView, ReplicaReport, groups};
 use tokio::task::JoinSet;
 
@@ -20,32 +21,112 @@ const ROUND_TIMEOUTS: [Duration; 2] = [Duration::from_millis(1000), Duration::fr
 pub struct Nodes {
     /// The state of each node, sorted by store ID.
     pub reports: Vec<NodeView>,
-    /// The most severe problem that each node has found in its own metrics, by store ID.
-    worst: BTreeMap<u64, Finding>,
+    /// The diagnosis of each node that has sent one, sorted by store ID.
+    pub diagnoses: Vec<Diagnosis>,
+    /// Why the user's endpoints sent no diagnosis.
+    pub errors: Vec<String>,
     /// Whether some node runs an older version that does not list its replicas. If so, no diagnosis
     /// can be derived from `reports`.
     pub is_partial: bool,
 }
 
+/// One node's view of the cluster.
+pub struct Diagnosis {
+    pub store_id: u64,
+    /// The address at which the node responded.
+    pub address: String,
+    /// The node's `/why` page.
+    pub page: Value,
+    /// The state of the node's links, if it knows them.
+    pub connectivity: Option<Connectivity>,
+}
+
+impl Diagnosis {
+    /// Returns the node's findings as JSON, most severe first.
+    pub fn findings(&self) -> &[Value] {
+        self.page["findings"].as_array().map_or(&[], Vec::as_slice)
+    }
+
+    fn lacks_majority(&self) -> bool {
+        self.connectivity.as_ref().is_some_and(|own| own.is_cut_off)
+    }
+}
+
 impl Nodes {
-    /// Returns the worst finding across all nodes.
-    pub fn worst(&self) -> Option<&Finding> {
-        self.worst.values().min_by_key(|finding| finding.kind)
+    /// Returns the diagnoses of the nodes that reach a majority, or all if there is no such node.
+    fn reliable(&self) -> impl Iterator<Item = &Diagnosis> {
+        let has_majority = !self.diagnoses.iter().all(Diagnosis::lacks_majority);
+        (self.diagnoses.iter()).filter(move |one| !(has_majority && one.lacks_majority()))
+    }
+
+    /// Returns the best informed diagnosis, whichever endpoints the user listed. If no node knows
+    /// the state of its links, that of the first of the `endpoints` is as good as any.
+    pub fn best(&self, endpoints: &[String]) -> Option<&Diagnosis> {
+        let at = |address: &String| self.diagnoses.iter().find(|one| one.address == *address);
+        if self.diagnoses.iter().all(|one| one.connectivity.is_none()) {
+            let listed = endpoints.iter().find_map(at);
+            return listed.or(self.diagnoses.first());
+        }
+        self.reliable().max_by_key(|one| {
+            let (is_known, responding) = (&one.page["known"], &one.page["answering"]);
+            let informed = (
+                is_known.as_bool(),
+                responding.as_u64(),
+                one.findings().len(),
+            );
+            (informed, Reverse(one.store_id))
+        })
+    }
+
+    /// Returns the worst finding across all nodes. `current` holds the findings from `reports`,
+    /// which are newer than those of the nodes, and overrule them as to who can be reached.
+    pub fn worst(&self, current: &[Finding]) -> Option<Finding> {
+        let is_confirmed = |finding: &Finding| {
+            let about = (finding.kind, finding.store_id);
+            current.iter().any(|now| (now.kind, now.store_id) == about)
+        };
+        let worst = self.reliable().filter_map(|one| {
+            let is_overruled = |finding: &Finding| {
+                one.connectivity.is_some()
+                    && !self.is_partial
+                    && finding.kind.is_about_reach()
+                    && !is_confirmed(finding)
+            };
+            let parsed = one.findings().iter().cloned().map(serde_json::from_value);
+            parsed.flatten().find(|finding| !is_overruled(finding))
+        });
+        worst.min_by_key(|finding| finding.kind)
+    }
+
+    /// Returns whether the nodes that reach a majority agree that nobody reaches this store, or
+    /// `None` if no such node knows the state of its links.
+    pub fn is_silent(&self, store_id: u64) -> Option<bool> {
+        let witnesses = self.reports.iter().filter_map(NodeView::connectivity);
+        let witnesses = witnesses.filter(|own| !own.is_cut_off);
+        witnesses.map(|own| own.silent.contains(&store_id)).min()
     }
 }
 
 /// The JSON of a page, or the reason why it could not be fetched.
 type Page = Result<Value, String>;
 
+/// Whether a query also lists the replicas of each node.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Replicas {
+    Listed,
+    Omitted,
+}
+
 /// Queries the nodes given by the flags, and then the rest of their cluster. Takes less than two
 /// seconds, plus name resolution. If no node responds, the result is empty.
 ///
 /// # Errors
 /// If the TLS flags are invalid.
-pub async fn query(global: &Global) -> Result<Nodes, Failure> {
+pub async fn query(global: &Global, replicas: Replicas) -> Result<Nodes, Failure> {
     let security = connect::security(global)?;
     let mut pages_by_address: BTreeMap<String, (Page, Page)> = BTreeMap::new();
-    let mut worst: BTreeMap<u64, Finding> = BTreeMap::new();
+    let mut diagnoses: BTreeMap<u64, Diagnosis> = BTreeMap::new();
+    let mut errors: BTreeMap<String, String> = BTreeMap::new();
     let mut members: BTreeMap<u64, String> = BTreeMap::new();
     let mut addresses = global.endpoints.clone();
     for time in ROUND_TIMEOUTS {
@@ -55,18 +136,25 @@ pub async fn query(global: &Global) -> Result<Nodes, Failure> {
         for address in addresses {
             let security = security.clone();
             requests.spawn(async move {
-                let pages = pages(&address, time, security.as_deref()).await;
+                let pages = pages(&address, replicas, time, security.as_deref()).await;
                 (address, pages)
             });
         }
         while let Some(response) = requests.join_next().await {
             let (address, pages) = response.map_err(|error| Failure::error(error.to_string()))?;
             let (status, replicas, why) = pages;
-            if let Ok(status) = &status {
-                members.extend(members_of(status));
-                // Older versions have no `/why` page.
-                let first = why.ok().and_then(|why| first_finding(&why));
-                worst.extend(status["store_id"].as_u64().zip(first));
+            members.extend(status.iter().flat_map(members_of));
+            match why {
+                Ok(page) => {
+                    let store_id = page["store_id"].as_u64().unwrap_or_default();
+                    diagnoses.entry(store_id).or_insert(Diagnosis {
+                        store_id,
+                        address: address.clone(),
+                        page,
+                        connectivity: status.as_ref().ok().and_then(connectivity_of),
+                    });
+                }
+                Err(error) => drop(errors.insert(address.clone(), error)),
             }
             pages_by_address.insert(address, (status, replicas));
         }
@@ -96,7 +184,7 @@ pub async fn query(global: &Global) -> Result<Nodes, Failure> {
         })
     };
     members.retain(|store_id, _| !is_removed(*store_id));
-    worst.retain(|store_id, _| !is_removed(*store_id));
+    diagnoses.retain(|store_id, _| !is_removed(*store_id));
     let mut is_partial = false;
     let report = |(store_id, address): (u64, String)| {
         // Match by store ID, because the user may have reached the node at another address.
@@ -105,11 +193,10 @@ pub async fn query(global: &Global) -> Result<Nodes, Failure> {
             .values()
             .find(|(status, _)| status.as_ref().is_ok_and(is_same));
         let summary = match (responded, pages_by_address.get(&address)) {
-            (Some((_, Ok(replicas))), _) => {
-                let replicas = serde_json::from_value::<Vec<ReplicaReport>>(replicas.clone());
-                replicas.map(summary_of).map_err(|error| error.to_string())
+            (Some((Ok(status), Ok(replicas))), _) => {
+                summary_of(status, replicas).map_err(|error| error.to_string())
             }
-            (Some((_, Err(_))), _) => {
+            (Some(_), _) => {
                 is_partial = true;
                 Ok(NodeSummary::default())
             }
@@ -124,28 +211,51 @@ pub async fn query(global: &Global) -> Result<Nodes, Failure> {
         }
     };
     let reports = members.into_iter().map(report).collect();
+    let error_of = |address| Some(format!("{address}: {}", errors.get(address)?));
     Ok(Nodes {
         reports,
-        worst,
+        diagnoses: diagnoses.into_values().collect(),
+        errors: global.endpoints.iter().filter_map(error_of).collect(),
         is_partial,
     })
 }
 
-fn summary_of(replicas: Vec<ReplicaReport>) -> NodeSummary {
-    NodeSummary {
+fn summary_of(status: &Value, replicas: &Value) -> serde_json::Result<NodeSummary> {
+    let replicas: Vec<ReplicaReport> = serde_json::from_value(replicas.clone())?;
+    Ok(NodeSummary {
         groups: groups(replicas),
+        connectivity: connectivity_of(status),
         ..NodeSummary::default()
-    }
+    })
 }
 
-fn first_finding(why: &Value) -> Option<Finding> {
-    serde_json::from_value(why["findings"].get(0)?.clone()).ok()
+fn connectivity_of(status: &Value) -> Option<Connectivity> {
+    let own = &status["connectivity"];
+    let links: Vec<(u64, u64)> = serde_json::from_value(own["cut_links"].clone()).ok()?;
+    let links = links.into_iter().map(|(one, other)| CutLink { one, other });
+    Some(Connectivity {
+        silent: serde_json::from_value(own["silent"].clone()).ok()?,
+        cut_links: links.collect(),
+        is_cut_off: own["cut_off"].as_bool()?,
+    })
 }
 
 /// Fetches a node's `/status`, `/debug/regions` and `/why` pages.
-async fn pages(address: &str, time: Duration, security: Option<&Security>) -> (Page, Page, Page) {
+async fn pages(
+    address: &str,
+    replicas: Replicas,
+    time: Duration,
+    security: Option<&Security>,
+) -> (Page, Page, Page) {
     let page = |path| json_page(address, path, time, security);
-    tokio::join!(page("/status"), page("/debug/regions"), page("/why"))
+    let replicas = async {
+        match replicas {
+            Replicas::Listed => page("/debug/regions").await,
+            Replicas::Omitted => Ok(Value::Array(Vec::new())),
+        }
+    };
+    let why = explained_page(address, "/why", time, security);
+    tokio::join!(page("/status"), replicas, why)
 }
 
 fn members_of(status: &Value) -> impl Iterator<Item = (u64, String)> {

@@ -4,31 +4,28 @@
 //! and hence the scheduler, cannot elect a leader, the command does not wait for the scheduler.
 //! Instead, it prints the state of the nodes and what to do.
 
+mod health;
+
 use crate::args::Global;
 use crate::connect::connect;
 use crate::exit::{Failure, Outcome};
-use crate::nodes::{self, Nodes};
+use crate::nodes::Nodes;
 use crate::{output, scheduling};
+pub use health::Observed;
+use health::is_cut_off;
 use serde_json::{Value, json};
 use std::pin::pin;
 use std::time::Duration;
 use strata_client::RegionInfo;
-use strata_proto::metapb::StoreState;
-use strata_proto::stratapb::{
-    NodeSummary, SchedulingResponse, StatusResponse, StoreStatus, Version1Use,
-};
-use strata_server::findings::{Finding, Freshness, NodeView, findings};
+use strata_proto::stratapb::{SchedulingResponse, StatusResponse, StoreStatus, Version1Use};
+use strata_server::findings::{Finding, Freshness, Kind, NodeView, findings};
 use strata_storage::bootstrap::SYSTEM_REGION_ID;
 use tokio::time::Instant;
 
-/// A store counts as silent after this long without a report, which is two report intervals.
-const SILENT_AFTER_MS: u64 = 11_000;
-
-/// A store's report to the scheduler is recent if it is younger than this. By default, a store
-/// reports every 5 s.
-const REPORT_MS: u64 = 6_000;
 /// Timeout of the whole command while the scheduler is down.
 const OUTAGE_TIMEOUT: Duration = Duration::from_millis(1900);
+/// Timeout of the whole command while region 1 has a majority but no leader.
+const ELECTION_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Fetches the cluster status, all regions and the scheduling state from the scheduler.
 async fn query_scheduler(
@@ -45,14 +42,36 @@ async fn query_scheduler(
     Ok((status, regions, scheduling))
 }
 
+/// Returns the timeout of the whole command if the nodes show that the scheduler has no leader.
+fn outage_timeout(nodes: &Nodes) -> Option<Duration> {
+    if nodes.is_partial || nodes.reports.is_empty() {
+        return None;
+    }
+    let is_known = |node: &NodeView| {
+        let groups = node.summary.iter().flat_map(|summary| &summary.groups);
+        let mut named = groups.flat_map(|group| &group.region_ids);
+        !node.lacks_majority() && named.any(|region_id| *region_id == SYSTEM_REGION_ID)
+    };
+    if !nodes.reports.iter().any(is_known) {
+        return Some(OUTAGE_TIMEOUT);
+    }
+    let found = findings(&nodes.reports, Freshness::Now);
+    let mut found = found.iter();
+    let outage = found.find(|finding| finding.regions.contains(&SYSTEM_REGION_ID))?;
+    Some(match outage.kind {
+        Kind::NoLeader => ELECTION_TIMEOUT,
+        _ => OUTAGE_TIMEOUT,
+    })
+}
+
 /// Prints stores, leaders, regions and health.
 pub async fn run(global: &Global) -> Outcome {
-    let end = Instant::now() + OUTAGE_TIMEOUT;
+    let started = Instant::now();
     let mut scheduler_query = pin!(query_scheduler(global));
     // Holds the scheduler's response if it arrives before the nodes have responded.
     let mut early = None;
     let mut nodes = {
-        let mut nodes_query = pin!(nodes::query(global));
+        let mut nodes_query = pin!(health::query_nodes(global));
         loop {
             tokio::select! {
                 nodes = &mut nodes_query => break nodes?,
@@ -60,26 +79,19 @@ pub async fn run(global: &Global) -> Outcome {
             }
         }
     };
-    let leads = |finding: &Finding| !finding.regions.contains(&SYSTEM_REGION_ID);
-    let is_known = |node: &NodeView| {
-        let groups = node.summary.iter().flat_map(|summary| &summary.groups);
-        let mut named = groups.flat_map(|group| &group.region_ids);
-        named.any(|region_id| *region_id == SYSTEM_REGION_ID)
+    let response = match (early, outage_timeout(&nodes)) {
+        (Some(response), _) => response,
+        (None, None) => scheduler_query.await,
+        (None, Some(time)) => {
+            match tokio::time::timeout_at(started + time, scheduler_query).await {
+                Ok(response) => response,
+                Err(_) => Err(Failure::error(
+                    "the scheduler is not responding: run `strata why` for the cause",
+                )),
+            }
+        }
     };
     let reports = &nodes.reports;
-    let has_scheduler = nodes.is_partial
-        || reports.is_empty()
-        || reports.iter().any(is_known) && findings(reports, Freshness::Now).iter().all(leads);
-    let response = match (early, has_scheduler) {
-        (Some(response), _) => response,
-        (None, true) => scheduler_query.await,
-        (None, false) => match tokio::time::timeout_at(end, scheduler_query).await {
-            Ok(response) => response,
-            Err(_) => Err(Failure::error(
-                "the scheduler is not responding: run `strata why` for the cause",
-            )),
-        },
-    };
     let (status, regions, moves) = match response {
         Ok(response) => response,
         Err(failure) if nodes.is_partial || reports.is_empty() => return Err(failure),
@@ -91,22 +103,12 @@ pub async fn run(global: &Global) -> Outcome {
             };
         }
     };
+    let observed = Observed::new(&mut nodes, &status);
+    let health = |store: &StoreStatus| observed.health(store);
     let is_removed = |store: &&StoreStatus| health(store) == "removed";
     let removed = status.stores.iter().filter(is_removed);
     let has_replicas = |id: &u64| moves.stores.is_none() || moves.replicas.contains_key(id);
     let removed: Vec<u64> = removed.filter_map(store_id).filter(has_replicas).collect();
-    // A node that reports to the scheduler is up, even if this machine cannot reach it.
-    for node in &mut nodes.reports {
-        let is_same = |store: &&StoreStatus| store_id(store) == Some(node.store_id);
-        let store = status.stores.iter().find(is_same);
-        let has_reported = |store: &StoreStatus| {
-            let ago = store.last_report_ago_ms;
-            ago.is_some_and(|ago| ago < REPORT_MS)
-        };
-        if node.summary.is_err() && store.is_some_and(has_reported) {
-            node.summary = Ok(NodeSummary::default());
-        }
-    }
     let found = match nodes.is_partial {
         true => Vec::new(),
         false => findings(&nodes.reports, Freshness::Now),
@@ -117,7 +119,8 @@ pub async fn run(global: &Global) -> Outcome {
         .iter()
         .filter(|store| !matches!(health(store), "up" | "draining" | "removed"))
         .count();
-    let worst = nodes.worst();
+    let worst = nodes.worst(&found);
+    let worst = worst.as_ref();
     let is_stopped = worst.is_some_and(|worst| worst.kind.stops_clients());
     let has_no_findings = found.is_empty() && !is_stopped;
     // Older versions do not report the API v1 mode.
@@ -134,7 +137,7 @@ pub async fn run(global: &Global) -> Outcome {
         "scheduler_store_id": status.scheduler_store_id,
         "healthy": leaderless == 0 && silent == 0 && removed.is_empty() && has_no_findings && restore.is_none(),
         "incomplete_restore": restore,
-        "stores": status.stores.iter().map(store_json).collect::<Vec<_>>(),
+        "stores": status.stores.iter().map(|store| store_json(store, &observed)).collect::<Vec<_>>(),
         "regions": {
             "count": regions.len(),
             "without_leader": leaderless,
@@ -172,10 +175,10 @@ pub async fn run(global: &Global) -> Outcome {
             status.cluster_id,
             regions.len(),
             status.scheduler_store_id,
-            store_table(&status.stores),
+            store_table(&status.stores, &observed),
             api_v1.map_or("", api_v1_text),
             findings_text(&found),
-            blocked_upgrade_text(&status)
+            blocked_upgrade_text(&status, &observed)
         )
     })
 }
@@ -210,9 +213,9 @@ fn fewer_replicas(removed: &[u64]) -> String {
 
 /// Returns a paragraph about a silent store that blocks an upgrade because its version is unknown,
 /// or an empty string if there is none.
-fn blocked_upgrade_text(status: &StatusResponse) -> String {
+fn blocked_upgrade_text(status: &StatusResponse, observed: &Observed) -> String {
     let newest = status.stores.iter().map(|store| store.level).max();
-    let is_away = |store: &&StoreStatus| matches!(health(store), "silent" | "never seen");
+    let is_away = |store: &&StoreStatus| matches!(observed.health(store), "silent" | "never seen");
     let waits = |store: &&StoreStatus| newest > Some(status.level) && is_away(store);
     let store = status.stores.iter().find(waits);
     let Some(id) = store.and_then(store_id) else {
@@ -226,7 +229,8 @@ fn blocked_upgrade_text(status: &StatusResponse) -> String {
 
 /// Prints the state of the nodes without the scheduler, and returns an error.
 fn print_outage(global: &Global, nodes: &Nodes, found: &[Finding]) -> Outcome {
-    let health = |summary: &Result<_, String>| match summary {
+    let health = |node: &NodeView| match node.summary {
+        Ok(_) if is_cut_off(found, node.store_id) => "cut off",
         Ok(_) => "up",
         Err(_) => "silent",
     };
@@ -234,7 +238,7 @@ fn print_outage(global: &Global, nodes: &Nodes, found: &[Finding]) -> Outcome {
         json!({
             "store_id": node.store_id,
             "address": node.address,
-            "health": health(&node.summary),
+            "health": health(node),
         })
     });
     let json = json!({
@@ -249,7 +253,7 @@ fn print_outage(global: &Global, nodes: &Nodes, found: &[Finding]) -> Outcome {
             .reports
             .iter()
             .map(|node| {
-                let health = health(&node.summary).to_owned();
+                let health = health(node).to_owned();
                 vec![node.store_id.to_string(), node.address.clone(), health]
             })
             .collect();
@@ -289,20 +293,8 @@ fn store_id(status: &StoreStatus) -> Option<u64> {
     status.store.as_ref().map(|store| store.id)
 }
 
-/// Returns a short description of a store's health.
-fn health(status: &StoreStatus) -> &'static str {
-    let state = status.store.as_ref().map(|store| store.state());
-    match (state, status.last_report_ago_ms) {
-        (Some(StoreState::Tombstone), _) => "removed",
-        (_, None) => "never seen",
-        (_, Some(ago)) if ago >= SILENT_AFTER_MS => "silent",
-        (Some(StoreState::Offline), _) => "draining",
-        _ => "up",
-    }
-}
-
 /// Formats a store as JSON.
-pub fn store_json(status: &StoreStatus) -> Value {
+pub fn store_json(status: &StoreStatus, observed: &Observed) -> Value {
     let store = status.store.clone().unwrap_or_default();
     let stats = status.stats.unwrap_or_default();
     let labels = store
@@ -315,7 +307,7 @@ pub fn store_json(status: &StoreStatus) -> Value {
     json!({
         "store_id": store.id,
         "address": store.address,
-        "health": health(status),
+        "health": observed.health(status),
         "labels": labels,
         "leaders": status.leader_count,
         "regions": stats.region_count,
@@ -326,7 +318,7 @@ pub fn store_json(status: &StoreStatus) -> Value {
 }
 
 /// Formats stores as a human-readable table.
-pub fn store_table(stores: &[StoreStatus]) -> String {
+pub fn store_table(stores: &[StoreStatus], observed: &Observed) -> String {
     let rows: Vec<Vec<String>> = stores
         .iter()
         .map(|status| {
@@ -335,14 +327,14 @@ pub fn store_table(stores: &[StoreStatus]) -> String {
             vec![
                 store.id.to_string(),
                 store.address,
-                health(status).into(),
+                observed.health(status).into(),
                 status.leader_count.to_string(),
                 stats.region_count.to_string(),
                 output::bytes(stats.available),
                 output::bytes(stats.capacity),
                 match status.last_report_ago_ms {
                     Some(ago) => format!("{:.1} s ago", ago as f64 / 1000.0),
-                    None => "never".into(),
+                    None => "none".into(),
                 },
             ]
         })

@@ -5,7 +5,7 @@ use crate::connect::connect;
 use crate::exit::{Failure, Outcome};
 use crate::output;
 use crate::scheduling::stuck;
-use crate::status::{store_json, store_table};
+use crate::status::{Observed, store_json, store_table};
 use serde_json::json;
 use std::time::Duration;
 use strata_client::Admin;
@@ -17,11 +17,17 @@ const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
 /// Runs one subcommand.
 pub async fn run(global: &Global, command: StoreCommand) -> Outcome {
     let admin = connect(global).await?.admin();
+    let observed = Observed::default();
     match command {
         StoreCommand::List => {
             let stores = admin.status().await?.stores;
-            let json = json!(stores.iter().map(store_json).collect::<Vec<_>>());
-            output::print(global.format, &json, || store_table(&stores))
+            let json = json!(
+                stores
+                    .iter()
+                    .map(|store| store_json(store, &observed))
+                    .collect::<Vec<_>>()
+            );
+            output::print(global.format, &json, || store_table(&stores, &observed))
         }
         StoreCommand::Show { id } => {
             let mut stores = admin.status().await?.stores;
@@ -29,7 +35,9 @@ pub async fn run(global: &Global, command: StoreCommand) -> Outcome {
             let [store] = &stores[..] else {
                 return Err(Failure::No(missing(id)));
             };
-            output::print(global.format, &store_json(store), || store_table(&stores))
+            output::print(global.format, &store_json(store, &observed), || {
+                store_table(&stores, &observed)
+            })
         }
         StoreCommand::Drain {
             id,

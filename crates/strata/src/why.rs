@@ -1,4 +1,4 @@
-//! `strata why`: prints the findings of the first node that responds. Given a key, it prints the
+//! `strata why`: prints the findings of the best informed node. Given a key, it prints the
 //! key's lock and a latency breakdown for its region instead.
 
 pub mod locks;
@@ -9,11 +9,13 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use strata_client::{RawClient, RegionInfo, Security};
 use strata_proto::stratapb::SchedulingResponse;
+use strata_server::findings::Kind;
 
 use crate::args::{Global, WhyArgs};
 use crate::connect::{self, connect};
 use crate::exit::{Failure, Outcome};
-use crate::http_get::http_get;
+use crate::http_get::explained_page;
+use crate::nodes::{self, Diagnosis, Nodes, Replicas};
 use crate::scheduling;
 use crate::{output, text};
 
@@ -22,8 +24,8 @@ const PAGE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Timeout for querying the scheduler.
 const SCHEDULER_TIMEOUT: Duration = Duration::from_secs(1);
 /// The list of checks that is printed when nothing is wrong.
-const CHECKS: &str = "quorum and leader of every region, replica lag, disks, clocks, memory, open files, certificates, \
-                         write stalls, elections, garbage collection, region sizes and hot ranges";
+const CHECKS: &str = "quorum and leader of every region, replica lag, links, disks, clocks, memory, open files, \
+                         certificates, write stalls, elections, garbage collection, region sizes and hot ranges";
 
 pub async fn run(global: &Global, args: &WhyArgs) -> Outcome {
     match &args.key {
@@ -32,41 +34,43 @@ pub async fn run(global: &Global, args: &WhyArgs) -> Outcome {
     }
 }
 
-/// Fetches a node's page as JSON.
-async fn page(address: &str, path: &str, security: Option<&Security>) -> Result<Value, String> {
-    let (status, body) = http_get(address, path, PAGE_TIMEOUT, security).await?;
-    match status {
-        200 => serde_json::from_str(&body).map_err(|error| error.to_string()),
-        410 => Err("its store was removed".to_owned()),
-        404 => Err("its version does not support this request".to_owned()),
-        _ => Err(format!("HTTP {status}")),
-    }
-}
-
 async fn cluster(global: &Global) -> Outcome {
     let security = connect::security(global)?;
     connect::wait_for_resolver(global, &global.endpoints).await?;
-    let mut errors = Vec::new();
-    for address in &global.endpoints {
-        match page(address, "/why", security.as_deref()).await {
-            Ok(why) => {
-                return print(
-                    global,
-                    why,
-                    query_scheduler(global, address, security).await,
-                );
-            }
-            Err(error) => errors.push(format!("{address}: {error}")),
+    let nodes = nodes::query(global, Replicas::Omitted).await?;
+    let Some(best) = nodes.best(&global.endpoints) else {
+        return Err(Failure::error(format!(
+            "no node returned a diagnosis ({}): {}",
+            nodes.errors.join("; "),
+            connect::advice(
+                security.as_deref(),
+                "start a node, or specify others with --endpoints"
+            )
+        )));
+    };
+    let mut why = best.page.clone();
+    for finding in why
+        .get_mut("findings")
+        .and_then(Value::as_array_mut)
+        .into_iter()
+        .flatten()
+    {
+        if let Some(own) = own_explanation(&nodes, finding) {
+            *finding = own.clone();
         }
     }
-    Err(Failure::error(format!(
-        "no node returned a diagnosis ({}): {}",
-        errors.join("; "),
-        connect::advice(
-            security.as_deref(),
-            "start a node, or specify others with --endpoints"
-        )
-    )))
+    let moves = query_scheduler(global, &best.address, security).await;
+    print(global, why, moves)
+}
+
+/// If `finding` reports a node as unresponsive that says it is cut off, returns that node's
+/// finding. It runs, so advice to start or replace it would be wrong.
+fn own_explanation<'a>(nodes: &'a Nodes, finding: &Value) -> Option<&'a Value> {
+    let is_silent = finding["kind"] == Kind::NodeSilent.name();
+    let mut all = nodes.diagnoses.iter().flat_map(Diagnosis::findings);
+    all.find(|own| {
+        is_silent && own["kind"] == Kind::CutOff.name() && own["store_id"] == finding["store_id"]
+    })
 }
 
 /// Fetches the scheduling state. Returns `None` during an outage, which the findings explain.
@@ -159,7 +163,7 @@ async fn of_key(global: &Global, key: &[u8], hex: bool) -> Outcome {
     let security = connect::security(global)?;
     connect::wait_for_resolver(global, std::slice::from_ref(&address)).await?;
     let path = format!("/debug/regions/{}", region.region.id);
-    let state = page(&address, &path, security.as_deref())
+    let state = explained_page(&address, &path, PAGE_TIMEOUT, security.as_deref())
         .await
         .map_err(|error| {
             Failure::error(format!("node {} at {address}: {error}", leader.store_id))

@@ -38,7 +38,10 @@ pub(super) fn add(nodes: &[NodeView], found: &mut Vec<Finding>) {
     // A bad certificate makes running nodes appear to be down, so advise fixing it first.
     if let Some(id) = first_defective {
         for finding in found {
-            if matches!(finding.kind, Kind::NoMajority | Kind::NodeSilent) {
+            if matches!(
+                finding.kind,
+                Kind::NoMajority | Kind::CutOff | Kind::NodeSilent | Kind::LinkCut
+            ) {
                 finding.help = format!(
                     "fix the certificate of node {id}; if the problem persists, {}",
                     finding.help

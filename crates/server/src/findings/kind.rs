@@ -16,8 +16,12 @@ pub enum Kind {
     DiskFull,
     /// A TLS certificate, or its renewal, fails verification.
     CertificateUnusable,
+    /// A node runs, but cannot reach a majority of the nodes.
+    CutOff,
     /// A node does not respond.
     NodeSilent,
+    /// Two running nodes cannot reach each other.
+    LinkCut,
     /// A node responds but is not serving.
     NodeUnready,
     /// The engine stalls writes.
@@ -50,13 +54,15 @@ pub enum Kind {
 
 impl Kind {
     /// All kinds, most severe first.
-    pub const ALL: [Kind; 20] = [
+    pub const ALL: [Kind; 22] = [
         Kind::NoMajority,
         Kind::NoLeader,
         Kind::DiskHangs,
         Kind::DiskFull,
         Kind::CertificateUnusable,
+        Kind::CutOff,
         Kind::NodeSilent,
+        Kind::LinkCut,
         Kind::NodeUnready,
         Kind::WritesStall,
         Kind::DiskSlow,
@@ -82,7 +88,9 @@ impl Kind {
             Kind::DiskHangs => "disk-hangs",
             Kind::DiskFull => "disk-full",
             Kind::CertificateUnusable => "certificate-unusable",
+            Kind::CutOff => "cut-off",
             Kind::NodeSilent => "node-silent",
+            Kind::LinkCut => "link-cut",
             Kind::NodeUnready => "node-unready",
             Kind::WritesStall => "writes-stall",
             Kind::DiskSlow => "disk-slow",
@@ -106,7 +114,7 @@ impl Kind {
         match self {
             Kind::NoMajority => (
                 "some keys cannot be read or written",
-                "start the unresponsive nodes, or check their logs; if they are permanently lost, see `strata backup salvage --help`",
+                "start the unresponsive nodes, or check their logs and network; only if they are permanently lost, see `strata backup salvage --help`",
             ),
             Kind::NoLeader => (
                 "requests for some keys are blocked",
@@ -124,9 +132,17 @@ impl Kind {
                 "new TLS connections may fail, now or after the node restarts",
                 "replace the certificate files; the node logs the cause and reloads them without a restart",
             ),
+            Kind::CutOff => (
+                "the node cannot serve requests",
+                "check the node's network, and run `strata why` on another node; if the other nodes are down instead, start them",
+            ),
             Kind::NodeSilent => (
                 "fault tolerance is reduced",
-                "start the node or check its log; if it is lost, add a new node and run `strata store drain`",
+                "start the node, or check its log and network; only if it is permanently lost, add a new node and run `strata store drain`",
+            ),
+            Kind::LinkCut => (
+                "fault tolerance is reduced",
+                "repair the network or firewall between these nodes; leaders move to well-connected nodes in the meantime",
             ),
             Kind::NodeUnready => (
                 "clients of this node are redirected to other nodes",
@@ -188,6 +204,16 @@ impl Kind {
                 "finish the upgrade: run the same binary on every node",
             ),
         }
+    }
+
+    /// Returns whether the problem follows from which nodes can be reached, so that it depends on
+    /// where and when the cluster is observed.
+    #[must_use]
+    pub fn is_about_reach(self) -> bool {
+        matches!(
+            self,
+            Kind::NoMajority | Kind::NoLeader | Kind::CutOff | Kind::NodeSilent | Kind::LinkCut
+        )
     }
 
     /// Returns whether the problem currently rejects or blocks client requests.

@@ -6,6 +6,7 @@
 mod certificates;
 pub(crate) mod key_text;
 mod kind;
+mod links;
 #[cfg(test)]
 mod tests;
 mod transactions;
@@ -158,6 +159,7 @@ pub fn findings(nodes: &[NodeView], freshness: Freshness) -> Vec<Finding> {
         }
     }
     check_cluster(nodes, &mut found);
+    links::add(nodes, &mut found);
     certificates::add(nodes, &mut found);
     // Omit lag findings for unresponsive nodes, which already have a finding of their own.
     let silent = nodes.iter().filter(|node| node.summary.is_err());
@@ -228,11 +230,14 @@ fn check_regions(
     freshness: Freshness,
     found: &mut Vec<Finding>,
 ) -> BTreeMap<u64, u64> {
-    let responding: BTreeSet<u64> = nodes
+    let mut responding: BTreeSet<u64> = nodes
         .iter()
         .filter(|node| node.summary.is_ok())
         .map(|node| node.store_id)
         .collect();
+    for node in links::cut_off(nodes) {
+        responding.remove(&node.store_id);
+    }
     // If several stores report the same set of voters, trust the report with the most regions, and
     // then the most leaders, as the most up to date.
     let mut by_voters: BTreeMap<Vec<u64>, VoterGroup> = BTreeMap::new();
@@ -492,12 +497,8 @@ fn check_cluster(nodes: &[NodeView], found: &mut Vec<Finding>) {
     found.extend(transactions::oversized(summaries.clone()));
     transactions::amend_disk_advice(summaries, found);
     let mut builds: BTreeMap<&str, BTreeSet<u64>> = BTreeMap::new();
-    for (store_id, summary) in reports {
-        let build = match summary.build.as_str() {
-            "" => "an earlier version",
-            build => build,
-        };
-        builds.entry(build).or_default().insert(store_id);
+    for (store_id, summary) in reports.filter(|(_, summary)| !summary.build.is_empty()) {
+        builds.entry(&summary.build).or_default().insert(store_id);
     }
     if builds.len() > 1 {
         let each = builds.iter().map(|(build, stores)| {

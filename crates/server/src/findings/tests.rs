@@ -1,7 +1,7 @@
 //! Tests of the findings for clusters with one problem each.
 
 use super::*;
-use strata_proto::stratapb::{BusyRegion, CertificateReport};
+use strata_proto::stratapb::{BusyRegion, CertificateReport, Connectivity, CutLink};
 
 /// Returns node `store_id` of a cluster whose six regions each have replicas on stores 1 to 3.
 fn node(store_id: u64, leader: Option<u64>) -> NodeView {
@@ -79,8 +79,8 @@ fn one_unresponsive_node_reduces_fault_tolerance() {
         messages(&[node(1, Some(1)), node(2, Some(1)), silent(3)]),
         [
             "fault tolerance is reduced: node 3 at host-3:2379 is not responding (no connection); \
-             6 regions become unavailable if another node fails; start the node or check its \
-             log; if it is lost, add a new node and run `strata store drain`"
+             6 regions become unavailable if another node fails; start the node, or check its \
+             log and network; only if it is permanently lost, add a new node and run `strata store drain`"
         ]
     );
 }
@@ -91,11 +91,77 @@ fn two_unresponsive_nodes_leave_no_majority() {
     assert_eq!(
         messages(&nodes)[0],
         "some keys cannot be read or written: 6 regions have no majority without \
-         node 2 or 3; start the unresponsive nodes, or check their logs; if they are permanently lost, see `strata backup salvage --help`"
+         node 2 or 3; start the unresponsive nodes, or check their logs and network; only if they are permanently lost, see `strata backup salvage --help`"
     );
     let found = findings(&nodes, Freshness::Now);
     assert_eq!(found.len(), 3, "{found:?}");
     assert_eq!(found[0].regions, [1, 2, 3, 4, 5, 6]);
+}
+
+/// Returns a node that knows no leader, and has lost its majority with the `silent` nodes.
+fn isolated(store_id: u64, silent: &[u64]) -> NodeView {
+    let mut node = node(store_id, None);
+    node.summary.as_mut().unwrap().connectivity = Some(Connectivity {
+        silent: silent.to_vec(),
+        is_cut_off: true,
+        ..Connectivity::default()
+    });
+    node
+}
+
+fn kinds(nodes: &[NodeView]) -> Vec<Kind> {
+    let found = findings(nodes, Freshness::Now);
+    found.iter().map(|finding| finding.kind).collect()
+}
+
+#[test]
+fn isolated_node_is_named_alike_from_both_sides() {
+    let inside = messages(&[isolated(1, &[2, 3]), silent(2), silent(3)]);
+    let outside = messages(&[isolated(1, &[2, 3]), node(2, Some(2)), node(3, Some(2))]);
+    assert_eq!(inside, outside);
+    let [message] = &inside[..] else {
+        panic!("{inside:?}")
+    };
+    let cause = "node 1 at host-1:2379 is cut off from the majority: it cannot reach node 2 or 3";
+    assert!(message.contains(cause), "{message}");
+    assert!(!message.contains("salvage") && !message.contains("drain"));
+}
+
+#[test]
+fn majority_is_reported_as_lost_if_it_cannot_be_serving() {
+    let down = |store_id| NodeView {
+        summary: Err("Connection refused (os error 111)".into()),
+        ..silent(store_id)
+    };
+    assert_eq!(
+        kinds(&[isolated(1, &[2, 3]), down(2), silent(3)]),
+        [Kind::NoMajority, Kind::NodeSilent, Kind::NodeSilent]
+    );
+    assert_eq!(
+        kinds(&[isolated(1, &[2, 3]), isolated(2, &[1, 3]), silent(3)]),
+        [
+            Kind::NoMajority,
+            Kind::CutOff,
+            Kind::CutOff,
+            Kind::NodeSilent
+        ]
+    );
+}
+
+#[test]
+fn cut_link_is_named_once() {
+    let mut nodes = [node(1, Some(2)), node(2, Some(2)), node(3, Some(2))];
+    for node in &mut nodes {
+        node.summary.as_mut().unwrap().connectivity = Some(Connectivity {
+            cut_links: vec![CutLink { one: 1, other: 3 }],
+            ..Connectivity::default()
+        });
+    }
+    assert_eq!(kinds(&nodes), [Kind::LinkCut]);
+    assert_eq!(
+        findings(&nodes, Freshness::Now)[0].cause,
+        "the link between node 1 at host-1:2379 and node 3 at host-3:2379 is cut"
+    );
 }
 
 #[test]

@@ -191,6 +191,14 @@ async fn status(State(state): Shared) -> Response {
         .count();
     let disk = state.disk.usage();
     let decisions = state.cluster.decisions();
+    let connectivity = state.control.connectivity().map(|own| {
+        let links = own.cut_links.iter().map(|link| [link.one, link.other]);
+        json!({
+            "silent": own.silent,
+            "cut_links": links.collect::<Vec<_>>(),
+            "cut_off": own.is_cut_off,
+        })
+    });
     response(json!({
         "store_id": state.store_id,
         "cluster_id": Some(state.cluster.client_cluster_id()).filter(|id| *id != 0),
@@ -202,6 +210,7 @@ async fn status(State(state): Shared) -> Response {
         "level": state.cluster.level_in_use().get(),
         "supported_level": KNOWN_LEVEL,
         "admitted": state.cluster.is_admitted(),
+        "connectivity": connectivity,
         "regions": users.len(),
         "leaders": led,
         "uptime_seconds": state.started.elapsed().as_secs(),

@@ -27,7 +27,7 @@ use strata_proto::stratapb::NodeSummary;
 use strata_raftstore::StoreHandle;
 use strata_txn::TxnService;
 use tokio::runtime::Handle;
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 use tokio::task::JoinHandle;
 
 use crate::connections::Connections;
@@ -95,6 +95,9 @@ pub(crate) struct Overview {
     state: Mutex<State>,
     /// This node's summary, as sent to the other nodes.
     own: Mutex<NodeSummary>,
+    /// Notified when one of this node's problems begins or ends, so that the other nodes report it
+    /// without waiting for the next regular summary.
+    has_news: Notify,
     /// The rendered cluster page.
     page: Mutex<Arc<str>>,
 }
@@ -114,6 +117,7 @@ impl Overview {
             begun: Instant::now(),
             state: Mutex::new(state),
             own: Mutex::default(),
+            has_news: Notify::new(),
             page: Mutex::new(Arc::from("")),
             connections,
         }
@@ -160,17 +164,22 @@ impl Overview {
         // If this store was removed, the other nodes ignore it. Drop them from its view, so that
         // they are not reported as unresponsive.
         addresses.retain(|id, _| *id == cluster.store_id || !cluster.is_removed());
+        let problems = state.own_problems.clone();
         state.tick(now, at_ms, addresses);
+        let has_news = state.own_problems != problems;
         // Export the findings only once the state is ready; zeros would wrongly say that nothing is
         // wrong.
         for kind in Kind::ALL.into_iter().filter(|_| state.is_ready) {
-            let is_present = state.findings.iter().any(|finding| finding.kind == kind);
+            let is_present = state.is_present(kind, now);
             builder.sources.metrics.set_finding(kind.name(), is_present);
         }
         let page = render(&state, now, at_ms);
         drop(state);
         *self.own.lock() = summary;
         *self.page.lock() = page.into();
+        if has_news {
+            self.has_news.notify_one();
+        }
     }
 
     /// Records a summary received from another node.

@@ -11,7 +11,7 @@ use tokio::sync::watch;
 use tonic::{Code, Request};
 
 use super::Overview;
-use super::state::SHARE_INTERVAL;
+use super::state::{SHARE_INTERVAL, Shared};
 use crate::connections::root_cause;
 
 /// Timeout for sending a summary to a node.
@@ -19,11 +19,13 @@ const SHARE_TIME: Duration = Duration::from_secs(3);
 /// Maximum size of an accepted summary, which is ten times what nodes send.
 const SUMMARY_BYTES_MAX: usize = 256 << 10;
 
-/// Periodically sends this node's summary to all other nodes, until the node stops.
+/// Sends this node's summary to all other nodes periodically and when it has news, until the node
+/// stops.
 pub(super) async fn share(overview: Arc<Overview>, mut stopping: watch::Receiver<bool>) {
     loop {
         tokio::select! {
             () = tokio::time::sleep(SHARE_INTERVAL) => {}
+            () = overview.has_news.notified() => {}
             _ = stopping.changed() => return,
         }
         let summary = overview.own.lock().clone();
@@ -52,9 +54,9 @@ async fn send(overview: &Overview, store_id: u64, summary: NodeSummary) {
     request.set_timeout(SHARE_TIME);
     let mut client = StoreTransportClient::new(channel);
     let response = match tokio::time::timeout(SHARE_TIME, client.share(request)).await {
-        Ok(Ok(_)) => Ok(()),
+        Ok(Ok(_)) => Ok(Shared::Accepted),
         // The node runs an older version without this call. It responded, so it is alive.
-        Ok(Err(status)) if status.code() == Code::Unimplemented => Ok(()),
+        Ok(Err(status)) if status.code() == Code::Unimplemented => Ok(Shared::Unsupported),
         Ok(Err(status)) => Err(root_cause(&status)),
         Err(_) => Err(format!("no response within {} s", SHARE_TIME.as_secs())),
     };

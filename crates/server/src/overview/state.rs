@@ -5,12 +5,12 @@
 //! Once a second, it detects unresponsive nodes and other problems, and tracks when each began.
 //!
 //! Nodes of earlier versions send no summary. They respond to this node's summary, so they count as
-//! alive, but their measurements are unknown.
+//! alive, but their measurements are unknown. The same holds for a node beyond a cut link.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
-use strata_proto::stratapb::{NodeFigures, NodeSummary, ReplicaGroup};
+use strata_proto::stratapb::{Connectivity, NodeFigures, NodeSummary, ReplicaGroup};
 
 use super::busy_keys::BusyKeys;
 use super::history::{History, Moment};
@@ -44,15 +44,17 @@ pub(crate) struct KnownNode {
     pub(crate) summary: Option<NodeSummary>,
     /// When the summary arrived.
     pub(crate) received_at: Option<Duration>,
-    /// When the node last accepted this node's summary.
+    /// When the node last accepted this node's summary, or was reached only by other nodes.
     reached: Option<Duration>,
+    /// Whether the node's version does not support summaries.
+    is_outdated: bool,
     /// Why sending the last summary to the node failed.
     share_error: Option<String>,
     pub(crate) history: History,
 }
 
 impl KnownNode {
-    /// Returns when the node last sent or accepted a summary, if ever.
+    /// Returns when the node last showed a sign of life, if ever.
     fn last_sign(&self) -> Option<Duration> {
         self.received_at.max(self.reached)
     }
@@ -78,6 +80,14 @@ struct Since {
     is_reported: bool,
 }
 
+/// How another node responded to this node's summary.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Shared {
+    Accepted,
+    /// The node's version does not support summaries.
+    Unsupported,
+}
+
 /// The state of all nodes, with the findings and events derived from it.
 pub(crate) struct State {
     own_id: u64,
@@ -90,6 +100,8 @@ pub(crate) struct State {
     pub(crate) findings: Vec<Finding>,
     pub(crate) busy_keys: BusyKeys,
     since: BTreeMap<(Kind, Option<u64>), (Since, String)>,
+    /// The kinds of this node's own problems at the last tick, including those not reported yet.
+    pub(super) own_problems: BTreeSet<Kind>,
     /// Recent events, oldest first.
     pub(crate) events: VecDeque<Event>,
 }
@@ -106,6 +118,7 @@ impl State {
             findings: Vec::new(),
             busy_keys: BusyKeys::default(),
             since: BTreeMap::new(),
+            own_problems: BTreeSet::new(),
             events: VecDeque::new(),
         }
     }
@@ -129,6 +142,7 @@ impl State {
             self.busy_keys.add(now, summary.store_id, load);
         }
         known.summary = Some(summary);
+        known.is_outdated = false;
         known.received_at = Some(now);
     }
 
@@ -137,11 +151,12 @@ impl State {
         &mut self,
         now: Duration,
         store_id: u64,
-        response: Result<(), String>,
+        response: Result<Shared, String>,
     ) {
         let known = self.nodes.entry(store_id).or_default();
         match response {
-            Ok(()) => {
+            Ok(shared) => {
+                known.is_outdated = shared == Shared::Unsupported;
                 known.reached = Some(now);
                 known.share_error = None;
             }
@@ -164,6 +179,7 @@ impl State {
             }
         }
         self.busy_keys.refresh();
+        self.follow_connectivity(now);
         // Report no findings after startup until every node has been heard from, or has timed out.
         self.is_ready |= now >= self.started + SILENT_AFTER
             || self.nodes.values().all(|known| known.last_sign().is_some());
@@ -171,11 +187,45 @@ impl State {
             true => findings(&self.views(now), Freshness::Lately),
             false => Vec::new(),
         };
+        let own = found
+            .iter()
+            .filter(|finding| finding.store_id == Some(self.own_id));
+        self.own_problems = own.map(|finding| finding.kind).collect();
         self.remember(now, at_ms, found);
+    }
+
+    fn own_connectivity(&self) -> Option<&Connectivity> {
+        let own = self.nodes.get(&self.own_id)?.summary.as_ref()?;
+        own.connectivity.as_ref()
+    }
+
+    /// Counts both ends of a cut link as alive, because other nodes reach them.
+    fn follow_connectivity(&mut self, now: Duration) {
+        let links = self
+            .own_connectivity()
+            .into_iter()
+            .flat_map(|own| &own.cut_links);
+        for id in Vec::from_iter(links.flat_map(|link| [link.one, link.other])) {
+            if let Some(known) = self.nodes.get_mut(&id) {
+                known.reached = Some(now);
+            }
+        }
+    }
+
+    /// Returns the nodes that this node has lost together with its majority. That is decided when
+    /// the first of them times out, so that a brief interruption causes no finding.
+    fn lost_with_majority(&self, now: Duration) -> &[u64] {
+        let has_timed_out =
+            |id| (self.nodes.get(id)).is_some_and(|known| !known.is_responsive(now));
+        match self.own_connectivity() {
+            Some(own) if own.is_cut_off && own.silent.iter().any(has_timed_out) => &own.silent,
+            _ => &[],
+        }
     }
 
     /// Converts the known nodes to the input of `findings`.
     fn views(&self, now: Duration) -> Vec<NodeView> {
+        let lost = self.lost_with_majority(now);
         let view = |(id, known): (&u64, &KnownNode)| {
             let of_store = |group: &&ReplicaGroup| group.voters.contains(id);
             let mut groups: Vec<_> = match &known.summary {
@@ -185,8 +235,11 @@ impl State {
             // Drop groups that include a removed store. They are outdated, because their regions
             // have moved.
             groups.retain(|group| group.voters.iter().all(|id| self.nodes.contains_key(id)));
-            let build = || known.summary.as_ref().map(|summary| summary.build.clone());
-            let summary = match known.is_responsive(now) {
+            let build = || match known.is_outdated {
+                true => Some("an earlier version".to_owned()),
+                false => known.summary.as_ref().map(|summary| summary.build.clone()),
+            };
+            let mut summary = match known.is_responsive(now) && !lost.contains(id) {
                 // If a node is alive but has no recent summary, only its build is known.
                 true => Ok(known.summary(now).cloned().unwrap_or_else(|| NodeSummary {
                     build: build().unwrap_or_default(),
@@ -200,6 +253,13 @@ impl State {
                     (None, None) => "no report since this node started".to_owned(),
                 }),
             };
+            // Use only this node's diagnosis of the links. It covers all of them, and is the newest.
+            if let Ok(summary) = &mut summary {
+                summary.connectivity.take_if(|_| !self.is_own(*id));
+                if let Some(own) = &mut summary.connectivity {
+                    own.is_cut_off = !lost.is_empty();
+                }
+            }
             NodeView {
                 store_id: *id,
                 address: known.address.clone(),
@@ -247,6 +307,20 @@ impl State {
         });
     }
 
+    /// Returns whether this node reports that it is cut off.
+    pub(crate) fn is_cut_off(&self) -> bool {
+        (self.findings.iter()).any(|finding| finding.kind == Kind::CutOff)
+    }
+
+    /// Returns the value of the findings metric. A node that is cut off cannot know whether the
+    /// others are serving, so it also votes for `no-majority`. That alert needs most votes.
+    pub(super) fn is_present(&self, kind: Kind, now: Duration) -> bool {
+        let since = self.since.get(&(Kind::CutOff, Some(self.own_id)));
+        let has_lasted = since.is_some_and(|(since, _)| now >= since.at + grace_period(kind));
+        self.findings.iter().any(|finding| finding.kind == kind)
+            || kind == Kind::NoMajority && self.is_cut_off() && has_lasted
+    }
+
     /// Returns whether `store_id` is this node's store.
     pub(crate) fn is_own(&self, store_id: u64) -> bool {
         store_id == self.own_id
@@ -257,6 +331,10 @@ impl State {
 fn grace_period(kind: Kind) -> Duration {
     Duration::from_secs(match kind {
         Kind::DiskFull | Kind::NodeSilent | Kind::CertificateExpiring => 0,
+        // A node has already been silent for a while by then.
+        Kind::CutOff => 0,
+        // Connections are reopened at different times after a restart.
+        Kind::LinkCut => 5,
         // Reported immediately, because neither problem resolves itself within seconds.
         Kind::GcHeldUp | Kind::RegionOversized => 0,
         // Certificate and key briefly do not match while they are being replaced.
@@ -327,114 +405,4 @@ fn moment(figures: &NodeFigures) -> Moment {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn seconds(seconds: u64) -> Duration {
-        Duration::from_secs(seconds)
-    }
-
-    fn summary(store_id: u64) -> NodeSummary {
-        NodeSummary {
-            store_id,
-            figures: Some(NodeFigures {
-                disk_bytes: 10 << 30,
-                disk_free_bytes: 5 << 30,
-                ..NodeFigures::default()
-            }),
-            ..NodeSummary::default()
-        }
-    }
-
-    fn addresses() -> BTreeMap<u64, String> {
-        (1..=3).map(|id| (id, format!("host-{id}:1"))).collect()
-    }
-
-    /// Advances the state second by second. `sends` selects the nodes that send a summary in each
-    /// second.
-    fn run(state: &mut State, times: std::ops::Range<u64>, sends: impl Fn(u64, u64) -> bool) {
-        for second in times {
-            for id in 1..=3 {
-                if sends(second, id) {
-                    state.on_summary(seconds(second), second * 1000, summary(id));
-                }
-            }
-            state.tick(seconds(second), second * 1000, addresses());
-        }
-    }
-
-    #[test]
-    fn node_outage_and_recovery_are_recorded_as_events() {
-        let mut state = State::new(1, Duration::ZERO, Vec::new());
-        run(&mut state, 0..100, |second, id| id < 3 || second < 50);
-        let found = &state.findings;
-        assert_eq!(found.len(), 1, "{found:?}");
-        assert_eq!(
-            (found[0].kind, found[0].store_id),
-            (Kind::NodeSilent, Some(3))
-        );
-        assert_eq!(found[0].since_ms, Some(61_000));
-        run(&mut state, 100..120, |_, _| true);
-        assert!(state.findings.is_empty());
-        let texts: Vec<_> = state.events.iter().map(|event| &event.text[..9]).collect();
-        assert_eq!(texts, ["detected:", "resolved:"]);
-        // The node's history is kept, with a gap.
-        let hour = state.nodes[&3].history.hour(seconds(119));
-        assert!(hour.iter().filter(|moment| !moment[0].is_nan()).count() > 6);
-    }
-
-    #[test]
-    fn quick_restart_and_cluster_startup_cause_no_findings() {
-        let mut state = State::new(1, Duration::ZERO, Vec::new());
-        run(&mut state, 0..200, |second, id| {
-            second > 8 && !(id == 2 && (50..60).contains(&second))
-        });
-        assert!(state.findings.is_empty());
-        assert!(state.events.is_empty(), "{:?}", state.events);
-    }
-
-    #[test]
-    fn older_node_without_summaries_counts_as_alive() {
-        let mut state = State::new(1, Duration::ZERO, Vec::new());
-        for second in 0..100 {
-            state.on_share_result(seconds(second), 3, Ok(()));
-            run(&mut state, second..second + 1, |_, id| id < 3);
-        }
-        assert!(state.findings.is_empty());
-        assert!(state.nodes[&3].summary.is_none());
-        state.on_share_result(seconds(100), 3, Err("connection refused".into()));
-        run(&mut state, 100..120, |_, id| id < 3);
-        assert!(state.findings[0].cause.contains("(connection refused)"));
-    }
-
-    #[test]
-    fn flapping_finding_is_reported_once_after_its_grace_period() {
-        let mut state = State::new(1, Duration::ZERO, Vec::new());
-        let stalled = |second: u64| {
-            let mut summary = summary(2);
-            summary.figures.as_mut().unwrap().stalled = if second % 7 < 5 { 1.0 } else { 0.0 };
-            summary
-        };
-        for second in 0..200 {
-            run(&mut state, second..second + 1, |_, id| id != 2);
-            let is_short = second < 60 && second % 30 > 2;
-            let report = if is_short {
-                summary(2)
-            } else {
-                stalled(second)
-            };
-            state.on_summary(seconds(second), second * 1000, report);
-            let word = (second < 60).then_some(0);
-            assert!(
-                word.is_none_or(|none| state.findings.len() == none),
-                "{second}"
-            );
-        }
-        state.tick(seconds(200), 200_000, addresses());
-        let began = state
-            .events
-            .iter()
-            .filter(|event| event.text.starts_with("detected"));
-        assert_eq!(began.count(), 1, "{:?}", state.events);
-    }
-}
+mod tests;

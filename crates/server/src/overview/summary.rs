@@ -75,6 +75,7 @@ impl SummaryBuilder {
             self.last = self.build();
             self.next = begun + begun.elapsed() * IDLE_FACTOR;
         }
+        self.last.connectivity = self.sources.control.connectivity();
         self.last.clone()
     }
 

@@ -45,6 +45,10 @@ pub(crate) fn render(state: &State, now: Duration, at_ms: u64) -> String {
             "look",
             "All keys are available; a repair or drain is stuck.".to_owned(),
         ),
+        true if state.is_cut_off() => (
+            "bad",
+            "This node is cut off from the majority of the cluster.".to_owned(),
+        ),
         true => headline(&state.findings),
         false => {
             let unknown = "This node has just started; the cluster state is not known yet.";
