@@ -3,6 +3,7 @@
 //! Whatever a server sends, an operation must finish in time with a value or a one-line error. It
 //! must not panic, loop forever, or send more requests than its backoff allows.
 
+mod failover;
 mod honest;
 mod liar;
 mod lies;
