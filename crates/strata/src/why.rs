@@ -1,5 +1,5 @@
-//! `strata why`: prints the findings of the best informed node. Given a key, it prints the
-//! key's lock and a latency breakdown for its region instead.
+//! `strata why`: prints the findings of the best informed node. Given a key, it prints the key's
+//! lock and a latency breakdown for its region instead.
 
 pub mod locks;
 

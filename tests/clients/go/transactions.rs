@@ -5,7 +5,10 @@ use super::build;
 use super::txn_program::{self, txn_cluster};
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use strata_tests::{ClientProgram, Cluster, has_tools};
+use strata_storage::memcomparable;
+use strata_tests::nemesis::{NemesisOptions, run_nemesis};
+use strata_tests::network::between;
+use strata_tests::{ClientProgram, Cluster, eventually, eventually_sync, has_tools, strata};
 
 const VERSIONS: [&str; 2] = ["new", "v207"];
 const API_VERSIONS: [&str; 2] = ["v1", "v2"];
@@ -84,4 +87,54 @@ async fn go_client_misuse_does_not_harm_transactions() {
             .succeeded()
             .await;
     }
+}
+
+#[test]
+fn go_transactions_continue_while_a_link_of_the_scheduler_is_cut() {
+    if !has_tools("Go", &["go"]) {
+        return;
+    }
+    let _lock = ClientProgram::lock("go");
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let program = runtime.block_on(program("new"));
+    run_nemesis(NemesisOptions::light(), async move |nemesis| {
+        let cluster = &nemesis.cluster;
+        let client = cluster.client().await;
+        for id in cluster.ids() {
+            cluster.wait_for_pulses(id).await;
+        }
+        let key = memcomparable::encode(b"key-0000");
+        let region_id = cluster.region_of(&client, &key).await.region.id;
+        let admin = client.admin();
+        for (region_id, to) in [(1, 1), (region_id, 2)] {
+            eventually("a transfer", || admin.transfer_leader(region_id, to)).await;
+        }
+        let mut running = start(&program, "defaults", "v1", cluster);
+        running.write_line("before");
+        running.wait_for_line("committed").await;
+
+        nemesis.cut("the scheduler from a leader", &between(&[1], &[2]));
+        running.write_line("during");
+        running.wait_for_line("committed").await;
+        let cluster = &nemesis.cluster;
+        let (one, other) = (cluster.address(1), cluster.address(2));
+        let cause = format!("the link between node 1 at {one} and node 2 at {other} is cut");
+        for id in cluster.ids() {
+            cluster.wait_finding(id, "link-cut").await;
+            for command in ["why", "status"] {
+                eventually_sync("the link to be named", || {
+                    let text = strata(&["--endpoints", &cluster.address(id), command], b"").stdout;
+                    let is_named = text.contains(&cause) && !text.contains("not responding");
+                    is_named.then_some(()).ok_or(text)
+                })
+                .await;
+            }
+        }
+        running.write_line("later");
+        running.wait_for_line("committed").await;
+        running.write_line("stop");
+        running.succeeded().await;
+        nemesis.heal_network();
+        nemesis.finish().await;
+    });
 }

@@ -2,6 +2,8 @@
 //! protocol itself, and `tikv-client`, which wraps the Rust client. `example.py` is the README's
 //! example.
 
+#[path = "../frozen_node.rs"]
+mod frozen_node;
 #[path = "../txn_program.rs"]
 mod txn_program;
 #[path = "../txn_steps.rs"]
@@ -85,12 +87,16 @@ async fn python_raw_calls_and_example_return_correct_results() {
 
 /// Starts the transaction program. Of the two clients, only `tikv-client` supports transactions.
 fn start_transactions(python: &Path, what: &str, cluster: &Cluster) -> ClientProgram {
+    start_at(python, what, what, &cluster.endpoints())
+}
+
+fn start_at(python: &Path, name: &str, what: &str, endpoints: &[String]) -> ClientProgram {
     let mut command = Command::new(python);
     command
         .arg(source("transactions.py"))
         .arg(what)
-        .args(cluster.endpoints());
-    ClientProgram::start(&format!("python-transactions-{what}"), command)
+        .args(endpoints);
+    ClientProgram::start(&format!("python-transactions-{name}"), command)
 }
 
 #[tokio::test]
@@ -143,4 +149,25 @@ async fn python_resolving_a_leftover_pessimistic_lock_undoes_no_committed_key() 
         }
     }
     panic!("the client never resolved the region");
+}
+
+#[tokio::test]
+async fn python_clients_commit_while_a_node_is_frozen() {
+    let _lock = ClientProgram::lock("python");
+    let Some(python) = python().await else {
+        return;
+    };
+    let commit = async |program: &mut ClientProgram| {
+        program.write_line("commit");
+        program.wait_for_line("committed").await;
+    };
+    let mut cluster = frozen_node::prepare().await;
+    let mut running = start_at(&python, "running", "commits", &cluster.endpoints());
+    commit(&mut running).await;
+    let healthy = frozen_node::freeze(&mut cluster).await;
+    commit(&mut running).await;
+    let mut new = start_at(&python, "new", "commits", &healthy);
+    commit(&mut new).await;
+    frozen_node::move_scheduler(&cluster).await;
+    commit(&mut new).await;
 }

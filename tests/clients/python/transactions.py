@@ -1,8 +1,9 @@
 """Runs optimistic and pessimistic transactions with the Python package tikv-client:
 
-    transactions.py calls|bank|rollback|leftover PD...
+    transactions.py calls|bank|commits|rollback|leftover PD...
 
 The bank prints "progress" after some transfers, and again for each such line of its input.
+Commits writes a new key for each line of its input.
 For rollback and leftover, the test sends some requests of a transaction itself.
 """
 
@@ -263,7 +264,30 @@ async def bank(endpoints: list[str]) -> None:
     print("the total is unchanged", flush=True)
 
 
-COMMANDS = {"calls": calls, "bank": bank, "rollback": rollback, "leftover": leftover}
+async def commits(endpoints: list[str]) -> None:
+    client = await TransactionClient.connect(endpoints)
+    while await read_line():
+        begun = time.monotonic()
+        async with asyncio.timeout(HANG_SECONDS):
+            while True:
+                try:
+                    txn = await client.begin()
+                    await txn.put(b"key-%d" % time.monotonic_ns(), b"value")
+                    await txn.commit()
+                    break
+                except Exception as error:  # noqa: BLE001 - a lost node causes many kinds of errors
+                    print(f"retrying: {error!s:.200}", flush=True)
+                    await asyncio.sleep(PAUSE_SECONDS)
+        print(f"committed in {time.monotonic() - begun:.1f} s", flush=True)
+
+
+COMMANDS = {
+    "calls": calls,
+    "bank": bank,
+    "commits": commits,
+    "rollback": rollback,
+    "leftover": leftover,
+}
 asyncio.run(COMMANDS[sys.argv[1]](sys.argv[2:]))
 # The client's threads sometimes crash during interpreter shutdown.
 os._exit(0)

@@ -237,6 +237,20 @@ impl Cluster {
         .await;
     }
 
+    /// Waits until a node exchanges pulses with all other nodes.
+    ///
+    /// # Panics
+    /// If the wait times out.
+    pub async fn wait_for_pulses(&self, id: u64) {
+        crate::eventually_sync("pulses", || {
+            let status: serde_json::Value = serde_json::from_str(&self.page(id, "/status")?.body)?;
+            let silent = status["connectivity"]["silent"].as_array();
+            anyhow::ensure!(silent.is_some_and(Vec::is_empty), "{status}");
+            Ok(())
+        })
+        .await;
+    }
+
     fn place(id: u64) -> usize {
         usize::try_from(id - 1).expect("a small id")
     }

@@ -84,6 +84,16 @@ impl Default for NemesisOptions {
     }
 }
 
+impl NemesisOptions {
+    /// Returns options with little load, for tests that run clients of their own.
+    #[must_use]
+    pub fn light() -> Self {
+        let mut options = Self::default();
+        options.clients.clients = 2;
+        options
+    }
+}
+
 /// A cluster under load, with methods to inject faults.
 pub struct Nemesis {
     /// The cluster under test.

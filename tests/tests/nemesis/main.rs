@@ -9,3 +9,4 @@ mod partition;
 mod pause;
 mod planted;
 mod random;
+mod reach;

@@ -45,17 +45,18 @@ fn nemesis_isolated_leader_is_replaced_and_reported() {
         }
         let leader = nemesis.leader().await;
         let others = nemesis.others(&[leader]);
+        nemesis.cluster.wait_for_pulses(leader).await;
         nemesis.cut(
             "one off, until both sides say so",
             &between(&[leader], &others),
         );
         let cluster = &nemesis.cluster;
         cluster.wait_finding(others[0], "node-silent").await;
-        cluster.wait_finding(leader, "no-majority").await;
+        cluster.wait_finding(leader, "cut-off").await;
         nemesis.heal_network();
         let cluster = &nemesis.cluster;
         cluster.wait_no_finding(others[0], "node-silent").await;
-        cluster.wait_no_finding(leader, "no-majority").await;
+        cluster.wait_no_finding(leader, "cut-off").await;
         nemesis.finish().await;
     });
 }

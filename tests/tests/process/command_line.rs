@@ -276,6 +276,13 @@ async fn region_and_store_commands_show_state_and_transfer_leaders() {
     shell
         .run(&["region", "transfer-leader", "2", "--to", "9"], b"")
         .expect(3);
+    shell
+        .run(&["region", "transfer-leader", "1", "--to", "9"], b"")
+        .expect(3);
+    for to in ["1", "2"] {
+        shell.ok(&["region", "transfer-leader", "1", "--to", to]);
+        assert_eq!(json(&["status"])["scheduler_store_id"].to_string(), to);
+    }
     assert_eq!(json(&["store", "list"]).as_array().unwrap().len(), 3);
     assert_eq!(json(&["store", "show", "3"])["address"], cluster.address(3));
     shell.run(&["store", "show", "9"], b"").expect(1);

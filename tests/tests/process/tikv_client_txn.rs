@@ -1,6 +1,9 @@
 //! Transactions of the unmodified `tikv-client` crate, in every mode and in both API versions.
 
 mod bank;
+mod frozen;
+#[path = "../../clients/frozen_node.rs"]
+mod frozen_node;
 mod misuse;
 #[path = "../../clients/txn_cluster.rs"]
 mod txn_cluster;

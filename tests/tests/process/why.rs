@@ -13,7 +13,13 @@ const SLOW_MACHINE_FINDINGS: [&str; 4] =
     ["disk-slow", "disk-hangs", "writes-stall", "memory-short"];
 
 /// Kinds of findings that appear when the machine stalls, and disappear afterwards.
-const STALL_FINDINGS: [&str; 3] = ["node-silent", "no-leader", "no-majority"];
+const STALL_FINDINGS: [&str; 5] = [
+    "node-silent",
+    "cut-off",
+    "link-cut",
+    "no-leader",
+    "no-majority",
+];
 
 /// How long the cluster must stay without findings. A node that sent no summaries would be reported
 /// as silent within this time.

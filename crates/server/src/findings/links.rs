@@ -42,8 +42,9 @@ pub(super) fn cut_off(nodes: &[NodeView]) -> impl Iterator<Item = &NodeView> {
     let is_hidden = is_majority_hidden(nodes);
     let responds =
         |id: &u64| (nodes.iter()).any(|node| node.store_id == *id && node.summary.is_ok());
-    let is_cut_off =
-        move |own: &Connectivity| own.is_cut_off && (is_hidden || own.silent.iter().any(responds));
+    let is_cut_off = move |own: &Connectivity| {
+        own.is_cut_off && own.silent.iter().any(|id| is_hidden || responds(id))
+    };
     (nodes.iter()).filter(move |node| node.connectivity().is_some_and(is_cut_off))
 }
 

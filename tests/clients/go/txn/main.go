@@ -1,8 +1,9 @@
 // Runs transactions with the official Go client, as the test in the parent directory directs:
 //
-//	calls v1|v2 PD...   reads, writes, conflicts, locks and garbage collection, in every mode
-//	bank v1|v2 PD...    transfers between accounts until told to stop
-//	MISUSE v1|v2 PD...  one of the cases in misuse.go
+//	calls v1|v2 PD...      reads, writes, conflicts, locks and garbage collection, in every mode
+//	bank v1|v2 PD...       transfers between accounts until told to stop
+//	defaults v1|v2 PD...   one transaction per input line, with the client's default settings
+//	MISUSE v1|v2 PD...     one of the cases in misuse.go
 //
 // A line is printed for each step. The client logs to the same output.
 package main
@@ -35,8 +36,8 @@ var (
 )
 
 func main() {
-	expect(len(os.Args) > 3, "usage: %s calls|bank|MISUSE v1|v2 PD...", os.Args[0])
-	if !isSoak {
+	expect(len(os.Args) > 3, "usage: %s calls|bank|defaults|MISUSE v1|v2 PD...", os.Args[0])
+	if !isSoak && os.Args[1] != "defaults" {
 		kv.DefaultVars.BackOffWeight = backoffWeight
 		// A commit that takes longer than this window falls back to two phases.
 		config.UpdateGlobal(func(conf *config.Config) { conf.TiKVClient.AsyncCommit.SafeWindow = hangTime })
@@ -53,6 +54,8 @@ func main() {
 		calls()
 	case "bank":
 		bank()
+	case "defaults":
+		defaults()
 	default:
 		runMisuse(os.Args[1])
 	}

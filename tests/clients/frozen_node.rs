@@ -1,0 +1,51 @@
+//! Freezes a node under the Rust or Python `tikv-client`. Both call the first listed member that is
+//! not the scheduler's leader whenever they connect, and wait for it without a timeout.
+
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+use strata_storage::memcomparable;
+use strata_tests::{Cluster, eventually};
+
+/// The node with the lowest ID.
+const FROZEN: u64 = 1;
+
+async fn transfer(cluster: &Cluster, region_id: u64, to: u64) {
+    let admin = cluster.client().await.admin();
+    eventually("a transfer", || admin.transfer_leader(region_id, to)).await;
+}
+
+/// Starts a cluster in which node 2 leads the scheduler, and the node that will freeze leads the
+/// region of the keys `key-*`.
+pub async fn prepare() -> Cluster {
+    let cluster = Cluster::start().await;
+    for id in cluster.ids() {
+        cluster.wait_for_pulses(id).await;
+    }
+    let key = memcomparable::encode(b"key-0000");
+    let region = cluster.region_of(&cluster.client().await, &key).await;
+    transfer(&cluster, 1, 2).await;
+    transfer(&cluster, region.region.id, FROZEN).await;
+    cluster
+}
+
+/// Freezes a node, and returns the addresses of the others once they have noticed.
+pub async fn freeze(cluster: &mut Cluster) -> Vec<String> {
+    let pid = Pid::from_raw(cluster.node(FROZEN).pid() as i32);
+    kill(pid, Signal::SIGSTOP).unwrap();
+    for id in [2, 3] {
+        eventually("the others to notice", || async {
+            let status: serde_json::Value =
+                serde_json::from_str(&cluster.page(id, "/status")?.body)?;
+            anyhow::ensure!(status["connectivity"]["silent"][0] == FROZEN, "{status}");
+            Ok(())
+        })
+        .await;
+    }
+    vec![cluster.address(2), cluster.address(3)]
+}
+
+/// Moves the scheduler's leader to the other working node, which makes clients reconnect. One that
+/// connected before the freeze would hang, because it still has the old list of members.
+pub async fn move_scheduler(cluster: &Cluster) {
+    transfer(cluster, 1, 3).await;
+}
