@@ -198,24 +198,7 @@ async fn store_learns_at_restart_that_it_was_drained_while_down() {
     cluster.kill(3);
     let new = cluster.join().await;
     run(&cluster, "store drain 3").expect(0);
-    // Move the scheduler's leader to the new node. No command does that, so kill the leader until
-    // the new node wins an election, which happens about half of the time.
-    for elections in 0.. {
-        let client = cluster.client().await;
-        let leader = eventually("a scheduler", || async {
-            let leader = client.scheduler().members().await?.leader;
-            leader.ok_or(anyhow::anyhow!("there is none"))
-        })
-        .await;
-        if leader.member_id == new {
-            break;
-        }
-        assert!(elections < 50, "store {new} never leads region 1");
-        cluster.kill(leader.member_id);
-        cluster.wait_ready().await;
-        cluster.start_node(leader.member_id);
-        cluster.wait_caught_up(leader.member_id).await;
-    }
+    transfer_leader(&cluster, 1, new).await;
     cluster.start_node(3);
     wait_unready(&cluster, 3, "was removed").await;
     assert_eq!(cluster.page(3, "/why").unwrap().status, 410);
