@@ -74,7 +74,8 @@ fn older_node_without_summaries_counts_as_alive() {
         state.on_share_result(seconds(second), 3, Ok(Shared::Unsupported));
         run(&mut state, second..second + 1, |_, id| id < 3);
     }
-    assert!(state.findings.is_empty());
+    let kinds = state.findings.iter().map(|finding| finding.kind);
+    assert_eq!(Vec::from_iter(kinds), [Kind::BuildsDiffer]);
     assert!(state.nodes[&3].summary.is_none());
     state.on_share_result(seconds(100), 3, Err("connection refused".into()));
     run(&mut state, 100..120, |_, id| id < 3);
