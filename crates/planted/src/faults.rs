@@ -6,17 +6,21 @@ use std::marker::PhantomData;
 /// Declares the faults, each with the name that tests and tables use for it.
 macro_rules! faults {
     ($($(#[doc = $doc:literal])+ $fault:ident = $name:literal,)+
+     ; $($(#[doc = $directed_doc:literal])+ $directed:ident = $directed_name:literal,)+
      ; $($(#[doc = $scripted_doc:literal])+ $scripted:ident = $scripted_name:literal,)+) => {
         /// A deliberate violation of one rule.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
         pub enum Fault {
             $($(#[doc = $doc])+ $fault,)+
+            $($(#[doc = $directed_doc])+ $directed,)+
             $($(#[doc = $scripted_doc])+ $scripted,)+
         }
 
         impl Fault {
             /// The faults that the simulator must detect.
             pub const ALL: &'static [Fault] = &[$(Fault::$fault),+];
+            /// The faults that a directed scenario of the simulator must detect.
+            pub const DIRECTED: &'static [Fault] = &[$(Fault::$directed),+];
             /// The remaining faults, which the scripted tests of `strata-txn` must detect.
             pub const SCRIPTED: &'static [Fault] = &[$(Fault::$scripted),+];
 
@@ -25,6 +29,7 @@ macro_rules! faults {
             pub fn name(self) -> &'static str {
                 match self {
                     $(Fault::$fault => $name,)+
+                    $(Fault::$directed => $directed_name,)+
                     $(Fault::$scripted => $scripted_name,)+
                 }
             }
@@ -162,6 +167,10 @@ faults! {
     WaiterSurvivesRollback = "waiter survives its rollback",
     /// A client's status check with the maximum timestamp expires a live transaction.
     MaximumExpiresLiveLock = "a client's GC expires a live lock",
+    ;
+    /// Balancing fills a store regardless of its headroom and of moves that it has not reported,
+    /// and a full store keeps its replicas.
+    DiskSpaceIgnored = "disk space ignored by moves",
     ;
     /// A transactional command's writes are proposed even if the region's version has changed since
     /// it took its snapshot.

@@ -56,6 +56,7 @@ impl super::Schedule {
         let region =
             view_of(request.region_id).ok_or("does not exist: see `strata region list`")?;
         view.count_region(&region);
+        self.arrivals.count(&mut view, cluster);
         for (id, operator) in &self.operators {
             if let Some(other) = view_of(*id) {
                 view.count_region(&other);

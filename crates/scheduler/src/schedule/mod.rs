@@ -1,8 +1,8 @@
 //! Scheduling rounds.
 //!
 //! 1. Advance: running operators are updated from the reports. Finished and impossible ones end.
-//! 2. Plan: first repairs, drains and cleanup, starting with region 1; then scattering and
-//!    balancing. Later plans treat each new operator as already complete.
+//! 2. Plan: first repairs, drains and cleanup, starting with region 1; then moves off stores that
+//!    lack space, scattering and balancing. Later plans treat each new operator as already complete.
 //! 3. Send: a store receives the steps for the regions that it leads in the response to its next
 //!    report.
 //!
@@ -12,9 +12,11 @@ mod manual;
 mod operator;
 mod policy;
 mod scatter;
+mod space;
 #[cfg(test)]
 mod tests;
 mod view;
+mod zones;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -28,6 +30,7 @@ use crate::update::Update;
 use operator::{Operator, Plan, Progress, Reason};
 use policy::{leaders, repair, replicas};
 use scatter::Scatter;
+use space::Arrivals;
 use view::{RegionView, View};
 
 pub use manual::MoveProgress;
@@ -88,6 +91,9 @@ pub struct EndedOperator {
 #[derive(Debug, Default)]
 struct Cooldown {
     replicas: Duration,
+    /// Until this time, the replicas do not move even to improve their placement. It follows a
+    /// user's request or a failure, but not an automatic move.
+    placement: Duration,
     leader: Duration,
     /// Until this time, the leader is not transferred to balance load.
     load: Duration,
@@ -107,6 +113,7 @@ pub(crate) struct Schedule {
     started: u64,
     cooldowns: BTreeMap<u64, Cooldown>,
     scatter: Scatter,
+    arrivals: Arrivals,
     next_round: Duration,
     /// Index of the region at which a round starts searching. It rotates, so that all regions get
     /// examined.
@@ -179,6 +186,7 @@ impl Schedule {
     fn extend_cooldown(&mut self, region_id: u64, replicas: Duration, leader: Duration) {
         let cooldown = self.cooldowns.entry(region_id).or_default();
         cooldown.replicas = cooldown.replicas.max(replicas);
+        cooldown.placement = cooldown.placement.max(replicas);
         cooldown.leader = cooldown.leader.max(leader);
     }
 
@@ -195,6 +203,9 @@ impl Schedule {
                 continue;
             };
             let progress = operator.advance(now, view, &regions[index]);
+            if progress == Progress::Done {
+                (self.arrivals).record(now, view, &regions[index], &operator.plan);
+            }
             match progress {
                 // The region needs a repair, which is more urgent, so drop this operator. The
                 // repair reuses the operator's learner if it can.
@@ -218,7 +229,9 @@ impl Schedule {
                         now + MOVE_COOLDOWN * u32::from(is_added);
                 }
                 Progress::Done if operator.plan.to.is_empty() || operator.plan.from.is_none() => {}
-                Progress::Done => self.extend_cooldown(id, now + MOVE_COOLDOWN, now),
+                Progress::Done => {
+                    self.cooldowns.entry(id).or_default().replicas = now + MOVE_COOLDOWN
+                }
                 Progress::TimedOut if !operator.plan.moves_leader() => {
                     self.extend_cooldown(id, now + MOVE_COOLDOWN, now);
                     self.cooldowns.entry(id).or_default().failed = operator.plan.to.clone();
@@ -316,7 +329,7 @@ impl Schedule {
             .values()
             .any(|operator| operator.plan.reason <= Reason::Drain);
         let targets = view.stores.iter().filter(|store| store.takes_replicas);
-        let smallest = targets.map(|store| store.bytes).min().unwrap_or(u64::MAX);
+        let smallest = targets.map(|store| store.bytes).min();
         for region in regions.take(SEARCHES_MAX) {
             if !self.is_free(view, region) || self.scatter.is_waiting(region.region.id) {
                 continue;
@@ -325,6 +338,7 @@ impl Schedule {
             let is_scattered = cooldown.is_some_and(|cooldown| {
                 now < cooldown.scattered && cooldown.scattered_to == region.leader
             });
+            let is_held = cooldown.is_some_and(|cooldown| now < cooldown.placement);
             let cooldown =
                 cooldown.map(|cooldown| (cooldown.replicas, cooldown.leader, cooldown.load));
             let (replicas_at, leader_at, load_at) = cooldown.unwrap_or_default();
@@ -332,12 +346,10 @@ impl Schedule {
             // leader cannot send another snapshot.
             let can_send =
                 view.store(region.leader).snapshots_out < SNAPSHOTS_MAX / 2 || region.is_system();
-            let may_move = can_send
-                && !is_repairing
-                && now >= replicas_at
-                && repair::need(view, region).is_none();
+            let may_move =
+                can_send && !is_repairing && !is_held && repair::need(view, region).is_none();
             if may_move
-                && replicas::plan(view, region, smallest)
+                && replicas::plan(view, region, smallest.filter(|_| now >= replicas_at))
                     .is_some_and(|plan| self.start(now, view, region, plan))
             {
                 continue;
@@ -396,6 +408,7 @@ impl Schedule {
         let mut view = View::new(cluster, now, settings);
         let regions: Vec<_> = RegionView::all(cluster, now).collect();
         regions.iter().for_each(|region| view.count_region(region));
+        self.arrivals.count(&mut view, cluster);
         self.advance(now, &mut view, &regions);
         let earlier = self.started;
         self.stuck = None;
@@ -404,6 +417,7 @@ impl Schedule {
             self.cursor = (self.cursor + SEARCHES_MAX) % regions.len();
             let (before, after) = regions.split_at(self.cursor);
             self.plan_repairs(now, &mut view, after.iter().chain(before));
+            self.plan_shedding(now, &mut view, after.iter().chain(before));
             self.plan_scatter(now, &mut view, &regions);
             self.plan_balance(now, &mut view, after.iter().chain(before));
         }
@@ -426,6 +440,7 @@ impl Schedule {
             operators: operators
                 .map(|(id, operator)| operator.status(now, *id))
                 .collect(),
+            badly_placed: zones::badly_placed(cluster, &view, RegionView::all(cluster, now)),
             ..SchedulingResponse::default()
         };
         for region in RegionView::all(cluster, now) {

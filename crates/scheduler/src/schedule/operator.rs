@@ -38,6 +38,7 @@ pub(super) enum Reason {
     Drain,
     Manual,
     Surplus,
+    LowSpace,
     Scatter,
     Placement,
     BalanceReplicas,
@@ -52,6 +53,7 @@ impl Reason {
             Reason::Drain => "drain",
             Reason::Manual => "manual",
             Reason::Surplus => "surplus",
+            Reason::LowSpace => "low-space",
             // TiKV's clients match on this name.
             Reason::Scatter => "scatter-region",
             Reason::Placement => "placement",

@@ -7,6 +7,7 @@ mod manual;
 mod policies;
 mod scale;
 mod scatter;
+mod space;
 mod store_list;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -37,7 +37,14 @@ pub(super) struct StoreView {
     pub is_settled: bool,
     /// Numeric IDs of the store's zone and host, or 0 if unlabelled.
     pub place: [usize; 2],
+    /// The free space above the reserve, as last reported.
     pub spare_bytes: u64,
+    /// The setting `store.reserve-space`. Valid only while the store has spare space.
+    pub reserve_bytes: u64,
+    /// The space for new replicas that the last report may not include.
+    pub incoming_bytes: u64,
+    /// The size of the replicas that running operators remove.
+    pub leaving_bytes: u64,
     pub bytes: u64,
     pub leaders: u64,
     /// The total load of the regions that the store leads.
@@ -45,16 +52,6 @@ pub(super) struct StoreView {
     pub snapshots_in: usize,
     pub snapshots_out: usize,
     pub transfers_in: usize,
-}
-
-impl StoreView {
-    /// Returns whether the store can accept a voter of the region.
-    pub fn has_space_for(&self, region: &RegionView) -> bool {
-        // Require twice the region's size, because the snapshot files and the installed data may
-        // exist side by side.
-        self.takes_replicas
-            && (self.spare_bytes >= 2 * region.bytes || region.peer_on(self.id).is_some())
-    }
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -161,6 +158,8 @@ impl View {
                 stays && is_live && condition.is_some_and(|is| !is.stopping && is.spare_bytes > 0);
             let is_fit =
                 is_live && condition.is_some_and(|is| !is_impaired(&is) && is.spare_bytes > 0);
+            let spare_bytes = condition.unwrap_or_default().spare_bytes;
+            let stats = report.and_then(|report| report.stats).unwrap_or_default();
             StoreView {
                 id: store.id,
                 stays,
@@ -179,7 +178,8 @@ impl View {
                         *places.entry(label.value.clone()).or_insert(next)
                     })
                 }),
-                spare_bytes: condition.unwrap_or_default().spare_bytes,
+                spare_bytes,
+                reserve_bytes: stats.available.saturating_sub(spare_bytes),
                 ..StoreView::default()
             }
         };
@@ -208,7 +208,7 @@ impl View {
         found.map_or(&self.absent, |index| &self.stores[index])
     }
 
-    fn change(&mut self, id: u64, change: impl FnOnce(&mut StoreView)) {
+    pub fn change(&mut self, id: u64, change: impl FnOnce(&mut StoreView)) {
         if let Ok(index) = self.stores.binary_search_by_key(&id, |store| store.id) {
             change(&mut self.stores[index]);
         }
@@ -279,16 +279,22 @@ impl View {
                 self.change(region.leader, |store| store.snapshots_out += 1);
                 self.change(to, |store| {
                     store.snapshots_in += 1;
-                    store.spare_bytes = store.spare_bytes.saturating_sub(region.bytes);
+                    store.incoming_bytes += region.space_needed();
                     store.bytes += region.peer_on(to).map_or(weight, |_| 0);
                 });
+            } else {
+                // The replica has arrived, but the store may not have reported it.
+                self.change(to, |store| store.incoming_bytes += region.space_needed());
             }
         }
         if let Some(from) = plan
             .from
             .filter(|from| !plan.moves_leader() && region.peer_on(*from).is_some())
         {
-            self.change(from, |store| store.bytes -= weight);
+            self.change(from, |store| {
+                store.bytes -= weight;
+                store.leaving_bytes += weight;
+            });
         }
     }
 }

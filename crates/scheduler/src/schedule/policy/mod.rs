@@ -19,7 +19,7 @@ fn is_worth_moving(from: u64, to: u64, weight: u64) -> bool {
 
 /// Returns the best store for a new voter alongside the voters in `staying`. Concurrency limits are
 /// ignored, because waiting for this store is cheaper than moving the replica twice.
-fn best_target<'a>(
+pub(super) fn best_target<'a>(
     view: &'a View,
     region: &RegionView,
     staying: impl Iterator<Item = u64> + Clone,
@@ -40,6 +40,7 @@ fn best_target<'a>(
             is_avoided(store),
             view.neighbours(store, staying.clone()),
             is_new(store),
+            !store.has_headroom_for(region),
             store.bytes,
         )
     })

@@ -3,11 +3,16 @@
 
 use super::{best_target, is_worth_moving};
 use crate::schedule::operator::{Plan, Reason};
-use crate::schedule::view::{RegionView, View};
+use crate::schedule::view::{RegionView, StoreView, View};
 
 /// Plans a replica move for the region. `smallest` is the size of the smallest store: if a move to
-/// that store would not help, the search for a target is skipped.
-pub(in crate::schedule) fn plan(view: &View, region: &RegionView, smallest: u64) -> Option<Plan> {
+/// that store would not help, the search for a target is skipped. Without it, only the placement is
+/// improved.
+pub(in crate::schedule) fn plan(
+    view: &View,
+    region: &RegionView,
+    smallest: Option<u64>,
+) -> Option<Plan> {
     view.wanted_voters(region)?;
     if !region.voters().all(|id| view.is_healthy(region, id)) {
         return None;
@@ -17,13 +22,18 @@ pub(in crate::schedule) fn plan(view: &View, region: &RegionView, smallest: u64)
             view.store(id),
             region.voters().filter(move |other| *other != id),
         );
-        let evens_out = |to| !region.is_system() && is_worth_moving(from.bytes, to, region.bytes);
+        let evens_out = |to| {
+            smallest.is_some()
+                && !region.is_system()
+                && is_worth_moving(from.bytes, to, region.bytes)
+        };
         let before = view.neighbours(from, staying.clone());
-        if before == [0, 0] && !evens_out(smallest) {
+        if before == [0, 0] && !smallest.is_some_and(evens_out) {
             return None;
         }
-        let to = best_target(view, region, staying.clone(), |store| !store.is_settled)
-            .filter(|to| to.is_settled)?;
+        let is_avoided = |store: &StoreView| !store.is_settled || !store.has_headroom_for(region);
+        let to =
+            best_target(view, region, staying.clone(), is_avoided).filter(|to| !is_avoided(to))?;
         let reason = match view.neighbours(to, staying) {
             after if after < before => Reason::Placement,
             after if after == before && evens_out(to.bytes) => Reason::BalanceReplicas,

@@ -125,7 +125,7 @@ fn a_move_to_a_store_that_never_catches_up_fails() {
 #[test]
 fn bad_input_invalid_move_requests_are_refused() {
     let mut model = model();
-    model.stores.get_mut(&4).unwrap().1.spare_bytes = MIB;
+    model.stores.get_mut(&4).unwrap().1.spare_bytes = 15 * MIB;
     model.run(1);
     for (region, from, to, reason) in [
         (1, Some(1), Some(3), "placed automatically"),

@@ -41,7 +41,7 @@ fn pass(model: &Model, regions: &mut [(Region, u64)]) -> (Vec<[u64; 2]>, u64, u6
     let (mut moves, mut transfers) = (0, 0);
     for placed in regions {
         let region = region_view(placed);
-        let smallest = view.stores.iter().map(|store| store.bytes).min().unwrap();
+        let smallest = view.stores.iter().map(|store| store.bytes).min();
         let plan = replicas::plan(&view, &region, smallest);
         let Some(plan) = plan.or_else(|| leaders::by_number(&view, &region)) else {
             continue;
@@ -49,7 +49,7 @@ fn pass(model: &Model, regions: &mut [(Region, u64)]) -> (Vec<[u64; 2]>, u64, u6
         view.count_plan(&region, &plan);
         view.stores
             .iter_mut()
-            .for_each(|store| store.spare_bytes = u64::MAX);
+            .for_each(|store| store.incoming_bytes = 0);
         let (from, to) = (plan.from.unwrap(), plan.to[0]);
         if placed.1 == from {
             placed.1 = to;

@@ -1,0 +1,175 @@
+//! Keeps replicas on stores that have disk space for them.
+//!
+//! A store's *spare* space is its free space above the reserve. Its *headroom* is the spare space
+//! that it should keep for growth and compactions.
+//!
+//! | spare space | consequence |
+//! |---|---|
+//! | less than a move needs | the store is not a target |
+//! | less than the headroom after the move | it is a target only for repairs, drains and users |
+//! | less than half of the headroom | it sheds replicas to stores that keep their headroom |
+//!
+//! Invariant: only a move that cannot be avoided makes its target shed replicas. Balancing and
+//! shedding therefore cannot undo each other.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use strata_planted::planted;
+
+use super::operator::{Plan, Reason};
+use super::policy::{best_target, repair};
+use super::view::{RegionView, StoreView, View};
+use super::{OPERATORS_MAX, SEARCHES_MAX, Schedule};
+use crate::cluster_state::ClusterState;
+
+/// A store's headroom is at least the size of its replicas divided by this number.
+const HEADROOM_PARTS: u64 = 10;
+/// Maximum age of the disk measurement in a store's report.
+const MEASUREMENT_AGE: Duration = Duration::from_secs(3);
+/// Maximum number of completed moves that are remembered until their targets report them.
+const ARRIVALS_MAX: usize = 4 * OPERATORS_MAX;
+
+impl RegionView<'_> {
+    /// Returns the space that a new replica may need. It is twice the region's size, because that
+    /// is an estimate, and the snapshot files and the installed data may exist side by side.
+    pub fn space_needed(&self) -> u64 {
+        2 * self.bytes
+    }
+}
+
+impl StoreView {
+    fn headroom(&self) -> u64 {
+        self.reserve_bytes.max(self.bytes / HEADROOM_PARTS)
+    }
+
+    /// Returns the spare space that would be left with a replica of the region, if that fits.
+    fn spare_with(&self, region: &RegionView) -> Option<u64> {
+        let spare = self.spare_bytes.saturating_sub(self.incoming_bytes);
+        match region.peer_on(self.id) {
+            Some(_) => Some(spare),
+            None => spare.checked_sub(region.space_needed()),
+        }
+    }
+
+    /// Returns whether the store can accept a voter of the region.
+    pub fn has_space_for(&self, region: &RegionView) -> bool {
+        self.takes_replicas && self.spare_with(region).is_some()
+    }
+
+    /// Returns whether the store would keep its headroom with a replica of the region.
+    pub fn has_headroom_for(&self, region: &RegionView) -> bool {
+        self.spare_with(region) >= Some(self.headroom()) || planted!(DiskSpaceIgnored)
+    }
+
+    fn is_full(&self) -> bool {
+        self.executes_steps && self.spare_bytes == 0
+    }
+
+    /// Returns whether more replicas should leave the store. A full store does not report how much
+    /// space it lacks, so it sheds replicas until it reports some.
+    fn sheds(&self) -> bool {
+        let is_low = self.spare_bytes.saturating_add(self.leaving_bytes) < self.headroom() / 2;
+        (self.is_full() || self.executes_steps && is_low) && !planted!(DiskSpaceIgnored)
+    }
+}
+
+/// The replicas that have arrived on stores whose reports may not include them yet. A move can take
+/// much less time than a report interval.
+#[derive(Debug, Default)]
+pub(super) struct Arrivals(VecDeque<Arrival>);
+
+#[derive(Debug)]
+struct Arrival {
+    at: Duration,
+    store_id: u64,
+    bytes: u64,
+}
+
+impl Arrivals {
+    /// Records the targets of a completed move, and counts them in the current round.
+    pub fn record(&mut self, now: Duration, view: &mut View, region: &RegionView, plan: &Plan) {
+        if plan.moves_leader() || planted!(DiskSpaceIgnored) {
+            return;
+        }
+        for &store_id in &plan.to {
+            if self.0.len() == ARRIVALS_MAX {
+                self.0.pop_front();
+            }
+            let (at, bytes) = (now, region.space_needed());
+            view.change(store_id, |store| store.incoming_bytes += bytes);
+            self.0.push_back(Arrival {
+                at,
+                store_id,
+                bytes,
+            });
+        }
+    }
+
+    /// Forgets the replicas that their stores have reported, and counts the others.
+    pub fn count(&mut self, view: &mut View, cluster: &ClusterState) {
+        self.0.retain(|arrival| {
+            let report = cluster.reports.store(arrival.store_id);
+            report.is_some_and(|report| report.at < arrival.at + MEASUREMENT_AGE)
+        });
+        for arrival in &self.0 {
+            view.change(arrival.store_id, |store| {
+                store.incoming_bytes += arrival.bytes;
+            });
+        }
+    }
+}
+
+impl Schedule {
+    /// Moves replicas off the stores that are running out of space.
+    pub(super) fn plan_shedding<'a>(
+        &mut self,
+        now: Duration,
+        view: &mut View,
+        regions: impl Iterator<Item = &'a RegionView<'a>>,
+    ) {
+        if !view.stores.iter().any(StoreView::sheds) {
+            return;
+        }
+        for region in regions.take(SEARCHES_MAX) {
+            // The leader writes a snapshot to its own disk, so a full one sends only one at a time.
+            let leader = view.store(region.leader);
+            if (leader.is_full() && leader.snapshots_out > 0)
+                || !self.is_free(view, region)
+                || repair::need(view, region).is_some()
+            {
+                continue;
+            }
+            let cooldown = self.cooldowns.get(&region.region.id);
+            // Region 1 is too small to free any space, and moves only to stay redundant.
+            let is_held =
+                region.is_system() || cooldown.is_some_and(|cooldown| now < cooldown.placement);
+            let failed = cooldown.map_or(&[][..], |cooldown| &cooldown.failed);
+            if let Some(plan) = shed(view, region, is_held, failed) {
+                self.start(now, view, region, plan);
+            }
+        }
+    }
+}
+
+/// Plans to move a replica off a store that lacks space. Only a full store overrides the placement
+/// in zones and a region that `is_held`, because its replicas may soon pause.
+fn shed(view: &View, region: &RegionView, is_held: bool, failed: &[u64]) -> Option<Plan> {
+    view.wanted_voters(region)?;
+    let stores = region.voters().map(|id| view.store(id));
+    // A paused replica goes first, because the region needs the others to commit the change.
+    let from = stores
+        .filter(|store| store.sheds())
+        .min_by_key(|store| (view.is_healthy(region, store.id), store.spare_bytes))?;
+    let staying = region.voters().filter(|id| *id != from.id);
+    let is_avoided = |store: &StoreView| {
+        !store.is_fit || !store.has_headroom_for(region) || failed.contains(&store.id)
+    };
+    let to = best_target(view, region, staying.clone(), is_avoided).filter(|to| !is_avoided(to))?;
+    let is_worse = view.neighbours(to, staying.clone()) > view.neighbours(from, staying);
+    (from.is_full() || !(is_held || is_worse)).then(|| Plan {
+        reason: Reason::LowSpace,
+        from: Some(from.id),
+        to: vec![to.id],
+    })
+}

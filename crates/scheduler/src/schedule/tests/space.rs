@@ -1,0 +1,53 @@
+//! Stores whose disks differ in size.
+
+use super::*;
+
+/// Runs with disks that have this many MiB above their reserves when they are empty. Returns the
+/// number of moves.
+fn run_with_disks(model: &mut Model, disks: [u64; 5], seconds: u64) -> usize {
+    let before = model.moves();
+    for _ in 0..seconds {
+        let held = (model.count(PeerRole::Voter).into_iter()).zip(model.count(PeerRole::Learner));
+        for ((id, disk), (voters, learners)) in (1..).zip(disks).zip(held) {
+            let used = (voters + learners) as u64 * 10;
+            model.stores.get_mut(&id).unwrap().1.spare_bytes = disk.saturating_sub(used) * MIB;
+        }
+        model.run(1);
+    }
+    model.moves() - before
+}
+
+#[test]
+fn balancing_and_shedding_settle_on_unequal_disks() {
+    let mut model = Model::new(5, 60, |_| vec![1, 2, 3]);
+    for (disks, small) in [
+        ([9000, 9000, 9000, 9000, 200], 16..=18),
+        // The disk shrinks, as if another program used it.
+        ([9000, 9000, 9000, 9000, 120], 9..=11),
+    ] {
+        // The cooldown after a move ends several times.
+        assert!(run_with_disks(&mut model, disks, 1500) > 0);
+        assert_eq!(run_with_disks(&mut model, disks, 1300), 0);
+        let voters = model.count(PeerRole::Voter);
+        assert!(small.contains(&voters[4]), "{voters:?}");
+        assert!(
+            voters[..4].iter().all(|n| (39..=44).contains(n)),
+            "{voters:?}"
+        );
+    }
+}
+
+#[test]
+fn store_sheds_into_another_replicas_zone_only_once_it_is_full() {
+    let mut model = Model::new(4, 12, |_| vec![1, 2, 3]);
+    for ((store, _), zone) in model.stores.values_mut().zip(["a", "b", "c", "a"]) {
+        let (key, value) = ("zone".into(), zone.into());
+        store.labels.push(StoreLabel { key, value });
+    }
+    for (spare_bytes, replicas) in [(MIB, 12), (0, 0), (1 << 40, 12)] {
+        model.stores.get_mut(&3).unwrap().1.spare_bytes = spare_bytes;
+        model.run(120);
+        assert_eq!(model.count(PeerRole::Voter)[2], replicas);
+        assert_eq!(model.status().badly_placed, None);
+    }
+}

@@ -1,0 +1,74 @@
+//! Finds the regions that the loss of one zone would stop, although they could be placed safely.
+
+use std::collections::BTreeMap;
+
+use strata_proto::stratapb::BadPlacement;
+
+use super::view::{RegionView, StoreView, View};
+use crate::cluster_state::ClusterState;
+use crate::stores::PLACEMENT_LABELS;
+
+/// Maximum number of regions that are listed by ID.
+const REGIONS_NAMED: usize = 8;
+
+/// Returns the regions that depend on one zone needlessly, or `None` if there are none.
+pub(super) fn badly_placed<'a>(
+    cluster: &ClusterState,
+    view: &View,
+    regions: impl Iterator<Item = RegionView<'a>>,
+) -> Option<BadPlacement> {
+    let mut found = None;
+    for region in regions {
+        let Some(store) = in_critical_zone(view, &region) else {
+            continue;
+        };
+        if !can_be_safe(view, &region) {
+            continue;
+        }
+        let found = found.get_or_insert_with(|| BadPlacement {
+            zone: zone_name(cluster, store.id).unwrap_or_default(),
+            ..BadPlacement::default()
+        });
+        found.regions += 1;
+        if found.region_ids.len() < REGIONS_NAMED {
+            found.region_ids.push(region.region.id);
+        }
+    }
+    found
+}
+
+/// Returns how many voters a region can lose.
+fn tolerated(region: &RegionView) -> usize {
+    region.voters().count().saturating_sub(1) / 2
+}
+
+/// Returns a voter's store in a zone without which the region has no majority.
+fn in_critical_zone<'a>(view: &'a View, region: &RegionView) -> Option<&'a StoreView> {
+    let mut stores = region.voters().map(|id| view.store(id));
+    stores.find(|store| {
+        store.place[0] != 0 && view.neighbours(store, region.voters())[0] >= tolerated(region)
+    })
+}
+
+/// Returns whether enough stores could hold the region's voters, with no more in any zone than the
+/// region can lose. A store without a zone counts as a zone of its own.
+fn can_be_safe(view: &View, region: &RegionView) -> bool {
+    let usable = view.stores.iter().filter(|store| {
+        let has_space = store.has_space_for(region) && store.has_headroom_for(region);
+        has_space || (store.stays && region.voters().any(|id| id == store.id))
+    });
+    let mut zones = BTreeMap::<_, usize>::new();
+    for store in usable {
+        let zone = store.place[0];
+        let own = (zone == 0).then_some(store.id);
+        *zones.entry((zone, own)).or_default() += 1;
+    }
+    let places = zones.values().map(|stores| tolerated(region).min(*stores));
+    places.sum::<usize>() >= region.voters().count()
+}
+
+fn zone_name(cluster: &ClusterState, store_id: u64) -> Option<String> {
+    let mut labels = cluster.stores.by_id().get(&store_id)?.labels.iter();
+    let zone = labels.find(|label| label.key == PLACEMENT_LABELS[0])?;
+    Some(zone.value.clone())
+}
