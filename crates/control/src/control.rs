@@ -179,7 +179,7 @@ impl Control {
         self.cluster().wait_for_client_cluster_id(clock, time).await
     }
 
-    /// Returns whether writes are rejected because the disk is nearly full.
+    /// Returns whether the disk is nearly full.
     pub fn is_disk_short(&self) -> bool {
         self.disk.is_short()
     }

@@ -10,7 +10,7 @@ use strata_proto::pdpb::RegionHeartbeatRequest;
 use strata_proto::raft_serverpb::RaftMessage;
 use strata_proto::stratapb::{GcState, Pulse, SplitRegionRequest};
 use strata_raftstore::{
-    DiskShortage, Error, KeySample, LocalRegions, RegionResponse, Request, WallOffset,
+    Error, KeySample, LocalRegions, RegionResponse, Request, Shortages, SnapshotSpace, WallOffset,
 };
 use strata_scheduler::EndedOperator;
 use strata_txn::Timestamp;
@@ -122,8 +122,10 @@ pub enum StoreInput {
     ReportAll,
     /// Start to take part in Raft.
     Admitted,
-    /// The disk has become nearly full, or has enough space again (`None`).
-    DiskNearlyFull(Option<DiskShortage>),
+    /// The stores that lack disk space have changed.
+    Shortages(Shortages),
+    /// The space that incoming snapshots may use.
+    SnapshotSpace(SnapshotSpace),
     /// The free space above the reserve, in bytes.
     FreeSpace(u64),
     /// The rate at which each shard may propose writes, in bytes per second.

@@ -125,17 +125,18 @@ pub enum Error {
         /// The requested region.
         region_id: u64,
     },
-    /// The disk is nearly full. Writes are refused, but reads, raw deletes and range deletions
-    /// still work.
+    /// Too few of the region's stores have disk space. Writes are refused, but reads, raw deletes
+    /// and range deletions still work.
     #[error(
-        "the disk of store {store_id} is nearly full ({shortage}): writes resume when space is \
-         available; reads, raw deletes and `strata txn delete-range` still work"
+        "the disk of store {store_id} is nearly full{}: writes resume when space is \
+         available; reads, raw deletes and `strata txn delete-range` still work",
+        .shortage.map_or(String::new(), |shortage| format!(" ({shortage})"))
     )]
     DiskFull {
-        /// This store.
+        /// A store that lacks space.
         store_id: u64,
-        /// The free and the reserved space.
-        shortage: DiskShortage,
+        /// The free and the reserved space, if that is this store.
+        shortage: Option<DiskShortage>,
     },
     /// The deadline passed before the request was proposed or read.
     #[error("the deadline passed")]

@@ -44,6 +44,7 @@ mod request;
 mod runtime;
 mod shard;
 mod snapshot_transfer;
+mod space;
 mod store;
 mod system;
 mod throttle;
@@ -97,6 +98,7 @@ pub use snapshot_transfer::{
     NextFrame, RateLimit, ReceiveSlots, Received, SendFault, SendRetry, SlotRefused,
     SnapshotReceiver, SnapshotSender, TransferOptions, WINDOW_CHUNKS, refusal,
 };
+pub use space::{Shortages, SnapshotSpace};
 pub use store::core::{StoreCore, Workers};
 pub use store::events::{ApplyWork, DataWrite, StoreEffect, StoreEvent};
 pub use store::expiry::{ClockPublisher, RegionClocks};

@@ -41,13 +41,14 @@ use strata_storage::snapshot::{SnapshotEngine, SnapshotError, SnapshotManager};
 use strata_storage::{Cf, EngineError, EnginePressure, Engines};
 use tokio::runtime::Handle;
 
-use crate::error::{DiskShortage, Error};
+use crate::error::Error;
 use crate::local_regions::{LaggingPeer, LocalRegions, LogHold};
 use crate::message::split::SplitProposal;
 use crate::metrics::StoreMetrics;
 use crate::options::StoreOptions;
 use crate::request::pending::ReadClass;
 use crate::request::{ReplyFn, Request, RequestToken};
+use crate::space::{Shortages, SnapshotSpace};
 use crate::store::LoadError;
 use crate::system::SystemStateMachine;
 use crate::time::WallOffset;
@@ -248,7 +249,7 @@ pub trait StoreApi: Send + Sync {
     ///
     /// # Errors
     /// `NoSuchRegion` if the peer neither exists nor is being created. Otherwise `Stale`,
-    /// `StaleEpoch`, `Overlapping` or `BadMeta`.
+    /// `StaleEpoch`, `Overlapping`, `BadMeta` or `DiskFull`.
     fn check_snapshot(
         &self,
         meta: &SnapshotMeta,
@@ -274,10 +275,12 @@ pub trait StoreApi: Send + Sync {
     /// incoming and outgoing Raft messages, and its peers do not tick.
     fn set_admitted(&self, admitted: bool);
 
-    /// Notifies the store that its disk is nearly full, or has enough space again (`None`). While
-    /// the disk is nearly full, the store refuses to propose writes, but deletes and reads
-    /// continue.
-    fn set_disk_nearly_full(&self, full: Option<DiskShortage>);
+    /// Notifies the store of the stores that lack disk space. A region that depends on them refuses
+    /// writes, but deletes and reads continue.
+    fn set_shortages(&self, shortages: Shortages);
+
+    /// Sets the space that [`StoreApi::check_snapshot`] grants to incoming snapshots.
+    fn set_snapshot_space(&self, space: SnapshotSpace);
 
     /// Limits the rate of the writes that this store proposes. `None` removes the limit. See
     /// [`WriteRate`](crate::WriteRate).

@@ -1,10 +1,15 @@
 //! Monitors the free space on the data directory's disk, and reacts when it runs low.
 //!
-//! A full disk terminates the process (rule `failed-write-ends-the-process`). To prevent that, the
-//! store rejects writes that need space while the free space is below a reserve. Deletes and reads
-//! continue. The reserve is for Raft, and for flushes and compactions of earlier writes. It is not
-//! a guarantee: a large snapshot or a compaction may need more. Deleted values free their space
-//! only when their SST files are compacted, so this module starts compactions while space is low.
+//! A full disk terminates the process (rule `failed-write-ends-the-process`). Two thresholds
+//! prevent that:
+//!
+//! * Below the *reserve*, the store hands over its leaders, and the scheduler moves its replicas.
+//!   A region rejects writes that need space unless a majority of its stores is above the reserve.
+//! * Below the *floor*, which is half of the reserve, the store's replicas pause.
+//!
+//! The rest is for deletions, and for flushes and compactions of earlier writes. It is not a
+//! guarantee: a compaction or another program may need more. Deleted values free their space only
+//! when their SST files are compacted, so this module starts compactions while space is low.
 //!
 //! The free space above the reserve also limits how much log the store retains for followers that
 //! recover from a snapshot.
@@ -12,11 +17,15 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use event_listener::Event;
+use futures::future::join;
+use parking_lot::Mutex;
 use slog::{info, warn};
-use strata_raftstore::DiskShortage;
+use strata_raftstore::{DiskShortage, PULSE_LEVEL, Shortages, SnapshotSpace};
 
 use crate::context::Context;
-use crate::host::StoreInput;
+use crate::host::{StoreInput, within};
+use crate::pulses::PULSE_INTERVAL;
 
 /// Minimum interval between compactions that reclaim deleted values. They are costly, because they
 /// also read the live values in the same files.
@@ -25,14 +34,17 @@ const COMPACTION_PAUSE: Duration = Duration::from_secs(5);
 /// What this store has concluded about its disk.
 #[derive(Default)]
 pub(crate) struct DiskCondition {
-    is_short: AtomicBool,
+    shortage: Mutex<Option<DiskShortage>>,
+    is_paused: AtomicBool,
+    /// Notified after each measurement of the free space.
+    measured: Event,
     is_slow: AtomicBool,
 }
 
 impl DiskCondition {
-    /// Returns whether writes are rejected because space is low.
+    /// Returns whether the free space is below the reserve.
     pub(crate) fn is_short(&self) -> bool {
-        self.is_short.load(Ordering::Relaxed)
+        self.shortage.lock().is_some()
     }
 
     pub(super) fn is_slow(&self) -> bool {
@@ -44,29 +56,29 @@ impl DiskCondition {
     }
 }
 
-/// Decides when to reject writes because space is low, and when to accept them again.
+/// Decides when space is low, and when there is enough again.
 #[derive(Debug, Clone, Copy)]
-struct Reserve {
+struct Threshold {
     bytes: u64,
     short: bool,
 }
 
-impl Reserve {
-    /// Creates a reserve of `bytes`. 0 disables the reserve.
+impl Threshold {
+    /// Creates a threshold of `bytes`. 0 disables it.
     fn new(bytes: u64) -> Self {
-        Reserve {
+        Threshold {
             bytes,
             short: false,
         }
     }
 
-    /// Returns the number of free bytes above the reserve.
+    /// Returns the number of free bytes above the threshold.
     fn above(&self, available: u64) -> u64 {
         available.saturating_sub(self.bytes)
     }
 
     /// Records a measurement. If the state changed, returns whether space is now low. Space stays
-    /// low until 1.25 times the reserve is free, so that the state does not flap with each file.
+    /// low until 1.25 times the threshold is free, so that the state does not flap with each file.
     fn measured(&mut self, available: u64) -> Option<bool> {
         let needed = match self.short {
             true => self.bytes.saturating_add(self.bytes / 4),
@@ -77,11 +89,23 @@ impl Reserve {
     }
 }
 
-/// Measures the disk periodically. Notifies the store of the free space above the reserve, and of
-/// whether space is low.
+/// Returns the free space below which a store with this reserve pauses its replicas.
+#[must_use]
+pub fn space_floor(reserve_bytes: u64) -> u64 {
+    reserve_bytes / 2
+}
+
+/// Keeps the store informed about its own disk space and that of the other stores.
 pub(crate) async fn watch_space(context: &Context, disk: &DiskCondition) {
+    // The two run separately, because a measurement blocks while the disk hangs.
+    join(measure_space(context, disk), send_shortages(context, disk)).await;
+}
+
+/// Measures the disk periodically.
+async fn measure_space(context: &Context, disk: &DiskCondition) {
     let (host, logger, options) = (&context.host, &context.logger, &context.options);
-    let (mut reserve, mut next_compaction) = (Reserve::new(options.reserve_bytes), host.now());
+    let (mut reserve, mut next_compaction) = (Threshold::new(options.reserve_bytes), host.now());
+    let mut floor = Threshold::new(space_floor(options.reserve_bytes));
     loop {
         // A failed measurement changes nothing.
         if let Some(free_bytes) = host.measure_free_space().await {
@@ -89,27 +113,69 @@ pub(crate) async fn watch_space(context: &Context, disk: &DiskCondition) {
             if let Some(is_short) = reserve.measured(free_bytes) {
                 match is_short {
                     true => {
-                        warn!(logger, "the disk is nearly full: rejecting writes; reads, raw deletes and range deletions still work";
+                        warn!(logger, "the disk is nearly full: regions reject writes unless most of their replicas have space; reads, raw deletes and range deletions still work";
                         "free_bytes" => free_bytes, "reserve_bytes" => reserve.bytes,
                         "folder" => &options.data_dir)
                     }
                     false => info!(logger, "disk space is available again: accepting writes";
                         "free_bytes" => free_bytes, "folder" => &options.data_dir),
                 }
-                disk.is_short.store(is_short, Ordering::Relaxed);
                 (context.pulses).change_health(|health| health.disk_short = is_short);
-                host.send(StoreInput::DiskNearlyFull(is_short.then_some(
-                    DiskShortage {
-                        free_bytes,
-                        reserve_bytes: reserve.bytes,
-                    },
-                )));
             }
+            // Without pulses, leaders would keep proposing writes that depend on a paused store.
+            if floor.bytes > 0 && context.cluster.level_in_use().get() >= PULSE_LEVEL {
+                host.send(StoreInput::SnapshotSpace(SnapshotSpace {
+                    above_reserve: reserve.above(free_bytes),
+                    above_floor: floor.above(free_bytes),
+                }));
+                match floor.measured(free_bytes) {
+                    Some(true) => {
+                        warn!(logger, "pausing this store's replicas until its disk has more space";
+                        "free_bytes" => free_bytes, "folder" => &options.data_dir)
+                    }
+                    Some(false) => info!(logger, "resuming this store's replicas";
+                        "free_bytes" => free_bytes, "folder" => &options.data_dir),
+                    None => {}
+                }
+            }
+            *disk.shortage.lock() = reserve.short.then_some(DiskShortage {
+                free_bytes,
+                reserve_bytes: reserve.bytes,
+            });
+            disk.is_paused.store(floor.short, Ordering::Relaxed);
+            disk.measured.notify(usize::MAX);
             if reserve.short && host.now() >= next_compaction && host.compact_deleted(free_bytes) {
                 next_compaction = host.now() + COMPACTION_PAUSE;
             }
         }
         host.sleep(options.space_check_interval).await;
+    }
+}
+
+/// Notifies the store whenever the last measurement or the pulses show other shortages.
+async fn send_shortages(context: &Context, disk: &DiskCondition) {
+    let (host, mut sent) = (&*context.host, Shortages::default());
+    loop {
+        let measured = disk.measured.listen();
+        let mut shortages = Shortages {
+            own: *disk.shortage.lock(),
+            is_paused: disk.is_paused.load(Ordering::Relaxed),
+            ..Shortages::default()
+        };
+        for (store_id, health) in context.pulses.reachable() {
+            match health.disk_short {
+                true => shortages.short.insert(store_id),
+                false => shortages.with_space.insert(store_id),
+            };
+        }
+        if shortages.own.is_none() && shortages.short.is_empty() {
+            shortages.with_space.clear();
+        }
+        if shortages != sent {
+            sent = shortages.clone();
+            host.send(StoreInput::Shortages(shortages));
+        }
+        within(host, host.now() + PULSE_INTERVAL, measured).await;
     }
 }
 
@@ -119,7 +185,7 @@ mod tests {
 
     #[test]
     fn low_space_state_ends_only_a_quarter_above_the_reserve() {
-        let mut reserve = Reserve::new(1000);
+        let mut reserve = Threshold::new(1000);
         let measured = [1000, 999, 1000, 1249, 1250, 1249, 1000, 999];
         let changes = measured.map(|available| reserve.measured(available));
         let short = Some(true);
@@ -128,7 +194,7 @@ mod tests {
             changes,
             [None, short, None, None, recovered, None, None, short]
         );
-        let mut without = Reserve::new(0);
+        let mut without = Threshold::new(0);
         assert_eq!(without.measured(0), None);
         assert_eq!((reserve.above(1001), reserve.above(999)), (1, 0));
     }

@@ -13,6 +13,7 @@ mod throttle;
 mod wall_clocks;
 
 pub(crate) use api_v1::{raw_v1_bytes, set_api_v1};
+pub use disk::space_floor;
 pub(crate) use disk::{DiskCondition, watch_space};
 pub(crate) use evacuation::evacuate;
 pub(crate) use hand_over::{hand_over_leaders, send_pulses};

@@ -9,7 +9,7 @@ use strata_proto::raft_serverpb::RaftMessage;
 use strata_storage::snapshot::SnapshotError;
 use strata_storage::{FetchedLog, LogFetch, WriteBatch};
 
-use crate::error::{DiskShortage, Error};
+use crate::error::Error;
 use crate::local_regions::PeerView;
 use crate::message::apply::{Applied, ApplyTask};
 use crate::message::job::{JobDone, RegionJob};
@@ -17,6 +17,7 @@ use crate::message::split::{NewPeer, SplitProposal};
 use crate::message::store::StoreRequest;
 use crate::request::pending::{PendingRequest, ReadTask};
 use crate::request::{RegionResponse, Reply};
+use crate::space::Shortages;
 
 /// An input event for a shard.
 #[derive(Debug)]
@@ -62,8 +63,8 @@ pub enum ShardEvent {
     /// Allows the store to take part in Raft (true) or stops it from doing so (false), depending on
     /// whether its cluster has admitted it.
     Admitted(bool),
-    /// The disk has become nearly full, or has enough space again (`None`).
-    DiskNearlyFull(Option<DiskShortage>),
+    /// The stores that lack disk space have changed.
+    Shortages(Box<Shortages>),
     /// The rate at which each shard may propose writes, in bytes per second, or `None` for no
     /// limit.
     WriteRate(Option<u64>),

@@ -17,7 +17,7 @@ use strata_proto::pdpb::RegionHeartbeatRequest;
 use strata_proto::raft_serverpb::RaftMessage;
 use strata_storage::{LogFetch, WriteBatch};
 
-use crate::error::{DiskShortage, Error};
+use crate::error::Error;
 use crate::held_logs::HeldLogs;
 use crate::message::apply::ApplyTask;
 use crate::message::job::RegionJob;
@@ -27,6 +27,7 @@ use crate::metrics::StoreMetrics;
 use crate::options::StoreOptions;
 use crate::request::pending::ReadTask;
 use crate::request::{RegionResponse, Reply};
+use crate::space::Shortages;
 use crate::throttle::Throttle;
 use crate::time::Now;
 
@@ -35,8 +36,7 @@ pub(crate) struct StepContext<'a> {
     pub now: Now,
     pub store_id: u64,
     pub shard: usize,
-    /// If set, writes that need disk space are refused.
-    pub disk_nearly_full: Option<DiskShortage>,
+    pub shortages: &'a Shortages,
     pub throttle: &'a mut Throttle,
     /// Number of peers in the shard, at least one.
     pub peers: usize,

@@ -13,7 +13,7 @@
 //! * `leader` and `term` are the values from the last Ready, and match the published view.
 //!
 //! See also: `events` (dispatch), `propose` (writes), `replicate` (messages, Readys, persistence
-//! and apply results), `read_index` (reads), `send`, `transfer_leader` and `report`.
+//! and apply results), `read_index` (reads), `send`, `space`, `transfer_leader` and `report`.
 
 mod compact_log;
 pub(crate) mod context;
@@ -25,6 +25,7 @@ mod read_index;
 mod replicate;
 mod report;
 mod send;
+mod space;
 pub(crate) mod state;
 mod transfer_leader;
 
@@ -132,6 +133,9 @@ pub struct Peer<E: Engine> {
     pub(crate) leaderless_for: Duration,
     /// Whether the shard will start destroying this peer in its next flush.
     pub(crate) destroy_scheduled: bool,
+    /// Whether this follower has fallen behind for lack of disk space, and so withholds its
+    /// heartbeat responses.
+    pub(crate) is_paused: bool,
     pub(crate) log_gc: LogGc,
     pub(crate) size: RegionSize,
     pub(crate) snapshots: SnapshotSends,
@@ -213,6 +217,7 @@ impl<E: Engine> Peer<E> {
             leader_contact_at: None,
             leaderless_for: Duration::ZERO,
             destroy_scheduled: false,
+            is_paused: false,
             log_gc: LogGc::new(apply_state.truncated_index),
             size: RegionSize::default(),
             snapshots: SnapshotSends::default(),

@@ -1,7 +1,7 @@
 //! Queues writes, proposes them and responds to them.
 //!
 //! 1. Writes that arrive before a flush accumulate in the region's queue. A write is refused
-//!    immediately if the queue is full, if it needs disk space and the disk is nearly full, or if
+//!    immediately if the queue is full, if the disks lack space for it (`space`), or if
 //!    it would wait too long for earlier writes (`write_window`, `throttle`). It stays queued for
 //!    at most `park_time` or `max_write_wait`, whichever is longer.
 //! 2. Small writes are proposed together in one entry, which carries the leader's time and the
@@ -65,12 +65,8 @@ impl<E: Engine> Peer<E> {
             self.peer.id,
             self.leader
         );
-        if let Some(shortage) = context.disk_nearly_full
-            && needs_disk_space(&pending)
-        {
+        if let Some(error) = self.check_space(context, &pending.request.body) {
             context.metrics.requests_disk_full.increment();
-            let store_id = context.store_id;
-            let error = Error::DiskFull { store_id, shortage };
             context.out.replies.push((pending.reply, Err(error)));
             return;
         }
@@ -375,24 +371,6 @@ fn command_count(pending: &PendingRequest) -> usize {
     match &pending.request.body {
         RequestBody::Write(commands) => commands.len(),
         _ => 1,
-    }
-}
-
-/// Returns whether a request stores a value and therefore needs disk space. Opening a session is
-/// exempt, because its record is small and a client may need a session to delete data. Writes to
-/// the system region, which come from the cluster itself, are exempt too.
-fn needs_disk_space(pending: &PendingRequest) -> bool {
-    let stores = |command: &DataCommand| match &command.body {
-        Some(Body::Write(write)) => write.mutations.iter().any(|one| one.value.is_some()),
-        Some(Body::CompareAndSwap(swap)) => swap.value.is_some(),
-        Some(Body::Append(_) | Body::Load(_)) => true,
-        Some(Body::DeleteRange(_) | Body::OpenSession(_) | Body::System(_) | Body::Changes(_))
-        | None => false,
-    };
-    match &pending.request.body {
-        RequestBody::Write(commands) => commands.iter().any(stores),
-        RequestBody::Changes(changes) => changes.needs_space,
-        _ => false,
     }
 }
 

@@ -70,6 +70,10 @@ impl<E: Engine> Peer<E> {
         let sender = (message.from, message.msg_type());
         self.note_log_capacity(context, sender, &envelope.extra_ctx);
         self.note_leader_contact(now, &message);
+        if self.drops_for_space(context, &message) {
+            context.metrics.messages_dropped_refused.increment();
+            return;
+        }
         if message.msg_type() == MessageType::MsgSnapshot {
             envelope.message = Some(message);
             self.on_snapshot_message(context, envelope);

@@ -13,6 +13,9 @@ use crate::peer::context::StepContext;
 impl<E: Engine> Peer<E> {
     /// Addresses a Raft message and puts it into the outbox.
     pub(crate) fn send(&mut self, context: &mut StepContext<'_>, message: Message) {
+        if self.is_paused && message.msg_type() == MessageType::MsgHeartbeatResponse {
+            return;
+        }
         let snapshot = message.msg_type() == MessageType::MsgSnapshot;
         let known = find_peer(&self.region, message.to);
         let Some(to_peer) = known.or_else(|| self.addresses.find(message.to)) else {

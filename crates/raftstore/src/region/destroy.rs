@@ -137,7 +137,7 @@ impl<E: Engine> Shard<E> {
             let mut context = StepContext {
                 now,
                 store_id: self.store_id,
-                disk_nearly_full: None,
+                shortages: &self.shortages,
                 throttle: &mut self.throttle,
                 peers: self.peers.len() + 1,
                 shard: self.index,

@@ -26,7 +26,7 @@ use super::shard_task::{ApplyLane, ShardTask};
 use super::threads::{PanicGuard, stop_process};
 use super::{Dependencies, ReadJob, RegionState, RegionSummary, StartError, StoreApi, Transport};
 use crate::apply::ApplyShard;
-use crate::error::{DiskShortage, Error};
+use crate::error::Error;
 use crate::gate::{Gate, GateAction};
 use crate::held_logs::HeldLogs;
 use crate::local_regions::{LocalRegion, LocalRegions, find_peer};
@@ -39,6 +39,7 @@ use crate::region::snapshot::reservation::check_offer;
 use crate::request::pending::ReadClass;
 use crate::request::{Reply, ReplyFn, Request, RequestToken};
 use crate::shard::Shard;
+use crate::space::{Shortages, SnapshotBudget, SnapshotSpace};
 use crate::store::{LoadedStore, StoreFsm};
 use crate::time::WallOffset;
 use crate::worker::region::RegionWorker;
@@ -56,6 +57,7 @@ pub(super) struct Running<E: SnapshotEngine> {
     senders: Mutex<Option<Senders>>,
     metrics: Arc<StoreMetrics>,
     held_logs: Arc<HeldLogs>,
+    snapshot_budget: SnapshotBudget,
     logger: Logger,
     /// Dropping this sender stops the reclaim thread.
     reclaim_stop: Mutex<Option<Sender<()>>>,
@@ -146,6 +148,7 @@ impl<E: SnapshotEngine> Running<E> {
             senders: Mutex::new(Some(senders)),
             metrics,
             held_logs,
+            snapshot_budget: SnapshotBudget::default(),
             logger,
             reclaim_stop: Mutex::default(),
             reclaim_thread: Mutex::default(),
@@ -470,7 +473,8 @@ impl<E: SnapshotEngine> StoreApi for Running<E> {
     }
 
     fn check_snapshot(&self, meta: &SnapshotMeta, to_peer: &Peer) -> Result<(), SnapshotError> {
-        check_offer(&self.gate.local_regions().load(), meta, to_peer)
+        check_offer(&self.gate.local_regions().load(), meta, to_peer)?;
+        self.snapshot_budget.take(meta, to_peer)
     }
 
     fn local_regions(&self) -> Arc<LocalRegions> {
@@ -505,8 +509,12 @@ impl<E: SnapshotEngine> StoreApi for Running<E> {
         self.to_all_shards(|| ShardEvent::Admitted(admitted));
     }
 
-    fn set_disk_nearly_full(&self, full: Option<DiskShortage>) {
-        self.to_all_shards(|| ShardEvent::DiskNearlyFull(full));
+    fn set_shortages(&self, shortages: Shortages) {
+        self.to_all_shards(|| ShardEvent::Shortages(Box::new(shortages.clone())));
+    }
+
+    fn set_snapshot_space(&self, space: SnapshotSpace) {
+        self.snapshot_budget.set(space);
     }
 
     fn set_write_rate(&self, bytes_per_second: Option<u64>) {

@@ -29,7 +29,7 @@ use strata_proto::metapb::Region;
 use strata_proto::raft_serverpb::RaftMessage;
 use strata_storage::{Engine, Engines};
 
-use crate::error::{DiskShortage, Error};
+use crate::error::Error;
 use crate::held_logs::HeldLogs;
 use crate::message::apply::Applied;
 use crate::message::job::JobDone;
@@ -42,6 +42,7 @@ use crate::peer::state::hibernation::Hibernation;
 use crate::request::Reply;
 use crate::request::pending::{PendingRequest, ReadTask};
 use crate::shard::emit::{ApplyQueue, LogQueue};
+use crate::space::Shortages;
 use crate::throttle::Throttle;
 use crate::time::Now;
 
@@ -54,7 +55,7 @@ pub struct Shard<E: Engine> {
     pub(crate) metrics: Arc<StoreMetrics>,
     pub(crate) held_logs: Arc<HeldLogs>,
     pub(crate) admitted: bool,
-    disk_nearly_full: Option<DiskShortage>,
+    pub(crate) shortages: Shortages,
     pub(crate) throttle: Throttle,
     /// The peers by region ID. They are boxed to keep the map's nodes small, which makes lookups
     /// cache-friendly.
@@ -112,7 +113,7 @@ impl<E: Engine> Shard<E> {
             // Planted fault: a store that may have lost its log participates without being
             // admitted.
             admitted: options.admitted || planted!(WipedStoreVotes),
-            disk_nearly_full: None,
+            shortages: Shortages::default(),
             throttle: Throttle::default(),
             options,
             engines,
@@ -187,7 +188,7 @@ impl<E: Engine> Shard<E> {
                 self.peers.values_mut().for_each(|p| p.wake(self.ticks));
                 self.admitted = admitted;
             }
-            ShardEvent::DiskNearlyFull(full) => self.disk_nearly_full = full,
+            ShardEvent::Shortages(shortages) => self.shortages = *shortages,
             ShardEvent::WriteRate(rate) => self.throttle.set_rate(now.monotonic, rate),
             ShardEvent::ReportAll => self.on_report_all(now),
             ShardEvent::UnknownHandled => self.on_unknown_handled(),
@@ -297,7 +298,7 @@ impl<E: Engine> Shard<E> {
             now,
             store_id: self.store_id,
             shard: self.index,
-            disk_nearly_full: self.disk_nearly_full,
+            shortages: &self.shortages,
             throttle: &mut self.throttle,
             peers,
             options: &self.options,
@@ -387,7 +388,7 @@ impl<E: Engine> Shard<E> {
             now,
             store_id: self.store_id,
             shard: self.index,
-            disk_nearly_full: self.disk_nearly_full,
+            shortages: &self.shortages,
             throttle: &mut self.throttle,
             peers,
             options: &self.options,

@@ -25,6 +25,7 @@ use crate::region::snapshot::reservation::check_offer;
 use crate::request::pending::ReadTask;
 use crate::request::{Reply, Request, RequestToken};
 use crate::shard::Shard;
+use crate::space::{SnapshotBudget, SnapshotSpace};
 use crate::store::events::{ApplyWork, DataWrite, StoreEffect, StoreEvent};
 use crate::store::{LoadError, LoadedStore, StoreFsm};
 use crate::system::SystemStateMachine;
@@ -55,6 +56,7 @@ pub struct StoreCore<E: SnapshotEngine> {
     has_remaining_tasks: Vec<bool>,
     metrics: Arc<StoreMetrics>,
     held_logs: Arc<HeldLogs>,
+    snapshot_budget: SnapshotBudget,
 }
 
 impl<E: SnapshotEngine> StoreCore<E> {
@@ -95,6 +97,7 @@ impl<E: SnapshotEngine> StoreCore<E> {
             apply_shards,
             metrics,
             held_logs,
+            snapshot_budget: SnapshotBudget::default(),
         })
     }
 
@@ -138,7 +141,13 @@ impl<E: SnapshotEngine> StoreCore<E> {
         meta: &SnapshotMeta,
         to_peer: &metapb::Peer,
     ) -> Result<(), SnapshotError> {
-        check_offer(&self.local_regions().load(), meta, to_peer)
+        check_offer(&self.local_regions().load(), meta, to_peer)?;
+        self.snapshot_budget.take(meta, to_peer)
+    }
+
+    /// See [`StoreApi::set_snapshot_space`](crate::StoreApi::set_snapshot_space).
+    pub fn set_snapshot_space(&self, space: SnapshotSpace) {
+        self.snapshot_budget.set(space);
     }
 
     /// Returns the snapshot manager.
@@ -221,8 +230,8 @@ impl<E: SnapshotEngine> StoreCore<E> {
                 self.each_shard(now, || ShardEvent::Admitted(admitted));
             }
             StoreEvent::WriteRate(rate) => self.each_shard(now, || ShardEvent::WriteRate(rate)),
-            StoreEvent::DiskNearlyFull(full) => {
-                self.each_shard(now, || ShardEvent::DiskNearlyFull(full));
+            StoreEvent::Shortages(shortages) => {
+                self.each_shard(now, || ShardEvent::Shortages(shortages.clone()));
             }
             StoreEvent::ReportAll => self.each_shard(now, || ShardEvent::ReportAll),
             StoreEvent::JobDone(done) => {

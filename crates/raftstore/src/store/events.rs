@@ -21,13 +21,14 @@ use strata_proto::pdpb::RegionHeartbeatRequest;
 use strata_proto::raft_serverpb::RaftMessage;
 use strata_storage::{Durability, Engine, EngineError, FetchedLog, LogFetch, WriteBatch};
 
-use crate::error::{DiskShortage, Error};
+use crate::error::Error;
 use crate::message::apply::{ApplyOutput, ApplyTask};
 use crate::message::job::{JobDone, RegionJob};
 use crate::message::shard::LogBatch;
 use crate::message::split::SplitProposal;
 use crate::request::pending::ReadTask;
 use crate::request::{RegionResponse, Reply, Request};
+use crate::space::Shortages;
 
 /// An input event for a store.
 #[derive(Debug)]
@@ -77,8 +78,8 @@ pub enum StoreEvent {
     /// Allows the store to take part in Raft (true) or stops it from doing so (false), depending on
     /// whether its cluster has admitted it.
     Admitted(bool),
-    /// The disk has become nearly full, or has enough space again (`None`).
-    DiskNearlyFull(Option<DiskShortage>),
+    /// The stores that lack disk space have changed.
+    Shortages(Box<Shortages>),
     /// The rate at which each shard may propose writes, in bytes per second, or `None` for no
     /// limit.
     WriteRate(Option<u64>),

@@ -226,8 +226,9 @@ settings! {
         /// Maximum size of the keys and values in a scan, batch scan or batch get response; a
         /// single pair is always allowed. Larger responses are rejected, never truncated.
         max_answer_size: Size = "store.max-answer-size", "256MiB", "64KiB" ..= "1GiB";
-        /// Writes are rejected while free disk space is below this value; reads, raw deletes and range
-        /// deletions still work. Writes resume at 1.25 times this value. 0B disables the reserve.
+        /// A disk with less free space is full, until 1.25 times this value is free. Regions reject
+        /// writes unless most of their replicas have space; reads, raw deletes and range deletions
+        /// still work. Below half of this value, replicas pause. 0B disables the reserve.
         reserve_space: Size = "store.reserve-space", "512MiB", "0B" ..= "1024GiB";
         /// How often free disk space is measured.
         space_check_interval: Duration = "store.space-check-interval", "1s", "10ms" ..= "1h";

@@ -122,7 +122,8 @@ impl Host for NodeHost {
             StoreInput::Message(message) => store.deliver(vec![*message]),
             StoreInput::ReportAll => store.report_all_regions(),
             StoreInput::Admitted => store.set_admitted(true),
-            StoreInput::DiskNearlyFull(shortage) => store.set_disk_nearly_full(shortage),
+            StoreInput::Shortages(shortages) => store.set_shortages(shortages),
+            StoreInput::SnapshotSpace(space) => store.set_snapshot_space(space),
             StoreInput::FreeSpace(bytes) => store.set_free_space(bytes),
             StoreInput::WriteRate(rate) => {
                 store.set_write_rate(rate);

@@ -48,7 +48,7 @@ const NODE_GAUGES: [(&str, &str); 12] = [
     ("strata_disk_bytes", "Capacity of the data disk."),
     (
         "strata_disk_free_bytes",
-        "Free space on the data disk. Writes are rejected below strata_disk_reserve_bytes.",
+        "Free space on the data disk. It counts as full below strata_disk_reserve_bytes.",
     ),
     (
         "strata_disk_reserve_bytes",

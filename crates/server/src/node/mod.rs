@@ -135,7 +135,7 @@ async fn open_and_serve(
         info!(logger, "the disk is small: using smaller buffers, logs and reserve";
             "disk_bytes" => disk_bytes, "reserve_bytes" => reserve_bytes);
         if reserve_bytes >= disk_bytes {
-            warn!(logger, "store.reserve-space exceeds the disk capacity, so all writes are rejected; lower it"; "disk_bytes" => disk_bytes, "reserve_bytes" => reserve_bytes);
+            warn!(logger, "store.reserve-space exceeds the disk capacity, so the disk always counts as full; lower it"; "disk_bytes" => disk_bytes, "reserve_bytes" => reserve_bytes);
         }
     }
     let mut node = Node::start(&options, opened, security, metrics, logger).await?;

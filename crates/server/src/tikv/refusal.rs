@@ -342,10 +342,10 @@ mod tests {
             Error::ReadIndexNotReady { region_id: 2 },
             Error::DiskFull {
                 store_id: 1,
-                shortage: DiskShortage {
+                shortage: Some(DiskShortage {
                     free_bytes: 1 << 20,
                     reserve_bytes: 2 << 20,
-                },
+                }),
             },
             Error::Undetermined {
                 region_id: 2,

@@ -268,7 +268,11 @@ impl Cluster {
                 self.store_mut(id).was_admitted = true;
                 StoreEvent::Admitted(true)
             }
-            StoreInput::DiskNearlyFull(shortage) => StoreEvent::DiskNearlyFull(shortage),
+            StoreInput::Shortages(shortages) => StoreEvent::Shortages(Box::new(shortages)),
+            StoreInput::SnapshotSpace(space) => {
+                let core = self.store(id).core.as_ref().expect("the store is live");
+                return core.set_snapshot_space(space);
+            }
             StoreInput::FreeSpace(bytes) => {
                 let core = self.store(id).core.as_ref().expect("the store is live");
                 return core.held_logs().set_free_space(bytes);

@@ -346,12 +346,12 @@ fn overwritten_changes_fail_when_their_proposer_is_reelected() {
 fn a_nearly_full_disk_refuses_only_changes_that_need_space() {
     let (mut cluster, snapshot) = start(options());
     let store_id = cluster.leader(snapshot.region.id).unwrap();
-    cluster.event(store_id, StoreEvent::DiskNearlyFull(Some(SHORTAGE)));
+    cluster.event(store_id, own_shortage(Some(SHORTAGE)));
     assert_eq!(
         refused(replicate(&mut cluster, &snapshot, vec![put("a")])),
         Error::DiskFull {
             store_id,
-            shortage: SHORTAGE
+            shortage: Some(SHORTAGE)
         }
     );
     let response = send(&mut cluster, store_id, &snapshot, vec![put("b")], false);

@@ -8,7 +8,7 @@ use strata_proto::raft_serverpb::RaftMessage;
 use strata_proto::stratapb::{AppendCommand, RawSpace, data_command::Body};
 use strata_raftstore::{
     CommandOutcome, DiskShortage, Error, ReadCommand, RegionResponse, Reply, Request, RequestBody,
-    RequestHeader, StoreEvent, StoreOptions,
+    RequestHeader, Shortages, StoreEvent, StoreOptions,
 };
 use strata_storage::Engines;
 
@@ -26,6 +26,14 @@ const SHORTAGE: DiskShortage = DiskShortage {
     free_bytes: 1 << 20,
     reserve_bytes: 2 << 20,
 };
+
+/// Returns the event for a store that knows only about its own disk.
+fn own_shortage(own: Option<DiskShortage>) -> StoreEvent {
+    StoreEvent::Shortages(Box::new(Shortages {
+        own,
+        ..Shortages::default()
+    }))
+}
 
 fn cluster(stores: u64) -> Cluster {
     let mut cluster = Cluster::new(stores, StoreOptions::default());

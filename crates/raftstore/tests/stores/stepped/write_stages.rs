@@ -106,10 +106,10 @@ fn writes_that_share_an_entry_are_counted_separately() {
 fn refused_and_timed_out_writes_are_not_counted() {
     let mut cluster = cluster(1);
     let region_id = cluster.region_of(b"a");
-    cluster.event(1, StoreEvent::DiskNearlyFull(Some(SHORTAGE)));
+    cluster.event(1, own_shortage(Some(SHORTAGE)));
     let refused = cluster.send(1, region_id, write(&[("a", Some("1"), 0)]));
     assert!(cluster.wait(&refused).is_err());
-    cluster.event(1, StoreEvent::DiskNearlyFull(None));
+    cluster.event(1, own_shortage(None));
 
     cluster.nodes.get_mut(&1).unwrap().disk_works = false;
     let deadline = cluster.now + Duration::from_millis(100);

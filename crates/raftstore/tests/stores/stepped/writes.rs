@@ -105,10 +105,10 @@ fn nearly_full_disk_refuses_writes_that_need_space() {
     let mut cluster = cluster(1);
     let region_id = cluster.region_of(b"a");
     written(cluster.put("a", "0"));
-    cluster.event(1, StoreEvent::DiskNearlyFull(Some(SHORTAGE)));
+    cluster.event(1, own_shortage(Some(SHORTAGE)));
     let full = Error::DiskFull {
         store_id: 1,
-        shortage: SHORTAGE,
+        shortage: Some(SHORTAGE),
     };
     let refused = [
         write(&[("a", Some("1"), 0)]),
@@ -130,8 +130,31 @@ fn nearly_full_disk_refuses_writes_that_need_space() {
         written(cluster.wait(&response));
     }
     assert_eq!(cluster.get("a"), None);
-    cluster.event(1, StoreEvent::DiskNearlyFull(None));
+    cluster.event(1, own_shortage(None));
     written(cluster.put("a", "2"));
+}
+
+#[test]
+fn leader_that_cannot_hand_over_accepts_writes_until_it_pauses() {
+    let mut cluster = cluster(3);
+    let region_id = cluster.region_of(b"a");
+    let leader = cluster.leader(region_id).unwrap();
+    let shortages = |is_paused| {
+        StoreEvent::Shortages(Box::new(Shortages {
+            own: Some(SHORTAGE),
+            is_paused,
+            with_space: (1..=3).filter(|id| *id != leader).collect(),
+            ..Shortages::default()
+        }))
+    };
+    cluster.event(leader, shortages(false));
+    written(cluster.put("a", "1"));
+    cluster.event(leader, shortages(true));
+    let response = cluster.send(leader, region_id, write(&[("a", Some("2"), 0)]));
+    let refused = cluster.wait(&response).unwrap_err();
+    assert!(matches!(refused, Error::ServerIsBusy { .. }), "{refused}");
+    let response = cluster.send(leader, region_id, write(&[("a", None, 0)]));
+    written(cluster.wait(&response));
 }
 
 #[test]

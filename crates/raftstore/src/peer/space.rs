@@ -1,0 +1,91 @@
+//! Keeps a region's writes from filling the disks of its replicas.
+//!
+//! * The leader refuses writes that need space unless a majority of the voters has space.
+//! * A follower on a [paused](crate::space) store drops appends that store values. It still accepts
+//!   other entries, so a deletion in a region without new values frees its space.
+//! * If the leader refuses such writes, it has proposed only a few more. The follower accepts those,
+//!   because the region may need its log to commit them and the deletions after them.
+//! * Once the others have committed an entry that the follower has dropped, it stops responding to
+//!   heartbeats. The leader then treats it as down, and sends neither entries nor snapshots. The
+//!   follower still receives heartbeats, so it does not campaign.
+//!
+//! To Raft, all of this is message loss, so safety does not depend on it.
+
+use prost::Message as _;
+use strata_proto::eraftpb::{Entry, EntryType, Message, MessageType};
+use strata_proto::stratapb::{DataCommand, EntryCommand, data_command::Body};
+use strata_storage::Engine;
+
+use crate::error::Error;
+use crate::local_regions::SYSTEM_REGION_ID;
+use crate::peer::Peer;
+use crate::peer::context::StepContext;
+use crate::request::RequestBody;
+
+impl<E: Engine> Peer<E> {
+    /// Returns the error with which this leader refuses a write for lack of space, if it does.
+    pub(crate) fn check_space(
+        &self,
+        context: &StepContext<'_>,
+        body: &RequestBody,
+    ) -> Option<Error> {
+        let refusal = context.shortages.refusal(context.store_id, &self.region);
+        // The followers have space, so one of them is about to take over.
+        let busy = context.shortages.is_paused.then(|| Error::ServerIsBusy {
+            reason: "the leader's disk is full, and another store has yet to take over",
+            backoff_ms: context.options.election_timeout().as_millis() as u64,
+        });
+        refusal.or(busy).filter(|_| needs_space(body))
+    }
+
+    /// Returns whether this peer must drop a message for lack of space.
+    pub(crate) fn drops_for_space(&mut self, context: &StepContext<'_>, message: &Message) -> bool {
+        if !context.shortages.is_paused || self.region.id == SYSTEM_REGION_ID {
+            self.is_paused = false;
+            return false;
+        }
+        if message.msg_type() != MessageType::MsgAppend || message.term < self.term {
+            return false;
+        }
+        let last = self.raft.storage().last().index;
+        let is_behind = message.commit > last;
+        let is_dropped = if message.index > last {
+            // Raft would reject the append, and the leader would respond with older entries.
+            is_behind
+        } else {
+            let end = message.index.saturating_add(message.entries.len() as u64);
+            let is_refusing = (context.shortages.refusal(context.store_id, &self.region)).is_some();
+            !(is_refusing && end >= message.commit)
+                && message.entries.iter().any(entry_stores_value)
+        };
+        self.is_paused = is_dropped && is_behind;
+        is_dropped
+    }
+}
+
+/// Returns whether a request stores a value and therefore needs disk space. Opening a session is
+/// exempt, because its record is small and a client may need a session to delete data. Writes to
+/// the system region, which come from the cluster itself, are exempt too.
+fn needs_space(body: &RequestBody) -> bool {
+    match body {
+        RequestBody::Write(commands) => commands.iter().any(stores_value),
+        RequestBody::Changes(changes) => changes.needs_space,
+        _ => false,
+    }
+}
+
+fn entry_stores_value(entry: &Entry) -> bool {
+    entry.entry_type() == EntryType::EntryNormal
+        && EntryCommand::decode(entry.data.clone())
+            .is_ok_and(|entry| entry.commands.iter().any(stores_value))
+}
+
+fn stores_value(command: &DataCommand) -> bool {
+    match &command.body {
+        Some(Body::Write(write)) => write.mutations.iter().any(|one| one.value.is_some()),
+        Some(Body::CompareAndSwap(swap)) => swap.value.is_some(),
+        Some(Body::Changes(command)) => command.changes.iter().any(|one| one.value.is_some()),
+        Some(Body::Append(_) | Body::Load(_)) => true,
+        Some(Body::DeleteRange(_) | Body::OpenSession(_) | Body::System(_)) | None => false,
+    }
+}

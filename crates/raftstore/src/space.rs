@@ -1,0 +1,190 @@
+//! What a store knows about the disk space in its cluster, and what follows from it for a region.
+//!
+//! A store is *short* of space below its reserve, and *paused* below a lower floor. The space in
+//! between lets it follow its leaders until its replicas have moved, and commit deletions.
+
+use std::collections::BTreeSet;
+
+use parking_lot::Mutex;
+use strata_planted::planted;
+use strata_proto::metapb::{Peer, PeerRole, Region};
+use strata_proto::stratapb::SnapshotMeta;
+use strata_storage::snapshot::{SNAPSHOT_DIR, SnapshotError, total_bytes};
+
+use crate::error::{DiskShortage, Error};
+use crate::local_regions::{SYSTEM_REGION_ID, find_peer};
+
+/// The stores that lack disk space. The default means that none does.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Shortages {
+    /// Set while this store is short of space.
+    pub own: Option<DiskShortage>,
+    /// Whether this store's replicas of user regions accept no new values.
+    pub is_paused: bool,
+    /// The other stores that are known to be short of space.
+    pub short: BTreeSet<u64>,
+    /// The other stores that this one reaches, and that have space. Empty if no store is short.
+    pub with_space: BTreeSet<u64>,
+}
+
+impl Shortages {
+    /// Returns the error for a write that needs space, if the region cannot commit it without a
+    /// store that is short of space. That store would eventually pause, and block deletions too.
+    pub(crate) fn refusal(&self, own_id: u64, region: &Region) -> Option<Error> {
+        let is_short = |id: u64| match id == own_id {
+            true => self.own.is_some(),
+            false => self.short.contains(&id),
+        };
+        let has_space = |id: u64| self.with_space.contains(&id) || (id == own_id && !is_short(id));
+        if self.own.is_none() && self.short.is_empty() {
+            return None;
+        }
+        // A joint configuration needs a majority of both its old and its new voters.
+        let excluded = [PeerRole::IncomingVoter, PeerRole::DemotingVoter];
+        excluded.into_iter().find_map(|excluded| {
+            let voters = (region.peers.iter())
+                .filter(|peer| ![PeerRole::Learner, excluded].contains(&peer.role()))
+                .map(|peer| peer.store_id);
+            let with_space = voters.clone().filter(|id| has_space(*id)).count();
+            let has_majority = with_space > voters.clone().count() / 2;
+            let short = voters.filter(|id| is_short(*id) && !has_majority);
+            let store_id = short.min_by_key(|id| *id != own_id)?;
+            let shortage = self.own.filter(|_| store_id == own_id);
+            Some(Error::DiskFull { store_id, shortage })
+        })
+    }
+}
+
+/// The disk space that incoming snapshots may use, in bytes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct SnapshotSpace {
+    /// The free space above the reserve, which limits a replica that moves to this store.
+    pub above_reserve: u64,
+    /// The free space above the floor, which limits a voter that catches up.
+    pub above_floor: u64,
+}
+
+/// Accepts snapshots while they fit. It has no limit until the free space is known.
+#[derive(Debug, Default)]
+pub(crate) struct SnapshotBudget(Mutex<Option<SnapshotSpace>>);
+
+impl SnapshotBudget {
+    pub(crate) fn set(&self, space: SnapshotSpace) {
+        *self.0.lock() = Some(space);
+    }
+
+    /// Deducts a snapshot's size until the next measurement. Region 1 is exempt, because it is
+    /// small and the cluster depends on it.
+    pub(crate) fn take(&self, meta: &SnapshotMeta, to_peer: &Peer) -> Result<(), SnapshotError> {
+        let mut space = self.0.lock();
+        let region = (meta.region.as_ref()).filter(|region| region.id != SYSTEM_REGION_ID);
+        let (Some(space), Some(region)) = (space.as_mut(), region) else {
+            return Ok(());
+        };
+        let (bytes, role) = (
+            total_bytes(meta),
+            find_peer(region, to_peer.id).map(|own| own.role()),
+        );
+        let available = match role {
+            Some(PeerRole::Learner) if !planted!(DiskSpaceIgnored) => space.above_reserve,
+            _ => space.above_floor,
+        };
+        if bytes > available {
+            return Err(SnapshotError::DiskFull {
+                path: SNAPSHOT_DIR.to_owned(),
+                detail: format!("the snapshot needs {bytes} bytes, but may use only {available}"),
+            });
+        }
+        space.above_reserve = space.above_reserve.saturating_sub(bytes);
+        space.above_floor = space.above_floor.saturating_sub(bytes);
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use strata_proto::stratapb::SnapshotFile;
+
+    use super::*;
+    use PeerRole::{DemotingVoter, IncomingVoter, Learner, Voter};
+
+    /// Returns a region whose peers have these roles, on stores 1, 2 and so on.
+    fn region(roles: &[PeerRole]) -> Region {
+        let peer = |(id, role): (u64, &PeerRole)| Peer {
+            id,
+            store_id: id,
+            role: (*role).into(),
+            ..Peer::default()
+        };
+        Region {
+            id: 7,
+            peers: (1..).zip(roles).map(peer).collect(),
+            ..Region::default()
+        }
+    }
+
+    /// Returns the store that store 1 names in its refusal.
+    fn blamed(roles: &[PeerRole], short: &[u64], with_space: &[u64]) -> Option<u64> {
+        let own = DiskShortage {
+            free_bytes: 1,
+            reserve_bytes: 2,
+        };
+        let shortages = Shortages {
+            own: short.contains(&1).then_some(own),
+            is_paused: false,
+            short: short.iter().copied().filter(|id| *id != 1).collect(),
+            with_space: with_space.iter().copied().collect(),
+        };
+        match shortages.refusal(1, &region(roles))? {
+            Error::DiskFull { store_id, .. } => Some(store_id),
+            other => panic!("{other}"),
+        }
+    }
+
+    #[test]
+    fn write_is_refused_only_if_it_depends_on_a_short_store() {
+        let three = [Voter; 3];
+        assert_eq!(blamed(&three, &[1], &[2, 3]), None);
+        assert_eq!(blamed(&three, &[3], &[2]), None);
+        assert_eq!(blamed(&three, &[2, 3], &[]), Some(2));
+        assert_eq!(blamed(&three, &[3, 1], &[2]), Some(1));
+        // A store that is down, or sends no pulses, has no space to offer.
+        assert_eq!(blamed(&three, &[3], &[]), Some(3));
+        assert_eq!(blamed(&three, &[1], &[]), Some(1));
+        assert_eq!(blamed(&three, &[4], &[]), None);
+        assert_eq!(blamed(&[Voter, Learner], &[2], &[]), None);
+        let joint = [Voter, Voter, DemotingVoter, IncomingVoter];
+        assert_eq!(blamed(&joint, &[3, 4], &[2]), None);
+        assert_eq!(blamed(&joint, &[2, 3], &[4]), Some(2));
+        assert_eq!(blamed(&joint, &[2, 4], &[3]), Some(2));
+    }
+
+    #[test]
+    fn snapshots_share_the_space_above_the_reserve_or_the_floor() {
+        let budget = SnapshotBudget::default();
+        let fits = |region_id, role, length| {
+            let region = Region {
+                id: region_id,
+                ..region(&[role])
+            };
+            let to_peer = region.peers[0];
+            let meta = SnapshotMeta {
+                region: Some(region),
+                files: vec![SnapshotFile {
+                    length,
+                    ..SnapshotFile::default()
+                }],
+                ..SnapshotMeta::default()
+            };
+            budget.take(&meta, &to_peer).is_ok()
+        };
+        assert!(fits(7, Learner, 1000));
+        budget.set(SnapshotSpace {
+            above_reserve: 100,
+            above_floor: 200,
+        });
+        assert!(fits(7, Learner, 60) && !fits(8, Learner, 60));
+        assert!(fits(8, Voter, 140) && !fits(9, Voter, 1));
+        assert!(fits(SYSTEM_REGION_ID, Learner, 1000));
+    }
+}
