@@ -46,8 +46,8 @@ groups:
           kind: disk-full
           severity: critical
         annotations:
-          summary: "writes are rejected"
-          description: "free up disk space or delete keys; store.reserve-space sets the reserve"
+          summary: "writes are rejected unless most replicas of their region have disk space"
+          description: "free up disk space, add a node or delete keys; store.reserve-space sets the reserve"
       - alert: StrataCertificateUnusable
         expr: max by (job, kind) (strata_finding{kind="certificate-unusable"}) > 0
         for: 1m
@@ -156,6 +156,15 @@ groups:
         annotations:
           summary: "a region has one fewer up-to-date replica"
           description: "check its progress with `strata region show ID`; if it is stuck, check the node's disk and network"
+      - alert: StrataBadlyPlaced
+        expr: max by (job, kind) (strata_finding{kind="badly-placed"}) > 0
+        for: 1m
+        labels:
+          kind: badly-placed
+          severity: warning
+        annotations:
+          summary: "the loss of one zone would make some keys unavailable"
+          description: "wait for the replicas to move; if this persists, check `strata operator list`"
       - alert: StrataGcHeldUp
         expr: max by (job, kind) (strata_finding{kind="gc-held-up"}) > 0
         for: 30m

@@ -37,8 +37,8 @@ tests:
               kind: disk-full
               severity: critical
             exp_annotations:
-              summary: "writes are rejected"
-              description: "free up disk space or delete keys; store.reserve-space sets the reserve"
+              summary: "writes are rejected unless most replicas of their region have disk space"
+              description: "free up disk space, add a node or delete keys; store.reserve-space sets the reserve"
       - eval_time: 20m
         alertname: StrataDiskFull
   - name: a dead node

@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use std::pin::pin;
 use std::time::Duration;
 use strata_client::RegionInfo;
-use strata_proto::metapb::StoreState;
+use strata_proto::metapb::{Store, StoreState};
 use strata_proto::stratapb::{
     NodeSummary, SchedulingResponse, StatusResponse, StoreStatus, Version1Use,
 };
@@ -301,17 +301,18 @@ fn health(status: &StoreStatus) -> &'static str {
     }
 }
 
+/// Iterates over the labels that the store was started with.
+fn user_labels(store: &Store) -> impl Iterator<Item = (&str, &str)> {
+    let labels = store.labels.iter();
+    let labels = labels.map(|label| (label.key.as_str(), label.value.as_str()));
+    labels.filter(|(key, _)| !key.starts_with("strata-"))
+}
+
 /// Formats a store as JSON.
 pub fn store_json(status: &StoreStatus) -> Value {
     let store = status.store.clone().unwrap_or_default();
     let stats = status.stats.unwrap_or_default();
-    let labels = store
-        .labels
-        .iter()
-        .filter(|label| !label.key.starts_with("strata-"));
-    let labels: Value = labels
-        .map(|label| (label.key.clone(), label.value.clone()))
-        .collect();
+    let labels: Value = user_labels(&store).collect();
     json!({
         "store_id": store.id,
         "address": store.address,
@@ -331,6 +332,8 @@ pub fn store_table(stores: &[StoreStatus]) -> String {
         .iter()
         .map(|status| {
             let store = status.store.clone().unwrap_or_default();
+            let labels = user_labels(&store).map(|(key, value)| format!("{key}={value}"));
+            let labels = Vec::from_iter(labels).join(",");
             let stats = status.stats.unwrap_or_default();
             vec![
                 store.id.to_string(),
@@ -344,12 +347,15 @@ pub fn store_table(stores: &[StoreStatus]) -> String {
                     Some(ago) => format!("{:.1} s ago", ago as f64 / 1000.0),
                     None => "never".into(),
                 },
+                labels,
             ]
         })
         .collect();
+    let has_labels = (rows.iter()).any(|row| row.last().is_some_and(|labels| !labels.is_empty()));
+    let labels = if has_labels { "labels" } else { "" };
     output::table(
         &[
-            "store", "address", "health", "leaders", "regions", "free", "disk", "report",
+            "store", "address", "health", "leaders", "regions", "free", "disk", "report", labels,
         ],
         &rows,
     )

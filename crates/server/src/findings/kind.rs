@@ -38,6 +38,8 @@ pub enum Kind {
     TimestampsAhead,
     /// A replica lags far behind its leader.
     ReplicaLags,
+    /// Regions depend on one zone, although they could be placed safely.
+    BadlyPlaced,
     /// Garbage collection of transactions does not advance.
     GcHeldUp,
     /// A region is too large, and its raw keys cannot be split.
@@ -50,7 +52,7 @@ pub enum Kind {
 
 impl Kind {
     /// All kinds, most severe first.
-    pub const ALL: [Kind; 20] = [
+    pub const ALL: [Kind; 21] = [
         Kind::NoMajority,
         Kind::NoLeader,
         Kind::DiskHangs,
@@ -67,6 +69,7 @@ impl Kind {
         Kind::ClockOff,
         Kind::TimestampsAhead,
         Kind::ReplicaLags,
+        Kind::BadlyPlaced,
         Kind::GcHeldUp,
         Kind::RegionOversized,
         Kind::HotRange,
@@ -93,6 +96,7 @@ impl Kind {
             Kind::ClockOff => "clock-off",
             Kind::TimestampsAhead => "timestamps-ahead",
             Kind::ReplicaLags => "replica-lags",
+            Kind::BadlyPlaced => "badly-placed",
             Kind::GcHeldUp => "gc-held-up",
             Kind::RegionOversized => "region-oversized",
             Kind::HotRange => "hot-range",
@@ -117,8 +121,8 @@ impl Kind {
                 "check the disk and the system log; other nodes lead the regions in the meantime",
             ),
             Kind::DiskFull => (
-                "writes are rejected",
-                "free up disk space or delete keys; store.reserve-space sets the reserve",
+                "writes are rejected unless most replicas of their region have disk space",
+                "free up disk space, add a node or delete keys; store.reserve-space sets the reserve",
             ),
             Kind::CertificateUnusable => (
                 "new TLS connections may fail, now or after the node restarts",
@@ -169,6 +173,10 @@ impl Kind {
                 "a region has one fewer up-to-date replica",
                 "check its progress with `strata region show ID`; if it is stuck, check the \
                  node's disk and network",
+            ),
+            Kind::BadlyPlaced => (
+                "the loss of one zone would make some keys unavailable",
+                "wait for the replicas to move; if this persists, check `strata operator list`",
             ),
             Kind::GcHeldUp => (
                 "old versions are not deleted, so disk usage grows and scans get slower",

@@ -3,6 +3,7 @@
 //! One pure function, [`findings`], serves the web page, `strata why` and `strata status`. Its
 //! input includes unresponsive nodes, so it also works during an outage without a scheduler.
 
+mod capacity;
 mod certificates;
 pub(crate) mod key_text;
 mod kind;
@@ -10,6 +11,7 @@ mod kind;
 mod tests;
 mod transactions;
 mod units;
+mod zones;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -411,13 +413,7 @@ fn hot_range<'a>(
 }
 
 fn check_disk(id: u64, figures: &NodeFigures, add: &mut impl FnMut(Kind, String)) {
-    let (free, reserve) = (figures.disk_free_bytes, figures.disk_reserve_bytes);
-    if figures.disk_is_short || figures.disk_bytes > 0 && free < reserve {
-        let resume = size(reserve.saturating_add(reserve / 4));
-        let (free, reserve) = (size(free), size(reserve));
-        let cause = format!(
-            "the disk of node {id} has {free} free; the reserve is {reserve}, and writes resume at {resume} free"
-        );
+    if let Some(cause) = capacity::disk_full(id, figures) {
         add(Kind::DiskFull, cause);
     }
     let (sync, measured) = (figures.sync_seconds, figures.measured_seconds_ago);
@@ -489,6 +485,7 @@ fn check_cluster(nodes: &[NodeView], found: &mut Vec<Finding>) {
     let summaries = reports.clone().map(|(_, summary)| summary);
     found.extend(newest_gc(summaries.clone()).and_then(transactions::gc_held_up));
     found.extend(transactions::timestamps_ahead(reports.clone()));
+    found.extend(summaries.clone().find_map(zones::badly_placed));
     found.extend(transactions::oversized(summaries.clone()));
     transactions::amend_disk_advice(summaries, found);
     let mut builds: BTreeMap<&str, BTreeSet<u64>> = BTreeMap::new();

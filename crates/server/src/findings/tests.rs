@@ -356,7 +356,7 @@ fn advice_accounts_for_transactional_api_v1() {
     });
     let messages = messages(&nodes).concat();
     assert!(
-        messages.contains("transactions cannot delete keys"),
+        messages.contains("only `strata txn delete-range` deletes"),
         "{messages}"
     );
     assert!(

@@ -108,7 +108,7 @@ pub(super) fn amend_disk_advice<'a>(
         .iter_mut()
         .filter(|finding| finding.kind == Kind::DiskFull)
     {
-        finding.help += "; transactions cannot delete keys meanwhile, but a shorter gc.life-time frees old versions";
+        finding.help += "; while writes are rejected, only `strata txn delete-range` deletes transactional keys, and a shorter gc.life-time frees old versions";
     }
 }
 

@@ -267,6 +267,7 @@ fn grace_period(kind: Kind) -> Duration {
         Kind::LeadersChange | Kind::BuildsDiffer | Kind::DiskSlow => 5,
         Kind::MemoryShort | Kind::FilesShort | Kind::ClockOff | Kind::TimestampsAhead => 10,
         Kind::NodeUnready | Kind::WritesStall | Kind::HotRange => 20,
+        Kind::BadlyPlaced => 5,
         Kind::ReplicaLags => 60,
     })
 }

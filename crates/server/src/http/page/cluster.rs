@@ -334,7 +334,7 @@ mod tests {
             summary.figures.as_mut().unwrap().disk_reserve_bytes =
                 if id == 2 { 1 << 20 } else { 0 };
         }));
-        assert!(page.contains("Writes are rejected.</h1>"), "{page}");
+        assert!(page.contains("Writes are rejected unless most"), "{page}");
         assert!(page.contains("the disk of node 2 has 0 B free"), "{page}");
     }
 

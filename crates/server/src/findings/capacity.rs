@@ -1,0 +1,28 @@
+//! Describes a disk that is nearly full.
+
+use strata_control::space_floor;
+use strata_proto::stratapb::NodeFigures;
+
+use super::size;
+
+/// Returns the cause of a `disk-full` finding, if the node's disk is below its reserve.
+pub(super) fn disk_full(id: u64, figures: &NodeFigures) -> Option<String> {
+    let (free, reserve) = (figures.disk_free_bytes, figures.disk_reserve_bytes);
+    if !figures.disk_is_short && (figures.disk_bytes == 0 || free >= reserve) {
+        return None;
+    }
+    let floor = space_floor(reserve);
+    let paused = match free < floor {
+        true => format!(
+            "; below {}, replicas pause and may miss deletions",
+            size(floor)
+        ),
+        false => String::new(),
+    };
+    let enough = size(reserve.saturating_add(reserve / 4));
+    let (free, reserve) = (size(free), size(reserve));
+    Some(format!(
+        "the disk of node {id} has {free} free; the reserve is {reserve}, and the disk counts as \
+         full until {enough} is free{paused}"
+    ))
+}
