@@ -312,3 +312,13 @@ fn scenarios_have_no_violations_without_planted_faults() {
         run_membership_changes(seed, Planted::default()).finish_clean();
     }
 }
+
+/// The scheduler ignores the disk space of stores. The swarm's disks do not fill with data, so this
+/// takes directed scenarios.
+#[test]
+fn planted_fault_moves_that_ignore_disk_space_are_detected() {
+    assert_eq!(Fault::DIRECTED, [Fault::DiskSpaceIgnored]);
+    let _planting = plant(Some(Fault::DiskSpaceIgnored));
+    assert!(common::space::small_store_joins(0).is_err());
+    assert!(common::space::one_of_four_disks_fills(0, common::space::RESERVE / 4).is_err());
+}

@@ -6,12 +6,10 @@ use strata_tests::nemesis::{ClientsOptions, NemesisOptions, run_nemesis};
 
 const MIB: u64 = 1 << 20;
 const DISK: u64 = 512 * MIB;
-/// The free space below which a node refuses writes as a leader. The test fills each disk until
-/// three quarters of this amount is left. Followers still write, so that remainder must last until
-/// the test frees the disk, even if the test stalls.
+/// The free space below which a disk counts as full. The test fills all disks until three quarters
+/// of this amount is left.
 const RESERVE: u64 = 128 * MIB;
-/// Maximum number of client responses before a node with a full disk must have exited. The node
-/// survives at first, because its files have preallocated space.
+/// Maximum number of client responses before a node with a full disk must have paused or exited.
 const RESPONSES_MAX: usize = 100_000;
 
 fn small_disks() -> NemesisOptions {
@@ -33,9 +31,9 @@ fn small_disks() -> NemesisOptions {
     }
 }
 
-/// A full disk makes one node exit. The other nodes continue, and the node restarts once there is
-/// space. Then all disks become nearly full: leaders refuse writes, and accept them again without a
-/// restart once space is freed.
+/// A disk without any free space makes one node pause or, if a write fails first, exit. The other
+/// nodes continue, and the node returns once there is space. Then all disks become nearly full:
+/// leaders refuse writes, and accept them again without a restart once space is freed.
 #[test]
 fn nemesis_cluster_recovers_from_full_disks_under_load() {
     run_nemesis(small_disks(), async |nemesis| {
@@ -43,15 +41,27 @@ fn nemesis_cluster_recovers_from_full_disks_under_load() {
             let leader = nemesis.leader().await;
             let others = nemesis.others(&[leader]);
             let follower = nemesis.pick(&others);
+            let logged = nemesis.cluster.output(follower).len();
             nemesis.fill_disk(follower, 0);
             nemesis.progress(200).await;
             let mut responses = 0;
-            while !nemesis.is_out(follower) {
-                assert!(responses < RESPONSES_MAX, "the node survives a full disk");
+            while !nemesis.is_out(follower)
+                && !nemesis.cluster.output(follower)[logged..].contains("pausing this store's")
+            {
+                assert!(responses < RESPONSES_MAX, "the node ignores its full disk");
                 nemesis.progress(50).await;
                 responses += 50;
             }
             nemesis.disk(follower).empty();
+            // The node may have exited after it paused.
+            eventually_sync("the node to resume or exit", || {
+                let output = nemesis.cluster.output(follower);
+                let has_resumed = output[logged..].contains("resuming this store's");
+                (nemesis.is_out(follower) || has_resumed)
+                    .then_some(())
+                    .ok_or("no line yet")
+            })
+            .await;
             nemesis.start_all();
             nemesis.cluster.wait_ready().await;
 

@@ -53,6 +53,10 @@ pub struct ClusterOptions {
     pub scheduling: Option<Settings>,
     /// The setting `store.region-split-load`.
     pub split_load: u64,
+    /// The setting `store.reserve-space`.
+    pub reserve_bytes: u64,
+    /// The zones of stores 1, 2 and so on, including those that join. Later stores have none.
+    pub zones: &'static [&'static str],
     /// The settings of garbage collection.
     pub gc: GcOptions,
     /// The cluster level of the release that the cluster starts with. If it is not the newest, the
@@ -84,6 +88,8 @@ impl ClusterOptions {
             scheduler: false,
             scheduling: None,
             split_load: 0,
+            reserve_bytes: 1 << 30,
+            zones: &[],
             gc: GcOptions {
                 life_time: Duration::from_secs(600),
             },

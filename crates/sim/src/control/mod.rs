@@ -21,7 +21,7 @@ use parking_lot::Mutex;
 use slog::{Discard, Logger, o};
 use strata_control::membership::{self, Process as NodeProcess};
 use strata_control::{Control, Leader, Options, StoreReports};
-use strata_proto::metapb::Store;
+use strata_proto::metapb::{Store, StoreLabel};
 use strata_proto::stratapb::Version1Use;
 use strata_raftstore::{ReportSink, SYSTEM_REGION_ID, StoreOptions};
 use strata_scheduler::{Settings, set_level};
@@ -36,8 +36,6 @@ pub(crate) use host::{Sensors, send_call};
 
 /// The setting `scheduler.store-down-time`, as a number of report intervals.
 const DOWN_REPORTS: u32 = 3;
-/// The setting `store.reserve-space`.
-pub(crate) const RESERVE_BYTES: u64 = 1 << 30;
 
 /// The control plane of a running store.
 pub(crate) struct Node {
@@ -91,6 +89,11 @@ impl Cluster {
             start_timestamp: self.now().as_secs() as i64,
             ..Store::default()
         };
+        let zone = self.options.zones.get(id as usize - 1);
+        store.labels.extend(zone.map(|zone| StoreLabel {
+            key: "zone".into(),
+            value: (*zone).into(),
+        }));
         set_level(&mut store, level);
         let options = &self.options.store;
         NodeProcess {
@@ -179,7 +182,7 @@ impl Cluster {
             }),
             gc: self.options.gc,
             split_load: self.options.split_load,
-            reserve_bytes: RESERVE_BYTES,
+            reserve_bytes: self.options.reserve_bytes,
             space_check_interval: Duration::from_millis(500),
             layout: self.layout.clone(),
             data_dir: String::new(),

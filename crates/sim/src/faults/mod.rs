@@ -29,7 +29,7 @@ use strata_storage::Fault;
 use strata_storage::snapshot::FileFault;
 
 use crate::cluster::{Cluster, Event, ProcessEvent};
-use crate::control::{RESERVE_BYTES, Sensors};
+use crate::control::Sensors;
 use crate::faults::kind::{FaultKind, Strike};
 use crate::world::clock::RATE_ONE;
 use crate::world::disk::{Crash, Disk};
@@ -315,7 +315,9 @@ impl Cluster {
             FaultKind::GracefulStop => self.draw_graceful_stop(one, rng),
             FaultKind::Upgrade => self.draw_upgrade(one, rng),
             FaultKind::FullDisk => {
-                self.fill_disk(one);
+                // Half of the disks fall below the floor, so that their replicas pause.
+                let quarters = if rng.random() { 1 } else { 3 };
+                self.set_free_space(one, self.options.reserve_bytes * quarters / 4);
                 return Some(Repair::Space(one));
             }
             FaultKind::WritePressure => {
@@ -513,7 +515,12 @@ impl Cluster {
 
     /// Reduces the free space of a store's disk to less than the reserve.
     pub fn fill_disk(&mut self, id: u64) {
-        self.store(id).sensors.lock().free_bytes = RESERVE_BYTES / 2;
+        self.set_free_space(id, self.options.reserve_bytes * 3 / 4);
+    }
+
+    /// Sets the free space of a store's disk.
+    pub fn set_free_space(&mut self, id: u64, bytes: u64) {
+        self.store(id).sensors.lock().free_bytes = bytes;
         self.has_filled_disk = true;
     }
 

@@ -4,6 +4,8 @@ mod bad_input;
 mod cluster_id;
 mod lifecycle;
 mod placement;
+mod space;
+mod zones;
 
 use nix::sys::signal::Signal;
 use serde_json::Value;

@@ -1,0 +1,236 @@
+//! Disks fill up, one at a time or together.
+
+use strata_raftstore::{Error, PULSE_LEVEL, SYSTEM_REGION_ID};
+use strata_sim::{
+    AttemptResult, CallOptions, ClientOperation, Cluster, ClusterOptions, Crash, Workload,
+};
+
+use crate::common::space::{
+    RESERVE, one_of_four_disks_fills, options, replicas_on, settled, small_store_joins,
+    writes_within,
+};
+use crate::common::{
+    SECOND, appends, leader_at, ms, put_body, seeds_or, short_logs, started_with, stored,
+};
+
+/// Free space at which a store sheds replicas, is short of space, and pauses.
+const NEAR_RESERVE: u64 = RESERVE * 5 / 4;
+const BELOW_RESERVE: u64 = RESERVE * 3 / 4;
+const BELOW_FLOOR: u64 = RESERVE / 4;
+const PLENTY: u64 = 1 << 40;
+
+fn three_stores(run: impl Fn(&mut Cluster)) {
+    for seed in seeds_or(0..4) {
+        let mut options = options(3, seed);
+        options.store = strata_raftstore::StoreOptions {
+            report_interval: options.store.report_interval,
+            ..short_logs(50)
+        };
+        let mut cluster = settled(options);
+        run(&mut cluster);
+        cluster.finish_clean();
+    }
+}
+
+/// Adds a client that keeps writing to the region of the key `a`.
+fn add_writer(cluster: &mut Cluster) {
+    let mut workload = Workload::new(vec![vec!["a".into()]], appends());
+    workload.pause = (ms(5), ms(20));
+    cluster.add_clerk(Some(workload));
+}
+
+/// Writes a key, and makes it known to the history, so that a range deletion covers it.
+fn put_deletable(cluster: &mut Cluster, key: &'static str) {
+    let mut workload = Workload::new(vec![vec![key.into()]], appends());
+    workload.left = Some(0);
+    cluster.add_client(workload);
+    cluster.put(key, "old");
+}
+
+/// Returns whether the leader refuses a put for lack of space.
+fn is_refused(cluster: &mut Cluster, key: &str) -> bool {
+    let (leader, region) = (
+        leader_at(cluster, key),
+        cluster.region_of(key.as_bytes()).id,
+    );
+    let body = put_body(key, &format!("{:?}", cluster.now()));
+    let call = cluster.call(leader, region, body, &CallOptions::default());
+    let result = cluster.wait_for(call);
+    matches!(result, AttemptResult::Refused(Error::DiskFull { .. }))
+}
+
+#[track_caller]
+fn delete_range(cluster: &mut Cluster, start: &'static str, end: &'static str) {
+    let (start, end) = (start.into(), end.into());
+    let deleted = cluster.execute(ClientOperation::DeleteRange { start, end }, 5 * SECOND);
+    assert!(deleted.is_some(), "seed {}", cluster.options.seed);
+}
+
+#[test]
+fn small_store_is_filled_only_as_far_as_is_safe() {
+    for seed in seeds_or(0..3) {
+        assert_eq!(small_store_joins(seed), Ok(()), "seed {seed}");
+    }
+}
+
+#[test]
+fn store_without_space_sheds_its_replicas_while_writes_continue() {
+    for seed in seeds_or(0..4) {
+        for free in [NEAR_RESERVE, BELOW_RESERVE, BELOW_FLOOR] {
+            assert_eq!(one_of_four_disks_fills(seed, free), Ok(()), "seed {seed}");
+        }
+    }
+}
+
+#[test]
+fn follower_below_the_reserve_keeps_up_if_it_cannot_shed() {
+    three_stores(|cluster| {
+        let full = leader_at(cluster, "a");
+        cluster.set_free_space(full, BELOW_RESERVE);
+        for _ in 0..20 {
+            assert!(writes_within(cluster, SECOND));
+            cluster.run_for(ms(200));
+        }
+        assert_eq!(cluster.counters().disk_full_refusals, 0);
+        assert_ne!(leader_at(cluster, "a"), full);
+        assert_eq!(stored(cluster, full, "a"), cluster.get("a"));
+        assert_eq!(replicas_on(cluster, full), 6);
+    });
+}
+
+#[test]
+fn follower_pauses_below_the_floor_and_catches_up_once_it_has_space() {
+    three_stores(|cluster| {
+        add_writer(cluster);
+        let (full, region) = (leader_at(cluster, "a"), cluster.region_of(b"a").id);
+        cluster.set_free_space(full, BELOW_FLOOR);
+        cluster.run_for(SECOND);
+        assert!(writes_within(cluster, 4 * SECOND));
+        let (paused_at, leader) = (cluster.last_index(full, region), leader_at(cluster, "a"));
+        let system = cluster.last_index(full, SYSTEM_REGION_ID);
+        cluster.must(ClientOperation::SystemPut("key".into(), "value".into()));
+        cluster.run_for(10 * SECOND);
+        assert_eq!(cluster.last_index(full, region), paused_at);
+        assert!(cluster.last_index(full, SYSTEM_REGION_ID) > system);
+        assert!(cluster.last_index(leader, region) > paused_at + 200);
+        // A snapshot for the paused follower would only use up the leader's disk.
+        let generated = |cluster: &Cluster, id| {
+            let core = cluster.store(id).core.as_ref().unwrap();
+            core.metrics().snapshots_generated.get()
+        };
+        assert_eq!((1..=3).map(|id| generated(cluster, id)).sum::<u64>(), 0);
+
+        // A restart makes the follower respond again, so it must refuse the snapshot itself.
+        cluster.crash_store(full, Crash::Power);
+        cluster.start_store(full);
+        cluster.run_for(5 * SECOND);
+        assert!(cluster.last_index(full, region) <= paused_at);
+
+        let committed = cluster.last_index(leader, region);
+        cluster.set_free_space(full, PLENTY);
+        assert!(cluster.run_until(5 * SECOND, |cluster| {
+            cluster.last_index(full, region) >= committed
+        }));
+    });
+}
+
+#[test]
+fn paused_follower_applies_a_deletion_in_a_region_without_new_values() {
+    three_stores(|cluster| {
+        put_deletable(cluster, "s1");
+        add_writer(cluster);
+        cluster.run_for(SECOND);
+        cluster.set_free_space(3, BELOW_FLOOR);
+        cluster.run_for(3 * SECOND);
+        assert!(stored(cluster, 3, "s1").is_some());
+        assert_ne!(stored(cluster, 3, "a"), cluster.get("a"));
+        delete_range(cluster, "s", "t");
+        assert!(cluster.run_until(SECOND, |cluster| stored(cluster, 3, "s1").is_none()));
+    });
+}
+
+#[test]
+fn three_equal_disks_fill_together_and_a_range_deletion_frees_them() {
+    const VALUES_MAX: u64 = 100;
+    three_stores(|cluster| {
+        let key = |number| format!("b{number:03}");
+        let measure = |cluster: &mut Cluster| {
+            for id in 1..=3 {
+                let held = (0..VALUES_MAX).filter(|n| stored(cluster, id, &key(*n)).is_some());
+                let used = held.count() as u64 * RESERVE / 32;
+                cluster.set_free_space(id, (2 * RESERVE).saturating_sub(used));
+            }
+            cluster.run_for(ms(100));
+        };
+        let refused = (0..VALUES_MAX).find(|number| {
+            measure(cluster);
+            is_refused(cluster, &key(*number))
+        });
+        // The 33rd value crosses the reserve, and the 49th would cross the floor.
+        assert!(
+            refused.is_some_and(|n| (33..49).contains(&n)),
+            "{refused:?}"
+        );
+        cluster.run_for(2 * SECOND);
+        delete_range(cluster, "b", "c");
+        (0..10).for_each(|_| measure(cluster));
+        assert!((1..=3).all(|id| stored(cluster, id, &key(0)).is_none()));
+        assert!(writes_within(cluster, SECOND));
+    });
+}
+
+#[test]
+fn leader_with_space_refuses_writes_if_its_followers_have_none() {
+    three_stores(|cluster| {
+        let leader = leader_at(cluster, "a");
+        let followers = (1..=3).filter(|id| *id != leader);
+        followers.for_each(|id| cluster.set_free_space(id, BELOW_RESERVE));
+        cluster.run_for(SECOND);
+        assert!(is_refused(cluster, "a"));
+        cluster.set_free_space(leader % 3 + 1, PLENTY);
+        assert!(writes_within(cluster, 2 * SECOND));
+    });
+}
+
+/// The followers may pause before the leader refuses writes. They must still accept the last ones,
+/// or nothing after them could be committed.
+#[test]
+fn deletions_and_elections_commit_although_all_stores_are_paused() {
+    three_stores(|cluster| {
+        put_deletable(cluster, "b1");
+        add_writer(cluster);
+        cluster.run_for(SECOND);
+        (1..=3).for_each(|id| cluster.set_free_space(id, BELOW_FLOOR));
+        cluster.run_for(3 * SECOND);
+        assert!(is_refused(cluster, "a"));
+        let leader = leader_at(cluster, "a");
+        cluster.crash_store(leader, Crash::Power);
+        cluster.run_for(ms(100));
+        cluster.start_store(leader);
+        delete_range(cluster, "b", "c");
+        assert_eq!(cluster.get("b1"), None);
+    });
+}
+
+#[test]
+fn only_the_leaders_disk_counts_without_pulses() {
+    for seed in seeds_or(0..2) {
+        let mut cluster = started_with(ClusterOptions {
+            initial_level: PULSE_LEVEL - 1,
+            ..options(3, seed)
+        });
+        cluster.run_for(10 * SECOND);
+        let leader = leader_at(&mut cluster, "a");
+        let followers = (1..=3).filter(|id| *id != leader);
+        (followers.clone()).for_each(|id| cluster.set_free_space(id, BELOW_FLOOR));
+        cluster.run_for(SECOND);
+        let put = ClientOperation::Put("a".into(), "value".into());
+        assert!(cluster.execute_at(leader, put, SECOND).is_some());
+        cluster.set_free_space(leader, BELOW_RESERVE);
+        followers.for_each(|id| cluster.set_free_space(id, PLENTY));
+        cluster.run_for(ms(600));
+        assert_eq!(leader_at(&mut cluster, "a"), leader);
+        assert!(is_refused(&mut cluster, "a"));
+        cluster.finish_clean();
+    }
+}

@@ -1,0 +1,89 @@
+//! Replicas return to a zone whose store was replaced or down.
+
+use strata_proto::metapb::{NodeState, PeerRole};
+use strata_proto::stratapb::BadPlacement;
+use strata_proto::stratapb::change_cluster_request::Change;
+use strata_sim::{Cluster, ClusterOptions, Crash};
+
+use crate::common::space::settled;
+use crate::common::{SECOND, seeds_or};
+
+const ZONES: &[&str] = &["a", "b", "c", "a", "b", "c"];
+
+/// Starts five stores, of which only store 3 is in zone c.
+fn scenario(run: impl Fn(&mut Cluster)) {
+    for seed in seeds_or(0..3) {
+        let options = ClusterOptions {
+            replicas: 3,
+            zones: ZONES,
+            ..ClusterOptions::new(5, seed)
+        };
+        let mut cluster = settled(options.with_scheduling());
+        assert_eq!((at_risk(&cluster), reported(&cluster)), (0, None));
+        run(&mut cluster);
+        assert!(cluster.run_until(15 * SECOND, |cluster| at_risk(cluster) == 0));
+        assert_eq!(cluster.finish_scheduling(), None);
+        assert_eq!((at_risk(&cluster), reported(&cluster)), (0, None));
+        cluster.finish_clean();
+    }
+}
+
+/// Returns the number of regions that have no majority without one of the zones.
+fn at_risk(cluster: &Cluster) -> u64 {
+    let regions = cluster.regions().iter();
+    let at_risk = regions.filter(|region| {
+        let region = cluster.current_region(region.id);
+        let voters = (region.peers.iter()).filter(|peer| peer.role() != PeerRole::Learner);
+        let zones = Vec::from_iter(voters.map(|peer| ZONES[peer.store_id as usize - 1]));
+        let outside = |zone| zones.iter().filter(|other| *other != zone).count();
+        zones.iter().any(|zone| outside(zone) <= zones.len() / 2)
+    });
+    at_risk.count() as u64
+}
+
+fn reported(cluster: &Cluster) -> Option<BadPlacement> {
+    let mut stores = cluster.store_ids().into_iter();
+    let (id, leader) = stores.find_map(|id| Some((id, cluster.control_of(id)?.leading()?)))?;
+    let now = cluster.store(id).clock.monotonic(cluster.now());
+    let settings = cluster.options.scheduling?;
+    (leader.inspect(|state| state.scheduling(now, &settings)))?.badly_placed
+}
+
+fn set_paused(cluster: &mut Cluster, is_paused: bool) {
+    cluster.change_cluster(Change::Paused(is_paused));
+    assert!(cluster.run_until(60 * SECOND, Cluster::requests_have_ended));
+}
+
+#[test]
+fn replicas_move_to_the_replacement_of_a_zones_only_store() {
+    scenario(|cluster| {
+        cluster.change_cluster(Change::Drain(3));
+        assert!(cluster.run_until(60 * SECOND, |cluster| {
+            cluster.store_state(3) == Some(NodeState::Removed)
+        }));
+        assert_eq!(cluster.finish_scheduling(), None);
+        // Two zones allow no better placement.
+        assert_eq!((at_risk(cluster), reported(cluster)), (7, None));
+
+        set_paused(cluster, true);
+        let new = cluster.join_store();
+        // The join times out and restarts if it names only the removed store.
+        assert!(cluster.run_until(300 * SECOND, |cluster| cluster.store_ids().contains(&new)));
+        assert!(cluster.run_until(5 * SECOND, |cluster| reported(cluster).is_some()));
+        let reported = reported(cluster).unwrap();
+        assert_eq!((reported.regions, reported.region_ids.len()), (7, 7));
+        assert!(["a", "b"].contains(&reported.zone.as_str()), "{reported:?}");
+        set_paused(cluster, false);
+    });
+}
+
+#[test]
+fn replicas_return_to_a_zone_that_was_down_for_long() {
+    scenario(|cluster| {
+        cluster.crash_store(3, Crash::Power);
+        assert!(cluster.run_until(60 * SECOND, |cluster| at_risk(cluster) == 7));
+        cluster.run_for(2 * SECOND);
+        assert_eq!(reported(cluster), None);
+        cluster.start_store(3);
+    });
+}
