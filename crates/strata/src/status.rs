@@ -17,6 +17,7 @@ use serde_json::{Value, json};
 use std::pin::pin;
 use std::time::Duration;
 use strata_client::RegionInfo;
+use strata_proto::metapb::Store;
 use strata_proto::stratapb::{SchedulingResponse, StatusResponse, StoreStatus, Version1Use};
 use strata_server::findings::{Finding, Freshness, Kind, NodeView, findings};
 use strata_storage::bootstrap::SYSTEM_REGION_ID;
@@ -293,17 +294,18 @@ fn store_id(status: &StoreStatus) -> Option<u64> {
     status.store.as_ref().map(|store| store.id)
 }
 
+/// Iterates over the labels that the store was started with.
+fn user_labels(store: &Store) -> impl Iterator<Item = (&str, &str)> {
+    let labels = store.labels.iter();
+    let labels = labels.map(|label| (label.key.as_str(), label.value.as_str()));
+    labels.filter(|(key, _)| !key.starts_with("strata-"))
+}
+
 /// Formats a store as JSON.
 pub fn store_json(status: &StoreStatus, observed: &Observed) -> Value {
     let store = status.store.clone().unwrap_or_default();
     let stats = status.stats.unwrap_or_default();
-    let labels = store
-        .labels
-        .iter()
-        .filter(|label| !label.key.starts_with("strata-"));
-    let labels: Value = labels
-        .map(|label| (label.key.clone(), label.value.clone()))
-        .collect();
+    let labels: Value = user_labels(&store).collect();
     json!({
         "store_id": store.id,
         "address": store.address,
@@ -323,6 +325,8 @@ pub fn store_table(stores: &[StoreStatus], observed: &Observed) -> String {
         .iter()
         .map(|status| {
             let store = status.store.clone().unwrap_or_default();
+            let labels = user_labels(&store).map(|(key, value)| format!("{key}={value}"));
+            let labels = Vec::from_iter(labels).join(",");
             let stats = status.stats.unwrap_or_default();
             vec![
                 store.id.to_string(),
@@ -336,12 +340,15 @@ pub fn store_table(stores: &[StoreStatus], observed: &Observed) -> String {
                     Some(ago) => format!("{:.1} s ago", ago as f64 / 1000.0),
                     None => "none".into(),
                 },
+                labels,
             ]
         })
         .collect();
+    let has_labels = (rows.iter()).any(|row| row.last().is_some_and(|labels| !labels.is_empty()));
+    let labels = if has_labels { "labels" } else { "" };
     output::table(
         &[
-            "store", "address", "health", "leaders", "regions", "free", "disk", "report",
+            "store", "address", "health", "leaders", "regions", "free", "disk", "report", labels,
         ],
         &rows,
     )
