@@ -65,7 +65,7 @@ groups:
           severity: warning
         annotations:
           summary: "the node cannot serve requests"
-          description: "check the node's network, and run `strata why` on another node; if the other nodes are down instead, start them"
+          description: "check the node's network, and run `strata why` on another node; if the other nodes are down instead, start them, or, if they are permanently lost, read 'Recover from a lost majority' in the manual"
       - alert: StrataNodeSilent
         expr: max by (job, kind) (strata_finding{kind="node-silent"}) > 0
         for: 1m

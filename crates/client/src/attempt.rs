@@ -127,13 +127,16 @@ enum Failed {
     Timeout(Duration),
 }
 
+/// A shorter timeout, such as the end of a call's budget, says nothing about the store.
+const SILENCE_MIN: Duration = Duration::from_millis(100);
+
 impl Failed {
     /// Returns whether the store seems to be down, frozen or unreachable.
     fn is_silence(&self) -> bool {
         match self {
             Failed::Region(_) => false,
             Failed::Status(status) => channels::was_never_sent(status),
-            Failed::Timeout(_) => true,
+            Failed::Timeout(time) => *time >= SILENCE_MIN,
         }
     }
 }
@@ -363,11 +366,11 @@ impl Core {
                     .await
             }
             Failed::Status(status) => self.on_status(route, kind, budget, target, &status).await,
-            Failed::Timeout(time) => on_lost(
-                kind,
-                budget,
-                format!("{target}: no response within {time:?}"),
-            ),
+            Failed::Timeout(time) => {
+                self.cache.forget(route);
+                let reason = format!("{target}: no response within {time:?}");
+                on_lost(kind, budget, reason)
+            }
         }
     }
 

@@ -18,6 +18,10 @@ use tokio::time::Instant;
 
 /// How long other replicas are tried first after a request to a store has failed.
 const FAILURE_MEMORY: Duration = Duration::from_secs(5);
+/// Maximum number of remembered failures. They are only hints, so all are dropped at the limit.
+const FAILURES_MAX: usize = 1024;
+/// Stands for all regions of a store that did not respond. No region has this ID.
+const ALL_REGIONS: u64 = 0;
 
 /// A region and its presumed leader.
 #[derive(Debug, Clone, PartialEq)]
@@ -51,8 +55,8 @@ pub(crate) fn reaches_up_to(region: &metapb::Region, upper: &[u8]) -> bool {
 pub(crate) struct Cache {
     routes: RwLock<BTreeMap<Bytes, Arc<Route>>>,
     addresses: RwLock<BTreeMap<u64, Arc<str>>>,
-    /// When a request to each store last failed.
-    failures: RwLock<BTreeMap<u64, Instant>>,
+    /// When a request last failed, by store and region.
+    failures: RwLock<BTreeMap<(u64, u64), Instant>>,
 }
 
 impl Cache {
@@ -139,9 +143,15 @@ impl Cache {
     /// Removes a route whose store neither served the request nor named a leader.
     pub(crate) fn on_failure(&self, route: &Arc<Route>) {
         self.forget(route);
+        self.record_failure(route.leader.store_id, route.region.id);
+    }
+
+    fn record_failure(&self, store_id: u64, region_id: u64) {
         let mut failures = self.failures.write();
-        failures.retain(|_, at| at.elapsed() < FAILURE_MEMORY);
-        failures.insert(route.leader.store_id, Instant::now());
+        if failures.len() >= FAILURES_MAX {
+            failures.clear();
+        }
+        failures.insert((store_id, region_id), Instant::now());
     }
 
     /// Removes all routes to a store that did not respond, so that the client does not wait for it
@@ -154,7 +164,7 @@ impl Cache {
             routes.retain(|_, other| other.leader.store_id != route.leader.store_id);
         }
         drop(routes);
-        self.on_failure(route);
+        self.record_failure(route.leader.store_id, ALL_REGIONS);
     }
 
     /// Returns the peer to call: the one that the scheduler `named`, unless its store has just
@@ -166,12 +176,15 @@ impl Cache {
     ) -> Option<metapb::Peer> {
         let failures = self.failures.read();
         let failed_at = |peer: &metapb::Peer| {
-            let at = failures.get(&peer.store_id).copied();
-            at.filter(|at| at.elapsed() < FAILURE_MEMORY)
+            let at = |region_id| failures.get(&(peer.store_id, region_id)).copied();
+            at(region.id).max(at(ALL_REGIONS))
         };
+        let is_trusted =
+            |peer: &metapb::Peer| failed_at(peer).is_none_or(|at| at.elapsed() >= FAILURE_MEMORY);
         let peers = region.peers.iter().copied();
         let voters = peers.filter(|peer| peer.role() != metapb::PeerRole::Learner);
-        named.into_iter().chain(voters).min_by_key(failed_at)
+        let fallback = || named.into_iter().chain(voters).min_by_key(failed_at);
+        named.filter(is_trusted).or_else(fallback)
     }
 
     /// Returns the cached address of a store.
@@ -278,6 +291,27 @@ mod tests {
         cache.insert(route(2, "", "h", 5));
         assert_eq!(cache.insert(route(2, "", "z", 4)).region.end_key, "h");
         assert_eq!(cache.insert(route(2, "", "z", 6)).region.end_key, "z");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn failure_affects_only_its_region_and_silence_the_whole_store() {
+        let (cache, failed) = (Cache::default(), Arc::new(route(2, "", "h", 1)));
+        let peer = |store_id| metapb::Peer {
+            store_id,
+            ..Default::default()
+        };
+        let chosen = |id| {
+            let region = metapb::Region {
+                id,
+                peers: vec![peer(1), peer(2)],
+                ..Default::default()
+            };
+            cache.choose_peer(&region, Some(peer(1))).unwrap().store_id
+        };
+        cache.on_failure(&failed);
+        assert_eq!((chosen(2), chosen(3)), (2, 1));
+        cache.on_silence(&failed);
+        assert_eq!((chosen(2), chosen(3)), (2, 2));
     }
 
     #[test]

@@ -97,9 +97,8 @@ impl Locator {
         }
     }
 
-    /// A removed store receives no pulses, but must still name the leader to its clients.
     fn is_unreachable(&self, store_id: u64) -> bool {
-        !self.context.cluster.is_removed() && self.context.pulses.is_unreachable(store_id)
+        self.context.pulses.is_unreachable(store_id)
     }
 
     /// Waits until another store is known to lead region 1, or this leader has become unreachable

@@ -183,7 +183,7 @@ impl Pulses {
     }
 
     /// Returns whether the pulses show that this store cannot reach another one. They show nothing
-    /// while this store is cut off: a removed store gets no pulses, but must still call the others.
+    /// while this store is cut off: a removed store gets no pulses, but must still find the scheduler.
     pub(crate) fn is_unreachable(&self, store_id: u64) -> bool {
         let state = self.state.lock();
         let peer = state.peers.get(&store_id);

@@ -138,7 +138,7 @@ impl Kind {
             ),
             Kind::CutOff => (
                 "the node cannot serve requests",
-                "check the node's network, and run `strata why` on another node; if the other nodes are down instead, start them",
+                "check the node's network, and run `strata why` on another node; if the other nodes are down instead, start them, or, if they are permanently lost, read 'Recover from a lost majority' in the manual",
             ),
             Kind::NodeSilent => (
                 "fault tolerance is reduced",
