@@ -48,6 +48,15 @@ groups:
         annotations:
           summary: "writes are rejected unless most replicas of their region have disk space"
           description: "free up disk space, add a node or delete keys; store.reserve-space sets the reserve"
+      - alert: StrataDataDamaged
+        expr: max by (job, kind) (strata_finding{kind="data-damaged"}) > 0
+        for: 0s
+        labels:
+          kind: data-damaged
+          severity: warning
+        annotations:
+          summary: "fault tolerance is reduced, and requests that no intact replica serves fail"
+          description: "unless the node rebuilds its data, replace it; if no replica is intact, restore a backup or see `strata backup salvage --help`"
       - alert: StrataCertificateUnusable
         expr: max by (job, kind) (strata_finding{kind="certificate-unusable"}) > 0
         for: 1m

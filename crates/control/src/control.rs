@@ -14,7 +14,7 @@ use strata_proto::stratapb::{
     Connectivity, CoordinateRequest, CoordinateResponse, Pulse, StoreHealth, Version1Use,
     coordinate_request,
 };
-use strata_raftstore::{Error, RequestHeader, TRANSACTION_LEVEL};
+use strata_raftstore::{Containment, Error, RequestHeader, TRANSACTION_LEVEL};
 use strata_scheduler::level_of;
 
 use crate::calls::{self, Call, CallError, Origin, Reply, SystemCall};
@@ -42,6 +42,7 @@ pub struct Control {
     splitter: Splitter,
     disk: DiskCondition,
     pending_sync: PendingSync,
+    containment: parking_lot::Mutex<Containment>,
     peers: PeerConditions,
     wall_clocks: WallClocks,
     /// Whether the store was admitted before this process started.
@@ -72,6 +73,7 @@ impl Control {
             wall_clocks: WallClocks::new(context.clone()),
             disk: DiskCondition::default(),
             pending_sync: PendingSync::default(),
+            containment: Default::default(),
             peers: PeerConditions::default(),
             was_admitted: context.cluster.is_admitted(),
             context,
@@ -92,6 +94,7 @@ impl Control {
             |this| store::watch_space(&this.context, &this.disk).boxed(),
             |this| store::watch_log_syncs(&this.context, &this.disk, &this.pending_sync).boxed(),
             |this| store::probe_idle_disk(&this.context, &this.pending_sync).boxed(),
+            |this| store::contain_damage(&this.context, &this.containment).boxed(),
             |this| store::throttle_writes(&this.context).boxed(),
             |this| store::send_pulses(&this.context).boxed(),
             |this| store::hand_over_leaders(&this.context).boxed(),
@@ -159,10 +162,13 @@ impl Control {
     }
 
     /// Returns why the node is not serving, or `None` if it is. A node serves from the time its
-    /// store is admitted and knows the cluster ID until it begins to shut down.
+    /// store is admitted and knows the cluster ID until it shuts down or withdraws as damaged.
     pub fn unready_reason(&self) -> Option<String> {
         if self.context.is_leaving() {
             return Some("this node is stopping".to_owned());
+        }
+        if self.containment() == Containment::Withdrawn {
+            return Some("this node's data is damaged".to_owned());
         }
         // Read the missing stores before checking admission, because admission empties the list.
         let (cluster, missing) = (self.cluster(), self.cluster().awaited_stores());
@@ -181,6 +187,11 @@ impl Control {
     pub async fn client_cluster_id(&self, time: Duration) -> Result<u64, CallError> {
         let clock = &*self.context.host;
         self.cluster().wait_for_client_cluster_id(clock, time).await
+    }
+
+    /// Returns how the store behaves while it is damaged.
+    pub fn containment(&self) -> Containment {
+        *self.containment.lock()
     }
 
     /// Returns whether the disk is nearly full.

@@ -81,6 +81,9 @@ pub trait Host: Clock + 'static {
     /// Measures how close the busier engine is to a write stall, in percent.
     fn measure_write_pressure(&self) -> BoxFuture<'_, u64>;
 
+    /// Returns the description of the data engine's recorded damage, which names the file.
+    fn damage(&self) -> Option<String>;
+
     /// Returns the statistics of the Raft log's syncs.
     fn log_syncs(&self) -> LogSyncs;
 
@@ -133,6 +136,8 @@ pub enum StoreInput {
     FreeSpace(u64),
     /// The rate at which each shard may propose writes, in bytes per second.
     WriteRate(Option<u64>),
+    /// How the store behaves while it is damaged.
+    Containment(strata_raftstore::Containment),
     /// The wall clock of most stores, which the store uses if its own is far ahead.
     MajorityClock(Option<WallOffset>),
 }

@@ -138,6 +138,13 @@ pub enum Error {
         /// The free and the reserved space, if that is this store.
         shortage: Option<DiskShortage>,
     },
+    /// The request needs a corrupt or missing file. The client retries, because another replica is
+    /// about to take over.
+    #[error("this node's data is damaged: {0}")]
+    Damaged(String),
+    /// Like `Damaged`, but no other replica is expected to take over, so the client does not retry.
+    #[error("this node's data is damaged: {0}; see `strata why`")]
+    Unreadable(String),
     /// The deadline passed before the request was proposed or read.
     #[error("the deadline passed")]
     DeadlineExceeded,

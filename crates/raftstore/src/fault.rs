@@ -1,8 +1,8 @@
-//! Errors of reads and of applying entries that stop the process.
+//! Errors of reads and of applying entries. Except for a damaged file, they stop the process.
 
 use strata_storage::raw_value;
 
-/// The engine failed, or data on disk is corrupt. The store must stop.
+/// The engine failed, or data on disk is corrupt.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ReadFault {
     /// The engine failed or a record is corrupt.
@@ -19,6 +19,14 @@ pub enum ReadFault {
 }
 
 impl ReadFault {
+    /// Describes the damaged file that caused the error, in which case the store continues.
+    pub(crate) fn damage(&self) -> Option<&str> {
+        match self {
+            ReadFault::Storage(error) => error.damage(),
+            ReadFault::RawValue { .. } => None,
+        }
+    }
+
     /// Returns whether the error is only a cache miss in a read that must not wait for the disk.
     pub(crate) fn is_cache_miss(&self) -> bool {
         *self == strata_storage::EngineError::NotCached.into()
@@ -32,7 +40,7 @@ impl From<strata_storage::EngineError> for ReadFault {
 }
 
 /// An error that prevents entries from being applied: the data is corrupt, or a newer version wrote
-/// it. The process must stop.
+/// it.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ApplyFault {
     /// An engine failed, or data on disk is corrupt.
@@ -65,4 +73,14 @@ pub enum ApplyFault {
         /// Index of the entry.
         index: u64,
     },
+}
+
+impl ApplyFault {
+    /// See [`ReadFault::damage`].
+    pub(crate) fn damage(&self) -> Option<&str> {
+        match self {
+            ApplyFault::Read(fault) => fault.damage(),
+            _ => None,
+        }
+    }
 }

@@ -10,8 +10,8 @@
 //! * Startup: the [`StoreFsm`] loads and checks every region, and passes its peer to a shard.
 //!
 //! Layers, from the bottom up. A module imports only from the modules before it:
-//! 1. Basics: `error`, `level`, `time`, `throttle`, `system`, `fault`, `held_logs`, `options`,
-//!    `local_regions` and `snapshot_transfer`.
+//! 1. Basics: `error`, `containment`, `level`, `time`, `throttle`, `system`, `fault`, `held_logs`,
+//!    `options`, `local_regions` and `snapshot_transfer`.
 //! 2. What the components exchange and record: `request`, `metrics` and `message`.
 //! 3. State machines: `apply`, `peer` and `shard`.
 //! 4. Operations that span them: `region` and `admin`. Their steps are methods of the state
@@ -29,6 +29,7 @@
 
 mod admin;
 mod apply;
+mod containment;
 mod error;
 mod fault;
 mod gate;
@@ -53,6 +54,7 @@ mod worker;
 
 pub use admin::split::{MAX_SPLIT_KEYS, split_ids};
 pub use apply::ApplyShard;
+pub use containment::Containment;
 pub use error::{DiskShortage, Error, InvalidRequest, PeerChangeFault, SplitFault};
 pub use fault::{ApplyFault, ReadFault};
 pub use gate::{Gate, GateAction, ReadOutcome, serve_task};

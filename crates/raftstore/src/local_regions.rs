@@ -28,6 +28,7 @@ pub use strata_storage::bootstrap::SYSTEM_REGION_ID;
 use strata_storage::keys;
 use strata_storage::snapshot::overlaps;
 
+use crate::containment::Containment;
 use crate::time::Now;
 
 /// The state of a peer that other threads may read: leader, term, lease and log indexes. Only the
@@ -61,6 +62,7 @@ pub struct PeerView {
     size_bytes: AtomicU64,
     log_hold: Mutex<LogHold>,
     lagging: Mutex<Vec<LaggingPeer>>,
+    containment: Mutex<Containment>,
 }
 
 /// A replica that lacks committed entries or is unresponsive, as seen by its leader.
@@ -248,6 +250,14 @@ impl PeerView {
 
     pub(crate) fn set_lagging(&self, peers: Vec<LaggingPeer>) {
         *self.lagging.lock() = peers;
+    }
+
+    pub(crate) fn containment(&self) -> Containment {
+        *self.containment.lock()
+    }
+
+    pub(crate) fn set_containment(&self, containment: Containment) {
+        *self.containment.lock() = containment;
     }
 
     /// Publishes the peer's term, leader, indexes and lease to other threads. If the term or leader

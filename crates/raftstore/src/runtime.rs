@@ -282,6 +282,12 @@ pub trait StoreApi: Send + Sync {
     /// Sets the space that [`StoreApi::check_snapshot`] grants to incoming snapshots.
     fn set_snapshot_space(&self, space: SnapshotSpace);
 
+    /// Sets how the store behaves while it is damaged.
+    fn set_containment(&self, containment: crate::Containment);
+
+    /// Returns the data engine's damage record.
+    fn damage(&self) -> strata_storage::Damage;
+
     /// Limits the rate of the writes that this store proposes. `None` removes the limit. See
     /// [`WriteRate`](crate::WriteRate).
     fn set_write_rate(&self, bytes_per_second: Option<u64>);

@@ -123,6 +123,12 @@ impl WriteBatch {
         };
     }
 
+    /// Removes all changes after the first `len`.
+    pub fn truncate(&mut self, len: usize) {
+        let removed = self.changes.drain(len.min(self.changes.len())..);
+        self.bytes -= removed.map(|change| change.bytes()).sum::<usize>();
+    }
+
     /// Returns the changes in order.
     #[must_use]
     pub fn changes(&self) -> &[Change] {

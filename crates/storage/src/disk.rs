@@ -259,6 +259,10 @@ impl Engine for DiskEngine {
         dispatch!(self, engine => engine.nearest_key(cf, range, direction, deleted_max))
     }
 
+    fn damage(&self) -> crate::Damage {
+        dispatch!(self, engine => engine.damage())
+    }
+
     fn pressure(&self) -> EnginePressure {
         dispatch!(self, engine => engine.pressure())
     }

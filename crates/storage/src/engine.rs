@@ -25,6 +25,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use crate::batch::WriteBatch;
+use crate::damage::Damage;
 use crate::expiry::{ExpiredRange, ExpiryLookup};
 
 /// One of a node's two engines.
@@ -208,7 +209,7 @@ pub enum EngineError {
         /// The underlying error message.
         detail: String,
     },
-    /// Data on disk does not match its checksum.
+    /// Data on disk does not match its checksum, or a file of the data engine is lost.
     #[error("{engine} engine: corrupt data: {detail}")]
     Corruption {
         /// The engine.
@@ -242,12 +243,12 @@ pub enum EngineError {
 }
 
 impl EngineError {
-    /// Returns whether the process must stop using this engine, because the data on disk is corrupt
-    /// or may differ from what was acknowledged.
+    /// Returns whether the process must stop, because the disk may lack acknowledged data.
     #[must_use]
     pub fn is_fatal(&self) -> bool {
         match self {
-            Self::WriteFailed { .. } | Self::Poisoned { .. } | Self::Corruption { .. } => true,
+            Self::WriteFailed { .. } | Self::Poisoned { .. } => true,
+            Self::Corruption { .. } => self.damage().is_none(),
             Self::ReadFailed { .. }
             | Self::ForeignColumnFamily { .. }
             | Self::TooManyDeleted { .. }
@@ -529,7 +530,12 @@ pub trait Engine: ReadView + Clone + Send + Sync + 'static {
         Ok(0)
     }
 
-    /// Returns the state of flushes and compactions, without accessing the disk.
+    /// Returns the engine's damage record. Only a data engine records damage.
+    fn damage(&self) -> Damage {
+        Damage::default()
+    }
+
+    /// Returns the state of flushes and compactions, and suspends those that fail on damaged files.
     fn pressure(&self) -> EnginePressure {
         EnginePressure::default()
     }

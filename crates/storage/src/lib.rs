@@ -8,6 +8,7 @@
 //!   consistent, and serves them to `strata-raft`.
 //! * Snapshots: [`snapshot`] generates, stores, receives and installs region snapshots.
 //! * Checksums: [`region_checksum`] computes a checksum of a region's contents.
+//! * Damage: [`Damage`] records that a file of the data engine is corrupt or missing.
 //! * Data directory: [`DataDir`] opens a node's directory, [`DataDirReader`] opens it read-only,
 //!   and [`bootstrap`] computes the layout of a new cluster.
 //!
@@ -21,6 +22,7 @@
 
 mod batch;
 pub mod bootstrap;
+mod damage;
 mod data_dir;
 mod disk;
 mod engine;
@@ -50,6 +52,7 @@ mod proptest_config;
 mod tests;
 
 pub use batch::{Change, WriteBatch};
+pub use damage::Damage;
 pub use data_dir::{
     DataDir, DataDirError, DataDirReader, ExpectedIdentity, SalvagedDir, TRANSACTION_LEVEL,
     change_raft_engine,

@@ -25,6 +25,25 @@ pub enum Refusal {
     Abort(String),
 }
 
+impl Refusal {
+    /// Decides whether the client retries after a damaged file. Only a read may fail permanently,
+    /// because a client would conclude that a write has failed, although an earlier attempt may
+    /// have succeeded.
+    pub(crate) fn for_damage(self, is_final: impl FnOnce() -> bool) -> Self {
+        use strata_raftstore::Error::{Damaged, Unreadable};
+        let Refusal::Store(error) = self else {
+            return self;
+        };
+        match *error {
+            Damaged(damage) | Unreadable(damage) => match is_final() {
+                true => Refusal::Abort(Unreadable(damage).to_string()),
+                false => Refusal::Store(Box::new(Damaged(damage))),
+            },
+            other => Refusal::Store(Box::new(other)),
+        }
+    }
+}
+
 #[derive(Debug)]
 pub(crate) enum Error {
     Refused(Refusal),
@@ -50,6 +69,9 @@ impl From<strata_raftstore::Error> for Error {
 
 impl From<EngineError> for Error {
     fn from(error: EngineError) -> Self {
+        if let Some(damage) = error.damage() {
+            return strata_raftstore::Error::Damaged(damage.to_owned()).into();
+        }
         match error {
             EngineError::NotCached => Error::NotCached,
             other => Error::abort(other.to_string()),

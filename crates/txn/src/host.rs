@@ -42,6 +42,11 @@ pub trait Host: Send + Sync + 'static {
     /// Returns the user regions that this store believes it leads, each with its term.
     fn led_regions(&self) -> Vec<(Region, u64)>;
 
+    /// Returns whether this store serves despite damage, so that retrying a failed read is futile.
+    fn serves_damaged(&self) -> bool {
+        false
+    }
+
     /// Returns the cluster level in use.
     fn cluster_level(&self) -> u64;
 

@@ -8,6 +8,7 @@ mod check;
 mod clerk;
 mod command_line;
 mod crash;
+mod damage;
 mod debug;
 mod direct;
 mod disk_full;

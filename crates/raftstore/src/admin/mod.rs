@@ -163,6 +163,7 @@ impl<E: Engine> Peer<E> {
             } => self.on_conf_changed(context, index, &change, region),
             RegionChange::Split(split) => self.on_split(context, split),
             RegionChange::Removed { .. } => self.schedule_destroy(context),
+            RegionChange::Halted(damage) => self.on_halted(damage),
             RegionChange::Destroyed => {
                 panic!(
                     "region {}: destroyed while its peer is running",
@@ -184,6 +185,7 @@ impl<E: Engine> Shard<E> {
                 RegionChange::Destroyed => self.on_tombstone_synced(region_id),
                 RegionChange::Conf { .. }
                 | RegionChange::Removed { .. }
+                | RegionChange::Halted(_)
                 | RegionChange::InstallBegun => {}
             }
         }
@@ -198,7 +200,7 @@ impl<E: Engine> ApplyBatch<'_, E> {
         peer: &mut ApplyPeer,
         entry: &Entry,
         command: Option<EntryCommand>,
-        waiting: Vec<Waiting>,
+        waiting: &mut Vec<Waiting>,
     ) -> Result<(), ApplyFault> {
         let (region_id, index) = (peer.region.id, entry.index);
         let corrupt = || ApplyFault::CorruptEntry { region_id, index };
@@ -244,7 +246,7 @@ impl<E: Engine> ApplyBatch<'_, E> {
                 region: None,
             });
         }
-        for one in waiting {
+        for one in waiting.drain(..) {
             match one {
                 Waiting::Admin { reply, .. } if !is_compaction => {
                     let reply = reply.map(|reply| (reply, result.clone()));

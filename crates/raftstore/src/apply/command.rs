@@ -39,6 +39,9 @@ pub(crate) struct CommandContext<'a, E> {
     pub clock_ms: u64,
     /// Index of the entry.
     pub index: u64,
+    /// Whether a command whose value is in a damaged file may fail by itself. That is true only if
+    /// no other replica, and no earlier process, executes the entry.
+    pub may_skip: bool,
 }
 
 /// A value that has not expired according to the region clock.
@@ -118,7 +121,7 @@ impl<E: Engine> CommandContext<'_, E> {
     }
 
     fn change_data(&mut self, body: Option<&Body>) -> Result<CommandOutcome, ApplyFault> {
-        match body {
+        let outcome = match body {
             Some(Body::Write(write)) => Ok(self.write(write)),
             Some(Body::Load(load)) => Ok(self.load(load)),
             Some(Body::DeleteRange(range)) => Ok(self.delete_range(range)),
@@ -127,7 +130,12 @@ impl<E: Engine> CommandContext<'_, E> {
             Some(Body::OpenSession(_) | Body::System(_) | Body::Changes(_)) | None => {
                 Ok(CommandOutcome::Refused)
             }
-        }
+        };
+        // These commands read before they write, so a failed one has changed nothing.
+        outcome.or_else(|fault| match fault.damage() {
+            Some(damage) if self.may_skip => Ok(CommandOutcome::Unreadable(damage.to_owned())),
+            _ => Err(fault),
+        })
     }
 
     /// Applies all mutations or none: a key outside the region fails the whole command.
@@ -253,7 +261,11 @@ impl<E: Engine> CommandContext<'_, E> {
     fn system(&mut self, command: &SystemCommand) -> Result<CommandOutcome, ApplyFault> {
         let mut writes = SystemWrites::default();
         let view = self.overlay.system_view(self.kv);
-        let response = self.system.apply(&view, &command.request, &mut writes)?;
+        let response = self.system.apply(&view, &command.request, &mut writes);
+        if let Some(error) = view.into_damage() {
+            return Err(ReadFault::from(error).into());
+        }
+        let response = response?;
         self.overlay.add_system_writes(&writes);
         Ok(CommandOutcome::System(response))
     }

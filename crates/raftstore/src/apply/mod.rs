@@ -19,6 +19,9 @@
 //!   their size, because an Append command rewrites the whole value. Batch boundaries only limit
 //!   memory use and do not affect results.
 //! * A refused command changes nothing and does not affect the commands after it.
+//! * An entry that needs a damaged file is undone, and the replica halts before it, because the
+//!   other replicas execute it (rule `unreadable-entry-halts`). A replica that has no others fails
+//!   only the affected command.
 //!
 //! See also: `message::apply` (input and output), `command` (data commands), `crate::admin` (admin
 //! commands), `budget` (batch size), `overlay` (reading from the batch) and `sessions`
@@ -31,6 +34,7 @@ pub(crate) mod prefetch;
 pub(crate) mod sessions;
 
 use std::collections::BTreeMap;
+use std::mem::take;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -74,6 +78,8 @@ pub(crate) struct ApplyPeer {
     pub sessions: SessionTable,
     /// Whether an entry has removed this store's peer. Later entries are not applied on this store.
     pub removed: bool,
+    /// Whether the next entry needs a damaged file. Later entries are dropped.
+    is_halted: bool,
 }
 
 /// Applies the committed entries of the regions assigned to it.
@@ -112,6 +118,7 @@ impl ApplyShard {
             state,
             sessions: SessionTable::default(),
             removed: false,
+            is_halted: false,
         };
         self.peers.insert(peer.region.id, Box::new(peer));
     }
@@ -236,6 +243,10 @@ impl ApplyShard {
                     .peers
                     .get_mut(&region_id)
                     .unwrap_or_else(|| panic!("region {region_id}: not registered with apply"));
+                if peer.is_halted {
+                    batch.abandon(region_id, task.proposals.into_iter().map(|one| one.waiting));
+                    return Ok(None);
+                }
                 let entries = task.entries.len();
                 let remaining = batch.apply_task(peer, task)?;
                 let remaining_entries = remaining.as_ref().map_or(0, |task| task.entries.len());
@@ -338,7 +349,19 @@ impl<E: Engine> ApplyBatch<'_, E> {
                     self.refuse(proposal.waiting, &Error::StaleCommand { region_id });
                 }
             }
-            self.apply_entry(peer, (&entry, command), waiting, committed)?;
+            let state = peer.state;
+            self.overlay.begin_entry();
+            if let Err(fault) = self.apply_entry(peer, (&entry, command), &mut waiting, committed) {
+                let damage = fault.damage().ok_or_else(|| fault.clone())?;
+                // The session table may keep changes of the entry, but is not used again.
+                self.overlay.undo_entry();
+                (peer.state, peer.is_halted) = (state, true);
+                self.changes.push(RegionChange::Halted(damage.to_owned()));
+                let later = proposals.map(|proposal| proposal.waiting);
+                self.abandon(region_id, std::iter::once(waiting).chain(later));
+                return Ok(None);
+            }
+            self.overlay.end_entry();
             if self.is_full() && !entries.as_slice().is_empty() {
                 return Ok(Some(EntriesTask {
                     region_id,
@@ -356,19 +379,17 @@ impl<E: Engine> ApplyBatch<'_, E> {
         Ok(None)
     }
 
+    /// Applies an entry, and responds to the requests in `waiting` unless it fails.
     fn apply_entry(
         &mut self,
         peer: &mut ApplyPeer,
         (entry, command): (&Entry, Option<EntryCommand>),
-        waiting: Vec<Waiting>,
+        waiting: &mut Vec<Waiting>,
         committed: Duration,
     ) -> Result<(), ApplyFault> {
         let region_id = peer.region.id;
         if peer.removed {
-            // This peer was removed and skips the entry. The entry is committed, so the remaining
-            // members may still execute it, and the outcome is unknown here.
-            let leader = None;
-            self.refuse(waiting, &Error::Undetermined { region_id, leader });
+            self.abandon(region_id, [take(waiting)]);
             return Ok(());
         }
         assert_eq!(
@@ -396,12 +417,18 @@ impl<E: Engine> ApplyBatch<'_, E> {
         peer.state.region_clock_ms = peer.state.region_clock_ms.max(command.leader_clock_ms);
         if !command.commands.is_empty() && range_version(&peer.region) != entry_version(&command) {
             let current = vec![(*peer.region).clone()];
-            self.refuse(waiting, &Error::EpochNotMatch { region_id, current });
+            self.refuse(take(waiting), &Error::EpochNotMatch { region_id, current });
             return Ok(());
         }
-        let outcomes = self.execute_all(peer, entry.index, &command.commands)?;
+        // An entry that no request waits for may be a replay, whose outcome a client already has.
+        let may_skip = peer.region.peers.len() == 1 && !waiting.is_empty();
+        let outcomes = self.execute_all(peer, entry.index, &command.commands, may_skip)?;
+        if may_skip && (outcomes.iter()).any(|one| matches!(one, CommandOutcome::Unreadable(_))) {
+            // Sync the batch, because a replay could not repeat this outcome.
+            self.output.durability = Durability::Synced;
+        }
         self.response_bytes += outcomes.iter().map(CommandOutcome::bytes).sum::<usize>();
-        self.respond(waiting, outcomes, committed);
+        self.respond(take(waiting), outcomes, committed);
         Ok(())
     }
 
@@ -410,6 +437,7 @@ impl<E: Engine> ApplyBatch<'_, E> {
         peer: &mut ApplyPeer,
         index: u64,
         commands: &[DataCommand],
+        may_skip: bool,
     ) -> Result<Vec<CommandOutcome>, ApplyFault> {
         let mut context = CommandContext {
             kv: self.kv,
@@ -420,6 +448,7 @@ impl<E: Engine> ApplyBatch<'_, E> {
             region: &peer.region,
             clock_ms: clock_of(&peer.state),
             index,
+            may_skip,
         };
         (0..)
             .zip(commands)
@@ -453,7 +482,12 @@ impl<E: Engine> ApplyBatch<'_, E> {
                     if let Some(reply) = reply {
                         let write = ExecutedWrite { times, committed };
                         self.output.writes.push(write);
-                        let result = Ok(RegionResponse::Written(own));
+                        let result = match &own[..] {
+                            [CommandOutcome::Unreadable(damage)] => {
+                                Err(Error::Unreadable(damage.clone()))
+                            }
+                            _ => Ok(RegionResponse::Written(own)),
+                        };
                         self.output.replies.push((reply, result));
                     }
                 }
@@ -485,6 +519,15 @@ impl<E: Engine> ApplyBatch<'_, E> {
             ..RegionLocalState::default()
         };
         write_region_state(self.overlay.batch_mut(), &state);
+    }
+
+    /// Fails the requests of committed entries that this peer skips. The other members may still
+    /// execute them, so their outcome is unknown here.
+    fn abandon(&mut self, region_id: u64, waiting: impl IntoIterator<Item = Vec<Waiting>>) {
+        let leader = None;
+        for waiting in waiting {
+            self.refuse(waiting, &Error::Undetermined { region_id, leader });
+        }
     }
 
     fn refuse(&mut self, waiting: Vec<Waiting>, error: &Error) {

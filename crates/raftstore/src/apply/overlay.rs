@@ -11,6 +11,7 @@
 
 use std::collections::BTreeMap;
 use std::ops::{Bound, ControlFlow};
+use std::sync::OnceLock;
 
 use bytes::Bytes;
 use strata_storage::{Cf, Change, Direction, EngineError, ReadView, Visitor, WriteBatch, keys};
@@ -40,6 +41,11 @@ pub(crate) struct Overlay {
     indexed: usize,
     points: BTreeMap<(Cf, Bytes), PointChange>,
     ranges: Vec<RangeChange>,
+    /// Number of changes before the current entry.
+    entry_start: usize,
+    /// Positions of overwritten values before `entry_start`. They are dropped only when the entry
+    /// ends, because undoing it could make them current again.
+    superseded: Vec<usize>,
 }
 
 impl Overlay {
@@ -51,6 +57,28 @@ impl Overlay {
     /// Returns the total size of the pending keys and values.
     pub(crate) fn bytes(&self) -> usize {
         self.batch.approximate_bytes()
+    }
+
+    /// Begins an entry, whose changes can be undone until it ends.
+    pub(crate) fn begin_entry(&mut self) {
+        self.entry_start = self.batch.len();
+    }
+
+    /// Keeps the changes of the current entry.
+    pub(crate) fn end_entry(&mut self) {
+        for position in self.superseded.drain(..) {
+            self.batch.supersede(position);
+        }
+    }
+
+    /// Removes the changes of the current entry. The next read rebuilds the index.
+    pub(crate) fn undo_entry(&mut self) {
+        let mut batch = std::mem::take(&mut self.batch);
+        batch.truncate(self.entry_start);
+        *self = Overlay {
+            batch,
+            ..Overlay::default()
+        };
     }
 
     /// Returns the finished batch.
@@ -78,6 +106,7 @@ impl Overlay {
         OverlaySystemView {
             overlay: self,
             engine,
+            damage: OnceLock::new(),
         }
     }
 
@@ -117,7 +146,10 @@ impl Overlay {
             }
         }
         for position in superseded {
-            self.batch.supersede(position);
+            match position < self.entry_start {
+                true => self.superseded.push(position),
+                false => self.batch.supersede(position),
+            }
         }
         self.indexed = self.batch.len();
     }
@@ -153,13 +185,29 @@ impl Overlay {
 pub(crate) struct OverlaySystemView<'a, V> {
     overlay: &'a Overlay,
     engine: &'a V,
+    /// The first read that failed on a damaged file. The state machine returns only its text.
+    damage: OnceLock<EngineError>,
+}
+
+impl<V> OverlaySystemView<'_, V> {
+    /// Returns the error of a read that failed on a damaged file, if any.
+    pub(crate) fn into_damage(self) -> Option<EngineError> {
+        self.damage.into_inner()
+    }
+
+    fn note(&self, error: &EngineError) {
+        if error.damage().is_some() {
+            self.damage.get_or_init(|| error.clone());
+        }
+    }
 }
 
 impl<V: ReadView + Send + Sync> SystemView for OverlaySystemView<'_, V> {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, SystemViewError> {
-        Ok(self
+        let found = self
             .overlay
-            .lookup(self.engine, Cf::Raft, &keys::system(key))?)
+            .lookup(self.engine, Cf::Raft, &keys::system(key));
+        Ok(found.inspect_err(|error| self.note(error))?)
     }
 
     /// Merges the pending changes into the engine's scan. System records are only written and
@@ -196,13 +244,15 @@ impl<V: ReadView + Send + Sync> SystemView for OverlaySystemView<'_, V> {
         } else {
             Direction::Forward
         };
-        self.engine.scan(
-            Cf::Raft,
-            &lower,
-            Some(&upper),
-            direction,
-            &mut |key, value| merge.engine_pair(key, value, visit),
-        )?;
+        self.engine
+            .scan(
+                Cf::Raft,
+                &lower,
+                Some(&upper),
+                direction,
+                &mut |key, value| merge.engine_pair(key, value, visit),
+            )
+            .inspect_err(|error| self.note(error))?;
         merge.finish(visit);
         Ok(())
     }

@@ -533,6 +533,7 @@ fn response_of(outcome: &CommandOutcome) -> Option<SessionAnswer> {
         | CommandOutcome::SessionOpened(_)
         | CommandOutcome::SessionExpired
         | CommandOutcome::SequenceMismatch { .. }
+        | CommandOutcome::Unreadable(_)
         | CommandOutcome::Refused => return None,
     };
     Some(SessionAnswer {

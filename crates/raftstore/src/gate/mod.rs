@@ -202,7 +202,13 @@ impl<E: Engine> Gate<E> {
         };
         let data_epoch = entry.view.data_epoch();
         match self.read_under_lease(now, entry, &body) {
-            Err(fault) => GateAction::Fatal(fault),
+            Err(fault) => match fault.damage() {
+                Some(damage) => GateAction::Reply {
+                    reply: pending.reply,
+                    result: Err(entry.view.containment().error(damage)),
+                },
+                None => GateAction::Fatal(fault),
+            },
             Ok(LeaseRead::ToShard) => GateAction::ToShard {
                 shard: entry.shard,
                 pending,
@@ -403,6 +409,12 @@ pub fn serve_task<E: Engine>(now: Duration, snapshot: &E::Snapshot, task: ReadTa
             reply: task.reply,
             result: Err(response_too_large(&task.region, bytes_max)),
         },
-        Err(fault) => ReadOutcome::Fatal(fault),
+        Err(fault) => match fault.damage() {
+            Some(damage) => ReadOutcome::Reply {
+                reply: task.reply,
+                result: Err(task.view.containment().error(damage)),
+            },
+            None => ReadOutcome::Fatal(fault),
+        },
     }
 }

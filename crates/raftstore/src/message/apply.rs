@@ -187,6 +187,9 @@ pub enum RegionChange {
         /// The region without the removed peer.
         region: Arc<Region>,
     },
+    /// The next entry needs the damaged file that this describes. No more entries are applied until
+    /// a snapshot is installed.
+    Halted(String),
     /// The batch of [`ApplyTask::BeginInstall`] has been synced.
     InstallBegun,
     /// The batch of [`ApplyTask::Destroy`] has been synced.
@@ -199,7 +202,7 @@ impl RegionChange {
     /// `change-committed-for-good`).
     pub(crate) fn needs_sync(&self) -> bool {
         match self {
-            Self::Conf { .. } | Self::Split(_) | Self::Removed { .. } => false,
+            Self::Conf { .. } | Self::Split(_) | Self::Removed { .. } | Self::Halted(_) => false,
             Self::InstallBegun | Self::Destroyed => true,
         }
     }
@@ -235,7 +238,7 @@ pub struct Applied {
 pub struct ApplyOutput {
     /// The batch to write to the data engine.
     pub batch: WriteBatch,
-    /// Synced if the batch begins an install or destroys a peer, and unsynced otherwise.
+    /// Synced if the batch begins an install, destroys a peer or skips an unreadable command.
     pub durability: Durability,
     /// Replies with their results.
     pub replies: Vec<(Reply, Result<RegionResponse, Error>)>,

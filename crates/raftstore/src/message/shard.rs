@@ -9,6 +9,7 @@ use strata_proto::raft_serverpb::RaftMessage;
 use strata_storage::snapshot::SnapshotError;
 use strata_storage::{FetchedLog, LogFetch, WriteBatch};
 
+use crate::containment::Containment;
 use crate::error::Error;
 use crate::local_regions::PeerView;
 use crate::message::apply::{Applied, ApplyTask};
@@ -68,6 +69,8 @@ pub enum ShardEvent {
     /// The rate at which each shard may propose writes, in bytes per second, or `None` for no
     /// limit.
     WriteRate(Option<u64>),
+    /// The control plane has decided how this store behaves while it is damaged.
+    Containment(Containment),
     /// Requests a report for every region that this store leads.
     ReportAll,
     /// Response to [`ShardAction::Job`].

@@ -34,7 +34,12 @@ impl<E: Engine> Peer<E> {
             leader: self.known_leader(),
         };
         let Request { header, body } = &pending.request;
-        match check_address(context.store_id, header, body, &facts) {
+        let route = check_address(context.store_id, header, body, &facts);
+        let route = route.and_then(|route| match route {
+            Route::Here => self.refusal_for_damage(body).map_or(Ok(route), Err),
+            Route::NoLeader => Ok(route),
+        });
+        match route {
             Err(error) => context.out.replies.push((pending.reply, Err(error))),
             Ok(Route::NoLeader) => self.park(context, pending),
             Ok(Route::Here) => match &pending.request.body {
@@ -81,6 +86,7 @@ impl<E: Engine> Peer<E> {
                 ready = true;
             }
         }
+        self.tick_halted(context);
         self.expire_parked(context);
         self.expire_writes(context);
         self.expire_proposals(context);

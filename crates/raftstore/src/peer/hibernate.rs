@@ -68,6 +68,7 @@ impl<E: Engine> Peer<E> {
             || self.lost_leadership_at.is_some()
             || self.campaigns_first()
             || self.is_installing()
+            || self.is_halted()
             || self.admin.is_due()
             || self.snapshots.has_timers()
             || self.raft.storage().has_snapshot_request()

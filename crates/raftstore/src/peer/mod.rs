@@ -13,10 +13,12 @@
 //! * `leader` and `term` are the values from the last Ready, and match the published view.
 //!
 //! See also: `events` (dispatch), `propose` (writes), `replicate` (messages, Readys, persistence
-//! and apply results), `read_index` (reads), `send`, `space`, `transfer_leader` and `report`.
+//! and apply results), `read_index` (reads), `send`, `space`, `damage`, `transfer_leader` and
+//! `report`.
 
 mod compact_log;
 pub(crate) mod context;
+mod damage;
 mod events;
 mod hibernate;
 mod log_capacity;
@@ -141,6 +143,8 @@ pub struct Peer<E: Engine> {
     pub(crate) snapshots: SnapshotSends,
     /// The snapshot that this peer is installing, if any.
     pub(crate) install: Option<Install>,
+    /// Set while the peer cannot apply its next entry, because that needs a damaged file.
+    pub(crate) halt: Option<damage::Halt>,
     /// Whether the peer is waiting for the store FSM to reserve a snapshot's range.
     pub(crate) reservation_pending: bool,
     /// Whether this peer campaigns on its first tick, because its region has never had a leader.
@@ -222,6 +226,7 @@ impl<E: Engine> Peer<E> {
             size: RegionSize::default(),
             snapshots: SnapshotSends::default(),
             install,
+            halt: None,
             reservation_pending: false,
             campaign_first,
             counted: Counts::default(),

@@ -51,7 +51,8 @@ impl<E: Engine> Peer<E> {
             .from_peer
             .is_some_and(|from| from.id == message.from);
         // A peer cannot become leader while it is installing a snapshot.
-        let transfer = message.msg_type() == MessageType::MsgTimeoutNow && self.is_installing();
+        let transfer = message.msg_type() == MessageType::MsgTimeoutNow && self.is_installing()
+            || self.avoids_leading(message.msg_type(), false);
         // An append at index 0 would bypass this peer's first snapshot. It is never valid, because
         // every log starts after the bootstrap index or a snapshot.
         let from_nothing = !self.is_initialized()
@@ -325,6 +326,7 @@ impl<E: Engine> Peer<E> {
     pub(crate) fn resume_apply(&mut self, context: &mut StepContext<'_>) {
         while self.has_deferred()
             && !self.is_installing()
+            && !self.is_halted()
             && self.apply_backlog_bytes <= context.options.max_apply_backlog_bytes
         {
             let range = (self.applying_index + 1, self.applicable_index + 1);
@@ -390,6 +392,10 @@ impl<E: Engine> Peer<E> {
         self.admin.end_split(Some(applied.state.applied_index));
         for change in applied.changes {
             self.on_region_change(context, change);
+        }
+        if self.is_halted() {
+            // The apply shard drops the entries that it still has.
+            (self.applying_index, self.apply_backlog_bytes) = (applied.state.applied_index, 0);
         }
         if self.is_installing() {
             // Keep publishing the old state until the install finishes. The Raft core does not need

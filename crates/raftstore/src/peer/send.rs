@@ -13,6 +13,9 @@ use crate::peer::context::StepContext;
 impl<E: Engine> Peer<E> {
     /// Addresses a Raft message and puts it into the outbox.
     pub(crate) fn send(&mut self, context: &mut StepContext<'_>, message: Message) {
+        if self.avoids_leading(message.msg_type(), true) {
+            return;
+        }
         if self.is_paused && message.msg_type() == MessageType::MsgHeartbeatResponse {
             return;
         }

@@ -100,8 +100,9 @@ enum Decision {
 }
 
 /// Reads a region's tombstone: the region as the destroyed peer last knew it, with that peer among
-/// the members.
-pub(crate) type TombstoneOf = Box<dyn Fn(u64) -> Option<Region> + Send + Sync>;
+/// the members. Fails if the record is in a damaged file.
+pub(crate) type TombstoneOf =
+    Box<dyn Fn(u64) -> Result<Option<Region>, strata_storage::Error> + Send + Sync>;
 
 /// The part of the store FSM that tracks peers created by messages, and held messages.
 pub(crate) struct Creations {
@@ -240,7 +241,10 @@ impl Creations {
             return refuse;
         }
         let epoch = message.region_epoch.unwrap_or_default();
-        if let Some(tombstone) = (self.tombstone_of)(message.region_id) {
+        let Ok(tombstone) = (self.tombstone_of)(message.region_id) else {
+            return refuse;
+        };
+        if let Some(tombstone) = tombstone {
             let gone = tombstone.region_epoch.unwrap_or_default();
             let older = epoch.conf_ver < gone.conf_ver;
             let removed = knows_members(&tombstone) && find_peer(&tombstone, from.id).is_none();

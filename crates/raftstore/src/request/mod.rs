@@ -313,6 +313,9 @@ pub enum CommandOutcome {
         /// Largest length allowed, in bytes.
         limit_bytes: u64,
     },
+    /// The value is in a damaged file, so the command changed nothing. Only a region with a single
+    /// replica has this outcome.
+    Unreadable(String),
     /// The command is not valid for this region or has an invalid key. It changed nothing.
     Refused,
 }

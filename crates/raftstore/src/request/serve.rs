@@ -48,7 +48,7 @@ pub enum Served {
 /// there is only one pair.
 ///
 /// # Errors
-/// The engine failed or holds corrupt data, and the process must stop.
+/// The engine failed or holds corrupt data.
 pub fn serve<E: Engine>(
     snapshot: &E::Snapshot,
     region: &Arc<Region>,

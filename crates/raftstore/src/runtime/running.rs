@@ -517,6 +517,14 @@ impl<E: SnapshotEngine> StoreApi for Running<E> {
         self.snapshot_budget.set(space);
     }
 
+    fn set_containment(&self, containment: crate::Containment) {
+        self.to_all_shards(|| ShardEvent::Containment(containment));
+    }
+
+    fn damage(&self) -> strata_storage::Damage {
+        self.engines.kv.damage()
+    }
+
     fn set_write_rate(&self, bytes_per_second: Option<u64>) {
         self.to_all_shards(|| ShardEvent::WriteRate(bytes_per_second));
     }

@@ -29,6 +29,7 @@ use strata_proto::metapb::Region;
 use strata_proto::raft_serverpb::RaftMessage;
 use strata_storage::{Engine, Engines};
 
+use crate::containment::Containment;
 use crate::error::Error;
 use crate::held_logs::HeldLogs;
 use crate::message::apply::Applied;
@@ -56,6 +57,7 @@ pub struct Shard<E: Engine> {
     pub(crate) held_logs: Arc<HeldLogs>,
     pub(crate) admitted: bool,
     pub(crate) shortages: Shortages,
+    containment: Containment,
     pub(crate) throttle: Throttle,
     /// The peers by region ID. They are boxed to keep the map's nodes small, which makes lookups
     /// cache-friendly.
@@ -114,6 +116,7 @@ impl<E: Engine> Shard<E> {
             // admitted.
             admitted: options.admitted || planted!(WipedStoreVotes),
             shortages: Shortages::default(),
+            containment: Containment::default(),
             throttle: Throttle::default(),
             options,
             engines,
@@ -146,6 +149,7 @@ impl<E: Engine> Shard<E> {
         let job = peer.install.as_ref().map(|i| i.job(peer.region_id()));
         self.out.jobs.extend(job);
         peer.hibernation = Hibernation::awake(self.ticks);
+        peer.view.set_containment(self.containment);
         peer.touched = true;
         self.dirty.push(peer.region_id());
         let region_id = peer.region_id();
@@ -190,6 +194,10 @@ impl<E: Engine> Shard<E> {
             }
             ShardEvent::Shortages(shortages) => self.shortages = *shortages,
             ShardEvent::WriteRate(rate) => self.throttle.set_rate(now.monotonic, rate),
+            ShardEvent::Containment(mode) => {
+                self.containment = mode;
+                self.peers().for_each(|p| p.view.set_containment(mode));
+            }
             ShardEvent::ReportAll => self.on_report_all(now),
             ShardEvent::UnknownHandled => self.on_unknown_handled(),
             ShardEvent::Create {

@@ -229,6 +229,7 @@ impl<E: SnapshotEngine> StoreCore<E> {
             StoreEvent::Admitted(admitted) => {
                 self.each_shard(now, || ShardEvent::Admitted(admitted));
             }
+            StoreEvent::Containment(mode) => self.each_shard(now, || ShardEvent::Containment(mode)),
             StoreEvent::WriteRate(rate) => self.each_shard(now, || ShardEvent::WriteRate(rate)),
             StoreEvent::Shortages(shortages) => {
                 self.each_shard(now, || ShardEvent::Shortages(shortages.clone()));

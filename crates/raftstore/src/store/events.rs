@@ -21,6 +21,7 @@ use strata_proto::pdpb::RegionHeartbeatRequest;
 use strata_proto::raft_serverpb::RaftMessage;
 use strata_storage::{Durability, Engine, EngineError, FetchedLog, LogFetch, WriteBatch};
 
+use crate::containment::Containment;
 use crate::error::Error;
 use crate::message::apply::{ApplyOutput, ApplyTask};
 use crate::message::job::{JobDone, RegionJob};
@@ -83,6 +84,8 @@ pub enum StoreEvent {
     /// The rate at which each shard may propose writes, in bytes per second, or `None` for no
     /// limit.
     WriteRate(Option<u64>),
+    /// The control plane has decided how this store behaves while it is damaged.
+    Containment(Containment),
     /// Requests a report for every region that this store leads.
     ReportAll,
     /// Response to [`StoreEffect::Job`].

@@ -124,7 +124,7 @@ impl<E: SnapshotEngine> StoreFsm<E> {
                 store_id,
                 &StoreOptions::default(),
                 Arc::default(),
-                Box::new(|_| None),
+                Box::new(|_| Ok(None)),
             ),
         }
     }
@@ -428,11 +428,14 @@ impl<E: SnapshotEngine> StoreFsm<E> {
 /// peer that was ever destroyed.
 fn tombstones_in<E: Engine>(kv: E) -> TombstoneOf {
     Box::new(move |region_id| {
-        let state = read_region_state(&kv, region_id).unwrap_or_else(|error| {
-            panic!("region {region_id}: cannot read its tombstone: {error}")
-        });
+        let state = read_region_state(&kv, region_id).inspect_err(|error| {
+            assert!(
+                error.damage().is_some(),
+                "region {region_id}: cannot read its tombstone: {error}"
+            );
+        })?;
         let gone = state.filter(|state| state.state() == PeerState::Tombstone);
-        gone.and_then(|state| state.region)
+        Ok(gone.and_then(|state| state.region))
     })
 }
 

@@ -12,6 +12,8 @@
 //!
 //! The deletion itself is not synced. Any entries that reappear after a crash are at or below the
 //! truncated index, so they are ignored, and the next compaction deletes them again.
+//!
+//! A job whose truncated index is in a damaged file is dropped, so the region keeps its log.
 
 use std::collections::VecDeque;
 
@@ -74,7 +76,12 @@ impl<E: Engine> LogGcWorker<E> {
         let mut batch = WriteBatch::new();
         let mut done = Vec::new();
         while let Some((region_id, to_index)) = self.queue.front().copied() {
-            let Some(index) = durable_index(kv, region_id, to_index)? else {
+            let index = durable_index(kv, region_id, to_index);
+            if index.as_ref().is_err_and(WorkerFault::is_damage) {
+                self.queue.pop_front();
+                continue;
+            }
+            let Some(index) = index? else {
                 break;
             };
             self.queue.pop_front();
@@ -104,8 +111,10 @@ impl<E: Engine> LogGcWorker<E> {
         let mut batch = WriteBatch::new();
         let mut done = Vec::new();
         for (region_id, to_index) in regions {
-            let state = read_apply_state(&self.engines.kv, region_id)
-                .map_err(|error| fault(region_id, error))?;
+            let state = match read_apply_state(&self.engines.kv, region_id) {
+                Err(error) if error.damage().is_some() => continue,
+                state => state.map_err(|error| fault(region_id, error))?,
+            };
             // A region with no apply state was destroyed, along with its log.
             let mut index = state.map_or(0, |state| state.truncated_index.min(to_index));
             // Planted fault: deletes entries that the data engine does not consider truncated.

@@ -14,6 +14,8 @@ pub enum Kind {
     DiskHangs,
     /// A disk has less free space than the reserve.
     DiskFull,
+    /// A file of a data engine is corrupt or missing.
+    DataDamaged,
     /// A TLS certificate, or its renewal, fails verification.
     CertificateUnusable,
     /// A node runs, but cannot reach a majority of the nodes.
@@ -56,11 +58,12 @@ pub enum Kind {
 
 impl Kind {
     /// All kinds, most severe first.
-    pub const ALL: [Kind; 23] = [
+    pub const ALL: [Kind; 24] = [
         Kind::NoMajority,
         Kind::NoLeader,
         Kind::DiskHangs,
         Kind::DiskFull,
+        Kind::DataDamaged,
         Kind::CertificateUnusable,
         Kind::CutOff,
         Kind::NodeSilent,
@@ -90,6 +93,7 @@ impl Kind {
             Kind::NoLeader => "no-leader",
             Kind::DiskHangs => "disk-hangs",
             Kind::DiskFull => "disk-full",
+            Kind::DataDamaged => "data-damaged",
             Kind::CertificateUnusable => "certificate-unusable",
             Kind::CutOff => "cut-off",
             Kind::NodeSilent => "node-silent",
@@ -131,6 +135,10 @@ impl Kind {
             Kind::DiskFull => (
                 "writes are rejected unless most replicas of their region have disk space",
                 "free up disk space, add a node or delete keys; store.reserve-space sets the reserve",
+            ),
+            Kind::DataDamaged => (
+                "fault tolerance is reduced, and requests that no intact replica serves fail",
+                "unless the node rebuilds its data, replace it; if no replica is intact, restore a backup or see `strata backup salvage --help`",
             ),
             Kind::CertificateUnusable => (
                 "new TLS connections may fail, now or after the node restarts",

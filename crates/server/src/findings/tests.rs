@@ -337,6 +337,26 @@ fn truncated_summary_keeps_leaderless_regions() {
     assert_eq!(groups[0].region_ids, [40_000]);
 }
 
+#[test]
+fn damaged_node_has_one_finding_that_names_the_file_and_the_repair() {
+    let only_finding = |fault: &str, repair: &str| {
+        let mut nodes = [node(1, Some(1)), node(2, Some(1)), node(3, Some(1))];
+        let summary = nodes[1].summary.as_mut().unwrap();
+        summary.damage = "checksum mismatch in kv/000012.sst".to_owned();
+        (summary.fault, summary.repair) = (fault.to_owned(), repair.to_owned());
+        let [found] = findings(&nodes, Freshness::Now).try_into().unwrap();
+        assert_eq!((found.kind, found.store_id), (Kind::DataDamaged, Some(2)));
+        assert!(found.cause.contains("kv/000012.sst"), "{found}");
+        found
+    };
+    let withdrawn = only_finding("damaged", "it is being rebuilt");
+    assert!(withdrawn.cause.contains("has stopped serving"));
+    assert_eq!(withdrawn.help, "it is being rebuilt");
+    let serving = only_finding("", "");
+    assert!(serving.cause.contains("serves only what it can read"));
+    assert_eq!(serving.help, Kind::DataDamaged.words().1);
+}
+
 /// The alert rules must use the same symptom and advice texts as the findings.
 #[test]
 fn prometheus_alerts_match_the_findings() {

@@ -129,6 +129,7 @@ impl Host for NodeHost {
                 store.set_write_rate(rate);
                 self.metrics.write_rate_limit.set(rate.unwrap_or(0) as f64);
             }
+            StoreInput::Containment(containment) => store.set_containment(containment),
             StoreInput::MajorityClock(offset) => store.set_majority_clock(offset),
         }
     }
@@ -181,6 +182,10 @@ impl Host for NodeHost {
             let engines = spawn_blocking(move || store.pressure()).await;
             engines.map_or(0, |engines| engines.kv.percent.max(engines.raft.percent))
         })
+    }
+
+    fn damage(&self) -> Option<String> {
+        self.store.damage().get()
     }
 
     fn log_syncs(&self) -> LogSyncs {

@@ -335,8 +335,8 @@ fn grace_period(kind: Kind) -> Duration {
         Kind::CutOff => 0,
         // Connections are reopened at different times after a restart.
         Kind::LinkCut => 5,
-        // Reported immediately, because neither problem resolves itself within seconds.
-        Kind::GcHeldUp | Kind::RegionOversized => 0,
+        // Reported immediately, because these problems do not resolve themselves within seconds.
+        Kind::DataDamaged | Kind::GcHeldUp | Kind::RegionOversized => 0,
         // Certificate and key briefly do not match while they are being replaced.
         Kind::CertificateUnusable => 3,
         // If this machine was paused, the other nodes seem unresponsive until their next summaries

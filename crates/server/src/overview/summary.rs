@@ -107,7 +107,7 @@ impl SummaryBuilder {
             oversized: transactions::oversized(&self.sources),
             api_v1: self.sources.control.cluster().decisions().v1,
             connectivity: control.connectivity(),
-            damage: String::new(),
+            damage: self.sources.store.damage().get().unwrap_or_default(),
             repair: String::new(),
         }
     }

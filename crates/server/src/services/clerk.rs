@@ -183,6 +183,7 @@ fn outcome_message(outcome: CommandOutcome) -> Result<execute_response::Outcome,
         other @ (CommandOutcome::KeyNotInRegion { .. }
         | CommandOutcome::System(_)
         | CommandOutcome::SessionOpened(_)
+        | CommandOutcome::Unreadable(_)
         | CommandOutcome::Refused) => return Err(other),
     })
 }

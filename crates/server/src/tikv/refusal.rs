@@ -212,6 +212,14 @@ fn refuse_for_capacity(error: Error, message: String, own_store_id: u64) -> Refu
                 });
             e.undetermined_result = Some(errorpb::UndeterminedResult { message });
         }),
+        // Every client retries this error after a short pause, and is then redirected.
+        Error::Damaged(_) => region(message.clone(), |e| {
+            e.read_index_not_ready = Some(errorpb::ReadIndexNotReady {
+                reason: message,
+                region_id: 0,
+            });
+        }),
+        Error::Unreadable(_) => Refusal::TextAlone(message),
         Error::Invalid(_) => Refusal::Text(message),
         // An error with only a message makes clients evict the region from their cache, back off
         // and retry.
@@ -253,6 +261,9 @@ pub(crate) fn refuse_outcome(outcome: CommandOutcome, region_id: u64) -> Option<
                 end_key,
             });
         })),
+        CommandOutcome::Unreadable(damage) => {
+            Some(Refusal::text(Error::Unreadable(damage).to_string()))
+        }
         CommandOutcome::Refused => Some(Refusal::text(
             "the command was rejected when it was applied",
         )),

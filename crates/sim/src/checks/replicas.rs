@@ -159,7 +159,7 @@ fn visit_range(
     };
     engines
         .kv
-        .scan(cf, start, Some(end), Direction::Forward, &mut each)
+        .inspect(cf, start, end, &mut each)
         .map_err(|error| error.to_string())
 }
 

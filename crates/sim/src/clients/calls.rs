@@ -19,6 +19,7 @@ use strata_raftstore::{
 use crate::checks::violation::Violation;
 use crate::clients::client::{AttemptResult, ClientId};
 use crate::cluster::{Cluster, Event, Mailbox};
+use crate::faults::corruption::CORRUPTION;
 
 /// Latency between clients and stores.
 const CLIENT_LATENCY: (Duration, Duration) =
@@ -373,6 +374,7 @@ impl Cluster {
             let result = match (&call.record, result) {
                 (Some(record), Ok(RegionResponse::System(view))) => match view.get(record) {
                     Ok(value) => Ok(RegionResponse::Value(value)),
+                    Err(error) if error.0.contains(CORRUPTION) => Err(Error::Damaged(error.0)),
                     Err(error) => {
                         // The store fails before it sends a response.
                         call.responded = false;

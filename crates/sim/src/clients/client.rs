@@ -190,7 +190,10 @@ impl Client {
                     self.leaders.insert(region_id, leader.store_id);
                     Next::Retry(backoff / 10)
                 }
-                Error::NotLeader { leader: None, .. } | Error::ReadIndexNotReady { .. } => {
+                Error::NotLeader { leader: None, .. }
+                | Error::ReadIndexNotReady { .. }
+                | Error::Damaged(_)
+                | Error::Unreadable(_) => {
                     self.forget(region_id, asked);
                     Next::Retry(backoff)
                 }

@@ -382,7 +382,9 @@ impl Cluster {
                 | Error::KeyNotInRegion { .. }
         );
         let is_full = matches!(error, Error::DiskFull { .. }) && self.has_filled_disk;
-        let is_explained = moved || is_full || (splits && self.counters.splits > 0);
+        let is_damaged =
+            matches!(error, Error::Damaged(_) | Error::Unreadable(_)) && self.has_corrupted;
+        let is_explained = moved || is_full || is_damaged || (splits && self.counters.splits > 0);
         is_unexpected(error) && !is_explained
     }
 }
@@ -406,6 +408,8 @@ fn is_unexpected(error: &Error) -> bool {
         | Error::RaftEntryTooLarge { .. }
         | Error::ResponseTooLarge { .. }
         | Error::DiskFull { .. }
+        | Error::Damaged(_)
+        | Error::Unreadable(_)
         | Error::Invalid(_) => true,
     }
 }

@@ -223,6 +223,8 @@ pub struct Cluster {
     pub(crate) healed: bool,
     /// Whether any disk has been nearly full, after which clients expect that refusal.
     pub(crate) has_filled_disk: bool,
+    /// Whether any store has been corrupted, after which clients expect that refusal.
+    pub(crate) has_corrupted: bool,
     /// Faults that are triggered when a snapshot is sent or installed.
     pub(crate) armed: Armed,
     /// Counts the rare situations that the run has reached.
@@ -287,6 +289,7 @@ impl Cluster {
             last_pause_ends: Duration::ZERO,
             healed: false,
             has_filled_disk: false,
+            has_corrupted: false,
             armed: Armed::default(),
             counters: Counters::default(),
             next_id: FIRST_NEW_ID,

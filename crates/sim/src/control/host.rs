@@ -54,6 +54,7 @@ pub(super) struct SimHost {
     port: Port,
     regions: Arc<LocalRegionsCell>,
     metrics: Arc<StoreMetrics>,
+    damage: strata_storage::Damage,
     sensors: Arc<Mutex<Sensors>>,
 }
 
@@ -65,6 +66,7 @@ impl SimHost {
             port,
             regions: core.local_regions().clone(),
             metrics: core.metrics().clone(),
+            damage: strata_storage::Engine::damage(&store.engines.kv),
             sensors: store.sensors.clone(),
         }
     }
@@ -187,6 +189,10 @@ impl Host for SimHost {
         Box::pin(async { self.sensors.lock().write_pressure })
     }
 
+    fn damage(&self) -> Option<String> {
+        self.damage.get()
+    }
+
     fn log_syncs(&self) -> LogSyncs {
         self.sensors.lock().log_syncs
     }
@@ -286,6 +292,7 @@ impl Cluster {
             StoreInput::WriteRate(rate) => {
                 StoreEvent::WriteRate(rate.map(|rate| rate / WRITE_RATE_DIVISOR))
             }
+            StoreInput::Containment(containment) => StoreEvent::Containment(containment),
             StoreInput::MajorityClock(offset) => return self.store_mut(id).majority_clock = offset,
         };
         self.enqueue(id, event);

@@ -87,6 +87,8 @@ pub enum FaultKind {
     FullDisk,
     /// A store's engines fall behind, so that its writes are throttled.
     WritePressure,
+    /// A part of a store's data becomes unreadable, until the cluster is healed.
+    Corrupt,
 }
 
 impl FaultKind {

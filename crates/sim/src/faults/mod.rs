@@ -12,6 +12,7 @@
 //! `kind` lists the kinds of fault, and `combined` implements those that consist of several steps.
 
 pub(crate) mod combined;
+pub(crate) mod corruption;
 pub(crate) mod kind;
 mod maintenance;
 pub(crate) mod membership_churn;
@@ -122,6 +123,7 @@ impl Cluster {
         for id in self.store_ids() {
             self.return_directory(id);
             self.free_space(id);
+            self.restore_files(id);
             let store = self.store_mut(id);
             store.sensors.lock().write_pressure = 0;
             store.disk = Disk::good();
@@ -324,6 +326,7 @@ impl Cluster {
                 self.store(one).sensors.lock().write_pressure = rng.random_range(60..=100);
                 return Some(Repair::WritePressure(one));
             }
+            FaultKind::Corrupt => self.draw_corruption(one, rng),
             FaultKind::Join => self.draw_join(),
             FaultKind::Drain => self.draw_drain(one, rng),
             FaultKind::MovePeers => self.draw_membership_change(rng),

@@ -66,6 +66,7 @@ impl Plan {
         let initial_level =
             initial_level.map(|level| if moves_peers { LATEST_LEVEL } else { level });
         strikes.extend(node_faults);
+        strikes.extend(draw_corruptions(seed));
         strikes.sort_by_key(|strike| strike.at_ms);
         Plan {
             version: PLAN_VERSION,
@@ -223,6 +224,21 @@ fn draw_splits(seed: u64) -> Vec<Strike> {
         at_ms += rng.random_range(50..pause);
     }
     strikes
+}
+
+/// Draws corruption for some seeds, independently of all other faults.
+fn draw_corruptions(seed: u64) -> Vec<Strike> {
+    let mut rng = ChaCha8Rng::seed_from_u64(seed ^ 0x0044_414d_4147);
+    let count = match rng.random_bool(0.15) {
+        true => rng.random_range(1..=3),
+        false => 0,
+    };
+    let strike = |_| Strike {
+        at_ms: rng.random_range(1_000..LENGTH_MS),
+        kind: FaultKind::Corrupt,
+        salt: rng.random(),
+    };
+    (0..count).map(strike).collect()
 }
 
 /// Draws joins and drains of stores, sometimes mixed with the permanent loss of a store.

@@ -31,7 +31,7 @@ impl Plan {
         for strike in &mut plan.strikes {
             if matches!(
                 strike.kind,
-                FaultKind::Join | FaultKind::Drain | FaultKind::Upgrade
+                FaultKind::Join | FaultKind::Drain | FaultKind::Upgrade | FaultKind::Corrupt
             ) {
                 strike.at_ms = strike.at_ms * LENGTH_MS / plan.length_ms;
             }

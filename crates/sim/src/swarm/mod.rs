@@ -467,7 +467,12 @@ mod tests {
                 "{regions}"
             );
         }
-        let further = [FaultKind::Wipe, FaultKind::MovePeers, FaultKind::Split];
+        let further = [
+            FaultKind::Wipe,
+            FaultKind::MovePeers,
+            FaultKind::Split,
+            FaultKind::Corrupt,
+        ];
         for kind in FaultKind::ALL
             .into_iter()
             .chain(FaultKind::EXTENDED)

@@ -128,6 +128,10 @@ impl Host for SimHost {
         self.control.led_regions()
     }
 
+    fn serves_damaged(&self) -> bool {
+        self.control.containment() == strata_raftstore::Containment::Serving
+    }
+
     fn cluster_level(&self) -> u64 {
         self.control.cluster().level_in_use().get()
     }

@@ -11,8 +11,8 @@ use strata_proto::raft_serverpb::PeerState;
 use strata_proto::stratapb::LockRecord;
 use strata_raftstore::SYSTEM_REGION_ID;
 use strata_storage::{
-    Cf, Change, Direction, EngineError, Fault, MemEngine, ReadView, WriteBatch, keys,
-    memcomparable, read_region_state,
+    Cf, Change, EngineError, Fault, MemEngine, ReadView, WriteBatch, keys, memcomparable,
+    read_region_state,
 };
 
 use super::key_prefix;
@@ -63,7 +63,7 @@ impl Replica<'_> {
         };
         let (start, end) = &self.range;
         self.kv
-            .scan(cf, start, Some(end), Direction::Forward, &mut visit)
+            .inspect(cf, start, end, &mut visit)
             .expect("no read fault is armed");
         records
     }

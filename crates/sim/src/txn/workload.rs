@@ -21,6 +21,7 @@ use super::session::{Recorder, Session};
 use super::{TxnSettings, TxnWorkload, prefixed};
 use crate::cluster::Cluster;
 use crate::cluster::effects::INJECTED;
+use crate::faults::corruption::CORRUPTION;
 use crate::tasks::{Port, Process};
 use crate::txn_history::{OPENING_BALANCE, Outcome, appended, balance_of};
 use crate::world::network::between;
@@ -134,7 +135,7 @@ impl Client {
                 journal.counters.too_old += 1;
                 start_ts <= journal.txn_safe_point
             }
-            TxnError::Refused(text) => text.contains(INJECTED),
+            TxnError::Refused(text) => text.contains(INJECTED) || text.contains(CORRUPTION),
             TxnError::AlreadyExists { .. } | TxnError::Unavailable(_) | TxnError::Unknown(_) => {
                 true
             }

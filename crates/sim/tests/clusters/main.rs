@@ -7,6 +7,7 @@
 #[path = "../common/mod.rs"]
 mod common;
 mod control_plane;
+mod damage;
 mod default_swarm;
 mod liveness;
 mod membership;

@@ -4,7 +4,7 @@
 //! DATA/FORMAT   layout version, as text
 //! DATA/LOCK     locked by the process that has the directory open; contains its process ID
 //! DATA/IDENT    copy of the store's identity, read before anything is opened
-//! DATA/kv       data engine
+//! DATA/kv       data engine, with the file DAMAGED if it is damaged
 //! DATA/raft     Raft engine of kind `log` (format versions 2, 4 and 8; see `files`)
 //! DATA/raftdb   Raft engine of kind `rocksdb` (format versions 3 and 7)
 //! ```

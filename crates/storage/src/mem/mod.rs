@@ -14,6 +14,7 @@
 //! * After a failed write or sync, all further writes are refused (rule
 //!   `failed-write-ends-the-process`).
 
+mod corrupt;
 mod family;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -27,9 +28,11 @@ use rand::Rng;
 use strata_planted::planted;
 
 use crate::batch::{Change, WriteBatch};
+use crate::damage::Damage;
 use crate::engine::{
     Cf, Direction, Durability, Engine, EngineError, EngineKind, Engines, ReadView, Visitor,
 };
+use corrupt::CorruptRanges;
 use family::{Family, Version};
 
 /// Above this many unsynced bytes, the oldest batches become durable automatically, as if a full
@@ -65,6 +68,8 @@ struct Shared {
     fail_write: AtomicBool,
     busy: AtomicBool,
     fail_read: AtomicBool,
+    damage: Damage,
+    corrupt: CorruptRanges,
 }
 
 #[derive(Default)]
@@ -84,7 +89,7 @@ impl MemEngine {
     #[must_use]
     pub fn new(kind: EngineKind) -> Self {
         let count = kind.column_families().len();
-        Self::with_state(kind, vec![BTreeMap::new(); count])
+        Self::with_state(kind, vec![BTreeMap::new(); count], Default::default())
     }
 
     /// Creates an empty data engine and an empty Raft engine.
@@ -160,10 +165,15 @@ impl MemEngine {
                 apply_change(&mut old.durable, change);
             }
         }
-        Self::with_state(self.shared.kind, old.durable)
+        let damaged = (self.damage(), self.shared.corrupt.clone());
+        Self::with_state(self.shared.kind, old.durable, damaged)
     }
 
-    fn with_state(kind: EngineKind, durable: Vec<BTreeMap<Bytes, Bytes>>) -> Self {
+    fn with_state(
+        kind: EngineKind,
+        durable: Vec<BTreeMap<Bytes, Bytes>>,
+        (damage, corrupt): (Damage, CorruptRanges),
+    ) -> Self {
         let visible = durable.iter().map(Family::from_plain).collect();
         Self {
             shared: Arc::new(Shared {
@@ -178,6 +188,8 @@ impl MemEngine {
                 fail_write: AtomicBool::new(false),
                 busy: AtomicBool::new(false),
                 fail_read: AtomicBool::new(false),
+                damage,
+                corrupt,
             }),
         }
     }
@@ -255,6 +267,7 @@ impl Shared {
     fn get(&self, at: Option<Version>, cf: Cf, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
         let state = self.state.read_recursive();
         self.check_readable(&state, cf)?;
+        self.check_key(cf, key)?;
         let at = at.unwrap_or(state.version);
         Ok(state.visible[cf.position()].get(key, at))
     }
@@ -270,8 +283,9 @@ impl Shared {
         let state = self.state.read_recursive();
         self.check_readable(&state, cf)?;
         let at = at.unwrap_or(state.version);
-        let _: ControlFlow<()> = state.visible[cf.position()].scan(range, direction, at, visit);
-        Ok(())
+        self.scan_to_corruption(cf, range, direction, |range| {
+            state.visible[cf.position()].scan(range, direction, at, visit)
+        })
     }
 }
 
@@ -378,6 +392,10 @@ impl Engine for MemEngine {
 
     fn get_durable(&self, cf: Cf, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
         self.durable().get(cf, key)
+    }
+
+    fn damage(&self) -> Damage {
+        self.shared.damage.clone()
     }
 
     fn snapshot(&self) -> MemSnapshot {

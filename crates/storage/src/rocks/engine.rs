@@ -18,6 +18,7 @@ use rocksdb::{
     ReadTier, WriteOptions,
 };
 
+use super::corruption::{Detector, is_damage};
 use super::families::{Database, Families, Family, to_open};
 use super::flush::FlushNumber;
 use super::opening::{OpenError, check_current, check_logs, with_advice};
@@ -26,6 +27,7 @@ use super::reclaim::{SkippedGroups, Surveys};
 use super::snapshot::RocksSnapshot;
 use super::tombstones::{EmptyRanges, deletes_data_range};
 use crate::batch::{Change, WriteBatch};
+use crate::damage::Damage;
 use crate::engine::{
     Cf, Direction, Durability, Engine, EngineError, EngineKind, EnginePressure, first_of,
 };
@@ -72,6 +74,7 @@ pub(crate) struct Inner {
     pub(super) flush_number: FlushNumber,
     /// Error message of the first failed write, if any.
     failure: Mutex<Option<String>>,
+    pub(super) detector: Arc<Detector>,
     /// Number of operations in progress during which RocksDB blocks all writers on disk I/O.
     holds: AtomicUsize,
     pub(super) skipped_groups: SkippedGroups,
@@ -138,10 +141,16 @@ impl RocksEngine {
         if kind == EngineKind::Kv {
             check_logs(dir)?;
         }
+        let is_watched = kind == EngineKind::Kv && purpose == Purpose::Node;
+        let detector = Detector::new(match is_watched {
+            true => Damage::load(dir),
+            false => Damage::default(),
+        });
         let clocks = ExpiryClocks::new();
         let families = to_open(kind, dir).map(|cf| {
             let mut settings = options.column_family(cf, with.cache, &clocks);
             settings.set_disable_auto_compactions(purpose != Purpose::Node);
+            detector.lift_write_stops(&mut settings);
             ColumnFamilyDescriptor::new(cf.name(), settings)
         });
         let refused = |error| OpenError::Refused {
@@ -151,6 +160,9 @@ impl RocksEngine {
         };
         options.start_threads().map_err(refused)?;
         let mut database = options.database(kind, with.create);
+        if is_watched {
+            detector.listen(&mut database);
+        }
         if purpose == Purpose::DamagedCopy {
             database = database
                 .get_options_from_string(TOLERATE_DAMAGE)
@@ -172,6 +184,7 @@ impl RocksEngine {
                 wal: options.wal(kind),
                 clocks,
                 failure: Mutex::new(None),
+                detector,
                 holds: AtomicUsize::new(0),
                 skipped_groups: SkippedGroups::default(),
                 surveys: Surveys::default(),
@@ -245,6 +258,12 @@ impl RocksEngine {
             .db
             .ingest_external_file_cf_opts(handle, &options, vec![path]);
         ingested.map_err(|error| match error.kind() {
+            // An ingestion reads the tables that it may overlap before it changes anything.
+            _ if is_damage(error.as_ref())
+                && self.inner.table_named_in(error.as_ref()).is_some() =>
+            {
+                IngestError::Engine(self.inner.read_error(error))
+            }
             // The table is corrupt and was not ingested. RocksDB uses the same error for corruption
             // in the flush that precedes an ingestion, so the message mentions both.
             ErrorKind::Corruption => IngestError::Table(format!(
@@ -315,6 +334,7 @@ impl Inner {
             clocks,
             flush_number: FlushNumber::default(),
             failure: Mutex::new(None),
+            detector: Arc::default(),
             holds: AtomicUsize::new(0),
             skipped_groups: SkippedGroups::default(),
             surveys: Surveys::default(),
@@ -390,22 +410,6 @@ impl Inner {
         EngineError::WriteFailed {
             engine: self.kind,
             detail,
-        }
-    }
-
-    pub(super) fn read_error(&self, error: rocksdb::Error) -> EngineError {
-        let engine = self.kind;
-        match error.kind() {
-            ErrorKind::Corruption => EngineError::Corruption {
-                engine,
-                detail: error.into_string(),
-            },
-            // Returned by a scan that exceeded its limit on skipped keys.
-            ErrorKind::Incomplete => EngineError::TooManyDeleted { engine },
-            _ => EngineError::ReadFailed {
-                engine,
-                detail: error.into_string(),
-            },
         }
     }
 
@@ -525,7 +529,12 @@ impl Engine for RocksEngine {
         first_of(|visit| self.inner.scan(cf, range, direction, options, visit))
     }
 
+    fn damage(&self) -> Damage {
+        self.inner.detector.damage.clone()
+    }
+
     fn pressure(&self) -> EnginePressure {
+        self.inner.suspend_failed_compactions();
         self.inner.pressure()
     }
 

@@ -6,12 +6,14 @@
 //! * [`read`] reads the latest state, and [`snapshot`] reads an earlier one.
 //! * [`tombstones`] keeps deletions cheap, and [`reclaim`] frees the space of deleted and expired
 //!   values.
+//! * [`corruption`] detects corrupt and missing tables.
 //! * [`filter`] drops expired raw values during compaction.
 //! * [`table`] writes and ingests the SST files of region snapshots.
 //! * [`reader`] opens a database read-only, and [`damaged`] opens a copy for salvage.
 //!
 //! The only background threads are RocksDB's own, for flushes and compactions.
 
+mod corruption;
 mod damaged;
 mod engine;
 mod families;

@@ -1,6 +1,7 @@
 //! Tests of the RocksDB engine, including parity with the in-memory engine and file corruption.
 
 mod cache;
+mod corruption;
 mod crash;
 mod expiry;
 pub(super) mod families;

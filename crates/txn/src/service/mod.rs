@@ -111,6 +111,7 @@ impl TxnService {
         deadline: Duration,
     ) -> BoxFuture<'_, Result<Response, Refused>> {
         let (respond, refuse) = (wire::error_responder(&request), Refused::later(&request));
+        let is_read = wire::is_read(&request);
         let running = self.dispatch(call, request, deadline);
         Box::pin(async move {
             match running.await {
@@ -123,7 +124,10 @@ impl TxnService {
                     }
                     Ok(respond(None, errors))
                 }
-                Err(other) => Err(refuse(other.into_refusal())),
+                Err(other) => {
+                    let is_final = || is_read && self.host.serves_damaged();
+                    Err(refuse(other.into_refusal().for_damage(is_final)))
+                }
             }
         })
     }

@@ -64,6 +64,14 @@ impl Refused {
     }
 }
 
+/// Returns whether a command only reads.
+pub(super) fn is_read(request: &Request) -> bool {
+    matches!(
+        request,
+        Request::Get(_) | Request::BatchGet(_) | Request::Scan(_) | Request::ScanLock(_)
+    )
+}
+
 /// Wraps each error in a `KvPair`. In scans and batch gets, the Rust client reads errors only from
 /// pairs, and would otherwise report an empty result.
 fn error_pairs(errors: &[KeyError]) -> Vec<KvPair> {

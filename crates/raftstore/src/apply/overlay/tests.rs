@@ -143,3 +143,25 @@ fn system_region_scans_match_a_plain_map() {
         }
     }
 }
+
+#[test]
+fn undone_entry_leaves_the_values_that_it_overwrote() {
+    let engine = strata_storage::MemEngine::new_pair().kv;
+    let large = |byte| Bytes::from(vec![byte; SUPERSEDED_BYTES_MIN]);
+    let mut overlay = Overlay::default();
+    let write = |overlay: &mut Overlay, byte| {
+        overlay.begin_entry();
+        overlay.batch_mut().put(Cf::Raw, "k", large(byte));
+        assert_eq!(overlay.get(&engine, Cf::Raw, b"k"), Ok(Some(large(byte))));
+    };
+    for byte in [1, 2] {
+        write(&mut overlay, byte);
+        overlay.end_entry();
+    }
+    let bytes = overlay.bytes();
+    assert!(bytes < 2 * SUPERSEDED_BYTES_MIN);
+    write(&mut overlay, 3);
+    overlay.undo_entry();
+    assert_eq!(overlay.get(&engine, Cf::Raw, b"k"), Ok(Some(large(2))));
+    assert_eq!(overlay.bytes(), bytes);
+}

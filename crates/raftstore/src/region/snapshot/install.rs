@@ -51,13 +51,14 @@ impl<E: Engine> Peer<E> {
     }
 
     /// Returns whether the next Ready may be taken. A Ready with a snapshot must wait until all
-    /// earlier Readys are synced and all their committed entries are applied.
+    /// earlier Readys are synced and all their committed entries are applied, or cannot be.
     pub(crate) fn may_take_ready(&self) -> bool {
         match &self.install {
             Some(install) => !install.blocks_readys(),
             None => {
                 let is_applied = self.applicable_index == self.apply_state.applied_index;
-                !self.raft.has_snapshot() || self.unsynced.is_empty() && is_applied
+                !self.raft.has_snapshot()
+                    || self.unsynced.is_empty() && (is_applied || self.is_halted())
             }
         }
     }
@@ -177,7 +178,9 @@ impl<E: Engine> Peer<E> {
             &ready.entries,
             &mut raft,
         );
-        self.fail_superseded_proposals(context);
+        // The snapshot replaces the entries of all proposals, and any entry that halted the peer.
+        self.abandon_proposals(context);
+        self.halt = None;
         self.view.set_installing(true);
         self.view.bump_data_epoch();
         context.out.apply.push(ApplyTask::BeginInstall {
@@ -211,9 +214,8 @@ impl<E: Engine> Peer<E> {
         }
     }
 
-    /// Fails this peer's proposals with `Undetermined`, because the snapshot covers them without
-    /// revealing their outcomes.
-    fn fail_superseded_proposals(&mut self, context: &mut StepContext<'_>) {
+    /// Fails all proposals with `Undetermined`, because this peer will not apply their entries.
+    pub(crate) fn abandon_proposals(&mut self, context: &mut StepContext<'_>) {
         let error = Error::Undetermined {
             region_id: self.region.id,
             leader: self.known_leader(),

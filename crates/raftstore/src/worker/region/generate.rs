@@ -162,8 +162,14 @@ fn estimate<E: SnapshotEngine>(shared: &Shared<E>, region_id: u64) -> Result<u64
     let mut bytes = 0;
     for content in Content::ALL {
         if let Some((start, end)) = content.range(&entry.region) {
-            bytes += (shared.kv.approximate_bytes(content.cf(), &start, &end))
-                .map_err(|error| fault(region_id, "measuring a region", Error::from(error)))?;
+            bytes += match shared.kv.approximate_bytes(content.cf(), &start, &end) {
+                Ok(bytes) => bytes,
+                // The job fails when it reads the damaged file.
+                Err(error) if error.damage().is_some() => 0,
+                Err(error) => {
+                    return Err(fault(region_id, "measuring a region", Error::from(error)));
+                }
+            };
         }
     }
     Ok(bytes)

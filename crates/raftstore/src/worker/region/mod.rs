@@ -35,7 +35,7 @@ use collect::Collector;
 use generate::Generators;
 use write::Writer;
 
-/// An error that prevents a worker from continuing. The process must stop.
+/// An error that prevents a worker from continuing. If a step returns it, the process must stop.
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
 #[error("region {region_id}: {job}: {error}")]
 pub struct WorkerFault {
@@ -45,6 +45,17 @@ pub struct WorkerFault {
     pub job: &'static str,
     /// The underlying error.
     pub error: SnapshotError,
+}
+
+impl WorkerFault {
+    /// Returns whether the cause is a damaged file of the data engine, which fails only one job.
+    pub(crate) fn is_damage(&self) -> bool {
+        is_damage(&self.error)
+    }
+}
+
+fn is_damage(error: &SnapshotError) -> bool {
+    matches!(error, SnapshotError::Storage(error) if error.damage().is_some())
 }
 
 fn fault(region_id: u64, job: &'static str, error: impl Into<SnapshotError>) -> WorkerFault {
@@ -224,8 +235,13 @@ impl<E: SnapshotEngine> RegionWorker<E> {
         let region = entry.map(|entry| entry.region.clone()).unwrap_or_default();
         let measured = match region.id {
             0 => Measured::default(),
-            _ => measure(&self.shared.kv, &region, bytes_max)
-                .map_err(|error| fault(region_id, "measuring a region", Error::from(error)))?,
+            _ => match measure(&self.shared.kv, &region, bytes_max) {
+                Ok(measured) => measured,
+                Err(error) if error.damage().is_some() => Measured::default(),
+                Err(error) => {
+                    return Err(fault(region_id, "measuring a region", Error::from(error)));
+                }
+            },
         };
         Ok(JobDone::Measured {
             region_id,

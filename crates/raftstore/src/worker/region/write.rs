@@ -9,9 +9,9 @@
 //!   job runs. The apply state is deleted last, with a sync. If it still exists at startup, the
 //!   destruction was interrupted.
 //!
-//! If the disk is full or a file operation fails during an install, the install is retried after a
-//! delay. A corrupt or missing file or a failed write stops the process, because the region's old
-//! data is gone by then.
+//! If the disk is full, a file operation fails or the data engine is damaged, the install is
+//! retried after a delay. A corrupt or missing snapshot file or a failed write stops the process,
+//! because the region's old data is gone by then.
 //!
 //! Invariant: from the start of its install, a region counts as live for every later clear, even
 //! before it appears in `LocalRegions`.
@@ -27,7 +27,7 @@ use strata_storage::snapshot::{
 };
 use strata_storage::{Cf, Durability, Error, WriteBatch, keys};
 
-use super::{Shared, WorkerFault, fault};
+use super::{Shared, WorkerFault, fault, is_damage};
 use crate::message::job::{JobDone, RegionJob};
 
 /// Delay before an install is retried.
@@ -169,7 +169,13 @@ impl<E: SnapshotEngine> Writer<E> {
                 return Ok(done.collect());
             }
             Ok(Installed::Working) => {}
-            Err(error @ (SnapshotError::DiskFull { .. } | SnapshotError::File { .. })) => {
+            Err(error)
+                if is_damage(&error)
+                    || matches!(
+                        error,
+                        SnapshotError::DiskFull { .. } | SnapshotError::File { .. }
+                    ) =>
+            {
                 // The install can be retried, because the files are kept and the region is in state
                 // Applying.
                 self.retry_reason = Some((region_id, error));

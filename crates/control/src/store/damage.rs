@@ -1,0 +1,88 @@
+//! Decides whether a store with a corrupt or missing file continues to serve.
+//!
+//! The store reports the damage in its pulses, so its leaders move to other stores. It withdraws if
+//! each of its regions has a healthy majority without it, and otherwise serves what it can read.
+//!
+//! It withdraws at first wherever the other stores could suffice, because a restarted store has not
+//! received their pulses yet. Afterwards, the decision changes only when its cause has lasted.
+
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use slog::{error, warn};
+use strata_proto::metapb::{PeerRole, Region};
+use strata_proto::stratapb::StoreHealth;
+use strata_raftstore::{Containment, PULSE_LEVEL};
+
+use crate::context::Context;
+use crate::host::StoreInput;
+
+const CHECK_INTERVAL: Duration = Duration::from_millis(100);
+/// A withdrawn store serves again when a region has lacked a healthy majority for this long.
+const RETURN_DELAY: Duration = Duration::from_secs(1);
+/// A serving store withdraws when all regions have had a healthy majority for this long.
+const WITHDRAW_DELAY: Duration = Duration::from_secs(5);
+
+/// Waits for damage, and then keeps `decision` and the store up to date.
+pub(crate) async fn contain_damage(context: &Context, decision: &Mutex<Containment>) {
+    let host = &*context.host;
+    let damage = loop {
+        match host.damage() {
+            Some(damage) => break damage,
+            None => host.sleep(CHECK_INTERVAL).await,
+        }
+    };
+    error!(context.logger, "a file of the data engine is corrupt or missing"; "reason" => damage);
+    context.pulses.change_health(|health| health.damaged = true);
+    let has_pulses = context.cluster.level_in_use().get() >= PULSE_LEVEL;
+    let mut is_withdrawn = has_pulses && others_suffice(context, |_| true);
+    loop {
+        let (containment, delay) = match is_withdrawn {
+            true => (Containment::Withdrawn, RETURN_DELAY),
+            false => (Containment::Serving, WITHDRAW_DELAY),
+        };
+        *decision.lock() = containment;
+        host.send(StoreInput::Containment(containment));
+        match is_withdrawn {
+            true => warn!(
+                context.logger,
+                "this damaged store stops serving, because other stores can serve its regions"
+            ),
+            false => warn!(
+                context.logger,
+                "this damaged store serves what it can read, because its regions need it"
+            ),
+        }
+        let mut confirmed_at = context.now();
+        while context.now() < confirmed_at + delay {
+            host.sleep(CHECK_INTERVAL).await;
+            let reachable = context.pulses.reachable();
+            let is_healthy = |id| reachable.get(&id) == Some(&StoreHealth::default());
+            if others_suffice(context, is_healthy) == is_withdrawn {
+                confirmed_at = context.now();
+            }
+        }
+        is_withdrawn = !is_withdrawn;
+    }
+}
+
+/// Returns whether every region of this store has a majority on other healthy stores.
+fn others_suffice(context: &Context, is_healthy: impl Fn(u64) -> bool) -> bool {
+    let counts = |store_id| store_id != context.cluster.store_id && is_healthy(store_id);
+    let regions = context.host.local_regions();
+    regions
+        .iter()
+        .all(|local| has_majority(&local.region, counts))
+}
+
+/// Returns whether the stores that count hold a majority of the voters, in both halves of a joint
+/// membership.
+fn has_majority(region: &Region, counts: impl Fn(u64) -> bool) -> bool {
+    [PeerRole::IncomingVoter, PeerRole::DemotingVoter]
+        .into_iter()
+        .all(|role| {
+            let voters = region.peers.iter();
+            let voters = voters.filter(|peer| [PeerRole::Voter, role].contains(&peer.role()));
+            2 * voters.clone().filter(|peer| counts(peer.store_id)).count() > voters.count()
+        })
+}

@@ -1,0 +1,26 @@
+//! How a store behaves after its data engine has found a corrupt or missing file.
+
+use crate::error::Error;
+
+/// The control plane's decision for a damaged store.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Containment {
+    /// No damage is known, or nothing has been decided yet.
+    #[default]
+    Undecided,
+    /// Other stores serve the regions. This store's peers still vote and replicate, but neither
+    /// campaign nor serve follower reads.
+    Withdrawn,
+    /// Some region needs this store, so it serves what it can read.
+    Serving,
+}
+
+impl Containment {
+    /// Returns the error for a request that needs damaged data.
+    pub(crate) fn error(self, damage: &str) -> Error {
+        match self {
+            Containment::Undecided | Containment::Withdrawn => Error::Damaged(damage.to_owned()),
+            Containment::Serving => Error::Unreadable(damage.to_owned()),
+        }
+    }
+}

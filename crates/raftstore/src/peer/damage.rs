@@ -1,0 +1,108 @@
+//! A peer on a store whose data engine is damaged.
+//!
+//! * A peer of a withdrawn store ([`Containment`]) does not campaign and serves no follower reads.
+//!   While it is still the leader, it serves what it can read.
+//! * A peer *halts* when an entry needs a damaged file, because skipping the entry would make the
+//!   replicas diverge. It applies and serves nothing until it installs a snapshot or restarts.
+//!   It may still campaign, because only its log may be complete, but passes the leadership on.
+//!
+//! Both continue to vote and to append entries, which needs only the Raft engine.
+
+use std::time::Duration;
+
+use strata_proto::eraftpb::MessageType;
+use strata_proto::metapb::PeerRole;
+use strata_storage::Engine;
+
+use crate::containment::Containment;
+use crate::error::Error;
+use crate::peer::Peer;
+use crate::peer::context::StepContext;
+use crate::request::RequestBody;
+
+/// The state of a halted peer.
+pub(crate) struct Halt {
+    /// The description of the damaged file.
+    damage: String,
+    /// Number of attempts to transfer the leadership.
+    transfers: usize,
+    next_transfer_at: Duration,
+}
+
+impl<E: Engine> Peer<E> {
+    /// Returns whether this peer has stopped applying entries.
+    pub fn is_halted(&self) -> bool {
+        self.halt.is_some()
+    }
+
+    fn is_withdrawn(&self) -> bool {
+        self.view.containment() == Containment::Withdrawn
+    }
+
+    /// Handles the apply shard's report that it cannot apply the next entry.
+    pub(crate) fn on_halted(&mut self, damage: String) {
+        self.halt = Some(Halt {
+            damage,
+            transfers: 0,
+            next_transfer_at: Duration::ZERO,
+        });
+    }
+
+    /// Returns whether a message must be dropped, because it could make this peer the leader. A
+    /// campaign starts only with a pre-vote or at the leader's request.
+    pub(crate) fn avoids_leading(&self, message: MessageType, is_outgoing: bool) -> bool {
+        match message {
+            MessageType::MsgRequestPreVote if is_outgoing => self.is_withdrawn(),
+            MessageType::MsgTimeoutNow if !is_outgoing => self.is_withdrawn() || self.is_halted(),
+            _ => false,
+        }
+    }
+
+    /// Returns the error for a correctly addressed request that damage prevents.
+    pub(crate) fn refusal_for_damage(&self, body: &RequestBody) -> Option<Error> {
+        match self.leads() {
+            true if matches!(body, RequestBody::TransferLeader { .. }) => None,
+            true => (self.halt.as_ref()).map(|halt| self.view.containment().error(&halt.damage)),
+            false => (self.is_halted() || self.is_withdrawn()).then(|| self.not_leader()),
+        }
+    }
+
+    fn not_leader(&self) -> Error {
+        Error::NotLeader {
+            region_id: self.region.id,
+            leader: self.known_leader().filter(|_| !self.leads()),
+        }
+    }
+
+    /// If this peer is halted, fails the requests that wait for an entry to be applied, and offers
+    /// the leadership to each other voter in turn.
+    pub(crate) fn tick_halted(&mut self, context: &mut StepContext<'_>) {
+        let (now, leads) = (context.now.monotonic, self.leads());
+        let Some(halt) = &mut self.halt else {
+            return;
+        };
+        if leads && self.transfer.is_none() && halt.next_transfer_at <= now {
+            let others = self.region.peers.iter();
+            let others = others.filter(|p| p.role() == PeerRole::Voter && p.id != self.peer.id);
+            let others: Vec<_> = others.collect();
+            if let Some(index) = halt.transfers.checked_rem(others.len()) {
+                self.raft.transfer_leader(others[index].id);
+            }
+            halt.transfers += 1;
+            halt.next_transfer_at = now + context.options.election_timeout();
+        }
+        self.abandon_proposals(context);
+        let mut reads = self.reads.take_confirmed();
+        reads.append(&mut self.needs_clock_entry);
+        for read in reads {
+            let error = self.not_leader();
+            context.out.replies.push((read.reply, Err(error)));
+        }
+        let mut waiting = Vec::from_iter(self.writes.take());
+        waiting.extend(self.reads.take_unconfirmed());
+        waiting.extend(self.admin.waiting.take());
+        for pending in waiting {
+            self.on_request(context, pending);
+        }
+    }
+}

@@ -1,0 +1,129 @@
+//! The record that a data engine is damaged: a file has failed its checksum or is missing
+//! (rule `damage-is-recorded`).
+//!
+//! The record is the file `DAMAGED` in the engine's directory. It survives restarts, and goes away
+//! with the engine when that is replaced. Earlier releases and RocksDB ignore it. Only the first
+//! damage is kept, because the remedy is the same for any number of files.
+
+use std::fs::File;
+use std::io::{self, Read as _, Write as _};
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, OnceLock};
+
+use crate::engine::{EngineError, EngineKind};
+use crate::error::Error;
+
+const RECORD_FILE: &str = "DAMAGED";
+/// Maximum length of a description, in characters.
+const DESCRIPTION_CHARS_MAX: usize = 1024;
+/// The description of a record that a crash or a full disk has left empty.
+const UNKNOWN: &str = "the name of the file was not recorded";
+
+/// An engine's damage record. Clones share it. The default record is kept only in memory.
+#[derive(Clone, Debug, Default)]
+pub struct Damage {
+    description: Arc<OnceLock<String>>,
+    dir: Option<Arc<PathBuf>>,
+}
+
+impl Damage {
+    /// Loads the record of the engine in `dir`, which need not be open.
+    #[must_use]
+    pub fn load(dir: &Path) -> Self {
+        let (file, description) = (dir.join(RECORD_FILE), OnceLock::new());
+        if file.is_file() {
+            // The file's existence is the record, so a failed read loses only the description.
+            let mut bytes = Vec::new();
+            let bytes_max = (DESCRIPTION_CHARS_MAX * size_of::<char>()) as u64;
+            let _ = File::open(file).and_then(|file| file.take(bytes_max).read_to_end(&mut bytes));
+            description.get_or_init(|| one_line(&String::from_utf8_lossy(&bytes)));
+        }
+        Damage {
+            description: Arc::new(description),
+            dir: Some(Arc::new(dir.to_owned())),
+        }
+    }
+
+    /// Records damage, unless some is already recorded. The description should name the file. The
+    /// first call waits for the disk.
+    pub fn record(&self, description: impl AsRef<str>) {
+        let description = one_line(description.as_ref());
+        if self.description.set(description.clone()).is_ok()
+            && let Some(dir) = &self.dir
+        {
+            // If the disk refuses the record, this process still knows of the damage, and the next
+            // one detects it again.
+            let _ = write(dir, &description);
+        }
+    }
+
+    /// Returns the description of the recorded damage, without accessing the disk.
+    #[must_use]
+    pub fn get(&self) -> Option<String> {
+        self.description.get().cloned()
+    }
+}
+
+impl EngineError {
+    /// Returns the description of the damage if a read of the data engine failed on a corrupt or
+    /// missing file. The engine has recorded it, and other keys can still be read and written.
+    #[must_use]
+    pub fn damage(&self) -> Option<&str> {
+        match self {
+            Self::Corruption {
+                engine: EngineKind::Kv,
+                detail,
+            } => Some(detail),
+            _ => None,
+        }
+    }
+}
+
+impl Error {
+    /// See [`EngineError::damage`].
+    #[must_use]
+    pub fn damage(&self) -> Option<&str> {
+        match self {
+            Self::Engine(error) => error.damage(),
+            _ => None,
+        }
+    }
+}
+
+fn one_line(text: &str) -> String {
+    let line: String = text.trim().chars().take(DESCRIPTION_CHARS_MAX).collect();
+    match line.is_empty() {
+        true => UNKNOWN.to_owned(),
+        false => line.replace(char::is_control, " "),
+    }
+}
+
+fn write(dir: &Path, description: &str) -> io::Result<()> {
+    let mut file = File::create(dir.join(RECORD_FILE))?;
+    let written = writeln!(file, "{description}").and_then(|()| file.sync_all());
+    File::open(dir)?.sync_all().and(written)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn first_damage_survives_a_restart() {
+        let dir = tempfile::tempdir().unwrap();
+        let damage = Damage::load(dir.path());
+        assert_eq!(damage.get(), None);
+        assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0);
+        damage.clone().record("first\nfile");
+        damage.record("second file");
+        assert_eq!(damage.get().unwrap(), "first file");
+        assert_eq!(Damage::load(dir.path()).get().unwrap(), "first file");
+    }
+
+    #[test]
+    fn empty_record_counts_as_damage() {
+        let dir = tempfile::tempdir().unwrap();
+        File::create(dir.path().join(RECORD_FILE)).unwrap();
+        assert_eq!(Damage::load(dir.path()).get().unwrap(), UNKNOWN);
+    }
+}

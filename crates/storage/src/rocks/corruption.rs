@@ -1,0 +1,161 @@
+//! Detects corrupt and missing tables of the data engine, and keeps the engine writable.
+//!
+//! A read returns its error, but a compaction has no caller. By default, RocksDB refuses all later
+//! writes once a compaction has failed, and the same compaction would fail after every restart. An
+//! event listener therefore records the damage and clears that error. This is safe because a failed
+//! compaction leaves its input unchanged. All other background errors still stop writes.
+//!
+//! RocksDB would then retry the compaction every second, and stall writes when level 0 is full, so
+//! the compactions of the table's column family are suspended until the next restart.
+
+use std::ffi::{CStr, c_void};
+use std::sync::Arc;
+
+use librocksdb_sys as ffi;
+use parking_lot::Mutex;
+use rocksdb::{AsRawPtr as _, ErrorKind, LiveFile, Options};
+
+use super::engine::Inner;
+use crate::damage::Damage;
+use crate::engine::{EngineError, EngineKind};
+
+/// RocksDB's `BackgroundErrorReason::kCompaction`.
+const REASON_COMPACTION: u32 = 1;
+
+/// Returns whether an error of RocksDB means that a table is corrupt, missing or on a bad sector.
+/// The cause is recognised by its text, because RocksDB does not expose the system's error code.
+pub(super) fn is_damage(error: &str) -> bool {
+    let has = |text| error.contains(text);
+    let is_missing = has("for random read") && has("No such file");
+    let is_bad_sector = has("While pread") && has("Input/output error");
+    error.starts_with("Corruption") || has(".sst") && (is_missing || is_bad_sector)
+}
+
+/// What an engine knows about its damage. RocksDB's background threads share it.
+#[derive(Default)]
+pub(super) struct Detector {
+    pub(super) damage: Damage,
+    /// The error of a failed compaction whose column family is not suspended yet.
+    failed_compaction: Mutex<Option<String>>,
+}
+
+impl Detector {
+    pub(super) fn new(damage: Damage) -> Arc<Self> {
+        Arc::new(Detector {
+            damage,
+            ..Detector::default()
+        })
+    }
+
+    /// Listens to the background errors of the database that is opened with `options`.
+    pub(super) fn listen(self: &Arc<Self>, options: &mut Options) {
+        let state = Arc::into_raw(self.clone()).cast_mut().cast();
+        // SAFETY: `state` is valid until RocksDB calls `release`. The options take ownership of the
+        // listener. Every callback is set, because RocksDB calls them without a check.
+        unsafe {
+            let listener = ffi::rocksdb_eventlistener_create(
+                state,
+                Some(release),
+                Some(ignore_job),
+                Some(ignore_job),
+                Some(ignore_job),
+                Some(ignore_job),
+                Some(ignore),
+                Some(ignore),
+                Some(ignore_job),
+                Some(on_background_error),
+                Some(ignore),
+                Some(ignore),
+            );
+            ffi::rocksdb_options_add_eventlistener(options.as_raw_ptr(), listener);
+        }
+    }
+
+    /// Prevents a damaged engine from stalling writes before its compactions are suspended again.
+    /// Its level 0 may have outgrown the limit while they were suspended.
+    pub(super) fn lift_write_stops(&self, family: &mut Options) {
+        if self.damage.get().is_some() {
+            family.set_level_zero_stop_writes_trigger(i32::MAX);
+            family.set_hard_pending_compaction_bytes_limit(0);
+        }
+    }
+}
+
+extern "C" fn ignore<T>(_: *mut c_void, _: *const T) {}
+
+extern "C" fn ignore_job<T>(_: *mut c_void, _: *mut ffi::rocksdb_t, _: *const T) {}
+
+unsafe extern "C" fn release(state: *mut c_void) {
+    // SAFETY: `state` is from `Arc::into_raw`, and RocksDB releases it once.
+    drop(unsafe { Arc::from_raw(state.cast::<Detector>()) });
+}
+
+unsafe extern "C" fn on_background_error(
+    state: *mut c_void,
+    reason: u32,
+    status: *mut ffi::rocksdb_status_ptr_t,
+) {
+    let mut text = std::ptr::null_mut();
+    // SAFETY: `state` and `status` are valid during the callback. If RocksDB sets `text`, it is a C
+    // string that the caller must free.
+    unsafe {
+        ffi::rocksdb_status_ptr_get_error(status, &raw mut text);
+        if text.is_null() {
+            return;
+        }
+        let error = CStr::from_ptr(text).to_string_lossy().into_owned();
+        ffi::rocksdb_free(text.cast());
+        if reason == REASON_COMPACTION && is_damage(&error) {
+            let detector = &*state.cast::<Detector>();
+            detector.damage.record(&error);
+            *detector.failed_compaction.lock() = Some(error);
+            ffi::rocksdb_reset_status(status);
+        }
+    }
+}
+
+impl Inner {
+    /// Converts a read error, and records it if it means damage.
+    pub(super) fn read_error(&self, error: rocksdb::Error) -> EngineError {
+        let engine = self.kind;
+        let is_damage = engine == EngineKind::Kv && is_damage(error.as_ref());
+        if is_damage {
+            self.detector.damage.record(&error);
+        }
+        match error.kind() {
+            kind if is_damage || kind == ErrorKind::Corruption => EngineError::Corruption {
+                engine,
+                detail: error.into_string(),
+            },
+            // Returned by a scan that exceeded its limit on skipped keys.
+            ErrorKind::Incomplete => EngineError::TooManyDeleted { engine },
+            _ => EngineError::ReadFailed {
+                engine,
+                detail: error.into_string(),
+            },
+        }
+    }
+
+    /// Returns the table of this engine that an error names.
+    pub(super) fn table_named_in(&self, error: &str) -> Option<LiveFile> {
+        let mut tables = self.db.live_files().ok()?.into_iter();
+        tables.find(|table| error.contains(&table.name))
+    }
+
+    /// Suspends the compactions of the column family in which one has failed, or of all families if
+    /// the error names no table. This also ends their write stalls.
+    pub(super) fn suspend_failed_compactions(&self) {
+        let Some(error) = self.detector.failed_compaction.lock().take() else {
+            return;
+        };
+        let family = self.table_named_in(&error).map(|t| t.column_family_name);
+        for &cf in self.kind.column_families() {
+            if let Some(handle) = self.families.get(cf)
+                && family.as_ref().is_none_or(|name| name == cf.name())
+            {
+                // After an error, the compaction fails again, and this is repeated.
+                let _ = (self.db).set_options_cf(handle, &[("disable_auto_compactions", "true")]);
+            }
+        }
+    }
+}

@@ -1,0 +1,138 @@
+//! Corrupt and missing tables of a running data engine.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use rand::{Rng, SeedableRng};
+
+use super::*;
+use crate::rocks::engine::IngestError;
+use crate::rocks::pressure::LEVEL0_FILES_MAX;
+
+const KEYS: u32 = 200;
+
+fn key(number: u32) -> String {
+    format!("k{number:03}")
+}
+
+/// Creates an engine with one table of user data, and returns that table's path.
+fn create(dir: &Path) -> PathBuf {
+    let engine = open(dir).unwrap();
+    let mut random = rand_chacha::ChaCha8Rng::seed_from_u64(1);
+    for number in 0..KEYS {
+        let value = String::from_iter((0..1000).map(|_| random.random_range('!'..='~')));
+        put(&engine, Cf::Raw, &key(number), &value, Durability::Unsynced);
+    }
+    engine.flush().unwrap();
+    let tables = engine.inner.db.live_files().unwrap();
+    let table = tables.iter().find(|t| t.column_family_name == "raw");
+    dir.join(table.unwrap().name.trim_start_matches('/'))
+}
+
+fn flip_middle(table: &Path) {
+    let mut bytes = std::fs::read(table).unwrap();
+    let middle = bytes.len() / 2;
+    bytes[middle] ^= 1;
+    std::fs::write(table, bytes).unwrap();
+}
+
+fn unreadable_keys(engine: &RocksEngine) -> Vec<String> {
+    let fails = |key: &String| match engine.get(Cf::Raw, key.as_bytes()) {
+        Ok(value) => value.map(|_| false).unwrap(),
+        Err(EngineError::Corruption { .. }) => true,
+        Err(other) => panic!("{other}"),
+    };
+    (0..KEYS).map(key).filter(fails).collect()
+}
+
+#[track_caller]
+fn assert_names(engine: &RocksEngine, table: &Path) {
+    let damage = engine.damage().get().expect("the damage is recorded");
+    assert!(damage.contains(table.to_str().unwrap()), "{damage}");
+}
+
+#[test]
+fn crash_rule_corrupt_block_fails_only_its_keys_and_is_recorded_durably() {
+    let dir = tempfile::tempdir().unwrap();
+    let table = create(dir.path());
+    flip_middle(&table);
+    let engine = open(dir.path()).unwrap();
+    assert_eq!(engine.damage().get(), None);
+    assert!((1..20).contains(&unreadable_keys(&engine).len()));
+    assert_names(&engine, &table);
+    drop(engine);
+    assert_names(&open(dir.path()).unwrap(), &table);
+}
+
+/// Ingests a table with one key.
+fn ingest(engine: &RocksEngine, key: &str) -> Result<(), IngestError> {
+    let dir = tempfile::tempdir().unwrap();
+    let (path, format) = (dir.path().join("new"), rocksdb::Options::default());
+    let mut writer = rocksdb::SstFileWriter::create(&format);
+    writer.open(&path).unwrap();
+    writer.put(key, "new").unwrap();
+    writer.finish().unwrap();
+    engine.ingest(Cf::Raw, &path, false)
+}
+
+#[test]
+fn missing_table_counts_as_damage() {
+    // RocksDB opens only 16 tables at startup, and the others when they are read.
+    const TABLES: u32 = 24;
+    let dir = tempfile::tempdir().unwrap();
+    let engine = open(dir.path()).unwrap();
+    assert!((0..TABLES).all(|number| ingest(&engine, &key(number)).is_ok()));
+    drop(engine);
+    let engine = open(dir.path()).unwrap();
+    for table in engine.inner.db.live_files().unwrap() {
+        std::fs::remove_file(dir.path().join(table.name.trim_start_matches('/'))).unwrap();
+    }
+    let mut reads = (0..TABLES).map(|number| engine.get(Cf::Raw, key(number).as_bytes()));
+    let error = reads.find_map(Result::err).expect("a table is not open");
+    assert!(error.damage().is_some(), "{error}");
+    assert!(engine.damage().get().unwrap().contains(".sst"));
+}
+
+#[test]
+fn ingestion_that_reads_a_corrupt_block_leaves_the_engine_writable() {
+    let dir = tempfile::tempdir().unwrap();
+    flip_middle(&create(dir.path()));
+    let engine = open(dir.path()).unwrap();
+    assert!(matches!(
+        ingest(&engine, &unreadable_keys(&engine)[1]),
+        Err(IngestError::Engine(EngineError::Corruption { .. }))
+    ));
+    put(&engine, Cf::Raw, "other", "value", Durability::Synced);
+}
+
+#[test]
+#[allow(clippy::disallowed_methods)]
+fn compaction_records_a_corrupt_block_and_writes_continue() {
+    let dir = tempfile::tempdir().unwrap();
+    let table = create(dir.path());
+    flip_middle(&table);
+    // Each table spans the corrupt one, so that compacting them must read it.
+    let add_table = |engine: &RocksEngine| {
+        put(engine, Cf::Raw, "a", "value", Durability::Unsynced);
+        put(engine, Cf::Raw, "z", "value", Durability::Unsynced);
+        engine.flush().unwrap();
+    };
+    let engine = open(dir.path()).unwrap();
+    (0..4).for_each(|_| add_table(&engine));
+    let has_failed = |_| {
+        std::thread::sleep(Duration::from_millis(10));
+        engine.damage().get().is_some()
+    };
+    assert!((0..10_000).any(has_failed));
+    assert_names(&engine, &table);
+    while engine.pressure().compactions > 0 {
+        std::thread::sleep(Duration::from_millis(10));
+    }
+    (0..LEVEL0_FILES_MAX).for_each(|_| add_table(&engine));
+    assert!(!engine.pressure().is_stopped);
+    drop(engine);
+
+    let engine = open(dir.path()).unwrap();
+    put(&engine, Cf::Raw, "a", "restarted", Durability::Synced);
+    assert!((1..20).contains(&unreadable_keys(&engine).len()));
+}

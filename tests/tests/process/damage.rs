@@ -1,0 +1,162 @@
+//! Flips one bit in an SST file. Other replicas take over, or else only the affected calls fail.
+
+use std::path::PathBuf;
+
+use bytes::Bytes;
+use nix::sys::signal::Signal;
+use strata_client::TxnClient;
+use strata_tests::{Cluster, ClusterOptions, Finished, eventually, eventually_sync, strata};
+
+use crate::snapshot::random_bytes;
+
+const VICTIM: u64 = 1;
+const KEYS: u64 = 300;
+
+fn key(number: u64) -> Bytes {
+    format!("key/{number:04}").into()
+}
+
+fn value(number: u64) -> Bytes {
+    random_bytes(number, 2000)
+}
+
+fn run(cluster: &Cluster, args: &[&str]) -> Finished {
+    let flags = ["--endpoints", &cluster.endpoints_flag(), "--timeout", "20"];
+    strata(&[&flags, args].concat(), b"")
+}
+
+/// Starts a cluster, and writes the keys with `strata kv` or `strata txn` as their `api`.
+async fn written(nodes: u64, api: &str) -> Cluster {
+    let options = ClusterOptions {
+        nodes,
+        ..ClusterOptions::default()
+    };
+    let cluster = Cluster::start_with(options.stable()).await;
+    // Pausing delays the repair, so that the finding stays.
+    run(&cluster, &["operator", "pause"]).expect(0);
+    let raw = cluster.client().await;
+    let pairs = Vec::from_iter((0..KEYS).map(|number| (key(number), value(number))));
+    if api == "kv" {
+        eventually("a batch", || raw.batch_put(pairs.clone(), 0)).await;
+    } else {
+        let client = TxnClient::new(raw.scheduler().clone());
+        eventually("a commit", || {
+            client.run(async |txn| {
+                for (key, value) in &pairs {
+                    txn.put(key, value.clone()).await?;
+                }
+                Ok(())
+            })
+        })
+        .await;
+        client.flush().await;
+    }
+    if nodes > 1 {
+        cluster.assert_replicas_equal().await;
+    }
+    cluster
+}
+
+/// Restarts the victim with a flipped bit in its largest table, and returns that file's name.
+async fn restart_corrupted(cluster: &mut Cluster) -> String {
+    cluster.stop(VICTIM, Signal::SIGTERM).await;
+    let files = std::fs::read_dir(cluster.spec(VICTIM).dir.join("kv")).unwrap();
+    let tables = files.map(|file| file.unwrap().path());
+    let tables = tables.filter(|path| path.extension().is_some_and(|end| end == "sst"));
+    let size = |path: &PathBuf| path.metadata().unwrap().len();
+    let table = tables.max_by_key(size).unwrap();
+    let mut bytes = std::fs::read(&table).unwrap();
+    let middle = bytes.len() / 2;
+    assert!(middle > 100_000, "the values are not in one table");
+    bytes[middle] ^= 1;
+    std::fs::write(&table, bytes).unwrap();
+    cluster.start_node(VICTIM);
+    table.file_name().unwrap().to_str().unwrap().to_owned()
+}
+
+async fn wait_until_why_names(cluster: &Cluster, file: &str) {
+    eventually_sync("`strata why` to name the file", || {
+        let why = run(cluster, &["why"]);
+        let is_named = why.stdout.contains(file) && why.stdout.contains("node 1 has a corrupt");
+        is_named.then_some(()).ok_or(why)
+    })
+    .await;
+}
+
+/// Lets the corrupt replica lead, so that `first` reads the flipped bit.
+async fn assert_survives(api: &str, first: &[&str]) {
+    let mut cluster = written(3, api).await;
+    let client = cluster.client().await;
+    let region = cluster.region_of(&client, &key(0)).await.region.id;
+    let file = restart_corrupted(&mut cluster).await;
+    let transfer = [
+        "region",
+        "transfer-leader",
+        &region.to_string(),
+        "--to",
+        "1",
+    ];
+    eventually_sync(
+        "the victim to lead, or to find the damage by itself",
+        || match cluster.output(VICTIM).contains(&file) {
+            true => Ok(()),
+            false => Some(run(&cluster, &transfer))
+                .filter(|done| done.code != 0)
+                .map_or(Ok(()), Err),
+        },
+    )
+    .await;
+    run(&cluster, first).expect(0);
+    wait_until_why_names(&cluster, &file).await;
+
+    let scan = run(&cluster, &[api, "scan", "--keys-only"]).expect(0);
+    assert_eq!(scan.stdout.matches("key/").count() as u64, KEYS);
+    run(&cluster, &[api, "put", "other", "value"]).expect(0);
+    run(&cluster, &["backup", "create", "/dev/null"]).expect(0);
+    assert_eq!(cluster.node(VICTIM).ended(), None);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn raw_reads_survive_a_flipped_bit_on_their_leader() {
+    assert_survives("kv", &["kv", "scan", "--hex"]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn transactional_reads_survive_a_flipped_bit_on_their_leader() {
+    assert_survives("txn", &["txn", "scan", "--hex"]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn backup_survives_a_flipped_bit_on_a_leader() {
+    assert_survives("txn", &["backup", "create", "/dev/null"]).await;
+}
+
+async fn assert_single_node_serves(api: &str) {
+    let mut cluster = written(1, api).await;
+    let file = restart_corrupted(&mut cluster).await;
+    cluster.wait_ready().await;
+    // A raw scan can fail only with a region error, which the client retries until its timeout.
+    let flags = ["--endpoints", &cluster.endpoints_flag(), "--timeout", "2"];
+    eventually_sync("a scan to fail with the file's name", || {
+        let scan = strata(&[&flags[..], &[api, "scan", "--hex"]].concat(), b"").expect(3);
+        scan.stderr.contains(&file).then_some(()).ok_or(scan.stderr)
+    })
+    .await;
+    // The record survives a crash, and no read has to find the damage again.
+    cluster.kill(VICTIM);
+    cluster.start_node(VICTIM);
+    wait_until_why_names(&cluster, &file).await;
+    let first = run(&cluster, &[api, "scan", "--keys-only", "--limit", "1"]).expect(0);
+    assert!(first.stdout.contains("key/0000"), "{first:?}");
+    run(&cluster, &[api, "put", "other", "value"]).expect(0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn single_node_with_a_flipped_bit_fails_only_the_affected_raw_calls() {
+    assert_single_node_serves("kv").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn single_node_with_a_flipped_bit_fails_only_the_affected_transactions() {
+    assert_single_node_serves("txn").await;
+}
