@@ -386,6 +386,50 @@ impl Admin {
         Ok(Some(self.call_any_node(call).await?.waits_for).filter(|text| !text.is_empty()))
     }
 
+    /// Has a store verify the checksums of all its data files. Calls `on_progress` after each file,
+    /// and returns the last progress, which names any damage.
+    ///
+    /// # Errors
+    /// [`Error::NotFound`] if the store is unknown, [`Error::Refused`] if it runs an older version,
+    /// and [`Error::Exhausted`] if it does not respond or cannot read a file.
+    pub async fn verify_store(
+        &self,
+        store_id: u64,
+        mut on_progress: impl FnMut(&stratapb::VerifyStoreResponse),
+    ) -> Result<stratapb::VerifyStoreResponse> {
+        /// How long the store may take for one file, in addition to the operation timeout.
+        const FILE_TIME: Duration = Duration::from_secs(300);
+        let began = std::time::Instant::now();
+        let address = channels::normalize(&self.scheduler.store(store_id).await?.address)?;
+        let exhausted = |reason: &str| Error::Exhausted {
+            attempts: 1,
+            waited: began.elapsed(),
+            last: format!("{address}: {reason}"),
+        };
+        let failed = |status: tonic::Status| match status.code() {
+            tonic::Code::Unimplemented => older_version(&address),
+            tonic::Code::InvalidArgument => Error::Refused {
+                message: first_line(status.message()),
+            },
+            _ => exhausted(&channels::describe(&status)),
+        };
+        let silent = |_| exhausted("no response");
+        let time = self.scheduler.options().operation_timeout;
+        let mut client = self.client(&address)?;
+        let opening = client.verify_store(stratapb::VerifyStoreRequest { store_id });
+        let opened = tokio::time::timeout(time, opening).await.map_err(silent)?;
+        let mut stream = opened.map_err(failed)?.into_inner();
+        loop {
+            let next = tokio::time::timeout(time.saturating_add(FILE_TIME), stream.message()).await;
+            let next = next.map_err(silent)?.map_err(failed)?;
+            let progress = next.ok_or_else(|| exhausted("the node has stopped"))?;
+            on_progress(&progress);
+            if progress.is_done {
+                return Ok(progress);
+            }
+        }
+    }
+
     /// Reads or updates the marker of an incomplete restore, and returns the current marker.
     ///
     /// # Errors

@@ -72,6 +72,8 @@ calls! {
     Status(StatusRequest) -> StatusResponse;
     /// Removes a lost store immediately.
     ForgetStore(ForgetStoreRequest) -> ForgetStoreResponse;
+    /// Removes a damaged store once that is safe.
+    ReplaceStore(ReplaceStoreRequest) -> ReplaceStoreResponse;
     /// Drains a store, or changes a cluster setting.
     ChangeCluster(ChangeClusterRequest) -> ChangeClusterResponse;
     /// Returns the operators in progress.

@@ -22,8 +22,9 @@ use crate::context::{Context, Options};
 use crate::host::{Host, StoreInput, within};
 use crate::leader::{Leader, response};
 use crate::locator::{LeaderAt, Locator};
-use crate::membership::{BOOTSTRAPPING, Cluster};
+use crate::membership::{BOOTSTRAPPING, Cluster, Dialer};
 use crate::pulses::Pulses;
+use crate::store::rebuild::{self, RepairState};
 use crate::store::{
     self, DiskCondition, PeerCondition, PeerConditions, PendingSync, Reporter, Splitter,
     StoreReports, WallClocks,
@@ -45,6 +46,7 @@ pub struct Control {
     containment: parking_lot::Mutex<Containment>,
     peers: PeerConditions,
     wall_clocks: WallClocks,
+    repair: RepairState,
     /// Whether the store was admitted before this process started.
     was_admitted: bool,
 }
@@ -75,6 +77,7 @@ impl Control {
             pending_sync: PendingSync::default(),
             containment: Default::default(),
             peers: PeerConditions::default(),
+            repair: RepairState::default(),
             was_admitted: context.cluster.is_admitted(),
             context,
             locator,
@@ -378,6 +381,30 @@ impl Control {
     /// The other mode was decided, or region 1 did not decide in time.
     pub async fn set_api_v1(&self, wanted: Version1Use, time: Duration) -> Result<(), CallError> {
         store::set_api_v1(&self.context, wanted, self.context.now() + time).await
+    }
+}
+
+/// The steps of a repair, which the node carries out.
+impl Control {
+    /// Waits until this store is damaged.
+    pub async fn await_damage(&self) {
+        rebuild::await_damage(&self.context).await;
+    }
+
+    /// Waits until region 1 has removed this damaged store. The node must then join as a new store,
+    /// through the returned addresses. See [`DamagedStore`](crate::DamagedStore).
+    pub async fn await_removal(&self, dialer: &impl Dialer, can_set_aside: bool) -> Vec<String> {
+        rebuild::await_removal(&self.context, &self.repair, dialer, can_set_aside).await
+    }
+
+    /// Waits until all replicas of a damaged store that this one has replaced are rebuilt.
+    pub async fn await_rebuilt(&self, old_id: u64) {
+        rebuild::await_rebuilt(&self.locator, &self.repair, old_id).await;
+    }
+
+    /// Returns the state of the repair, or what the operator must do. Empty if there is no repair.
+    pub fn repair_state(&self) -> String {
+        self.repair.lock().clone()
     }
 }
 

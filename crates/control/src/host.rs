@@ -112,6 +112,10 @@ pub trait Host: Clock + 'static {
     /// Asks another store whether it is serving. Returns false if it does not respond in time.
     fn is_serving(&self, store_id: u64, timeout: Duration) -> BoxFuture<'_, bool>;
 
+    /// Has a store, which may be this one, verify all its files, and returns the damage that it has
+    /// found. This may take hours, but fails if the store stops making progress.
+    fn verify_store(&self, store_id: u64) -> BoxFuture<'_, Result<Option<String>, CallError>>;
+
     /// Reads the incarnation of the joining node at an address. An error is the reason why there
     /// was no response.
     fn probe(&self, address: String, timeout: Duration) -> BoxFuture<'_, Result<u64, String>>;

@@ -58,7 +58,8 @@ pub use command::{
 pub use directory::{RegionDirectory, ReportRefused, ReportVerdict};
 pub use gc::{read_gc_state, update_gc};
 pub use leader_state::{
-    ChangeRefused, ForgetRefused, LeaderState, REMOVED_STORES_MAX, ReportOutcome, UpdateOutcome,
+    ChangeRefused, ForgetRefused, Integrity, LeaderState, REMOVED_STORES_MAX, Replacement,
+    ReportOutcome, UpdateOutcome,
 };
 pub use level::{decisions, is_removed_store, level_of, record_of, set_level};
 pub use lookup::{choose_leader, substitute_leader};

@@ -17,7 +17,7 @@
 //! | `overview`, `host` | the summaries behind `strata why`; the control plane's host |
 //! | `rpc` | the port, deadlines, forwarding and memory budgets |
 //! | `transport`, `findings`, `load` | streams between stores; diagnoses; the key heat map |
-//! | `connections`, `security`, `disk`, `metrics` | channels to other nodes, TLS, measurements |
+//! | `connections`, `security`, `disk`, `scrub`, `metrics` | channels to other nodes, TLS, measurements |
 //! | `config`, `protocol`, `wall_clock` | settings, gRPC's framing rules, the time of day |
 
 pub mod config;
@@ -32,6 +32,7 @@ mod overview;
 mod pd;
 mod protocol;
 mod rpc;
+mod scrub;
 mod security;
 mod services;
 mod tikv;

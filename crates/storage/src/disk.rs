@@ -18,7 +18,7 @@ use crate::raft_db::{self, RaftDbEngine};
 use crate::raft_log::{RaftLogEngine, RaftLogSnapshot};
 use crate::rocks::{
     EngineOptions, OpenError, OpenWith, RaftEngineKind, RocksEngine, RocksReader, RocksSnapshot,
-    SnapshotTable, check_raft_dir,
+    SnapshotTable, Table, VerifyError, check_raft_dir,
 };
 use crate::snapshot::{DiskFiles, SnapshotEngine, SnapshotError};
 
@@ -95,6 +95,32 @@ impl DiskEngine {
         match self {
             Self::Kv(kv) => Some(kv),
             Self::Raft(_) | Self::RaftDb(_) => None,
+        }
+    }
+
+    /// Returns the engine's SST files.
+    ///
+    /// # Errors
+    /// If RocksDB fails.
+    pub fn tables(&self) -> Result<Vec<Table>, VerifyError> {
+        self.rocks()
+            .map_or(Ok(Vec::new()), RocksEngine::live_tables)
+    }
+
+    /// Verifies the checksums of one of these files, past the block cache. A file that a compaction
+    /// has replaced meanwhile passes. The directory `scratch` is created and removed.
+    ///
+    /// # Errors
+    /// If the file is damaged or cannot be read.
+    pub fn verify_table(&self, table: &Table, scratch: &Path) -> Result<(), VerifyError> {
+        (self.rocks()).map_or(Ok(()), |engine| engine.verify_table(table, scratch))
+    }
+
+    fn rocks(&self) -> Option<&RocksEngine> {
+        match self {
+            Self::Kv(kv) => Some(kv),
+            Self::RaftDb(raft) => Some(&raft.db),
+            Self::Raft(_) => None,
         }
     }
 }

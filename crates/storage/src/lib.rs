@@ -55,7 +55,7 @@ pub use batch::{Change, WriteBatch};
 pub use damage::Damage;
 pub use data_dir::{
     DataDir, DataDirError, DataDirReader, ExpectedIdentity, SalvagedDir, TRANSACTION_LEVEL,
-    change_raft_engine,
+    change_raft_engine, rebuild,
 };
 pub use disk::{DiskEngine, DiskReader, DiskSnapshot};
 pub use engine::{
@@ -78,6 +78,7 @@ pub use region_records::{
     read_raft_state, read_region_state, write_apply_state, write_raft_state, write_region_state,
 };
 pub use rocks::{
-    EngineOptions, OpenError, OptionsError, RaftEngineKind, RocksEngine, RocksReader, RocksSnapshot,
+    EngineOptions, OpenError, OptionsError, RaftEngineKind, RocksEngine, RocksReader,
+    RocksSnapshot, Table, VerifyError,
 };
 pub use wal::{WalDamage, WalFault};

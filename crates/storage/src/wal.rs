@@ -158,13 +158,25 @@ pub(crate) fn intact_bytes(log: &[u8]) -> usize {
 }
 
 pub(crate) fn checksum_matches(header: &[u8], payload: &[u8]) -> bool {
+    header[..4] == checksum(header[6], payload)
+}
+
+/// Encodes a short payload as the first record of a log.
+pub(crate) fn whole_record(payload: &[u8]) -> Vec<u8> {
+    const WHOLE: u8 = 1;
+    assert!(HEADER_BYTES + payload.len() <= BLOCK_BYTES);
+    let length = (payload.len() as u16).to_le_bytes();
+    [&checksum(WHOLE, payload)[..], &length, &[WHOLE], payload].concat()
+}
+
+fn checksum(kind: u8, payload: &[u8]) -> [u8; 4] {
     /// RocksDB stores checksums masked, because a log may hold checksums as payload.
     const MASK_DELTA: u32 = 0xa282_ead8;
     let mut digest = CRC32C.digest();
-    digest.update(&header[6..7]);
+    digest.update(&[kind]);
     digest.update(payload);
     let masked = digest.finalize().rotate_right(15).wrapping_add(MASK_DELTA);
-    header[..4] == masked.to_le_bytes()
+    masked.to_le_bytes()
 }
 
 /// Provides the length of an open file. It is a trait so that tests can scan in-memory bytes.

@@ -35,6 +35,7 @@ mod tests;
 mod text;
 mod txn;
 mod up;
+mod verify;
 mod why;
 
 use args::{Cli, Command};

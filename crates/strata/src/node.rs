@@ -6,6 +6,8 @@ use crate::environment;
 use crate::exit::{Failure, Outcome};
 use crate::signals::{Hangup, Stop};
 use std::collections::BTreeMap;
+use std::os::unix::process::CommandExt;
+use std::process::Command;
 use strata_server::config::Config;
 use strata_server::{NodeError, NodeOptions, network_threads};
 
@@ -25,16 +27,31 @@ pub fn run(global: &Global, args: NodeArgs) -> Outcome {
         .map_err(|error| Failure::error(format!("cannot start the node's threads: {error}")))?;
     runtime.block_on(async {
         let mut stop = Stop::new(Hangup::StopsInTerminal)?;
-        strata_server::node::run(options, async move { stop.wait().await })
-            .await
-            .map_err(failure)
+        match strata_server::node::run(options, async move { stop.wait().await }).await {
+            Err(NodeError::Restart) => Err(restart()),
+            ended => ended.map_err(failure),
+        }
     })
+}
+
+/// Runs the same command again in this process, so that no supervisor is needed. Returns only if
+/// that fails.
+fn restart() -> Failure {
+    // The binary may have been replaced or removed since the process started.
+    let path = std::env::current_exe().ok().filter(|path| path.exists());
+    let mut command = Command::new(path.unwrap_or_else(|| "/proc/self/exe".into()));
+    let mut args = std::env::args_os();
+    let error = command
+        .arg0(args.next().unwrap_or_default())
+        .args(args)
+        .exec();
+    Failure::error(format!("{} ({error})", NodeError::Restart))
 }
 
 fn failure(error: NodeError) -> Failure {
     match error {
         NodeError::Usage(line) => Failure::CommandLine(line),
-        NodeError::Refused(line) => Failure::Error(line),
+        other => Failure::Error(other.to_string()),
     }
 }
 

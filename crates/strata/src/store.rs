@@ -1,4 +1,4 @@
-//! `strata store`: inspect, drain and remove stores.
+//! `strata store`: inspect, verify, drain and remove stores.
 
 use crate::args::{Global, StoreCommand};
 use crate::connect::connect;
@@ -39,6 +39,7 @@ pub async fn run(global: &Global, command: StoreCommand) -> Outcome {
                 store_table(&stores, &observed)
             })
         }
+        StoreCommand::Verify { id } => crate::verify::run(global, &admin, id).await,
         StoreCommand::Drain {
             id,
             no_wait,
@@ -119,6 +120,7 @@ async fn wait_until_removed(admin: &Admin, id: u64) -> Outcome {
     }
 }
 
-fn missing(id: u64) -> String {
+/// Returns the message for an unknown store.
+pub fn missing(id: u64) -> String {
     format!("store {id} does not exist: see `strata store list`")
 }

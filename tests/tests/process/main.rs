@@ -26,6 +26,7 @@ mod quorum;
 mod raft_engine;
 mod real_data;
 mod released_data;
+mod repair;
 mod scheduler;
 mod slow_disk;
 mod small_disk;

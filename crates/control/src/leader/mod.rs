@@ -10,6 +10,7 @@
 
 mod coordinate;
 mod lookup;
+mod replace;
 pub mod response;
 mod restore;
 mod safe_points;
@@ -56,6 +57,7 @@ pub struct Leader {
     context: Arc<Context>,
     state: Mutex<LeaderState>,
     restore: Mutex<Option<RestoreMarker>>,
+    verifications: Mutex<replace::Verifications>,
     oracle: Mutex<TimestampOracle>,
     /// Held while a new upper bound for timestamps is written to region 1, so that one write serves
     /// all waiting requests.
@@ -80,6 +82,7 @@ impl Leader {
             term,
             coordinator: Coordinator::new(options.gc, now),
             restore: Mutex::new(system.restore),
+            verifications: Mutex::default(),
             state: Mutex::new(LeaderState::new(
                 store_id,
                 now,

@@ -32,6 +32,9 @@ impl Leader {
             Call::Join(call) => Reply::Join(self.join(call, deadline).await?),
             Call::Status(_) => Reply::Status(self.status()),
             Call::ForgetStore(call) => Reply::ForgetStore(self.forget(call, deadline).await?),
+            Call::ReplaceStore(call) => {
+                Reply::ReplaceStore(self.replace_store(call, deadline).await?)
+            }
             Call::ChangeCluster(call) => {
                 Reply::ChangeCluster(self.change_cluster(call, deadline).await?)
             }

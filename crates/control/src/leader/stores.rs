@@ -192,7 +192,7 @@ impl Leader {
     }
 
     /// Replicates what `decide` returns, until it finds nothing left to change.
-    async fn change(
+    pub(super) async fn change(
         self: &Arc<Self>,
         deadline: Duration,
         mut decide: impl FnMut(&mut LeaderState, Duration) -> Result<Option<Update>, ChangeRefused>,

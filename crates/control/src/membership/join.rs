@@ -20,7 +20,10 @@ use futures::StreamExt;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use slog::{Logger, info};
-use strata_proto::stratapb::{ClusterDecisions, JoinRequest, JoinResponse, StoreIdent};
+use strata_proto::stratapb::{
+    ClusterDecisions, JoinRequest, JoinResponse, ReplaceStoreRequest, ReplaceStoreResponse,
+    StoreIdent,
+};
 use strata_scheduler::find_record;
 use strata_storage::bootstrap::layout_of_ident;
 
@@ -44,6 +47,13 @@ pub trait Dialer: Clock {
         address: &str,
         request: JoinRequest,
     ) -> BoxFuture<'_, Result<JoinResponse, CallError>>;
+
+    /// Calls `ReplaceStore` on the node at an address, with the same errors.
+    fn replace_store(
+        &self,
+        address: &str,
+        request: ReplaceStoreRequest,
+    ) -> BoxFuture<'_, Result<ReplaceStoreResponse, CallError>>;
 }
 
 /// A store's identity and its cluster's decisions, both of which the node must persist.

@@ -128,6 +128,11 @@ impl Cluster {
         Ok(cluster)
     }
 
+    /// Returns the identity with which this store started.
+    pub fn ident(&self) -> &StoreIdent {
+        &self.ident
+    }
+
     /// Waits until `condition` holds. It is checked again whenever the decisions, the members or
     /// the admission change.
     pub async fn wait_until(&self, condition: impl Fn(&Cluster) -> bool) {

@@ -16,6 +16,7 @@
 //!   split are in one update, provided that all stores support that command.
 
 mod forget_store;
+mod replace_store;
 mod scheduling;
 mod store_requests;
 mod store_upkeep;
@@ -43,6 +44,7 @@ use crate::stores::Stores;
 use crate::update::Update;
 
 pub use forget_store::{ForgetRefused, REMOVED_STORES_MAX};
+pub use replace_store::{Integrity, Replacement};
 pub use store_requests::ChangeRefused;
 
 /// Maximum number of regions in one update.

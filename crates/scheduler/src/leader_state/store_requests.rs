@@ -12,6 +12,7 @@ use strata_proto::stratapb::change_cluster_request::Change;
 use strata_proto::stratapb::{StoreList, StoreRecord};
 use strata_raftstore::MEMBERSHIP_LEVEL;
 
+use super::replace_store::first_store_id;
 use super::{LeaderState, REMOVED_STORES_MAX};
 use crate::level::{is_removed_store, level_of, record_of};
 use crate::records::FIRST_ID;
@@ -84,7 +85,7 @@ impl LeaderState {
             (None, _) if list.records.len() >= RECORDS_MAX => {
                 refuse!("the cluster has had {RECORDS_MAX} stores, which is the limit")
             }
-            (None, 0) => (1..FIRST_ID)
+            (None, 0) => (first_store_id(&list, &store.address)..FIRST_ID)
                 .find(|id| !self.stores().contains_key(id))
                 .unwrap_or(FIRST_ID),
             (None, id) if self.stores().contains_key(&id) => refuse!(

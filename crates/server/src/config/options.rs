@@ -63,6 +63,12 @@ pub enum NodeError {
     /// to another store, the port is in use, or the disk has failed.
     #[error("{0}")]
     Refused(String),
+    /// Stored data is corrupt or missing. The node tries a repair before it reports this.
+    #[error("{0}")]
+    Damaged(String),
+    /// The caller must start the process again with the same options, to continue a repair.
+    #[error("the damaged store was removed; start the node again to rebuild its data")]
+    Restart,
 }
 
 impl NodeError {
@@ -70,7 +76,7 @@ impl NodeError {
     pub fn exit_code(&self) -> u8 {
         match self {
             NodeError::Usage(_) => 2,
-            NodeError::Refused(_) => 3,
+            NodeError::Refused(_) | NodeError::Damaged(_) | NodeError::Restart => 3,
         }
     }
 }

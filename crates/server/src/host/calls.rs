@@ -8,9 +8,11 @@ use strata_proto::pdpb::pd_client::PdClient;
 use strata_proto::pdpb::{
     GetRegionByIdRequest, GetRegionRequest, GetRegionResponse, RegionResponse,
 };
+use strata_proto::stratapb::VerifyStoreRequest;
 use strata_proto::stratapb::store_transport_client::StoreTransportClient;
 use strata_proto::stratapb::strata_client::StrataClient;
 use strata_raftstore::MEMBERSHIP_LEVEL;
+use tokio::time::timeout;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
@@ -22,6 +24,8 @@ const RESPONSE_BYTES_MAX: usize = 64 << 20;
 const CONCURRENT_LOOKUPS: usize = 16;
 /// Timeout of each such lookup. The leader waits this long for a region to elect a leader.
 const LOOKUP_TIME: Duration = Duration::from_millis(200);
+/// How long a store may take to verify one file.
+const VERIFY_FILE_TIME: Duration = Duration::from_secs(300);
 
 /// Sends a call to a store. `cluster_id` is the ID that clients see.
 pub(super) async fn send(
@@ -70,6 +74,7 @@ pub(super) async fn send(
         Report => stores.report_regions,
         Coordinate => stores.coordinate,
         Join => stores.join,
+        ReplaceStore => stores.replace_store,
         Status => tools.status,
         ForgetStore => tools.forget_store,
         ChangeCluster => tools.change_cluster,
@@ -93,6 +98,25 @@ pub(super) async fn send(
         GetGcState => pd.get_gc_state,
         AdvanceSafePoint => pd.advance_txn_safe_point,
     })
+}
+
+/// Has a store verify its files, and returns the damage that it has found.
+pub(super) async fn verify(channel: Channel, store_id: u64) -> Result<Option<String>, CallError> {
+    let silent = |_| CallError::Unreachable("no response".to_owned());
+    let mut client = StrataClient::new(channel);
+    let opened = client.verify_store(VerifyStoreRequest { store_id });
+    let opened = timeout(VERIFY_FILE_TIME, opened).await.map_err(silent)?;
+    let mut stream = opened.map_err(call_error)?.into_inner();
+    loop {
+        let next = timeout(VERIFY_FILE_TIME, stream.message()).await;
+        match next.map_err(silent)?.map_err(call_error)? {
+            Some(last) if last.is_done => {
+                return Ok(Some(last.damage).filter(|damage| !damage.is_empty()));
+            }
+            Some(_) => {}
+            None => return Err(CallError::Unreachable("the store stopped".to_owned())),
+        }
+    }
 }
 
 async fn look_up(

@@ -253,6 +253,10 @@ impl Host for NodeHost {
         })
     }
 
+    fn verify_store(&self, store_id: u64) -> BoxFuture<'_, Result<Option<String>, CallError>> {
+        Box::pin(async move { calls::verify(self.channel(store_id)?, store_id).await })
+    }
+
     fn probe(&self, address: String, time: Duration) -> BoxFuture<'_, Result<u64, String>> {
         Box::pin(async move {
             let read = async { dial(&address, time, None).await?.read_u64().await };

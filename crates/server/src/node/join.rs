@@ -10,14 +10,18 @@ use strata_control::membership::{Dialer, Joined, Joiner, Process};
 use strata_control::{CallError, Clock, Control};
 use strata_proto::metapb::Store;
 use strata_proto::stratapb::store_transport_client::StoreTransportClient;
-use strata_proto::stratapb::{ClusterDecisions, JoinRequest, JoinResponse, StoreIdent};
+use strata_proto::stratapb::{
+    ClusterDecisions, JoinRequest, JoinResponse, ReplaceStoreRequest, ReplaceStoreResponse,
+    StoreIdent,
+};
 use strata_raftstore::KNOWN_LEVEL;
 use strata_scheduler::set_level;
 use strata_storage::bootstrap::token_hash;
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpListener;
 use tokio::time::{Instant, sleep};
-use tonic::Code;
+use tonic::transport::Channel;
+use tonic::{Code, Response, Status};
 
 use super::open::random_number;
 use crate::config::options::{DEFAULT_CLUSTER_TOKEN, NodeError, NodeOptions};
@@ -55,10 +59,7 @@ pub(super) fn joiner(
     others.retain(|address| address != options.advertised());
     let token = options.cluster_token.as_deref();
     Joiner {
-        dialer: GrpcDialer {
-            connector,
-            started: Instant::now(),
-        },
+        dialer: GrpcDialer::new(connector),
         others,
         process: process(options),
         token_hash: token_hash(token.unwrap_or(DEFAULT_CLUSTER_TOKEN)),
@@ -108,6 +109,35 @@ pub(super) struct GrpcDialer {
     started: Instant,
 }
 
+impl GrpcDialer {
+    pub(super) fn new(connector: Connector) -> Self {
+        let started = Instant::now();
+        GrpcDialer { connector, started }
+    }
+
+    fn call<T, F: Future<Output = Result<Response<T>, Status>> + Send>(
+        &self,
+        address: &str,
+        send: impl FnOnce(StoreTransportClient<Channel>) -> F + Send + 'static,
+    ) -> BoxFuture<'_, Result<T, CallError>> {
+        let channel = self.connector.channel(address);
+        Box::pin(async move {
+            let channel = channel.ok_or(CallError::Invalid("invalid address".to_owned()))?;
+            let response = send(StoreTransportClient::new(channel)).await;
+            let response = response.map_err(|status| match status.code() {
+                Code::Unimplemented => CallError::Invalid(
+                    "it runs an older version: upgrade all nodes first".to_owned(),
+                ),
+                Code::InvalidArgument | Code::Unauthenticated | Code::PermissionDenied => {
+                    CallError::Invalid(status.message().to_owned())
+                }
+                _ => CallError::Unreachable(root_cause(&status)),
+            });
+            Ok(response?.into_inner())
+        })
+    }
+}
+
 impl Clock for GrpcDialer {
     fn now(&self) -> Duration {
         self.started.elapsed()
@@ -124,20 +154,16 @@ impl Dialer for GrpcDialer {
         address: &str,
         request: JoinRequest,
     ) -> BoxFuture<'_, Result<JoinResponse, CallError>> {
-        let channel = self.connector.channel(address);
-        Box::pin(async move {
-            let channel = channel.ok_or(CallError::Invalid("invalid address".to_owned()))?;
-            let response = StoreTransportClient::new(channel).join(request).await;
-            let response = response.map_err(|status| match status.code() {
-                Code::Unimplemented => CallError::Invalid(
-                    "it runs an older version: upgrade all nodes first".to_owned(),
-                ),
-                Code::InvalidArgument | Code::Unauthenticated | Code::PermissionDenied => {
-                    CallError::Invalid(status.message().to_owned())
-                }
-                _ => CallError::Unreachable(root_cause(&status)),
-            });
-            Ok(response?.into_inner())
+        self.call(address, |mut node| async move { node.join(request).await })
+    }
+
+    fn replace_store(
+        &self,
+        address: &str,
+        request: ReplaceStoreRequest,
+    ) -> BoxFuture<'_, Result<ReplaceStoreResponse, CallError>> {
+        self.call(address, move |mut node| async move {
+            node.replace_store(request).await
         })
     }
 }

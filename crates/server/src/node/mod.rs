@@ -5,7 +5,7 @@
 //! threads, and finally the services.
 //!
 //! The node runs until the caller's `shutdown` future completes. A broken invariant in the store or
-//! a disk failure terminates the process.
+//! a disk failure terminates the process. A damaged store is replaced (`rebuild`).
 //!
 //! Shutdown has two stages, within `server.shutdown-time`. In the first, which takes at most half
 //! of that time, the node reports that it is not serving and transfers its leaders, but still
@@ -15,6 +15,7 @@
 mod join;
 pub(crate) mod logging;
 pub(crate) mod open;
+mod rebuild;
 mod services;
 mod superseded;
 
@@ -28,7 +29,7 @@ use futures::future::{BoxFuture, FutureExt};
 use slog::{Logger, info, warn};
 use strata_control::{Cluster, Control, Options, StoreReports};
 use strata_proto::metapb::Region;
-use strata_raftstore::{Dependencies, Store, StoreOptions};
+use strata_raftstore::{Dependencies, LoadError, StartError, Store, StoreOptions};
 use strata_scheduler::{SchedulerMachine, Settings};
 use strata_socket::Security;
 use strata_storage::snapshot::{SnapshotEngine, SnapshotManager};
@@ -49,9 +50,11 @@ use crate::disk::DiskSpace;
 use crate::host::NodeHost;
 use crate::http;
 use crate::metrics::ServerMetrics;
+use crate::node::join::GrpcDialer;
 use crate::node::open::Opened;
 use crate::overview::{Overview, Sources};
 use crate::rpc::listener::{self, PortServer};
+use crate::scrub::Scrubber;
 use crate::security::{self, CertificateMonitor};
 use crate::tikv::txn_service;
 use crate::transport::{
@@ -113,11 +116,13 @@ async fn open_and_serve(
     }
     let listener = listener::bind(&options.addr).await?;
     let shutdown = shutdown.shared();
+    let rebuilt = rebuild::resume(&mut options)?;
     let connector = Connector {
         config: options.config.transport.clone(),
         security: security.clone(),
     };
-    let joiner = join::joiner(&options, connector, logger.clone());
+    let mut joiner = join::joiner(&options, connector.clone(), logger.clone());
+    joiner.token_hash = rebuilt.token_hash.unwrap_or(joiner.token_hash);
     let (runtime, interrupted, same) = (Handle::current(), shutdown.clone(), options.clone());
     let (opened, listener) = spawn_blocking(move || {
         let join = |ident: Option<&_>, known: &_| {
@@ -127,21 +132,46 @@ async fn open_and_serve(
     })
     .await
     .map_err(|error| NodeError::Refused(format!("failed to open the data directory: {error}")))?;
-    let opened = opened?;
-    store_id.store(opened.ident.store_id, Ordering::Relaxed);
-    sizing::log(&options.config, machine, &logger);
-    if let Some(disk_bytes) = small_disk {
-        let reserve_bytes = options.config.store.reserve_space.0;
-        info!(logger, "the disk is small: using smaller buffers, logs and reserve";
-            "disk_bytes" => disk_bytes, "reserve_bytes" => reserve_bytes);
-        if reserve_bytes >= disk_bytes {
-            warn!(logger, "store.reserve-space exceeds the disk capacity, so the disk always counts as full; lower it"; "disk_bytes" => disk_bytes, "reserve_bytes" => reserve_bytes);
+    let started = async {
+        let opened = opened?;
+        store_id.store(opened.ident.store_id, Ordering::Relaxed);
+        sizing::log(&options.config, machine, &logger);
+        small_disk.inspect(|disk_bytes| log_small_disk(&options.config, *disk_bytes, &logger));
+        Node::start(&options, opened, security, metrics, logger.clone()).await
+    };
+    let outcome = match started.await {
+        Ok(mut node) => {
+            drop(early_checks);
+            let (control, path) = (node.control.clone(), options.data_dir.clone());
+            node.spawn(rebuild::delete_copies(control, path, rebuilt.copies, logger).boxed());
+            node.start_overview(&options, certificates)?;
+            node.serve(listener, shutdown.clone()).await
         }
+        Err(NodeError::Damaged(damage)) => {
+            // Refuse connections meanwhile, so that clients and other nodes do not wait.
+            drop(listener);
+            let dialer = GrpcDialer::new(connector);
+            Err(tokio::select! {
+                error = rebuild::replace_unopened(&options, &dialer, &damage, &logger) => error,
+                () = shutdown.clone() => NodeError::Damaged(damage.clone()),
+            })
+        }
+        Err(error) => Err(error),
+    };
+    match outcome {
+        // The next start continues the repair.
+        Err(NodeError::Restart) if shutdown.now_or_never().is_some() => Ok(()),
+        outcome => outcome,
     }
-    let mut node = Node::start(&options, opened, security, metrics, logger).await?;
-    drop(early_checks);
-    node.start_overview(&options, certificates)?;
-    node.serve(listener, shutdown).await
+}
+
+fn log_small_disk(config: &Config, disk_bytes: u64, logger: &Logger) {
+    let reserve_bytes = config.store.reserve_space.0;
+    info!(logger, "the disk is small: using smaller buffers, logs and reserve";
+        "disk_bytes" => disk_bytes, "reserve_bytes" => reserve_bytes);
+    if reserve_bytes >= disk_bytes {
+        warn!(logger, "store.reserve-space exceeds the disk capacity, so the disk always counts as full; lower it"; "disk_bytes" => disk_bytes, "reserve_bytes" => reserve_bytes);
+    }
 }
 
 async fn keep_checking(monitor: Arc<CertificateMonitor>) {
@@ -164,6 +194,7 @@ struct Node {
     transport: Arc<RaftTransport>,
     snapshots: Arc<dyn SnapshotStreams>,
     overview: Arc<Overview>,
+    scrubber: Arc<Scrubber>,
     raft_engine: RaftEngineKind,
     logger: Logger,
     started: Instant,
@@ -183,6 +214,7 @@ impl Node {
         config.server.max_connections = file_limit::fit(&config, &logger);
         let Opened {
             engines,
+            on_disk,
             snapshots,
             ident,
             raft_engine,
@@ -193,7 +225,7 @@ impl Node {
         let mut process = join::process(options);
         process.store.start_timestamp = (wall_clock_ms() / 1000) as i64;
         let cluster = Cluster::load(ident, process, options.initial_cluster.clone(), records);
-        let cluster = Arc::new(cluster.map_err(NodeError::Refused)?);
+        let cluster = Arc::new(cluster.map_err(open::unreadable_records)?);
         info!(logger, "starting"; "program" => &options.build,
             "cluster" => format!("{:016x}", cluster.cluster_id),
             "incarnation" => format!("{:016x}", cluster.incarnation),
@@ -237,6 +269,7 @@ impl Node {
         let settings = store_options(&config, open::random_number()?, admitted, level);
         let overview = Arc::new(Overview::new(connections.clone(), &layout));
         let control_options = control_options(options, layout)?;
+        let scrubber = Scrubber::new(on_disk, engines.kv.damage(), &options.data_dir);
         let store =
             start_store(cluster.store_id, settings, engines, snapshots, dependencies).await?;
         let host = Arc::new(NodeHost {
@@ -268,6 +301,7 @@ impl Node {
             transport,
             snapshots: snapshot_link,
             overview,
+            scrubber,
             raft_engine,
             logger,
             started: Instant::now(),
@@ -321,15 +355,19 @@ impl Node {
         let mut tasks = control.tasks();
         tasks.push(join::announce(joiner, control.clone()).boxed());
         tasks.push(async move { txn.collect_garbage().await }.boxed());
-        for task in tasks {
-            let mut stopping = self.stop.subscribe();
-            self.tasks.push(tokio::spawn(async move {
-                tokio::select! {
-                    () = task => {}
-                    _ = stopping.wait_for(|stopping| *stopping) => {}
-                }
-            }));
-        }
+        tasks.push(self.scrubber.clone().run(self.logger.clone()).boxed());
+        tasks.into_iter().for_each(|task| self.spawn(task));
+    }
+
+    /// Runs a task until the node stops.
+    fn spawn(&mut self, task: BoxFuture<'static, ()>) {
+        let mut stopping = self.stop.subscribe();
+        self.tasks.push(tokio::spawn(async move {
+            tokio::select! {
+                () = task => {}
+                _ = stopping.wait_for(|stopping| *stopping) => {}
+            }
+        }));
     }
 
     /// Serves the port until `shutdown` completes, then stops everything.
@@ -351,8 +389,12 @@ impl Node {
         info!(self.logger, "serving";
             "address" => cluster.address(cluster.store_id).unwrap_or_default());
         let serving = tokio::spawn(server.run(listener));
+        let dialer = GrpcDialer::new(self.host.connections.connector.clone());
+        let replaced =
+            rebuild::replace_running(&self.control, dialer, &self.data_dir, &self.logger);
         let outcome = tokio::select! {
             () = shutdown => Ok(()),
+            error = replaced => Err(error),
             () = cluster.wait_until(Cluster::is_superseded) => Err(superseded::mark(&self.data_dir)),
         };
         info!(self.logger, "stopping");
@@ -422,7 +464,12 @@ async fn start_store<E: SnapshotEngine>(
     spawn_blocking(move || Store::start(store_id, settings, engines, snapshots, dependencies))
         .await
         .map_err(|error| NodeError::Refused(format!("failed to start the store: {error}")))?
-        .map_err(|error| NodeError::Refused(error.to_string()))
+        .map_err(|error| match &error {
+            StartError::Load(LoadError::Storage(cause)) if cause.is_damage() => {
+                NodeError::Damaged(error.to_string())
+            }
+            _ => NodeError::Refused(error.to_string()),
+        })
 }
 
 #[cfg(test)]

@@ -28,6 +28,8 @@ use crate::config::settings::engine_options;
 /// An opened data directory: its engines and its identity.
 pub(crate) struct Opened<E: SnapshotEngine> {
     pub(crate) engines: Engines<E>,
+    /// The engines that have files to verify.
+    pub(crate) on_disk: Vec<DiskEngine>,
     pub(crate) snapshots: SnapshotManager<E::Files>,
     pub(crate) ident: StoreIdent,
     /// The kind of Raft engine in use.
@@ -80,18 +82,13 @@ pub(crate) fn open(
     // Ignore a failure here: the engines may still open, and `file_limit::fit` logs it later.
     let _ = file_limit::raise();
     let initial: Vec<u64> = options.initial_cluster.keys().copied().collect();
-    let expected = ExpectedIdentity {
-        store_id: Some(options.id).filter(|id| *id != 0),
-        cluster_token_hash: options.cluster_token.as_deref().map(token_hash),
-        initial_stores: options.join.is_empty().then(|| initial.clone()),
-    };
     let mut settings = engine_options(&options.config);
     settings.small_disk_bytes = small_disk_bytes;
-    let mut dir =
-        DataDir::open(&options.data_dir, &settings, &expected).map_err(|error| refuse(&error))?;
+    let mut dir = DataDir::open(&options.data_dir, &settings, &expected_identity(options))
+        .map_err(|error| error.damage().map_or(refuse(&error), NodeError::Damaged))?;
     superseded::check(&options.data_dir)?;
     if !options.join.is_empty() {
-        let known = read_decisions(&dir.engines().kv, KNOWN_LEVEL).map_err(NodeError::Refused)?;
+        let known = read_decisions(&dir.engines().kv, KNOWN_LEVEL).map_err(unreadable_records)?;
         if let Some(Joined { ident, decisions }) = join(dir.ident(), &known)? {
             dir.mark_level(decisions.level)
                 .map_err(|error| refuse(&error))?;
@@ -125,6 +122,7 @@ pub(crate) fn open(
         dir: Mutex::new(dir),
     };
     Ok(Opened {
+        on_disk: vec![engines.kv.clone(), engines.raft.clone()],
         engines,
         snapshots,
         ident,
@@ -133,6 +131,24 @@ pub(crate) fn open(
         layout,
         records: Box::new(records),
     })
+}
+
+/// Returns the identity that the command line specifies.
+pub(super) fn expected_identity(options: &NodeOptions) -> ExpectedIdentity {
+    let initial = options.initial_cluster.keys().copied().collect();
+    ExpectedIdentity {
+        store_id: Some(options.id).filter(|id| *id != 0),
+        cluster_token_hash: options.cluster_token.as_deref().map(token_hash),
+        initial_stores: options.join.is_empty().then_some(initial),
+    }
+}
+
+/// Converts an error from reading the store's [`Records`], which report errors as text.
+pub(super) fn unreadable_records(reason: String) -> NodeError {
+    match reason.contains("Corruption: ") && !reason.contains("IO error") {
+        true => NodeError::Damaged(reason),
+        false => NodeError::Refused(reason),
+    }
 }
 
 /// Returns the identity and layout for a store of a new cluster. Apart from the random incarnation,

@@ -78,6 +78,8 @@ impl Node {
             connections: connections.clone(),
             store: store.clone(),
             watchers: self.host.watchers.clone(),
+            scrubber: self.scrubber.clone(),
+            stopping: self.stop.subscribe(),
             control: control.clone(),
             config: self.config.server.clone(),
         };

@@ -110,6 +110,7 @@ fn new_dir(stores: &[u64], id: u64, incarnation: u64) -> Opened<MemEngine> {
     strata_storage::bootstrap::write_bootstrap(&engines, &ident, &layout).unwrap();
     ident.admitted = stores.len() == 1;
     Opened {
+        on_disk: Vec::new(),
         snapshots: SnapshotManager::open(MemFiles::new(), u64::MAX).unwrap(),
         records: Box::new(engines.clone()),
         engines,

@@ -108,7 +108,7 @@ impl SummaryBuilder {
             api_v1: self.sources.control.cluster().decisions().v1,
             connectivity: control.connectivity(),
             damage: self.sources.store.damage().get().unwrap_or_default(),
-            repair: String::new(),
+            repair: control.repair_state(),
         }
     }
 

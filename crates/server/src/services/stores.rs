@@ -67,6 +67,14 @@ impl StoreTransport for TransportService {
         serve(&self.control, request, calls::Join, time).await
     }
 
+    async fn replace_store(
+        &self,
+        request: Request<ReplaceStoreRequest>,
+    ) -> Result<Response<ReplaceStoreResponse>, Status> {
+        let time = election_time(request.metadata());
+        serve(&self.control, request, calls::ReplaceStore, time).await
+    }
+
     async fn share(&self, request: Request<NodeSummary>) -> Result<Response<ShareReply>, Status> {
         let summary = request.into_inner();
         overview::check(self.control.cluster(), &summary).map_err(Status::invalid_argument)?;

@@ -4,6 +4,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::{StreamExt, TryStreamExt};
 use strata_control::{Control, Leader, LeaderAt, Origin, calls};
 use strata_proto::pdpb::RegionHeartbeatRequest;
 use strata_proto::stratapb::strata_client::StrataClient;
@@ -13,6 +14,7 @@ use strata_raftstore::{
     Error, MAX_SPLIT_KEYS, Request as StoreRequest, RequestBody, RequestHeader, SYSTEM_REGION_ID,
     StoreHandle,
 };
+use strata_storage::VerifyError;
 use tokio::sync::{broadcast, mpsc};
 use tokio::time::{Instant, timeout_at};
 use tokio_stream::Stream;
@@ -27,6 +29,7 @@ use crate::host::Watchers;
 use crate::rpc::deadline::{election_time, request_time, scheduler_time_within};
 use crate::rpc::forwarding::{forwarding, marked, origin, serve, status};
 use crate::rpc::store_call::call;
+use crate::scrub::Scrubber;
 
 /// Number of report batches buffered for a slow watcher.
 const BATCHES_IN_STREAM: usize = 4;
@@ -42,6 +45,8 @@ pub(crate) struct ToolService {
     pub(crate) connections: Arc<Connections>,
     pub(crate) store: StoreHandle,
     pub(crate) watchers: Watchers,
+    pub(crate) scrubber: Arc<Scrubber>,
+    pub(crate) stopping: tokio::sync::watch::Receiver<bool>,
     pub(crate) config: ServerConfig,
 }
 
@@ -231,6 +236,24 @@ impl Strata for ToolService {
     ) -> Result<Response<UpdateRestoreResponse>, Status> {
         let time = election_time(request.metadata());
         serve(&self.control, request, calls::Restore, time).await
+    }
+
+    async fn verify_store(
+        &self,
+        request: Request<VerifyStoreRequest>,
+    ) -> Result<Response<Boxed<VerifyStoreResponse>>, Status> {
+        let (asked, own) = (request.get_ref().store_id, self.control.cluster().store_id);
+        if asked != own {
+            return Err(Status::invalid_argument(format!(
+                "store {own} is running at the address of store {asked}"
+            )));
+        }
+        let failed = |error: VerifyError| Status::unavailable(error.to_string());
+        let progress = self.scrubber.clone().verify_all().await.map_err(failed)?;
+        let mut stopping = self.stopping.clone();
+        let stopped = async move { drop(stopping.wait_for(|stopping| *stopping).await) };
+        let progress = progress.map_err(failed).take_until(stopped);
+        Ok(Response::new(Box::pin(progress)))
     }
 
     async fn set_api_v1(

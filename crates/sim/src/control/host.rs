@@ -255,6 +255,10 @@ impl Host for SimHost {
         Box::pin(async { response.await.unwrap_or(false) })
     }
 
+    fn verify_store(&self, store_id: u64) -> BoxFuture<'_, Result<Option<String>, CallError>> {
+        Box::pin(super::rebuild::verify(&self.port, store_id))
+    }
+
     fn probe(&self, address: String, _: Duration) -> BoxFuture<'_, Result<u64, String>> {
         Box::pin(self.port.ask(move |cluster| {
             let found = cluster.control.joining.get(&address).copied();

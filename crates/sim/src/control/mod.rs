@@ -5,12 +5,14 @@
 //! | `host` | the [`strata_control::Host`] of a simulated store |
 //! | `links` | carries handshakes, pings and pulses, as the server's transport does |
 //! | `operator` | what users do: joins, drains, settings, moves and splits |
+//! | `rebuild` | what a node does to replace its damaged store |
 //! | `checks`, `timestamps` | check membership, levels, evacuation, the directory and timestamps |
 
 mod checks;
 mod host;
 mod links;
 mod operator;
+mod rebuild;
 mod timestamps;
 
 use std::collections::{BTreeMap, BTreeSet};

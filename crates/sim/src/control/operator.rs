@@ -129,7 +129,11 @@ impl Cluster {
         });
     }
 
-    fn start_request(&mut self, process: Process, task: impl Future<Output = ()> + Send + 'static) {
+    pub(super) fn start_request(
+        &mut self,
+        process: Process,
+        task: impl Future<Output = ()> + Send + 'static,
+    ) {
         let pending = self.control.requests.clone();
         let task = async move {
             task.await;
@@ -193,7 +197,20 @@ async fn join(port: Port, id: u64) {
     }
 }
 
-struct SimDialer(Port);
+pub(super) struct SimDialer(pub Port);
+
+impl SimDialer {
+    fn call<C: SystemCall>(
+        &self,
+        at: &str,
+        call: C,
+    ) -> BoxFuture<'_, Result<C::Response, CallError>> {
+        let id = (1..).find(|id| address(*id) == at).expect("a store");
+        let call = (call.into(), Origin::Direct);
+        let reply = send_call(&self.0, Callee::Store(id), call, ATTEMPT_TIME);
+        Box::pin(async { reply.await.map(C::response) })
+    }
+}
 
 impl Clock for SimDialer {
     fn now(&self) -> Duration {
@@ -211,9 +228,14 @@ impl Dialer for SimDialer {
         at: &str,
         request: JoinRequest,
     ) -> BoxFuture<'_, Result<JoinResponse, CallError>> {
-        let id = (1..).find(|id| address(*id) == at).expect("a store");
-        let call = (Call::Join(request), Origin::Direct);
-        let reply = send_call(&self.0, Callee::Store(id), call, ATTEMPT_TIME);
-        Box::pin(async { reply.await.map(calls::Join::response) })
+        self.call(at, calls::Join(request))
+    }
+
+    fn replace_store(
+        &self,
+        at: &str,
+        request: ReplaceStoreRequest,
+    ) -> BoxFuture<'_, Result<ReplaceStoreResponse, CallError>> {
+        self.call(at, calls::ReplaceStore(request))
     }
 }

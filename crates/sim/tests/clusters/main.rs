@@ -13,6 +13,7 @@ mod liveness;
 mod membership;
 mod partitions;
 mod reads;
+mod rebuild;
 mod requests;
 mod restarts;
 mod runners;

@@ -112,6 +112,14 @@ pub enum DataDirError {
         /// The data directory.
         dir: PathBuf,
     },
+    /// The record of an earlier repair cannot be used.
+    #[error("{}: {reason}; remove it and its spare, and start the node with --join instead of --id and --initial-cluster", path.display())]
+    RebuildUnusable {
+        /// The file `REBUILD`.
+        path: PathBuf,
+        /// What is wrong with it.
+        reason: &'static str,
+    },
     /// The disk is full. A partially created directory is completed by the next startup.
     #[error("{}: cannot {action}: {detail}; free up space on this disk and restart the node", path.display())]
     DiskFull {

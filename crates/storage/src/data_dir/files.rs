@@ -21,9 +21,9 @@ use crate::raft_log;
 use crate::record::{self, RecordKind};
 use crate::rocks::RaftEngineKind;
 
-const FORMAT_FILE: &str = "FORMAT";
+pub(super) const FORMAT_FILE: &str = "FORMAT";
 pub(super) const LOCK_FILE: &str = "LOCK";
-const IDENT_FILE: &str = "IDENT";
+pub(super) const IDENT_FILE: &str = "IDENT";
 /// The version in `FORMAT` if the Raft engine is RocksDB. The layout is otherwise that of
 /// [`FORMAT_VERSION`], and the stored identity records `FORMAT_VERSION` with either engine.
 const FORMAT_VERSION_RAFT_DB: u32 = FORMAT_VERSION + 1;
@@ -345,7 +345,7 @@ fn check_is_file(path: &Path) -> io::Result<()> {
 }
 
 /// Reads at most `bytes_max` bytes of a file. Returns `None` if the file does not exist.
-fn read_small(file: &Path, bytes_max: u64) -> Result<Option<Vec<u8>>, DataDirError> {
+pub(super) fn read_small(file: &Path, bytes_max: u64) -> Result<Option<Vec<u8>>, DataDirError> {
     let mut bytes = Vec::new();
     let read = check_is_file(file)
         .and_then(|()| File::open(file)?.take(bytes_max).read_to_end(&mut bytes));
@@ -356,7 +356,7 @@ fn read_small(file: &Path, bytes_max: u64) -> Result<Option<Vec<u8>>, DataDirErr
     }
 }
 
-fn write_small(dir: &Path, name: &str, bytes: &[u8]) -> Result<(), DataDirError> {
+pub(super) fn write_small(dir: &Path, name: &str, bytes: &[u8]) -> Result<(), DataDirError> {
     let file = dir.join(name);
     let temporary = dir.join(format!("{name}.tmp"));
     let write = || {

@@ -8,7 +8,7 @@
 //! DATA/raft     Raft engine of kind `log` (format versions 2, 4 and 8; see `files`)
 //! DATA/raftdb   Raft engine of kind `rocksdb` (format versions 3 and 7)
 //! ```
-//! Other files in the directory are ignored.
+//! [`rebuild`] adds the files of a repair. Other files in the directory are ignored.
 //!
 //! * Opening runs the read-only checks first: the format, the identity against the command line,
 //!   and whether the directory is writable ([`files`]). It then takes the lock, scans the engines'
@@ -25,9 +25,11 @@
 //! * The identity in the engines is authoritative. `IDENT` is a copy that is recreated if lost.
 
 mod change;
+mod diagnosis;
 mod error;
 mod files;
 mod reader;
+pub mod rebuild;
 mod salvage;
 
 use std::path::{Path, PathBuf};

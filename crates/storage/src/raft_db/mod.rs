@@ -84,7 +84,7 @@ impl Mark {
 /// The RocksDB Raft engine. Clones are handles to the same database.
 #[derive(Clone)]
 pub struct RaftDbEngine {
-    db: RocksEngine,
+    pub(crate) db: RocksEngine,
     shared: Arc<Shared>,
 }
 

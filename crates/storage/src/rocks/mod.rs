@@ -9,6 +9,7 @@
 //! * [`corruption`] detects corrupt and missing tables.
 //! * [`filter`] drops expired raw values during compaction.
 //! * [`table`] writes and ingests the SST files of region snapshots.
+//! * [`verify`] checks the checksums of SST files.
 //! * [`reader`] opens a database read-only, and [`damaged`] opens a copy for salvage.
 //!
 //! The only background threads are RocksDB's own, for flushes and compactions.
@@ -28,6 +29,7 @@ mod reclaim;
 mod snapshot;
 mod table;
 mod tombstones;
+mod verify;
 
 pub use engine::RocksEngine;
 pub(crate) use engine::{BATCH_NUMBER_KEY, Inner, OpenWith, Purpose};
@@ -37,6 +39,8 @@ pub use options::{EngineOptions, OptionsError, RaftEngineKind};
 pub use reader::RocksReader;
 pub use snapshot::RocksSnapshot;
 pub use table::SnapshotTable;
+pub(crate) use verify::reports_corruption;
+pub use verify::{Table, VerifyError};
 
 #[cfg(test)]
 pub(crate) use tests::{families::created_on_demand, image};

@@ -27,6 +27,16 @@ pub enum StoreCommand {
         /// Store ID.
         id: u64,
     },
+    /// Verify the checksums of a running store's data files.
+    ///
+    /// Exits with code 1 if a file is corrupt or missing. The store then rebuilds its data from the other
+    /// replicas, as soon as that is safe.
+    #[command(after_help = "Examples:
+  strata store verify 1")]
+    Verify {
+        /// Store ID.
+        id: u64,
+    },
     /// Move all replicas off a running or lost store, then remove it permanently.
     ///
     /// Waits until the store is removed. The drain continues if this command is interrupted.

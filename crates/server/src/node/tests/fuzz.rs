@@ -233,13 +233,13 @@ fn services(context: &Context, cluster_id: u64) -> Vec<Service> {
         Service {
             name: "stratapb.StoreTransport",
             streams: &["SendSnapshot"],
-            calls: &["ReportRegions"],
+            calls: &["ReportRegions", "ReplaceStore"],
             corpus: [vec![reports.encode_to_vec()], frames.to_vec()].concat(),
         },
         Service {
             name: "stratapb.Strata",
             streams: &["WatchRegions"],
-            calls: &["TransferLeader", "Status", "Restore"],
+            calls: &["TransferLeader", "Status", "Restore", "VerifyStore"],
             corpus: vec![transfer.encode_to_vec()],
         },
     ]

@@ -1,0 +1,119 @@
+//! Serves the requests of damaged stores to be replaced, and has the other stores verify their
+//! files first. The results are kept for one term.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use slog::{info, warn};
+use strata_proto::stratapb::replace_store_response::State;
+use strata_proto::stratapb::{ReplaceStoreRequest, ReplaceStoreResponse};
+use strata_raftstore::PULSE_LEVEL;
+use strata_scheduler::{Integrity, Replacement};
+
+use super::Leader;
+use crate::calls::CallError;
+use crate::pulses::Impairment;
+
+/// How long a verification counts. The slowest store must finish within this time of the fastest.
+const VERIFIED_TIME: Duration = Duration::from_secs(24 * 3600);
+/// The minimum pause before a failed verification is repeated. A long one pauses for as long as it
+/// ran.
+const RETRY_PAUSE: Duration = Duration::from_secs(5);
+
+/// The result of each verification and the time until which it counts, by the damaged store and the
+/// verifying one. A verification that preceded the damaged store's request does not count.
+pub(super) type Verifications = BTreeMap<(u64, u64), (Integrity, Duration)>;
+
+impl Leader {
+    pub(super) async fn replace_store(
+        self: &Arc<Self>,
+        request: ReplaceStoreRequest,
+        deadline: Duration,
+    ) -> Result<ReplaceStoreResponse, CallError> {
+        let (id, cluster) = (request.store_id, &self.context.cluster);
+        if request.cluster_id != cluster.cluster_id
+            || request.cluster_token_hash != cluster.ident.cluster_token_hash
+        {
+            return Err(CallError::invalid("the store belongs to another cluster"));
+        }
+        if self.decisions().in_use < PULSE_LEVEL {
+            return Err(CallError::Unavailable(format!(
+                "this needs cluster level {PULSE_LEVEL}: upgrade all nodes"
+            )));
+        }
+        let mut decided = Replacement::Granted;
+        self.change(deadline, |state, now| {
+            let known = self.integrity(now, id);
+            let integrity = |other| known.get(&other).cloned().unwrap_or(Integrity::Unknown);
+            decided = state.replace_store(now, &request, integrity)?;
+            let Replacement::Remove(update) = &decided else {
+                return Ok(None);
+            };
+            warn!(self.context.logger, "removing a damaged store, whose node will join again"; "damaged" => id);
+            Ok(Some(update.clone()))
+        })
+        .await?;
+        let (state, reason) = match decided {
+            Replacement::Granted => (State::Granted, String::new()),
+            Replacement::NoSpace => (State::NoSpace, String::new()),
+            Replacement::Blocked(reason) => (State::Blocked, reason),
+            Replacement::Remove(_) => unreachable!("the change is repeated until it is replicated"),
+            Replacement::Verify(stores) => {
+                (stores.iter()).for_each(|other| self.start_verification(id, *other));
+                let reason = format!("stores {stores:?} are verifying their files");
+                (State::Verifying, reason)
+            }
+        };
+        let state = state.into();
+        Ok(ReplaceStoreResponse { state, reason })
+    }
+
+    /// Returns what is known about each store, for the request of a damaged one.
+    fn integrity(&self, now: Duration, damaged: u64) -> BTreeMap<u64, Integrity> {
+        let mut verifications = self.verifications.lock();
+        verifications.retain(|_, (_, until)| now < *until);
+        let own = verifications.range((damaged, 0)..=(damaged, u64::MAX));
+        let mut known = BTreeMap::from_iter(own.map(|((_, id), (found, _))| (*id, found.clone())));
+        let (pulses, cluster) = (&self.context.pulses, &self.context.cluster);
+        let mut healths = pulses.reachable();
+        healths.insert(cluster.store_id, pulses.health());
+        for id in cluster.addresses().into_keys() {
+            let found = match healths.get(&id) {
+                None => Integrity::Impaired("is unreachable"),
+                Some(health) if health.damaged => Integrity::Damaged,
+                Some(health) if pulses.impairment(id, *health) == Impairment::None => continue,
+                Some(_) => Integrity::Impaired("is stopping, or has a disk or network problem"),
+            };
+            known.insert(id, found);
+        }
+        known
+    }
+
+    /// Has a store verify its files, unless it is doing so.
+    fn start_verification(self: &Arc<Self>, damaged: u64, store_id: u64) {
+        let mut verifications = self.verifications.lock();
+        if verifications.contains_key(&(damaged, store_id)) {
+            return;
+        }
+        verifications.insert((damaged, store_id), (Integrity::Unknown, Duration::MAX));
+        drop(verifications);
+        let (leader, context) = (Arc::downgrade(self), self.context.clone());
+        info!(context.logger, "verifying a store before a damaged one is replaced";
+            "verifying" => store_id, "damaged" => damaged);
+        self.context.host.spawn(Box::pin(async move {
+            let began = context.now();
+            let found = context.host.verify_store(store_id).await;
+            let now = context.now();
+            let retry_at = now + RETRY_PAUSE.max(now - began);
+            let result = match found {
+                Ok(None) => (Integrity::Verified, now + VERIFIED_TIME),
+                Ok(Some(_)) => (Integrity::Damaged, retry_at),
+                Err(error) => (Integrity::Unverifiable(error.to_string()), retry_at),
+            };
+            if let Some(leader) = Weak::upgrade(&leader) {
+                (leader.verifications.lock()).insert((damaged, store_id), result);
+            }
+        }));
+    }
+}

@@ -1,0 +1,217 @@
+//! The damaged node's side of a repair.
+//!
+//! 1. The node asks region 1 to remove its store. The leader agrees once the other replicas are
+//!    verified, and every region can do without the store (`leader::replace`). The request goes
+//!    through the other nodes, so it also works for a store that cannot be opened.
+//! 2. The node sets its files aside, and joins as a new store. No replica loses its votes or log
+//!    while it is a member: the cluster refuses the old store, and the new one has new peers.
+//! 3. The scheduler rebuilds the replicas like those of any removed store.
+//! 4. The node deletes the old files once no region lists the old store.
+
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use slog::{Logger, info};
+use strata_proto::stratapb::replace_store_response::State;
+use strata_proto::stratapb::{
+    ReplaceStoreRequest, ReplaceStoreResponse, SchedulingRequest, StoreIdent, StoreList,
+};
+use strata_scheduler::find_record;
+
+use crate::calls::{self, CallError};
+use crate::context::Context;
+use crate::host::{DiskUsage, within};
+use crate::locator::Locator;
+use crate::membership::Dialer;
+
+/// Interval between the checks for damage, and between the requests.
+const POLL: Duration = Duration::from_secs(1);
+/// Timeout of one request. It allows for an election in region 1.
+const CALL_TIME: Duration = Duration::from_secs(5);
+/// How long a node that cannot start waits while its replacement is not safe. The other nodes may
+/// be starting too, and the scheduler may not have noticed yet that the store is down.
+const PATIENCE: Duration = Duration::from_secs(30);
+
+/// A store that asks to be replaced.
+pub struct DamagedStore<'a> {
+    /// The store's identity.
+    pub ident: &'a StoreIdent,
+    /// The addresses of the other nodes.
+    pub others: &'a [String],
+    /// The last measurement of the disk.
+    pub usage: DiskUsage,
+    /// The setting `store.reserve-space`.
+    pub reserve_bytes: u64,
+    /// Whether the data directory can hold the old files beside the new ones, given enough space.
+    pub can_set_aside: bool,
+    /// The damaged file and the error.
+    pub damage: &'a str,
+}
+
+impl DamagedStore<'_> {
+    /// Waits until region 1 has removed this store, which cannot be opened.
+    ///
+    /// # Errors
+    /// Why the store is not replaced.
+    pub async fn await_removal(&self, dialer: &impl Dialer, logger: &Logger) -> Result<(), String> {
+        let (mut deadline, mut logged) = (dialer.now() + PATIENCE, String::new());
+        loop {
+            let reason = match self.ask(dialer).await {
+                Ok(response) => match response.state() {
+                    State::Granted => return Ok(()),
+                    State::NoSpace => return Err(self.commands()),
+                    State::Verifying => {
+                        deadline = dialer.now() + PATIENCE;
+                        response.reason
+                    }
+                    State::Blocked => response.reason,
+                },
+                Err(CallError::Invalid(reason)) => return Err(reason),
+                Err(error) => error.to_string(),
+            };
+            if dialer.now() >= deadline {
+                return Err(reason);
+            }
+            if reason != logged {
+                info!(logger, "waiting to rebuild the damaged store"; "reason" => &reason);
+                logged = reason;
+            }
+            dialer.sleep(POLL).await;
+        }
+    }
+
+    /// Sends the request to one node after another, until the leader of region 1 responds. The
+    /// error is [`CallError::Invalid`] if every node refuses.
+    async fn ask(&self, dialer: &impl Dialer) -> Result<ReplaceStoreResponse, CallError> {
+        let needed_bytes = self.usage.used_bytes.saturating_add(self.reserve_bytes);
+        let request = ReplaceStoreRequest {
+            cluster_id: self.ident.cluster_id,
+            cluster_token_hash: self.ident.cluster_token_hash,
+            store_id: self.ident.store_id,
+            incarnation: self.ident.incarnation,
+            spare_bytes: match self.obstacle() {
+                None => self.usage.free_bytes.saturating_sub(needed_bytes),
+                Some(_) => 0,
+            },
+        };
+        let mut failure = CallError::invalid("the node knows no other nodes");
+        for address in self.others {
+            let sent = dialer.replace_store(address, request);
+            let response = within(dialer, dialer.now() + CALL_TIME, sent).await;
+            let silent = || Err(CallError::Unreachable("no response".to_owned()));
+            failure = match response.unwrap_or_else(silent) {
+                Ok(response) => return Ok(response),
+                Err(CallError::Invalid(_)) if !matches!(failure, CallError::Invalid(_)) => failure,
+                Err(refusal @ CallError::Invalid(_)) => refusal,
+                Err(error) => CallError::Unavailable(format!("{address}: {error}")),
+            };
+        }
+        Err(failure)
+    }
+
+    /// Returns why the node does not rebuild its data in place, whatever the free space.
+    fn obstacle(&self) -> Option<&'static str> {
+        match self.can_set_aside {
+            _ if self.damage.contains("Input/output error") => {
+                Some("the disk has read errors and should be replaced")
+            }
+            true => None,
+            false => Some("the data directory spans several disks"),
+        }
+    }
+
+    /// Returns how an operator replaces the store. It is safe only after the verification.
+    fn commands(&self) -> String {
+        let cause = self.obstacle();
+        let cause = cause.unwrap_or("the disk cannot hold a second copy of the data");
+        format!(
+            "{cause}, but the other replicas are intact: stop the node, empty its data directory, \
+             start it with `--join {}` instead of --id and --initial-cluster, and run `strata store \
+             drain {}`",
+            self.others.join(","),
+            self.ident.store_id
+        )
+    }
+}
+
+/// The state of this node's repair in one line, or an empty one.
+pub(crate) type RepairState = Mutex<String>;
+
+/// Waits until this store is damaged.
+pub(crate) async fn await_damage(context: &Context) {
+    let (host, cluster) = (&context.host, &context.cluster);
+    // A crash may lose both the response to a request and the record of the damage.
+    let is_removed = || was_replaced(cluster.decisions().stores.as_ref(), cluster.store_id);
+    while host.damage().is_none() && !is_removed() {
+        host.sleep(POLL).await;
+    }
+}
+
+/// Waits until region 1 has removed this running store. Returns the addresses of the other nodes.
+pub(crate) async fn await_removal(
+    context: &Context,
+    state: &RepairState,
+    dialer: &impl Dialer,
+    can_set_aside: bool,
+) -> Vec<String> {
+    let (host, cluster) = (&context.host, &context.cluster);
+    loop {
+        // Pause first, so that the store hands over its leaders and reports its damage.
+        host.sleep(POLL).await;
+        let damage = host.damage().unwrap_or_default();
+        let mut addresses = cluster.client_addresses();
+        addresses.remove(&cluster.store_id);
+        let others = Vec::from_iter(addresses.into_values());
+        let store = DamagedStore {
+            ident: &cluster.ident,
+            others: &others,
+            usage: host.disk_usage(),
+            reserve_bytes: context.options.reserve_bytes,
+            can_set_aside,
+            damage: &damage,
+        };
+        let waits = |reason| format!("the node rebuilds its data once that is safe: {reason}");
+        let line = match store.ask(dialer).await {
+            Ok(response) => match response.state() {
+                State::Granted => return others,
+                State::NoSpace => store.commands(),
+                State::Verifying | State::Blocked => waits(response.reason),
+            },
+            Err(CallError::Invalid(reason)) => {
+                format!("the node cannot rebuild its data: {reason}")
+            }
+            Err(error) => waits(error.to_string()),
+        };
+        if std::mem::replace(&mut *state.lock(), line.clone()) != line {
+            info!(context.logger, "the store is damaged"; "repair" => line);
+        }
+    }
+}
+
+/// Waits until no region lists the damaged store that this one has replaced.
+pub(crate) async fn await_rebuilt(locator: &Locator, state: &RepairState, old_id: u64) {
+    let host = &locator.context.host;
+    loop {
+        let call = calls::Scheduling(SchedulingRequest::default());
+        // A deposed leader that knows of the removal also knows every region of the old store.
+        let response = locator.call(call, host.now() + CALL_TIME).await.ok();
+        let response = response.filter(|known| was_replaced(known.stores.as_ref(), old_id));
+        let left = response.map(|known| known.replicas.get(&old_id).copied().unwrap_or(0));
+        // The repair of this store's own damage is more urgent.
+        if let Some(left) = left.filter(|_| host.damage().is_none()) {
+            *state.lock() = match left {
+                0 => String::new(),
+                _ => format!("rebuilding the replicas of damaged store {old_id}: {left} left"),
+            };
+        }
+        if left == Some(0) {
+            return;
+        }
+        host.sleep(POLL).await;
+    }
+}
+
+fn was_replaced(list: Option<&StoreList>, store_id: u64) -> bool {
+    let found = list.and_then(|list| find_record(list, store_id));
+    found.is_some_and(|(_, record)| record.replaced)
+}

@@ -1,0 +1,206 @@
+//! Removes a damaged store, so that its node can join again as an empty one.
+//!
+//! The store's replicas stay members of their regions until repair replaces them with new peers.
+//! Meanwhile each region depends on its other replicas, so a majority must be running, caught up
+//! and verified. The removal is a change of the store list, so of two damaged stores that ask at
+//! the same time, the second is judged without the first.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use strata_proto::metapb::{NodeState, Peer, PeerRole, Region};
+use strata_proto::stratapb::{ReplaceStoreRequest, StoreList};
+use strata_raftstore::is_joint;
+
+use super::{ChangeRefused, LeaderState, REMOVED_STORES_MAX};
+use crate::records::SYSTEM_REGION_ID;
+use crate::stores::{entries, find_record, set_state};
+use crate::update::Update;
+
+/// How often the store at one address is replaced. A disk that keeps corrupting data must not use
+/// up the removals that the cluster can record.
+const REPLACEMENTS_MAX: usize = 8;
+/// The lowest ID of a store that replaces a damaged one. It leaves the lower IDs to operators and
+/// tools that number their nodes.
+const FIRST_REPLACEMENT_ID: u64 = 101;
+
+/// What is known about the files and the health of a store.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Integrity {
+    /// The store has recently verified them.
+    Verified,
+    /// Their verification has not begun or ended yet.
+    Unknown,
+    /// The store has found damage.
+    Damaged,
+    /// Their verification failed for this reason.
+    Unverifiable(String),
+    /// The store cannot be relied on now. The text completes "store N".
+    Impaired(&'static str),
+}
+
+/// The next step towards replacing a damaged store.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Replacement {
+    /// The replacement is not safe now, for this reason.
+    Blocked(String),
+    /// These stores must verify their files first.
+    Verify(Vec<u64>),
+    /// The replacement is safe, but the node cannot hold both copies.
+    NoSpace,
+    /// The store is removed once this update is replicated.
+    Remove(Update),
+    /// The store is removed.
+    Granted,
+}
+
+impl LeaderState {
+    /// Decides whether a damaged store can be replaced. Callers repeat the request until it is
+    /// granted.
+    ///
+    /// # Errors
+    /// The request can never be granted, or another change of the store list is in flight.
+    pub fn replace_store(
+        &mut self,
+        now: Duration,
+        request: &ReplaceStoreRequest,
+        integrity: impl Fn(u64) -> Integrity,
+    ) -> Result<Replacement, ChangeRefused> {
+        let (id, mut list) = (request.store_id, self.list_to_change(now)?);
+        let refuse = |reason: String| Err(ChangeRefused::Invalid(reason));
+        let found = find_record(&list, id).filter(|(_, record)| {
+            record.incarnation != 0 && record.incarnation == request.incarnation
+        });
+        let Some((store, record)) = found else {
+            return refuse(format!("the cluster does not know this copy of store {id}"));
+        };
+        let predecessors = replaced_at(&list, &store.address);
+        match store.node_state() {
+            _ if record.replaced => return Ok(Replacement::Granted),
+            NodeState::Removing | NodeState::Removed => {
+                return refuse(format!("store {id} is leaving the cluster"));
+            }
+            _ if predecessors.len() >= REPLACEMENTS_MAX => {
+                return refuse(format!(
+                    "the node has been rebuilt {REPLACEMENTS_MAX} times, so its disk is failing"
+                ));
+            }
+            _ if self.leaving_stores(id) >= REMOVED_STORES_MAX => {
+                return refuse(format!("{REMOVED_STORES_MAX} stores have been removed"));
+            }
+            NodeState::Preparing | NodeState::Serving => {}
+        }
+        let blocked = |reason: String| Ok(Replacement::Blocked(reason));
+        if list.paused {
+            return blocked("scheduling is paused: run `strata operator resume`".to_owned());
+        }
+        // The request may come from a damaged copy of the directory of a store that is running, or
+        // only restarting.
+        if integrity(id) != Integrity::Damaged && !self.reports().is_silent(now, id) {
+            return blocked(format!(
+                "store {id} was active a moment ago, and reported no damage"
+            ));
+        }
+        if id == self.own_store {
+            return blocked(format!("store {id} still leads the scheduler"));
+        }
+        let (mut unverified, mut largest_bytes) = (BTreeSet::new(), 0);
+        let regions = self.cluster.system.iter().chain(self.directory().iter());
+        for region in regions.filter(|region| region.peers.iter().any(|peer| peer.store_id == id)) {
+            let others = self.healthy_others(now, &list, region, id, &integrity);
+            let others = others.and_then(|others| {
+                check_no_other_repair(&list, region, &predecessors).map(|()| others)
+            });
+            match others {
+                Ok(others) => unverified.extend(others),
+                Err(reason) => return blocked(format!("region {} {reason}", region.id)),
+            }
+            let report = self.reports().region(region.id);
+            largest_bytes = largest_bytes.max(report.map_or(0, |report| report.approximate_size));
+        }
+        unverified.retain(|other| integrity(*other) != Integrity::Verified);
+        if !unverified.is_empty() {
+            return Ok(Replacement::Verify(unverified.into_iter().collect()));
+        }
+        // A snapshot's files and its installed data exist side by side.
+        if request.spare_bytes <= largest_bytes {
+            return Ok(Replacement::NoSpace);
+        }
+        set_state(&mut list, id, NodeState::Removed);
+        for record in &mut list.records {
+            record.replaced |= record.store.as_ref().is_some_and(|store| store.id == id);
+        }
+        let update = self.cluster.stores.propose(list);
+        update.map(Replacement::Remove).ok_or(ChangeRefused::Busy)
+    }
+
+    /// Returns the stores of a region's healthy voters, or why they are not a majority without the
+    /// `damaged` store.
+    fn healthy_others(
+        &self,
+        now: Duration,
+        list: &StoreList,
+        region: &Region,
+        damaged: u64,
+        integrity: impl Fn(u64) -> Integrity,
+    ) -> Result<Vec<u64>, String> {
+        let reports = self.reports();
+        let report = reports.recent(now, region.id).map(|(report, _)| report);
+        let pending = report.map_or(&[][..], |report| &report.pending_peers);
+        let flaw = |peer: &Peer| match integrity(peer.store_id) {
+            _ if self.may_be_removed(peer.store_id) => Some("is removed".to_owned()),
+            _ if reports.store(peer.store_id).is_none() || reports.is_down(now, peer.store_id) => {
+                Some("is down".to_owned())
+            }
+            Integrity::Damaged => Some("is damaged too".to_owned()),
+            Integrity::Impaired(flaw) => Some(flaw.to_owned()),
+            Integrity::Unverifiable(reason) => Some(format!("cannot verify its files ({reason})")),
+            _ if pending.iter().any(|other| other.id == peer.id) => Some("lags".to_owned()),
+            Integrity::Verified | Integrity::Unknown => None,
+        };
+        let voters = (region.peers.iter()).filter(|peer| peer.role() != PeerRole::Learner);
+        let (mut healthy, mut flaws) = (Vec::new(), String::new());
+        for peer in voters.clone().filter(|peer| peer.store_id != damaged) {
+            match flaw(peer) {
+                Some(flaw) => flaws += &format!(", and store {} {flaw}", peer.store_id),
+                None => healthy.push(peer.store_id),
+            }
+        }
+        let voters = voters.count();
+        if healthy.len() * 2 <= voters {
+            return Err(format!("needs store {damaged} for a majority{flaws}"));
+        }
+        let reported = report.and_then(|report| report.region.as_ref());
+        let epoch = reported.ok_or("has no leader")?.region_epoch;
+        // A surplus voter may be removed at any moment, and it may be one of the healthy ones.
+        let has_surplus = region.id != SYSTEM_REGION_ID && voters > list.replicas as usize;
+        if epoch != region.region_epoch || is_joint(region) || has_surplus {
+            return Err("is changing its replicas".to_owned());
+        }
+        Ok(healthy)
+    }
+}
+
+/// Refuses a region that is still being repaired after the replacement of another node's store.
+fn check_no_other_repair(list: &StoreList, region: &Region, own: &[u64]) -> Result<(), String> {
+    let is_replaced = |id: &u64| find_record(list, *id).is_some_and(|(_, record)| record.replaced);
+    let mut stores = region.peers.iter().map(|peer| peer.store_id);
+    match stores.find(|id| is_replaced(id) && !own.contains(id)) {
+        Some(id) => Err(format!("is still being rebuilt after damage on store {id}")),
+        None => Ok(()),
+    }
+}
+
+/// Returns the damaged stores that were replaced at an address.
+fn replaced_at(list: &StoreList, address: &str) -> Vec<u64> {
+    let found = entries(list).filter(|(store, record)| record.replaced && store.address == address);
+    found.map(|(store, _)| store.id).collect()
+}
+
+/// Returns the lowest ID that the cluster assigns to a store that joins at an address.
+pub(super) fn first_store_id(list: &StoreList, address: &str) -> u64 {
+    match replaced_at(list, address).is_empty() {
+        true => 1,
+        false => FIRST_REPLACEMENT_ID,
+    }
+}

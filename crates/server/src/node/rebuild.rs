@@ -1,0 +1,159 @@
+//! Carries out the repair of a damaged store, which `strata_control` decides.
+//!
+//! Once the cluster has removed the store, the node records that and restarts its process. At
+//! startup, it sets the files aside and joins as a new store. A crash at any point thus leads to the
+//! same code as an undisturbed repair.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use slog::{Logger, info, warn};
+use strata_control::{Control, DamagedStore};
+use strata_proto::stratapb::{RebuildRecord, StoreIdent};
+use strata_storage::rebuild::{
+    DamagedDir, begin_rebuild, can_set_aside, damaged_copy, delete_damaged_copy, has_store,
+    resume_rebuild,
+};
+use tokio::task::spawn_blocking;
+
+use super::join::GrpcDialer;
+use super::open::expected_identity;
+use crate::config::options::{NodeError, NodeOptions};
+use crate::disk::DiskSpace;
+
+/// What earlier repairs have left in the data directory.
+#[derive(Default)]
+pub(super) struct Rebuilt {
+    /// The hash of the cluster token, which the command line may omit after the first start.
+    pub(super) token_hash: Option<u64>,
+    /// The damaged stores whose files have not been deleted yet.
+    pub(super) copies: Vec<u64>,
+}
+
+/// Continues a repair, and adapts a command line that names a replaced store. Blocks.
+pub(super) fn resume(options: &mut NodeOptions) -> Result<Rebuilt, NodeError> {
+    let path = options.data_dir.clone();
+    let Some(record) = resume_rebuild(&path).map_err(refused)? else {
+        return Ok(Rebuilt::default());
+    };
+    let RebuildRecord {
+        mut store_ids,
+        ident,
+        addresses,
+        ..
+    } = record;
+    let ident = ident.unwrap_or_default();
+    if store_ids.contains(&options.id) {
+        options.id = 0;
+    }
+    let is_new = !has_store(&path);
+    if is_new {
+        let checked = expected_identity(options).check(&path, &ident);
+        checked.map_err(refused)?;
+    }
+    store_ids.retain(|id| damaged_copy(&path, *id).exists());
+    // Later, the new store has its own list of stores, and these addresses become outdated.
+    if is_new || !store_ids.is_empty() {
+        let initial = options.initial_cluster.values().cloned();
+        options.join.extend(initial.chain(addresses));
+        options.join.sort();
+        options.join.dedup();
+    }
+    Ok(Rebuilt {
+        token_hash: Some(ident.cluster_token_hash),
+        copies: store_ids,
+    })
+}
+
+/// Has the cluster remove a store that cannot be opened because of `damage`. Returns the error with
+/// which the node restarts or exits.
+pub(super) async fn replace_unopened(
+    options: &NodeOptions,
+    dialer: &GrpcDialer,
+    damage: &str,
+    logger: &Logger,
+) -> NodeError {
+    let path = &options.data_dir;
+    let mut others = options.join.clone();
+    others.extend(options.initial_cluster.values().cloned());
+    others.sort();
+    others.dedup();
+    let own = options.initial_cluster.get(&options.id);
+    others.retain(|address| address != options.advertised() && Some(address) != own);
+    let unrepaired = |reason| {
+        NodeError::Refused(format!(
+            "{damage}. The node cannot rebuild its data: {reason}"
+        ))
+    };
+    if others.is_empty() {
+        return unrepaired("its command line lists no other nodes".to_owned());
+    }
+    // Nothing else runs yet, so these calls may block.
+    let dir = match DamagedDir::lock(path, &expected_identity(options)) {
+        Ok(dir) => dir,
+        Err(error) => return unrepaired(error.to_string()),
+    };
+    warn!(logger, "the store is damaged, and cannot be opened"; "reason" => damage);
+    let disk = DiskSpace::new(path);
+    disk.refresh();
+    let store = DamagedStore {
+        ident: &dir.ident,
+        others: &others,
+        usage: disk.usage(),
+        reserve_bytes: options.config.store.reserve_space.0,
+        can_set_aside: can_set_aside(path),
+        damage,
+    };
+    match store.await_removal(dialer, logger).await {
+        Ok(()) => begin(path, &dir.ident, others, logger),
+        Err(reason) => unrepaired(reason),
+    }
+}
+
+/// Waits until the running store is damaged, and the cluster has removed it. Returns the error with
+/// which the node restarts or exits.
+pub(super) async fn replace_running(
+    control: &Control,
+    dialer: GrpcDialer,
+    path: &Path,
+    logger: &Logger,
+) -> NodeError {
+    control.await_damage().await;
+    let dir = path.to_owned();
+    let is_movable = spawn_blocking(move || can_set_aside(&dir)).await;
+    let removed = control.await_removal(&dialer, is_movable.unwrap_or(false));
+    let others = removed.await;
+    // The store has left the cluster, so blocking delays nobody.
+    begin(path, control.cluster().ident(), others, logger)
+}
+
+fn begin(path: &Path, ident: &StoreIdent, others: Vec<String>, logger: &Logger) -> NodeError {
+    warn!(logger, "the cluster has removed the damaged store: restarting to join as a new one";
+        "copy" => %damaged_copy(path, ident.store_id).display());
+    begin_rebuild(path, ident, others).map_or_else(refused, |()| NodeError::Restart)
+}
+
+/// Deletes the files of each damaged store once its replicas are rebuilt.
+pub(super) async fn delete_copies(
+    control: Arc<Control>,
+    path: PathBuf,
+    copies: Vec<u64>,
+    logger: Logger,
+) {
+    for id in copies {
+        control.await_rebuilt(id).await;
+        let path = path.clone();
+        let deleted = spawn_blocking(move || delete_damaged_copy(&path, id)).await;
+        match deleted.unwrap_or_else(|error| Err(error.into())) {
+            Ok(()) => {
+                info!(logger, "the repair is complete: deleted the damaged copy"; "damaged" => id)
+            }
+            // The next start tries again.
+            Err(error) => warn!(logger, "cannot delete the damaged copy"; "reason" => %error),
+        }
+    }
+}
+
+fn refused(error: impl ToString) -> NodeError {
+    NodeError::Refused(error.to_string())
+}

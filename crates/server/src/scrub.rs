@@ -1,0 +1,230 @@
+//! Verifies the checksums of the store's SST files, in the background and on request.
+//!
+//! The background scrub reads one file at a time, from the newest to the oldest, so a round ends
+//! however fast new files appear. The file `SCRUB` records its position across restarts.
+
+use std::cmp::Reverse;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::{Stream, stream};
+use slog::{Logger, warn};
+use strata_proto::stratapb::VerifyStoreResponse;
+use strata_storage::{Damage, DiskEngine, Table, VerifyError};
+use tokio::sync::Mutex;
+use tokio::task::spawn_blocking;
+use tokio::time::{Instant, sleep, sleep_until};
+
+/// The time in which the background scrub reads all files.
+const ROUND_TIME: Duration = Duration::from_secs(7 * 24 * 3600);
+/// The longest pause between two files. A small store is therefore scrubbed more often.
+const PAUSE_MAX: Duration = Duration::from_secs(3600);
+/// The pause after startup, when the disk is busy with recovery.
+const FIRST_PAUSE: Duration = Duration::from_secs(600);
+/// The average rate that all verifications together may reach.
+const BYTES_PER_SECOND_MAX: f64 = (128 << 20) as f64;
+/// The file with the name of the last table that the background scrub has read.
+const POSITION_FILE: &str = "SCRUB";
+/// The directory that holds the scratch files while a table is verified.
+const SCRATCH_DIR: &str = "scrub.tmp";
+
+/// Verifies a store's files, and records the damage that it finds.
+pub(crate) struct Scrubber {
+    engines: Vec<DiskEngine>,
+    damage: Damage,
+    data_dir: PathBuf,
+    /// When the next table may be read. It stays locked while one is.
+    next_read: Arc<Mutex<Instant>>,
+}
+
+/// A table, and the engine that it belongs to.
+type Listed = (Table, DiskEngine);
+
+impl Scrubber {
+    pub(crate) fn new(engines: Vec<DiskEngine>, damage: Damage, data_dir: &Path) -> Arc<Self> {
+        Arc::new(Scrubber {
+            engines,
+            damage,
+            data_dir: data_dir.to_owned(),
+            next_read: Arc::new(Mutex::new(Instant::now())),
+        })
+    }
+
+    /// Scrubs the store until it finds damage.
+    pub(crate) async fn run(self: Arc<Self>, logger: Logger) {
+        sleep(FIRST_PAUSE).await;
+        while self.damage.get().is_none() {
+            let pause = self.scrub_next().await.unwrap_or_else(|error| {
+                warn!(logger, "cannot verify a data file"; "reason" => %error);
+                PAUSE_MAX
+            });
+            sleep(pause).await;
+        }
+    }
+
+    /// Verifies the table after the recorded position, and returns the pause before the next one.
+    async fn scrub_next(self: &Arc<Self>) -> Result<Duration, VerifyError> {
+        let (tables, file) = (self.tables().await?, self.data_dir.join(POSITION_FILE));
+        let total_bytes: u64 = tables.iter().map(|(table, _)| table.bytes).sum();
+        // Advance first, so that an unreadable table does not stop the round. If the position is
+        // lost, the round only starts again.
+        let next = blocking(move || {
+            let last = std::fs::read_to_string(&file).unwrap_or_default();
+            let next = next_after(tables, &last, |(table, _)| position(&table.path));
+            if let Some((table, _)) = &next {
+                let _ = std::fs::write(&file, position(&table.path));
+            }
+            Ok(next)
+        });
+        let Some(next) = next.await? else {
+            return Ok(PAUSE_MAX);
+        };
+        let pause = pause_after(next.0.bytes, total_bytes);
+        self.verify(next).await.map(|()| pause)
+    }
+
+    /// Verifies all current tables, and yields the progress after each. It ends at the first damage,
+    /// including any that is already recorded. Dropping the stream cancels the verification.
+    pub(crate) async fn verify_all(
+        self: Arc<Self>,
+    ) -> Result<impl Stream<Item = Result<VerifyStoreResponse, VerifyError>>, VerifyError> {
+        let tables = self.tables().await?;
+        let start = VerifyStoreResponse {
+            total_bytes: tables.iter().map(|(table, _)| table.bytes).sum(),
+            ..VerifyStoreResponse::default()
+        };
+        let step = move |(mut progress, mut left): (VerifyStoreResponse, Vec<Listed>)| {
+            let this = self.clone();
+            async move {
+                if progress.is_done {
+                    return Ok(None);
+                }
+                if let Some(next) = left.pop().filter(|_| this.damage.get().is_none()) {
+                    progress.verified_bytes += next.0.bytes;
+                    progress.verified_files += 1;
+                    this.verify(next).await?;
+                }
+                progress.damage = this.damage.get().unwrap_or_default();
+                progress.is_done = left.is_empty() || !progress.damage.is_empty();
+                Ok(Some((progress.clone(), (progress, left))))
+            }
+        };
+        Ok(stream::try_unfold((start, tables), step))
+    }
+
+    async fn tables(&self) -> Result<Vec<Listed>, VerifyError> {
+        let engines = self.engines.clone();
+        blocking(move || {
+            let mut all = Vec::new();
+            for engine in engines {
+                let tables = engine.tables()?.into_iter();
+                all.extend(tables.map(|table| (table, engine.clone())));
+            }
+            Ok(all)
+        })
+        .await
+    }
+
+    /// Verifies one table. Damage is recorded, and is not an error.
+    async fn verify(self: &Arc<Self>, (table, engine): Listed) -> Result<(), VerifyError> {
+        let (this, mut next_read) = (self.clone(), self.next_read.clone().lock_owned().await);
+        sleep_until(*next_read).await;
+        // The job keeps the lock, because it continues if this future is dropped.
+        blocking(move || {
+            let share = Duration::from_secs_f64(table.bytes as f64 / BYTES_PER_SECOND_MAX);
+            *next_read = Instant::now() + share;
+            match engine.verify_table(&table, &this.data_dir.join(SCRATCH_DIR)) {
+                Err(VerifyError::Damaged(description)) => this.damage.record(description),
+                verified => verified?,
+            }
+            Ok(())
+        })
+        .await
+    }
+}
+
+async fn blocking<T: Send + 'static>(
+    job: impl FnOnce() -> Result<T, VerifyError> + Send + 'static,
+) -> Result<T, VerifyError> {
+    let ended = spawn_blocking(job).await;
+    ended.map_err(|error| VerifyError::Failed(error.to_string()))?
+}
+
+/// Returns a table's engine and name, in a form that sorts an engine's tables by age.
+fn position(path: &Path) -> String {
+    let mut parts = path.iter().rev().map(|part| part.to_string_lossy());
+    let (name, engine) = (parts.next(), parts.next());
+    let (name, engine) = (name.unwrap_or_default(), engine.unwrap_or_default());
+    format!("{engine}/{name:0>24}")
+}
+
+/// Returns the item with the highest position below `last`, or else the highest of all.
+fn next_after<T>(items: Vec<T>, last: &str, position: impl Fn(&T) -> String) -> Option<T> {
+    items.into_iter().min_by_key(|item| {
+        let position = position(item);
+        (*position >= *last, Reverse(position))
+    })
+}
+
+/// Returns a table's share of the round.
+fn pause_after(bytes: u64, total_bytes: u64) -> Duration {
+    let share = bytes as f64 / total_bytes.max(1) as f64;
+    ROUND_TIME.mul_f64(share).min(PAUSE_MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use strata_storage::{
+        Cf, DataDir, Durability, Engine, EngineOptions, ExpectedIdentity, WriteBatch,
+    };
+
+    use super::*;
+
+    #[test]
+    fn round_ends_although_new_tables_keep_appearing() {
+        let name = |number: &u64| position(Path::new(&format!("/data/kv/{number:06}.sst")));
+        let (mut tables, mut last) = (vec![7, 999_999, 1_000_000], String::new());
+        let mut order = Vec::new();
+        for new in 1_000_001..1_000_005 {
+            let next = next_after(tables.clone(), &last, name).unwrap();
+            last = name(&next);
+            order.push(next);
+            tables.push(new);
+        }
+        assert_eq!(order, [1_000_000, 999_999, 7, 1_000_003]);
+    }
+
+    #[test]
+    fn round_of_a_large_store_takes_a_week() {
+        assert_eq!(pause_after(64 << 20, 1 << 40) * (1 << 14), ROUND_TIME);
+        assert_eq!(pause_after(64 << 20, 1 << 30), PAUSE_MAX);
+    }
+
+    #[tokio::test]
+    async fn scrub_continues_after_restarts_and_records_damage_in_the_oldest_table() {
+        let path = tempfile::tempdir().unwrap();
+        let (options, anyone) = (EngineOptions::default(), ExpectedIdentity::default());
+        let dir = DataDir::open(path.path(), &options, &anyone).unwrap();
+        let kv = &dir.engines().kv;
+        for key in ["a", "b"] {
+            let mut batch = WriteBatch::new();
+            batch.put(Cf::Default, key, key);
+            kv.write(&batch, Durability::Synced).unwrap();
+        }
+        let mut tables = kv.tables().unwrap();
+        tables.sort_by_key(|table| table.path.clone());
+        assert!(tables.len() >= 2, "{tables:?}");
+        let mut bytes = std::fs::read(&tables[0].path).unwrap();
+        bytes[3] ^= 1;
+        std::fs::write(&tables[0].path, bytes).unwrap();
+        let damage = kv.damage();
+        for _ in &tables {
+            assert_eq!(damage.get(), None);
+            let restarted = Scrubber::new(vec![kv.clone()], damage.clone(), path.path());
+            restarted.scrub_next().await.unwrap();
+        }
+        let found = damage.get().expect("damage");
+        assert!(found.contains(tables[0].path.to_str().unwrap()), "{found}");
+    }
+}

@@ -1,0 +1,102 @@
+//! Runs a node's part in the repair of a damaged store. The new store has its own address, because
+//! simulated addresses follow from store IDs.
+
+use std::ops::ControlFlow;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::BoxFuture;
+use strata_control::{CallError, DamagedStore, DiskUsage};
+use strata_storage::bootstrap::read_ident;
+use strata_storage::{Direction, Engine, EngineKind, ReadView};
+
+use super::operator::SimDialer;
+use super::{Node, address, no_logger};
+use crate::cluster::Cluster;
+use crate::tasks::rpc::{Callee, call};
+use crate::tasks::{Port, Process};
+use crate::world::disk::Crash;
+
+/// How long a store takes to verify its files.
+const VERIFY_TIME: Duration = Duration::from_secs(2);
+
+impl Cluster {
+    /// Lets a running store replace itself once it is damaged and that is safe, until its process
+    /// ends. The old store is then wiped, and a new one joins.
+    ///
+    /// # Panics
+    /// If the store runs no control plane.
+    pub fn rebuild_when_damaged(&mut self, id: u64) {
+        let node = self.control.nodes[&id].clone();
+        let process = node.port.process;
+        let task = async move {
+            node.control.await_damage().await;
+            let dialer = SimDialer(node.port.clone());
+            node.control.await_removal(&dialer, true).await;
+            node.port.submit(move |cluster| cluster.replace(id));
+        };
+        self.spawn(process, Box::pin(task));
+    }
+
+    /// Starts the node of a stopped store once, as if the store were too damaged to be opened.
+    ///
+    /// # Panics
+    /// If the store has no identity.
+    pub fn rebuild_unopened(&mut self, id: u64) {
+        let ident = read_ident(&self.store(id).engines).ok().flatten();
+        let ident = ident.expect("an identity");
+        let others = self.store_ids().into_iter().filter(|other| *other != id);
+        let others = Vec::from_iter(others.map(address));
+        let usage = DiskUsage {
+            free_bytes: self.store(id).sensors.lock().free_bytes,
+            ..DiskUsage::default()
+        };
+        let reserve_bytes = self.options.reserve_bytes;
+        let dialer = SimDialer(self.executor.port(Process::Operator));
+        self.start_request(Process::Operator, async move {
+            let store = DamagedStore {
+                ident: &ident,
+                others: &others,
+                usage,
+                reserve_bytes,
+                can_set_aside: true,
+                damage: "a file is missing",
+            };
+            if store.await_removal(&dialer, &no_logger()).await.is_ok() {
+                dialer.0.submit(move |cluster| cluster.replace(id));
+            }
+        });
+    }
+
+    fn replace(&mut self, id: u64) {
+        if self.store(id).is_up() {
+            self.crash_store(id, Crash::Kill);
+        }
+        self.wipe_store(id);
+        self.join_store();
+    }
+
+    /// Reads a store's whole data engine, and returns its damage.
+    fn verify_files(&self, id: u64) -> Option<String> {
+        let kv = &self.store(id).engines.kv;
+        for &cf in EngineKind::Kv.column_families() {
+            // The engine records the damage that a scan finds.
+            let _ = kv.scan(cf, b"", None, Direction::Forward, &mut |_, _| {
+                ControlFlow::Continue(())
+            });
+        }
+        kv.damage().get()
+    }
+}
+
+/// Has a store verify its files.
+pub(super) async fn verify(port: &Port, id: u64) -> Result<Option<String>, CallError> {
+    let handler = move |node: Arc<Node>, _| -> BoxFuture<'static, _> {
+        Box::pin(async move {
+            node.port.sleep(VERIFY_TIME).await;
+            node.port.ask(move |cluster| cluster.verify_files(id)).await
+        })
+    };
+    let found = call(port, Callee::Store(id), VERIFY_TIME * 2, handler).await;
+    found.map_err(|lost| CallError::Unreachable(format!("{lost:?}")))
+}

@@ -1,0 +1,153 @@
+//! Tells a damaged store from other reasons why it cannot be opened.
+//!
+//! A node may replace a damaged store, so only positive evidence counts: a failed checksum, or a
+//! file that is missing among others. An engine that is missing as a whole may be on an unmounted
+//! disk, and an I/O error says nothing about the data.
+
+use super::DataDirError;
+use crate::engine::EngineError;
+use crate::error::{Error, RecordFault};
+use crate::raft_log::LogFault;
+use crate::rocks::{OpenError, reports_corruption};
+
+impl DataDirError {
+    /// Returns a line that names the corrupt or missing data and says what to do, or `None` if the
+    /// error has another cause.
+    #[must_use]
+    pub fn damage(&self) -> Option<String> {
+        let is_damage = match self {
+            Self::Storage(error) => error.is_damage(),
+            Self::Engine(
+                error @ OpenError::Refused {
+                    engine,
+                    dir,
+                    detail,
+                },
+            ) => {
+                let cause = match missing_file(detail) {
+                    Some(name) => {
+                        format!("{engine} engine: {} is missing", dir.join(name).display())
+                    }
+                    None if reports_corruption(detail) => without_blame(&error.cause()),
+                    None => return None,
+                };
+                return Some(format!(
+                    "{cause}; restore the file, or treat the node as lost (docs/operating.md)"
+                ));
+            }
+            // A record that cannot be parsed has a valid checksum, and is from another version.
+            Self::Engine(OpenError::DamagedRaftLog(damage)) => {
+                !matches!(damage.fault, LogFault::Unparsable(_))
+            }
+            Self::Engine(error) => matches!(
+                error,
+                OpenError::DamagedWal { .. }
+                    | OpenError::RaftLogEnds { .. }
+                    | OpenError::CurrentMissing { .. }
+            ),
+            _ => false,
+        };
+        is_damage.then(|| self.to_string())
+    }
+}
+
+impl Error {
+    /// Returns whether the error proves that stored data is corrupt or missing.
+    #[must_use]
+    pub fn is_damage(&self) -> bool {
+        match self {
+            Self::Engine(EngineError::Corruption { detail, .. }) => {
+                !detail.contains("IO error") || missing_file(detail).is_some()
+            }
+            // A malformed record with a valid checksum is from another version.
+            Self::CorruptRecord { fault, .. } => *fault != RecordFault::Protobuf,
+            Self::CorruptEntry { .. } | Self::CorruptValue { .. } | Self::StartCheck { .. } => true,
+            Self::Engine(_) | Self::Ident(_) => false,
+        }
+    }
+}
+
+/// Returns the name of the table or manifest that a RocksDB error reports as missing.
+fn missing_file(error: &str) -> Option<&str> {
+    let (before, _) = error.rsplit_once(": No such file or directory")?;
+    let (_, name) = before.rsplit_once('/')?;
+    (name.ends_with(".sst") || name.starts_with("MANIFEST-")).then_some(name)
+}
+
+/// Removes RocksDB's suspicion of the manifest from an error that names a table.
+fn without_blame(error: &str) -> String {
+    match error.split_once(" The file ") {
+        Some((cause, _)) if cause.contains(".sst") => cause.trim_end().to_owned(),
+        _ => error.to_owned(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+    use std::path::{Path, PathBuf};
+
+    use super::*;
+    use crate::bootstrap::ClusterSpec;
+    use crate::{DataDir, EngineKind, EngineOptions, ExpectedIdentity};
+
+    /// Creates a store, changes the first file in `kv` whose name contains `part`, and returns that
+    /// file and the error of the next startup.
+    fn error_after(part: &str, change: impl FnOnce(&Path)) -> (PathBuf, DataDirError) {
+        let dir = tempfile::tempdir().unwrap();
+        let (options, anyone) = (EngineOptions::default(), ExpectedIdentity::default());
+        let spec = ClusterSpec::new(&[1], "token", 6, 1).unwrap();
+        let mut created = DataDir::open(dir.path(), &options, &anyone).unwrap();
+        (created.bootstrap(&spec.ident(1, 7), &spec.layout())).unwrap();
+        drop(created);
+        let entries = fs::read_dir(dir.path().join("kv")).unwrap().flatten();
+        let named = entries.filter(|entry| entry.file_name().to_string_lossy().contains(part));
+        let file = named.map(|entry| entry.path()).max().unwrap();
+        change(&file);
+        let error = DataDir::open(dir.path(), &options, &anyone).unwrap_err();
+        (file, error)
+    }
+
+    #[test]
+    fn missing_or_corrupt_file_is_damage_and_is_named() {
+        let remove = |file: &Path| fs::remove_file(file).unwrap();
+        let flip = |file: &Path| {
+            let mut bytes = fs::read(file).unwrap();
+            // This is in a table's metadata, which RocksDB reads when it opens the database.
+            let at = bytes.len() - 100;
+            bytes[at] ^= 1;
+            fs::write(file, bytes).unwrap();
+        };
+        for part in [".sst", "MANIFEST-"] {
+            for (file, error) in [error_after(part, remove), error_after(part, flip)] {
+                let line = error.damage().unwrap_or_else(|| panic!("{error}"));
+                assert!(line.contains(file.to_str().unwrap()), "{line}");
+                assert!(line.contains("treat the node as lost"), "{line}");
+                assert_eq!(line.contains("MANIFEST"), part == "MANIFEST-", "{line}");
+            }
+        }
+    }
+
+    #[test]
+    fn unmounted_disk_and_io_errors_are_not_damage() {
+        for engine in ["kv", "raftdb"] {
+            let (_, error) = error_after("CURRENT", |file| {
+                let dir = file.parent().unwrap().with_file_name(engine);
+                fs::remove_dir_all(&dir).unwrap();
+                fs::create_dir(&dir).unwrap();
+            });
+            assert_eq!(error.damage(), None, "{error}");
+        }
+        for cause in ["Permission denied", "Input/output error"] {
+            let error = DataDirError::Engine(OpenError::Refused {
+                engine: EngineKind::Kv,
+                dir: "kv".into(),
+                detail: format!(
+                    "Corruption: IO error: While open a file for random read: kv/000009.sst: \
+                     {cause}  The file kv/MANIFEST-000005 may be corrupted."
+                ),
+            });
+            assert_eq!(error.damage(), None, "{error}");
+        }
+    }
+}

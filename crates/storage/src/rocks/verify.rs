@@ -1,0 +1,283 @@
+//! Verifies the SST files of an open database, one at a time.
+//!
+//! RocksDB's own `VerifyChecksum` covers a whole database in one call, which cannot be paced,
+//! resumed or cancelled, and keeps obsolete files on disk meanwhile. Instead, each file is linked
+//! into a scratch database whose manifest lists only that file. Opening it read-only verifies the
+//! file's index, filter and properties, and a scan verifies its data blocks. The scratch database
+//! has its own block cache, so every block comes from the file.
+
+use std::fs;
+use std::io::{self, ErrorKind as IoKind};
+use std::path::{Path, PathBuf};
+
+use prost::encoding::encode_varint;
+use rocksdb::{Cache, ErrorKind, Options, ReadOptions};
+
+use super::engine::RocksEngine;
+use super::families::Database;
+use super::options::table_format;
+use crate::engine::EngineKind;
+use crate::wal;
+
+/// The names of the manifest and the table in the scratch database.
+const MANIFEST: &str = "MANIFEST-000002";
+const TABLE: &str = "000001.sst";
+/// A sequence number above that of any write, so that the scan sees all entries.
+const LAST_SEQUENCE: u64 = 1 << 55;
+/// The scratch database needs a block cache, or RocksDB does not load a filter's partitions.
+const CACHE_BYTES: usize = 1 << 20;
+const READAHEAD_BYTES: usize = 1 << 20;
+
+/// An SST file of an engine.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Table {
+    /// The file's path.
+    pub path: PathBuf,
+    /// The file's size according to the engine's manifest.
+    pub bytes: u64,
+}
+
+/// Why a table did not pass its verification.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum VerifyError {
+    /// The file is corrupt or missing. The message names it.
+    #[error("{0}")]
+    Damaged(String),
+    /// The file could not be checked, for example because a permission is denied.
+    #[error("{0}")]
+    Failed(String),
+}
+
+impl RocksEngine {
+    /// Returns the SST files that are in use.
+    pub(crate) fn live_tables(&self) -> Result<Vec<Table>, VerifyError> {
+        let db = &self.inner.db;
+        let live = db.live_files();
+        let live = live.map_err(|error| VerifyError::Failed(error.into_string()))?;
+        let tables = live.into_iter().map(|file| Table {
+            path: db.path().join(file.name.trim_start_matches('/')),
+            bytes: file.size as u64,
+        });
+        Ok(tables.collect())
+    }
+
+    /// Reads a whole table, and checks its checksums. A table that is no longer in use passes.
+    pub(crate) fn verify_table(&self, table: &Table, scratch: &Path) -> Result<(), VerifyError> {
+        let verified = check_size(table).and_then(|()| read_table(table, scratch));
+        let _ = fs::remove_dir_all(scratch);
+        match verified {
+            Err(_) if !self.live_tables()?.contains(table) => Ok(()),
+            verified => verified,
+        }
+    }
+}
+
+/// Returns whether a RocksDB error reports corrupt contents. When RocksDB opens a database, it also
+/// reports I/O errors, such as a denied permission, as corruption.
+pub(crate) fn reports_corruption(error: &str) -> bool {
+    error.starts_with("Corruption") && !error.contains("IO error")
+}
+
+fn check_size(table: &Table) -> Result<(), VerifyError> {
+    let (name, expected) = (table.path.display(), table.bytes);
+    // If the whole engine has vanished, its disk was unmounted.
+    let is_mounted = || table.path.with_file_name("CURRENT").exists();
+    match fs::metadata(&table.path).map(|found| found.len()) {
+        Ok(found) if found == expected => Ok(()),
+        Ok(found) => Err(VerifyError::Damaged(format!(
+            "{name} has {found} bytes instead of {expected}"
+        ))),
+        Err(error) if error.kind() == IoKind::NotFound && is_mounted() => {
+            Err(VerifyError::Damaged(format!("{name} is missing")))
+        }
+        Err(error) => Err(VerifyError::Failed(format!("cannot read {name}: {error}"))),
+    }
+}
+
+fn read_table(table: &Table, scratch: &Path) -> Result<(), VerifyError> {
+    write_scratch(table, scratch).map_err(|error| {
+        VerifyError::Failed(format!("cannot write {}: {error}", scratch.display()))
+    })?;
+    scan(scratch).map_err(|error| {
+        let is_corrupt = error.kind() == ErrorKind::Corruption;
+        let (name, link) = (table.path.display().to_string(), scratch.join(TABLE));
+        let text = error.into_string();
+        // RocksDB blames the manifest for every table that it cannot open.
+        let text = text.split(" The file ").next().unwrap_or_default().trim();
+        let text = text.replace(&link.display().to_string(), &name);
+        let text = text.replace(char::is_control, " ");
+        // A bad sector counts as damage, as it does for a read.
+        let is_unreadable = text.contains("While pread") && text.contains("Input/output error");
+        match is_unreadable || is_corrupt && reports_corruption(&text) {
+            true if text.contains(&name) => VerifyError::Damaged(text),
+            true => VerifyError::Damaged(format!("{text} in {name}")),
+            false => VerifyError::Failed(format!("cannot read {name}: {text}")),
+        }
+    })
+}
+
+fn scan(scratch: &Path) -> Result<(), rocksdb::Error> {
+    let mut format = table_format(EngineKind::Kv);
+    format.set_block_cache(&Cache::new_lru_cache(CACHE_BYTES));
+    // RocksDB reads a table's filter only if a filter is configured. The size does not matter.
+    format.set_bloom_filter(10.0, false);
+    let mut options = Options::default();
+    options.set_block_based_table_factory(&format);
+    options.set_max_file_opening_threads(1);
+    // Otherwise the scan seeks past the blocks that hold only old versions of a key.
+    options.set_max_sequential_skip_in_iterations(u64::MAX);
+    let db = Database::open_for_read_only(&options, scratch, false)?;
+    let mut reading = ReadOptions::default();
+    reading.fill_cache(false);
+    reading.set_readahead_size(READAHEAD_BYTES);
+    let mut iterator = db.raw_iterator_opt(reading);
+    iterator.seek_to_first();
+    while iterator.valid() {
+        iterator.next();
+    }
+    iterator.status()
+}
+
+fn write_scratch(table: &Table, scratch: &Path) -> io::Result<()> {
+    let _ = fs::remove_dir_all(scratch);
+    fs::create_dir(scratch)?;
+    std::os::unix::fs::symlink(std::path::absolute(&table.path)?, scratch.join(TABLE))?;
+    fs::write(scratch.join(MANIFEST), manifest(table.bytes))?;
+    fs::write(scratch.join("CURRENT"), format!("{MANIFEST}\n"))
+}
+
+/// Encodes a manifest with one table on level 0, where a scan does not depend on its key range.
+fn manifest(table_bytes: u64) -> Vec<u8> {
+    // The tags of RocksDB's `VersionEdit`.
+    const LOG_NUMBER: u64 = 2;
+    const NEXT_FILE: u64 = 3;
+    const SEQUENCE: u64 = 4;
+    const NEW_FILE: u64 = 7;
+    /// The length and bytes of an internal key: an empty user key, a value, and sequence number 0.
+    const KEY: [u8; 9] = [8, 1, 0, 0, 0, 0, 0, 0, 0];
+    let counters = [LOG_NUMBER, 0, NEXT_FILE, 3, SEQUENCE, LAST_SEQUENCE];
+    let (level, number) = (0, 1);
+    let mut edit = Vec::new();
+    for value in [&counters[..], &[NEW_FILE, level, number, table_bytes]].concat() {
+        encode_varint(value, &mut edit);
+    }
+    edit.extend([KEY, KEY].concat());
+    wal::whole_record(&edit)
+}
+
+#[cfg(test)]
+mod tests {
+    use rocksdb::SstFileWriter;
+
+    use super::*;
+    use crate::batch::WriteBatch;
+    use crate::engine::{Cf, Durability, Engine, ReadView};
+    use crate::rocks::tests::{open, put};
+
+    fn fill(engine: &RocksEngine, keys: u32) {
+        for n in 0..keys {
+            let value = format!("{:x}", u128::from(n + 2).wrapping_pow(99));
+            let key = format!("key{n:05}");
+            put(engine, Cf::Default, &key, &value, Durability::Unsynced);
+        }
+        engine.flush().unwrap();
+    }
+
+    #[test]
+    fn intact_tables_of_every_origin_pass() {
+        let dir = tempfile::tempdir().unwrap();
+        let engine = open(&dir.path().join("kv")).unwrap();
+        fill(&engine, 1000);
+        engine.compact(Cf::Default).unwrap();
+        let (ingested, format) = (dir.path().join("ingested"), Options::default());
+        let mut writer = SstFileWriter::create(&format);
+        writer.open(&ingested).unwrap();
+        writer.put("key00001", "newer").unwrap();
+        writer.finish().unwrap();
+        assert!(engine.ingest(Cf::Default, &ingested, true).is_ok());
+        let mut batch = WriteBatch::new();
+        batch.delete_range(Cf::Raft, "a", "b");
+        batch.delete(Cf::Default, "key00002");
+        engine.write(&batch, Durability::Unsynced).unwrap();
+        engine.flush().unwrap();
+        let tables = engine.live_tables().unwrap();
+        assert!(tables.len() >= 4, "{tables:?}");
+        let scratch = dir.path().join("scratch");
+        for table in &tables {
+            assert_eq!(engine.verify_table(table, &scratch), Ok(()));
+        }
+        assert!(!scratch.exists());
+        assert!(tables.iter().all(|table| table.path.exists()));
+    }
+
+    #[test]
+    fn harmful_flipped_bit_is_found_even_if_its_block_is_cached() {
+        /// The footer has padding, which nothing reads.
+        const FOOTER_BYTES: usize = 53;
+        let dir = tempfile::tempdir().unwrap();
+        let engine = open(&dir.path().join("kv")).unwrap();
+        fill(&engine, 1000);
+        let read_all = |engine: &RocksEngine| {
+            let get = |n| engine.get(Cf::Default, format!("key{n:05}").as_bytes());
+            Vec::from_iter((0..1000).map(|n| get(n).unwrap().unwrap()))
+        };
+        let values = read_all(&engine);
+        let tables = engine.live_tables().unwrap();
+        let table = tables.iter().max_by_key(|table| table.bytes).unwrap();
+        let intact = fs::read(&table.path).unwrap();
+        // The index, the filter and the properties are small, and at the end.
+        let (meta, end) = (intact.len() - 3000, intact.len() - FOOTER_BYTES);
+        let mut unnoticed = Vec::new();
+        for at in (0..meta).step_by(1999).chain((meta..end).step_by(37)) {
+            let mut bytes = intact.clone();
+            bytes[at] ^= 1;
+            fs::write(&table.path, &bytes).unwrap();
+            let found = engine.verify_table(table, &dir.path().join("scratch"));
+            if found.is_ok() {
+                unnoticed.push((at, bytes));
+                continue;
+            }
+            let name = table.path.to_str().unwrap();
+            assert!(
+                matches!(&found, Err(VerifyError::Damaged(text))
+                    if text.contains(name) && !text.contains("scratch")),
+                "byte {at} of {end}: {found:?}"
+            );
+        }
+        // RocksDB ignores a filter whose short list of partitions is corrupt, which does no harm.
+        let places = Vec::from_iter(unnoticed.iter().map(|(at, _)| *at));
+        assert!(places.len() <= 2, "bytes {places:?} of {end}");
+        drop(engine);
+        for (_, bytes) in unnoticed {
+            fs::write(&table.path, bytes).unwrap();
+            assert_eq!(read_all(&open(&dir.path().join("kv")).unwrap()), values);
+        }
+    }
+
+    #[test]
+    fn missing_table_is_damage_unless_a_compaction_has_deleted_it() {
+        let dir = tempfile::tempdir().unwrap();
+        let engine = open(&dir.path().join("kv")).unwrap();
+        let verify = |table| engine.verify_table(table, &dir.path().join("scratch"));
+        let largest =
+            || (engine.live_tables().unwrap().into_iter()).max_by_key(|table| table.bytes);
+        fill(&engine, 100);
+        let compacted = largest().unwrap();
+        fill(&engine, 100);
+        engine.compact(Cf::Default).unwrap();
+        // RocksDB deletes the file in the background.
+        let _ = fs::remove_file(&compacted.path);
+        assert_eq!(verify(&compacted), Ok(()));
+
+        let live = largest().unwrap();
+        let unwritable = engine.verify_table(&live, &dir.path().join("no/scratch"));
+        assert!(matches!(unwritable, Err(VerifyError::Failed(_))));
+        fs::write(&live.path, "short").unwrap();
+        assert!(matches!(verify(&live), Err(VerifyError::Damaged(_))));
+        fs::remove_file(&live.path).unwrap();
+        let missing = format!("{} is missing", live.path.display());
+        assert_eq!(verify(&live), Err(VerifyError::Damaged(missing)));
+        fs::remove_file(live.path.with_file_name("CURRENT")).unwrap();
+        assert!(matches!(verify(&live), Err(VerifyError::Failed(_))));
+    }
+}
