@@ -81,19 +81,18 @@ fn salvage_with_snapshots(
         Survivor {
             name: format!("store {id}"),
             store_id: *id,
-            kv: copy(&store.engines.kv),
+            // Undo the corruption that a plan may have injected.
+            kv: copy(&store.engines.kv.restored()),
             raft: &store.engines.raft,
             snapshots: SnapshotManager::open(surviving(&store.files), u64::MAX).unwrap(),
         }
     };
+    salvage_survivors(&Vec::from_iter(ids.iter().map(survivor)))
+}
+
+fn salvage_survivors(survivors: &[Survivor<'_, MemEngine>]) -> Salvaged {
     let (mut archive, warnings) = (Vec::new(), Warnings::default());
-    salvage(
-        &Vec::from_iter(ids.iter().map(survivor)),
-        ArchiveHeader::default(),
-        &mut archive,
-        &warnings,
-    )
-    .unwrap();
+    salvage(survivors, ArchiveHeader::default(), &mut archive, &warnings).unwrap();
     let (mut reader, mut pairs) = (Reader::new(&archive[..]).unwrap(), BTreeMap::new());
     while let Some(block) = reader.next_block().unwrap() {
         pairs.extend(
@@ -315,5 +314,30 @@ fn bad_input_a_hole_in_one_log_loses_only_the_entries_after_it() {
     assert_eq!(
         Vec::from_iter(salvaged.pairs.into_keys().map(|(_, key)| key)),
         ["before", "zone"]
+    );
+}
+
+#[test]
+fn salvage_warns_if_an_entry_of_the_log_needs_unreadable_data() {
+    let mut cluster = Cluster::new(ClusterOptions::new(1, 0));
+    cluster.put("a", "old");
+    let kv = copy(&cluster.store(1).engines.kv);
+    cluster.must(ClientOperation::Append("a".into(), "er".into()));
+    cluster.put("b", "later");
+    let (start, end) = keys::data_range(b"a", b"b");
+    kv.corrupt(Cf::Raw, &start, &end);
+    let store = cluster.store(1);
+    let salvaged = salvage_survivors(&[Survivor {
+        name: "store 1".to_owned(),
+        store_id: 1,
+        kv,
+        raft: &store.engines.raft,
+        snapshots: SnapshotManager::open(MemFiles::new(), u64::MAX).unwrap(),
+    }]);
+    let is_reported = |line: &String| line.contains("lacks the end of its log");
+    assert!(
+        salvaged.warnings.iter().any(is_reported),
+        "{:?}",
+        salvaged.warnings
     );
 }

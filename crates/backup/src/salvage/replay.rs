@@ -237,6 +237,7 @@ fn replay_region<E: SnapshotEngine>(
                         // Stop replaying, but keep the removed replica: its data is intact, and may
                         // be the last copy.
                         RegionChange::Removed { .. } => is_removed = true,
+                        RegionChange::Halted(damage) => return Err(damage.into()),
                         _ => {}
                     }
                 }
