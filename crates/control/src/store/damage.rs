@@ -16,6 +16,7 @@ use strata_raftstore::{Containment, PULSE_LEVEL};
 
 use crate::context::Context;
 use crate::host::StoreInput;
+use crate::pulses::Impairment;
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// A withdrawn store serves again when a region has lacked a healthy majority for this long.
@@ -57,7 +58,11 @@ pub(crate) async fn contain_damage(context: &Context, decision: &Mutex<Containme
         while context.now() < confirmed_at + delay {
             host.sleep(CHECK_INTERVAL).await;
             let reachable = context.pulses.reachable();
-            let is_healthy = |id| reachable.get(&id) == Some(&StoreHealth::default());
+            // Stores at the ends of a cut link may be unable to elect each other.
+            let is_healthy = |id| {
+                let impairment = |health: &StoreHealth| context.pulses.impairment(id, *health);
+                reachable.get(&id).map(impairment) == Some(Impairment::None)
+            };
             if others_suffice(context, is_healthy) == is_withdrawn {
                 confirmed_at = context.now();
             }
