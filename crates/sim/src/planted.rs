@@ -22,7 +22,7 @@ impl Plan {
     #[must_use]
     pub fn draw_for(fault: Fault, seed: u64) -> Self {
         match fault {
-            Fault::LeadersStayAtCutLink => Plan::draw_liveness(seed),
+            Fault::LeadersStayAtCutLink | Fault::DiskSpaceIgnored => Plan::draw_liveness(seed),
             _ if (Fault::ChangesInAnotherTerm..=Fault::MaximumExpiresLiveLock).contains(&fault) => {
                 Plan::draw_txn(seed)
             }

@@ -43,11 +43,13 @@ pub enum LastingKind {
     FullDisk,
     /// Its wall clock jumps forwards or backwards.
     WrongClock,
+    /// Its data becomes unreadable, so that its node must replace it.
+    Corruption,
 }
 
 impl LastingKind {
     /// All kinds.
-    pub const ALL: [LastingKind; 9] = [
+    pub const ALL: [LastingKind; 10] = [
         LastingKind::Crash,
         LastingKind::Freeze,
         LastingKind::Isolation,
@@ -57,6 +59,7 @@ impl LastingKind {
         LastingKind::SlowDisk,
         LastingKind::FullDisk,
         LastingKind::WrongClock,
+        LastingKind::Corruption,
     ];
 
     /// Returns whether no other store hears from the store.
@@ -66,7 +69,7 @@ impl LastingKind {
 
     /// Returns whether the store's replicas still count as redundancy.
     pub(super) fn keeps_replicas(self) -> bool {
-        !self.is_silent() && !matches!(self, Self::HungDisk | Self::FullDisk)
+        !self.is_silent() && !matches!(self, Self::HungDisk | Self::FullDisk | Self::Corruption)
     }
 
     /// Returns the health that the store must report.
@@ -74,6 +77,7 @@ impl LastingKind {
         StoreHealth {
             disk_slow: matches!(self, Self::HungDisk | Self::SlowDisk),
             disk_short: self == Self::FullDisk,
+            damaged: self == Self::Corruption,
             ..StoreHealth::default()
         }
     }
@@ -136,6 +140,13 @@ impl Cluster {
             }
             LastingKind::SlowDisk => self.store_mut(store).disk.sync = SLOW_SYNC,
             LastingKind::FullDisk => self.fill_disk(store),
+            LastingKind::Corruption => {
+                self.corrupt(store);
+                if fault.hits_scheduler {
+                    self.corrupt_records(store, SYSTEM_REGION_ID);
+                }
+                self.rebuild_when_damaged(store);
+            }
             LastingKind::WrongClock => {
                 let by = *CLOCK_ERRORS_MS.choose(&mut rng).expect("an error");
                 let by = if rng.random() { by } else { -by };

@@ -80,7 +80,8 @@ impl Cluster {
 
     fn observe(&mut self, fault: Injected) -> Result<(), String> {
         let (began, mut serving) = (self.now(), self.members());
-        serving.retain(|id| *id != fault.store || !fault.kind.is_silent());
+        let is_replaced = fault.kind == LastingKind::Corruption;
+        serving.retain(|id| *id != fault.store || !(fault.kind.is_silent() || is_replaced));
         let service_max = match fault.kind {
             LastingKind::HungDisk | LastingKind::SlowDisk => SERVICE_AFTER_DISK_FAULT_MAX,
             _ => SERVICE_MAX,
@@ -213,7 +214,10 @@ impl Cluster {
                 SYSTEM_REGION_ID => 3,
                 _ => self.options.replicas as usize,
             };
-            if good.len() < wanted.min(usable.len()) {
+            // A damaged node provides a new store by itself.
+            let coming =
+                usize::from(victim.is_some_and(|(_, kind)| kind == LastingKind::Corruption));
+            if good.len() < wanted.min(usable.len() + coming) {
                 return Err(format!(
                     "region {id} is up to date only on stores {good:?} of {usable:?}"
                 ));

@@ -51,4 +51,5 @@ lasting_faults! {
     slow_disk_is_survived SlowDisk,
     full_disk_is_survived FullDisk,
     wrong_clock_is_survived WrongClock,
+    corruption_is_survived Corruption,
 }

@@ -89,6 +89,11 @@ planted_faults! {
 }
 
 #[test]
+fn planted_fault_ignored_disk_space_is_detected_by_the_liveness_mode() {
+    must_be_found(Fault::DiskSpaceIgnored, 0);
+}
+
+#[test]
 fn every_fault_has_a_test() {
     assert_eq!(TESTED, Fault::ALL);
 }
