@@ -98,7 +98,7 @@ pub use snapshot_transfer::{
     NextFrame, RateLimit, ReceiveSlots, Received, SendFault, SendRetry, SlotRefused,
     SnapshotReceiver, SnapshotSender, TransferOptions, WINDOW_CHUNKS, refusal,
 };
-pub use space::{Shortages, SnapshotSpace};
+pub use space::{Shortages, SnapshotGrant, SnapshotSpace};
 pub use store::core::{StoreCore, Workers};
 pub use store::events::{ApplyWork, DataWrite, StoreEffect, StoreEvent};
 pub use store::expiry::{ClockPublisher, RegionClocks};

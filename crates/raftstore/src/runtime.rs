@@ -48,7 +48,7 @@ use crate::metrics::StoreMetrics;
 use crate::options::StoreOptions;
 use crate::request::pending::ReadClass;
 use crate::request::{ReplyFn, Request, RequestToken};
-use crate::space::{Shortages, SnapshotSpace};
+use crate::space::{Shortages, SnapshotGrant, SnapshotSpace};
 use crate::store::LoadError;
 use crate::system::SystemStateMachine;
 use crate::time::WallOffset;
@@ -245,7 +245,8 @@ pub trait StoreApi: Send + Sync {
     fn report_snapshot_progress(&self, region_id: u64, to_peer_id: u64, held_bytes: Option<u64>);
 
     /// Checks whether a peer on this store can use an offered snapshot, before any data is sent. A
-    /// snapshot that passes may still be refused later.
+    /// snapshot that passes may still be refused later. The caller keeps the grant while it
+    /// receives the files.
     ///
     /// # Errors
     /// `NoSuchRegion` if the peer neither exists nor is being created. Otherwise `Stale`,
@@ -254,7 +255,7 @@ pub trait StoreApi: Send + Sync {
         &self,
         meta: &SnapshotMeta,
         to_peer: &metapb::Peer,
-    ) -> Result<(), SnapshotError>;
+    ) -> Result<SnapshotGrant, SnapshotError>;
 
     /// Returns the current regions of this store.
     fn local_regions(&self) -> Arc<LocalRegions>;

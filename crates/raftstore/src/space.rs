@@ -4,6 +4,7 @@
 //! between lets it follow its leaders until its replicas have moved, and commit deletions.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use parking_lot::Mutex;
 use strata_planted::planted;
@@ -65,39 +66,75 @@ pub struct SnapshotSpace {
 }
 
 /// Accepts snapshots while they fit. It has no limit until the free space is known.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct SnapshotBudget(Arc<Mutex<Budget>>);
+
 #[derive(Debug, Default)]
-pub(crate) struct SnapshotBudget(Mutex<Option<SnapshotSpace>>);
+struct Budget {
+    measured: Option<SnapshotSpace>,
+    /// The size of the snapshots in flight. Their received parts also reduce the measured space,
+    /// which errs on the safe side.
+    granted: u64,
+    /// The size of the snapshots that have arrived since the measurement.
+    arrived: u64,
+}
+
+/// Reserves disk space for an incoming snapshot until it is dropped.
+#[derive(Debug, Default)]
+pub struct SnapshotGrant {
+    budget: SnapshotBudget,
+    bytes: u64,
+}
 
 impl SnapshotBudget {
     pub(crate) fn set(&self, space: SnapshotSpace) {
-        *self.0.lock() = Some(space);
+        let mut budget = self.0.lock();
+        (budget.measured, budget.arrived) = (Some(space), 0);
     }
 
-    /// Deducts a snapshot's size until the next measurement. Region 1 is exempt, because it is
-    /// small and the cluster depends on it.
-    pub(crate) fn take(&self, meta: &SnapshotMeta, to_peer: &Peer) -> Result<(), SnapshotError> {
-        let mut space = self.0.lock();
+    /// Reserves the space for a snapshot. Region 1 is exempt, because it is small and the cluster
+    /// depends on it.
+    pub(crate) fn take(
+        &self,
+        meta: &SnapshotMeta,
+        to_peer: &Peer,
+    ) -> Result<SnapshotGrant, SnapshotError> {
+        let mut budget = self.0.lock();
         let region = (meta.region.as_ref()).filter(|region| region.id != SYSTEM_REGION_ID);
-        let (Some(space), Some(region)) = (space.as_mut(), region) else {
-            return Ok(());
+        let (Some(space), Some(region)) = (budget.measured, region) else {
+            return Ok(SnapshotGrant::default());
         };
-        let (bytes, role) = (
-            total_bytes(meta),
-            find_peer(region, to_peer.id).map(|own| own.role()),
-        );
-        let available = match role {
+        let free = match find_peer(region, to_peer.id).map(|own| own.role()) {
             Some(PeerRole::Learner) if !planted!(DiskSpaceIgnored) => space.above_reserve,
             _ => space.above_floor,
         };
+        let available = free.saturating_sub(budget.granted.saturating_add(budget.arrived));
+        let bytes = total_bytes(meta);
         if bytes > available {
             return Err(SnapshotError::DiskFull {
                 path: SNAPSHOT_DIR.to_owned(),
                 detail: format!("the snapshot needs {bytes} bytes, but may use only {available}"),
             });
         }
-        space.above_reserve = space.above_reserve.saturating_sub(bytes);
-        space.above_floor = space.above_floor.saturating_sub(bytes);
-        Ok(())
+        budget.granted += bytes;
+        Ok(SnapshotGrant {
+            budget: self.clone(),
+            bytes,
+        })
+    }
+}
+
+impl SnapshotGrant {
+    /// Keeps the space of a complete snapshot reserved until the next measurement includes it.
+    pub fn complete(self) {
+        let mut budget = self.budget.0.lock();
+        budget.arrived = budget.arrived.saturating_add(self.bytes);
+    }
+}
+
+impl Drop for SnapshotGrant {
+    fn drop(&mut self) {
+        self.budget.0.lock().granted -= self.bytes;
     }
 }
 
@@ -162,7 +199,7 @@ mod tests {
     #[test]
     fn snapshots_share_the_space_above_the_reserve_or_the_floor() {
         let budget = SnapshotBudget::default();
-        let fits = |region_id, role, length| {
+        let take = |region_id, role, length| {
             let region = Region {
                 id: region_id,
                 ..region(&[role])
@@ -176,15 +213,23 @@ mod tests {
                 }],
                 ..SnapshotMeta::default()
             };
-            budget.take(&meta, &to_peer).is_ok()
+            budget.take(&meta, &to_peer).ok()
         };
+        let fits = |region_id, role, length| take(region_id, role, length).is_some();
         assert!(fits(7, Learner, 1000));
-        budget.set(SnapshotSpace {
+        let space = SnapshotSpace {
             above_reserve: 100,
             above_floor: 200,
-        });
-        assert!(fits(7, Learner, 60) && !fits(8, Learner, 60));
-        assert!(fits(8, Voter, 140) && !fits(9, Voter, 1));
+        };
+        budget.set(space);
+        let in_flight = take(7, Learner, 60).unwrap();
+        budget.set(space);
+        assert!(fits(8, Learner, 40) && !fits(8, Learner, 41));
+        assert!(fits(8, Voter, 140) && !fits(8, Voter, 141));
         assert!(fits(SYSTEM_REGION_ID, Learner, 1000));
+        in_flight.complete();
+        assert!(!fits(8, Learner, 41));
+        budget.set(space);
+        assert!(fits(8, Learner, 100));
     }
 }

@@ -39,7 +39,7 @@ use crate::region::snapshot::reservation::check_offer;
 use crate::request::pending::ReadClass;
 use crate::request::{Reply, ReplyFn, Request, RequestToken};
 use crate::shard::Shard;
-use crate::space::{Shortages, SnapshotBudget, SnapshotSpace};
+use crate::space::{Shortages, SnapshotBudget, SnapshotGrant, SnapshotSpace};
 use crate::store::{LoadedStore, StoreFsm};
 use crate::time::WallOffset;
 use crate::worker::region::RegionWorker;
@@ -472,7 +472,11 @@ impl<E: SnapshotEngine> StoreApi for Running<E> {
         });
     }
 
-    fn check_snapshot(&self, meta: &SnapshotMeta, to_peer: &Peer) -> Result<(), SnapshotError> {
+    fn check_snapshot(
+        &self,
+        meta: &SnapshotMeta,
+        to_peer: &Peer,
+    ) -> Result<SnapshotGrant, SnapshotError> {
         check_offer(&self.gate.local_regions().load(), meta, to_peer)?;
         self.snapshot_budget.take(meta, to_peer)
     }

@@ -25,7 +25,7 @@ use crate::region::snapshot::reservation::check_offer;
 use crate::request::pending::ReadTask;
 use crate::request::{Reply, Request, RequestToken};
 use crate::shard::Shard;
-use crate::space::{SnapshotBudget, SnapshotSpace};
+use crate::space::{SnapshotBudget, SnapshotGrant, SnapshotSpace};
 use crate::store::events::{ApplyWork, DataWrite, StoreEffect, StoreEvent};
 use crate::store::{LoadError, LoadedStore, StoreFsm};
 use crate::system::SystemStateMachine;
@@ -142,7 +142,7 @@ impl<E: SnapshotEngine> StoreCore<E> {
         to_peer: &metapb::Peer,
     ) -> Result<(), SnapshotError> {
         check_offer(&self.local_regions().load(), meta, to_peer)?;
-        self.snapshot_budget.take(meta, to_peer)
+        (self.snapshot_budget.take(meta, to_peer)).map(SnapshotGrant::complete)
     }
 
     /// See [`StoreApi::set_snapshot_space`](crate::StoreApi::set_snapshot_space).

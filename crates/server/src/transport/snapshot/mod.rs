@@ -34,7 +34,7 @@ use strata_proto::metapb::Peer;
 use strata_proto::raft_serverpb::RaftMessage;
 use strata_proto::stratapb::{SnapshotFrame, SnapshotMeta, SnapshotReply};
 use strata_raftstore::{
-    RateLimit, ReceiveSlots, StoreHandle, TransferOptions, Transport, stop_process,
+    RateLimit, ReceiveSlots, SnapshotGrant, StoreHandle, TransferOptions, Transport, stop_process,
 };
 use strata_storage::snapshot::{FileStore, SnapshotError, SnapshotManager};
 use tokio::runtime::Handle;
@@ -62,7 +62,11 @@ pub(crate) trait SnapshotStore: Send + Sync + 'static {
     /// Delivers the Raft message of a fully received snapshot.
     fn deliver_snapshot(&self, message: RaftMessage);
     /// Checks whether this store can use a snapshot.
-    fn check_snapshot(&self, meta: &SnapshotMeta, to_peer: &Peer) -> Result<(), SnapshotError>;
+    fn check_snapshot(
+        &self,
+        meta: &SnapshotMeta,
+        to_peer: &Peer,
+    ) -> Result<SnapshotGrant, SnapshotError>;
     /// Returns whether this store leads the region in `term`.
     fn leads(&self, region_id: u64, term: u64) -> bool;
 }
@@ -87,7 +91,11 @@ impl SnapshotStore for AttachedStore {
         self.handle.deliver(vec![message]);
     }
 
-    fn check_snapshot(&self, meta: &SnapshotMeta, to_peer: &Peer) -> Result<(), SnapshotError> {
+    fn check_snapshot(
+        &self,
+        meta: &SnapshotMeta,
+        to_peer: &Peer,
+    ) -> Result<SnapshotGrant, SnapshotError> {
         self.handle.check_snapshot(meta, to_peer)
     }
 

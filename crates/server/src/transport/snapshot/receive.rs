@@ -6,7 +6,7 @@ use std::time::Duration;
 use slog::{info, warn};
 use strata_proto::raft_serverpb::RaftMessage;
 use strata_proto::stratapb::{SnapshotFrame, SnapshotMeta, SnapshotReply};
-use strata_raftstore::{Received, SnapshotReceiver};
+use strata_raftstore::{Received, SnapshotGrant, SnapshotReceiver};
 use strata_storage::snapshot::{FileStore, SnapshotError, total_bytes};
 use tokio::sync::Notify;
 use tokio::time::{sleep_until, timeout};
@@ -43,6 +43,7 @@ struct Incoming<F: FileStore> {
 /// The state of a transfer whose offer was accepted.
 struct Accepted<F: FileStore> {
     _slot: Slot<F>,
+    grant: SnapshotGrant,
     in_flight: InFlight,
     region_id: u64,
     at: Duration,
@@ -137,7 +138,7 @@ impl<F: FileStore> Incoming<F> {
             let (from_store_id, end) = (self.from_store_id, &self.end);
             let check = |meta: &SnapshotMeta, message: &RaftMessage| {
                 let to_peer = message.to_peer.unwrap_or_default();
-                attached.store.check_snapshot(meta, &to_peer)?;
+                let grant = attached.store.check_snapshot(meta, &to_peer)?;
                 let slot = enter(link, from_store_id, end, message)?;
                 let (region_id, total_bytes) = (message.region_id, total_bytes(meta));
                 accepted = Some(Accepted {
@@ -145,6 +146,7 @@ impl<F: FileStore> Incoming<F> {
                         .counts
                         .begin(region_id, false, from_store_id, total_bytes),
                     _slot: slot,
+                    grant,
                     region_id,
                     at: now,
                     total_bytes,
@@ -173,6 +175,7 @@ impl<F: FileStore> Incoming<F> {
             Received::Complete { message, reply } => {
                 if let Some(accepted) = self.accepted.take() {
                     accepted.in_flight.on_complete();
+                    accepted.grant.complete();
                     let seconds = (link.now() - accepted.at).as_secs_f64();
                     info!(link.logger, "received a snapshot"; "region" => accepted.region_id,
                         "from_store" => self.from_store_id, "bytes" => accepted.total_bytes,

@@ -11,7 +11,7 @@ use strata_proto::raft_serverpb::RegionLocalState;
 use strata_proto::stratapb::store_transport_client::StoreTransportClient;
 use strata_proto::stratapb::store_transport_server::{StoreTransport, StoreTransportServer};
 use strata_proto::stratapb::*;
-use strata_raftstore::WINDOW_CHUNKS;
+use strata_raftstore::{SnapshotGrant, WINDOW_CHUNKS};
 use strata_storage::snapshot::{Generated, Generator, MemFiles, SnapshotRef, to_raft};
 use strata_storage::{
     Cf, Durability, Engine, MemEngine, WriteBatch, write_apply_state, write_region_state,
@@ -57,8 +57,9 @@ impl SnapshotStore for FakeStore {
         let _ = self.delivered.send(message);
     }
 
-    fn check_snapshot(&self, _: &SnapshotMeta, _: &Peer) -> Result<(), SnapshotError> {
-        self.wanted.lock().clone()
+    fn check_snapshot(&self, _: &SnapshotMeta, _: &Peer) -> Result<SnapshotGrant, SnapshotError> {
+        self.wanted.lock().clone()?;
+        Ok(SnapshotGrant::default())
     }
 
     fn leads(&self, _: u64, term: u64) -> bool {
