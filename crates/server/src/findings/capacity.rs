@@ -11,10 +11,12 @@ pub(super) fn disk_full(id: u64, figures: &NodeFigures) -> Option<String> {
     if !figures.disk_is_short && (figures.disk_bytes == 0 || free >= reserve) {
         return None;
     }
+    // Replicas that have paused below the floor resume a quarter above it.
     let floor = space_floor(reserve);
-    let paused = match free < floor {
+    let paused = match free < floor.saturating_add(floor / 4) {
         true => format!(
-            "; below {}, replicas pause and may miss deletions",
+            "; below {}, replicas pause, and deleting keys may not free this disk: enlarge it, or \
+             add a node with `strata node --join`, to which its replicas then move",
             size(floor)
         ),
         false => String::new(),

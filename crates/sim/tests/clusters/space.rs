@@ -179,6 +179,27 @@ fn three_equal_disks_fill_together_and_a_range_deletion_frees_them() {
     });
 }
 
+/// The smallest disk misses the last writes, and so the deletion after them.
+#[test]
+fn store_that_paused_before_the_others_filled_recovers_by_moving_its_replicas() {
+    three_stores(|cluster| {
+        put_deletable(cluster, "b1");
+        cluster.run_for(SECOND);
+        cluster.set_free_space(3, BELOW_FLOOR);
+        cluster.run_for(2 * SECOND);
+        (0..3).for_each(|_| assert!(writes_within(cluster, 2 * SECOND)));
+        (1..=2).for_each(|id| cluster.set_free_space(id, BELOW_RESERVE));
+        cluster.run_for(SECOND);
+        assert!(is_refused(cluster, "a"));
+        delete_range(cluster, "b", "c");
+        (1..=2).for_each(|id| cluster.set_free_space(id, PLENTY));
+        assert!(writes_within(cluster, 2 * SECOND));
+        cluster.join_store();
+        assert!(cluster.run_until(120 * SECOND, |cluster| replicas_on(cluster, 3) == 0));
+        assert!(cluster.run_until(10 * SECOND, |cluster| stored(cluster, 3, "b1").is_none()));
+    });
+}
+
 #[test]
 fn leader_with_space_refuses_writes_if_its_followers_have_none() {
     three_stores(|cluster| {
