@@ -104,7 +104,7 @@ pub(crate) async fn watch_log_syncs(
                 "sync_ms" => mean.as_millis() as u64, "folder" => dir),
             Some(SyncEvent::Recovered) => info!(logger, "Raft log sync latency is back to normal"),
             Some(SyncEvent::Hangs) => {
-                warn!(logger, "the disk is unresponsive: transferring leadership of regions with writes to other nodes";
+                warn!(logger, "the disk is unresponsive: transferring leadership to other nodes";
                     "sync_ms" => in_flight.as_millis() as u64, "folder" => dir);
                 // A node that is shutting down already transfers all its leaders.
                 if context.cluster.level_in_use().get() < PULSE_LEVEL && !context.is_leaving() {
