@@ -71,8 +71,11 @@ fn salvage_with_snapshots(
         if cluster.store(*id).is_up() {
             cluster.crash_store(*id, Crash::Power);
         }
-        // An error that was injected while the store was down would otherwise hit the salvage.
-        let engines = &cluster.store(*id).engines;
+        // An injected error or corruption would otherwise hit the salvage.
+        let engines = &mut cluster.store_mut(*id).engines;
+        if engines.kv.is_corrupt() {
+            engines.kv = engines.kv.restored();
+        }
         engines.kv.forget_faults();
         engines.raft.forget_faults();
     }
@@ -81,8 +84,7 @@ fn salvage_with_snapshots(
         Survivor {
             name: format!("store {id}"),
             store_id: *id,
-            // Undo the corruption that a plan may have injected.
-            kv: copy(&store.engines.kv.restored()),
+            kv: copy(&store.engines.kv),
             raft: &store.engines.raft,
             snapshots: SnapshotManager::open(surviving(&store.files), u64::MAX).unwrap(),
         }

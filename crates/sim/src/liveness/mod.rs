@@ -108,8 +108,12 @@ impl Cluster {
             if self.now() + PROBE_TIME < began + EXPLANATION_MAX {
                 continue;
             }
-            let explains = |id: &u64| self.check_diagnosis(*id, Some(fault));
-            self.members().iter().try_for_each(explains).map_err(late)?;
+            // A damaged store is removed only after it has reported the damage. Its successor then
+            // joins, and is silent at first.
+            if !is_replaced || self.members().contains(&fault.store) {
+                let explains = |id: &u64| self.check_diagnosis(*id, Some(fault));
+                self.members().iter().try_for_each(explains).map_err(late)?;
+            }
             match self.check_redundancy(Some(fault)) {
                 Err(_) if age < REDUNDANCY_MAX => {}
                 result => return result.map_err(late),

@@ -12,11 +12,11 @@ use strata_sim::{FaultKind, Mix, Scenario};
 
 /// Seeds of the default swarm with the hashes of their traces.
 const HASHES: [(u64, u64); 5] = [
-    (1, 0x7829a1ef202ab59b),
-    (2, 0x1a177ace3e62c10b),
-    (3, 0x09373ef85b9c43b9),
-    (5, 0xd1fd8feeffe9905c),
-    (8, 0x34c533b0c92cf263),
+    (1, 0xb60052985869f732),
+    (2, 0x3e069949eb334ed1),
+    (3, 0x9b13d318c3cb880c),
+    (5, 0xe7744d1eb56a2b21),
+    (8, 0xbea8e792ac81690d),
 ];
 
 fn hash(seed: u64) -> u64 {
