@@ -111,15 +111,16 @@ impl Cluster {
                 return;
             };
             let store = cluster.store(to);
+            if cluster.now() < store.paused_until || cluster.is_link_refused(from, to) {
+                return;
+            }
             assert!(
                 store.binary_level >= PULSE_LEVEL,
                 "store {from} sent a pulse to store {to}, which supports level {}",
                 store.binary_level
             );
-            if cluster.now() >= store.paused_until && !cluster.is_link_refused(from, to) {
-                cluster.enter(node.port.process);
-                node.control.on_pulse(from, pulse);
-            }
+            cluster.enter(node.port.process);
+            node.control.on_pulse(from, pulse);
         });
     }
 

@@ -198,6 +198,16 @@ impl Cluster {
         self.control.nodes.get(&id).map(|node| &node.control)
     }
 
+    /// Returns the stores that have not been removed from the cluster.
+    pub(crate) fn members(&self) -> Vec<u64> {
+        let mut members = self.store_ids();
+        let nodes = self.control.nodes.values();
+        for known in nodes.map(|node| node.control.cluster().decisions()) {
+            members.retain(|id| !known.left_out.contains(id));
+        }
+        members
+    }
+
     /// Returns where a store sends its reports and split proposals.
     pub(crate) fn report_sink(&self, id: u64) -> Option<&dyn ReportSink> {
         Some(self.control_of(id)?.reports())

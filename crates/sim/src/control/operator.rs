@@ -147,6 +147,17 @@ impl Cluster {
         *self.store_ids().choose(&mut self.rng).expect("a store")
     }
 
+    /// Picks a store for `--join`. It may be down or lost, but nobody lists a store that is gone and
+    /// that the cluster has removed.
+    fn draw_join_endpoint(&mut self) -> u64 {
+        loop {
+            let id = self.draw_endpoint();
+            if !self.store(id).is_wiped() || self.members().contains(&id) {
+                return id;
+            }
+        }
+    }
+
     fn add_joined_store(&mut self, Joined { ident, decisions }: Joined) {
         let engines = MemEngine::new_pair();
         write_bootstrap(&engines, &ident, &[]).expect("new engines work");
@@ -167,7 +178,9 @@ async fn join(port: Port, id: u64) {
         let started = port.ask(move |cluster| {
             let incarnation = cluster.rng.random::<u64>() | 1 << 63;
             cluster.control.joining.insert(address(id), incarnation);
-            let mut others = [(); 2].map(|()| address(cluster.draw_endpoint())).to_vec();
+            let mut others = [(); 2]
+                .map(|()| address(cluster.draw_join_endpoint()))
+                .to_vec();
             others.dedup();
             let joiner = Joiner {
                 dialer,

@@ -121,16 +121,6 @@ impl Cluster {
         }
     }
 
-    /// Returns the stores that have not been removed from the cluster.
-    fn members(&self) -> Vec<u64> {
-        let mut members = self.store_ids();
-        let nodes = self.control.nodes.values();
-        for known in nodes.map(|node| node.control.cluster().decisions()) {
-            members.retain(|id| !known.left_out.contains(id));
-        }
-        members
-    }
-
     /// Checks that the affected stores lead no region, so that regions without probes work too.
     fn check_leaders_left(&self, fault: Injected) -> Result<(), String> {
         let affected = match fault.kind {

@@ -74,6 +74,9 @@ impl Cluster {
 
     /// Retries [`visit_all`] in each key space with a new client, until it succeeds or until `end`.
     pub(crate) fn probe_transactions(&mut self, end: Duration) -> Result<(), String> {
+        for node in self.txn().nodes.values() {
+            node.host.is_timed.store(true, Ordering::Relaxed);
+        }
         let spaces = self.journal().spaces.len();
         for space in 0..spaces {
             loop {

@@ -45,6 +45,8 @@ pub(super) struct SimHost {
     store: u64,
     control: Arc<Control>,
     bypasses_locator: AtomicBool,
+    /// Set while response times are checked, which only the production locator must meet.
+    pub is_timed: AtomicBool,
 }
 
 /// Returns the handler for a transactional command. Its error is the refusal that the server would
@@ -160,7 +162,8 @@ impl Host for SimHost {
         deadline: Duration,
     ) -> BoxFuture<'_, Result<CoordinateResponse, String>> {
         // Send every other call past the production locator, which would avoid a deposed leader.
-        match self.bypasses_locator.fetch_not(Ordering::Relaxed) {
+        let is_timed = self.is_timed.load(Ordering::Relaxed);
+        match self.bypasses_locator.fetch_not(Ordering::Relaxed) && !is_timed {
             true => Box::pin(system::coordinate(
                 &self.port,
                 request,
@@ -240,6 +243,7 @@ impl Cluster {
             store: id,
             control,
             bypasses_locator: AtomicBool::default(),
+            is_timed: AtomicBool::default(),
         });
         let options = TxnOptions {
             max_key_bytes: store.options.max_key_bytes,
