@@ -181,7 +181,7 @@ impl Cluster {
         let mut ids = self.store_ids();
         ids.retain(|id| {
             let entry = self.store(*id).entry(SYSTEM_REGION_ID);
-            // Clients abandon a store that is frozen for good, which only a healed cluster has.
+            // Clients abandon a permanently frozen store. Only liveness runs have one.
             let is_abandoned = self.healed && self.now() < self.store(*id).paused_until;
             entry.is_some_and(|entry| entry.leads()) && !is_abandoned
         });
