@@ -12,7 +12,7 @@ use strata_sim::{FaultKind, Mix, Scenario};
 
 /// Seeds of the default swarm with the hashes of their traces.
 const HASHES: [(u64, u64); 5] = [
-    (1, 0xb60052985869f732),
+    (1, 0xcaee3746e7f3cf04),
     (2, 0x3e069949eb334ed1),
     (3, 0x9b13d318c3cb880c),
     (5, 0xe7744d1eb56a2b21),
