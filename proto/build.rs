@@ -38,6 +38,8 @@ fn main() {
         // every heartbeat and append, and those messages are constantly moved between queues.
         .boxed("eraftpb.Message.snapshot")
         .boxed("raft_serverpb.RaftMessage.merge_target")
+        .boxed("pdpb.RegionHeartbeatRequest.strata_merge")
+        .boxed("raft_cmdpb.AdminRequest.strata_merge")
         // Box the error of a key-value pair too, because a scan response has thousands of pairs.
         .boxed("kvrpcpb.KvPair.error")
         .compile_fds(descriptors)

@@ -14,12 +14,14 @@
 //! | 5 | restores: `LoadCommand`, region 1's restore marker |
 //! | 6 | rollback records that point to the key's last change; the cluster ID that clients see |
 //! | 7 | pulses between stores, and the decisions that rely on them |
+//! | 8 | idle regions sleep |
+//! | 9 | region merges |
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 /// The highest level that this binary supports.
-pub const KNOWN_LEVEL: u64 = 7;
+pub const KNOWN_LEVEL: u64 = 9;
 /// Minimum level for writing the empty key. Older stores refuse such writes when they apply them.
 pub const EMPTY_KEY_LEVEL: u64 = 1;
 /// Minimum level for region splits. Older binaries do not know the command.
@@ -38,6 +40,10 @@ pub const ROLLBACK_POINTER_LEVEL: u64 = 6;
 pub const CLIENT_CLUSTER_ID_LEVEL: u64 = 6;
 /// Minimum level for pulses. Older versions would close the stream that carries one.
 pub const PULSE_LEVEL: u64 = 7;
+/// Minimum level at which idle regions sleep. Older versions would campaign without heartbeats.
+pub const SLEEP_LEVEL: u64 = 8;
+/// Minimum level for region merges. Older versions do not know the commands.
+pub const MERGE_LEVEL: u64 = 9;
 
 /// The cluster level as known to this store. Clones share the value, which rises while the store
 /// runs.

@@ -61,7 +61,8 @@ pub use gate::{Gate, GateAction, ReadOutcome, serve_task};
 pub use held_logs::{HELD_LOG_BYTES_MAX, HeldLogs};
 pub use level::{
     CLIENT_CLUSTER_ID_LEVEL, ClusterLevel, EMPTY_KEY_LEVEL, KNOWN_LEVEL, MEMBERSHIP_LEVEL,
-    PULSE_LEVEL, RESTORE_LEVEL, ROLLBACK_POINTER_LEVEL, SPLIT_LEVEL, TRANSACTION_LEVEL,
+    MERGE_LEVEL, PULSE_LEVEL, RESTORE_LEVEL, ROLLBACK_POINTER_LEVEL, SLEEP_LEVEL, SPLIT_LEVEL,
+    TRANSACTION_LEVEL,
 };
 pub use local_regions::{
     HeldFor, LaggingPeer, LocalRegion, LocalRegions, LocalRegionsCell, LogHold, PeerNumbers,

@@ -145,6 +145,7 @@ mod tests {
             truncated_index: 5,
             truncated_term: 5,
             region_clock_ms: 1_700_000_000_000,
+            is_sealed: false,
         }
     }
 

@@ -91,6 +91,7 @@ impl Leader {
             scheduler_store_id: self.context.cluster.store_id,
             // The marker is only displayed, so it is read without a quorum.
             restore: *self.restore.lock(),
+            regions: None,
         }
     }
 

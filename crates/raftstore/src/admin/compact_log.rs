@@ -30,6 +30,7 @@ mod tests {
             truncated_index: 40,
             truncated_term: 5,
             region_clock_ms: 0,
+            is_sealed: false,
         }
     }
 

@@ -86,6 +86,7 @@ fn snapshot_of(index: u64, count: usize, bytes: usize) -> SnapshotRef<MemFiles> 
         truncated_index: 5,
         truncated_term: 5,
         region_clock_ms: 1,
+        is_sealed: false,
     };
     write_apply_state(&mut batch, REGION, &apply);
     for number in 0..count {

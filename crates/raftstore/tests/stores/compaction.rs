@@ -29,6 +29,7 @@ fn state(applied: u64, truncated: u64) -> RaftApplyState {
         truncated_index: truncated,
         truncated_term: 5,
         region_clock_ms: 0,
+        is_sealed: false,
     }
 }
 

@@ -167,6 +167,7 @@ impl LeaderState {
                 list.replicas = replicas;
             }
             Change::Paused(paused) => list.paused = paused,
+            Change::Merges(merges) => list.merges = merges,
         }
         Ok(self.cluster.stores.propose(list))
     }

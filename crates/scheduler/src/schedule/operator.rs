@@ -279,6 +279,7 @@ impl Operator {
                 epoch: Some(self.epoch),
                 changes,
                 to_store_id,
+                merge: None,
             })
         };
         let change = |kind: ConfChangeType, peer| ChangePeerRequest {

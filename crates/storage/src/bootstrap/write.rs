@@ -167,6 +167,7 @@ pub fn first_apply_state(region_clock_ms: u64) -> RaftApplyState {
         truncated_index: BOOTSTRAP_INDEX,
         truncated_term: BOOTSTRAP_TERM,
         region_clock_ms,
+        is_sealed: false,
     }
 }
 
@@ -176,6 +177,7 @@ fn write_first_state(region: &Region, raft: &mut WriteBatch, kv: &mut WriteBatch
         state: PeerState::Normal.into(),
         region: Some(region.clone()),
         merge_state: None,
+        strata_merge: None,
     };
     write_raft_state(raft, region.id, &first_raft_state());
     write_apply_state(kv, region.id, &first_apply_state(0));

@@ -62,6 +62,7 @@ fn apply_state(truncated: (u64, u64), applied: (u64, u64)) -> RaftApplyState {
         truncated_index: truncated.0,
         truncated_term: truncated.1,
         region_clock_ms: 0,
+        is_sealed: false,
     }
 }
 
@@ -356,6 +357,7 @@ fn load_returns_none_for_a_tombstone_or_unknown_region() {
         state: PeerState::Tombstone.into(),
         region: Some(region()),
         merge_state: None,
+        strata_merge: None,
     };
     write_region_state(&mut kv, &tombstone);
     engines.kv.write(&kv, Durability::Synced).unwrap();

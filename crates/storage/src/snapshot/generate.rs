@@ -122,6 +122,7 @@ impl<E: SnapshotEngine> Generator<E> {
                 region_clock_ms: apply.region_clock_ms,
                 form: E::Files::FORM.into(),
                 files: Vec::new(),
+                expects: None,
             },
             phase: Phase::Idle,
             finished_bytes: 0,

@@ -139,6 +139,7 @@ pub fn begin_install<'a>(
         truncated_index: meta.index,
         truncated_term: meta.term,
         region_clock_ms: meta.region_clock_ms,
+        is_sealed: false,
     };
     let copy = RaftLocalState {
         hard_state: Some(HardState {

@@ -74,6 +74,7 @@ fn write_states(kv: &impl Engine, region: &Region, index: u64) {
         truncated_index: 5,
         truncated_term: 5,
         region_clock_ms: CLOCK_MS,
+        is_sealed: false,
     };
     write_apply_state(&mut batch, region.id, &apply);
     kv.write(&batch, Durability::Synced).unwrap();

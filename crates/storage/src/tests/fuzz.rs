@@ -66,6 +66,7 @@ fn apply_state() -> RaftApplyState {
         truncated_index: 5,
         truncated_term: 5,
         region_clock_ms: 1_700_000_000_000,
+        is_sealed: false,
     }
 }
 

@@ -412,6 +412,7 @@ fn apply_state(applied: u64, truncated: u64) -> RaftApplyState {
         truncated_index: truncated,
         truncated_term: term(truncated),
         region_clock_ms: 0,
+        is_sealed: false,
     }
 }
 

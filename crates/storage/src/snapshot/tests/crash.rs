@@ -46,6 +46,7 @@ fn follower() -> Node {
         truncated_index: 5,
         truncated_term: OLD_TERM,
         region_clock_ms: 1,
+        is_sealed: false,
     };
     write_apply_state(&mut kv, REGION, &apply);
     kv.put(Cf::Raft, session_key(REGION, 9), "old session");
