@@ -21,6 +21,8 @@ use crate::loads::LoadMeter;
 
 /// How long a manual leader transfer pins its region, which keeps balancing from undoing it.
 pub(crate) const PIN_TIME: Duration = Duration::from_secs(600);
+/// Maximum number of region reports in one message, which the scheduler handles under one lock.
+const REPORTS_PER_MESSAGE_MAX: usize = 1024;
 /// Pause between messages to the scheduler while operator steps or cluster decisions are expected.
 /// Otherwise, the pause doubles with each message.
 const PAUSE_MIN: Duration = Duration::from_millis(50);
@@ -53,6 +55,8 @@ pub struct Agent {
     reported_to: Option<(u64, u64)>,
     /// The term of region 1 in the scheduler's last response, or 0 if unknown.
     term: u64,
+    /// The number of store restarts in the scheduler's last response.
+    restarts: u64,
     next_at: Duration,
     pause: Duration,
     decisions: Option<ClusterDecisions>,
@@ -148,10 +152,12 @@ impl Agent {
                 region_id: *region_id,
                 remaining_ms: (*until - now).as_millis() as u64,
             });
+        let waiting = std::iter::from_fn(|| self.waiting.pop_first());
+        let page = waiting.take(REPORTS_PER_MESSAGE_MAX);
         Some(RegionReports {
             pinned: pinned.collect(),
             region_loads: self.loads.take(),
-            regions: std::mem::take(&mut self.waiting).into_values().collect(),
+            regions: page.map(|(_, report)| report).collect(),
             condition: Some(condition),
             ..RegionReports::default()
         })
@@ -162,7 +168,7 @@ impl Agent {
         for report in message.regions {
             self.waiting.entry(region_id(&report)).or_insert(report);
         }
-        (self.reported_to, self.next_at) = (None, Duration::ZERO);
+        (self.next_at, self.has_sent_pins) = (Duration::ZERO, false);
     }
 
     /// Handles the response to a message, and schedules the next message within `interval`.
@@ -192,11 +198,13 @@ impl Agent {
         // Report all regions again if the response has a new term. A store without a peer of region
         // 1 has no other way to see that the scheduler's leader was re-elected.
         let is_new_term = ![0, reply.term].contains(&std::mem::replace(&mut self.term, reply.term));
+        // Only reports from after a store's restart can show that the store has caught up.
+        let has_restart = std::mem::replace(&mut self.restarts, reply.restarts) < reply.restarts;
         let steps = reply.steps.into_iter().filter_map(request);
         let mut actions: Vec<_> = steps
             .chain(reply.stale_peers.into_iter().map(tombstone))
             .collect();
-        actions.extend(is_new_term.then(|| self.report_all()));
+        actions.extend((is_new_term || has_restart).then(|| self.report_all()));
         actions
     }
 }
@@ -296,6 +304,14 @@ mod tests {
         agent.on_reports(vec![report(2, 8)]);
         agent.on_failure(failed);
         assert_eq!(terms(&message(&mut agent, NOW)), [8, 6]);
+    }
+
+    #[test]
+    fn reports_are_sent_in_pages() {
+        let mut agent = Agent::default();
+        agent.on_reports((1..=1030).map(|id| report(id, 6)).collect());
+        let pages = [(); 3].map(|()| message(&mut agent, NOW).regions.len());
+        assert_eq!(pages, [1024, 6, 0]);
     }
 
     #[test]

@@ -1,13 +1,14 @@
 //! The region leaders and statistics that stores report to the leader of region 1.
 //!
 //! Reports are kept only in memory. A new leader of region 1 starts with none, and every store
-//! reports all regions that it leads as soon as it learns of the new leader.
+//! reports all regions that it leads as soon as it learns of the new leader. A store whose regions
+//! sleep otherwise reports only changes, so its reports stay valid for as long as it runs.
 //!
 //! Invariants
 //! * A report from an older term never replaces one from a newer term.
 //! * The report of region 1 is visible only to scheduling, not to clients.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use strata_proto::metapb::{Peer, PeerRole, Store};
@@ -46,7 +47,11 @@ pub struct Reports {
     led_since: Duration,
     /// Each region's latest report and its arrival time.
     regions: BTreeMap<u64, (RegionHeartbeatRequest, Duration)>,
+    /// Regions whose reported leader has since said that it no longer leads.
+    abandoned: BTreeSet<u64>,
     stores: BTreeMap<u64, StoreReport>,
+    /// Number of store restarts in this term.
+    restarts: u64,
     /// Stores whose machine refuses connections, with the time of the first refusal.
     refusing: BTreeMap<u64, Duration>,
     /// The join times of stores that joined in this term.
@@ -61,7 +66,9 @@ impl Reports {
             down_time,
             led_since: now,
             regions: BTreeMap::new(),
+            abandoned: BTreeSet::new(),
             stores: BTreeMap::new(),
+            restarts: 0,
             refusing: BTreeMap::new(),
             joined: BTreeMap::new(),
         }
@@ -90,6 +97,7 @@ impl Reports {
         let both = known.store.as_ref().zip(store.as_ref());
         if both.is_some_and(|(old, new)| old.start_timestamp != new.start_timestamp) {
             known.restarted_at = now;
+            self.restarts += 1;
         }
         if was_down || known.restarted_at == now {
             known.healthy_since = now;
@@ -131,6 +139,13 @@ impl Reports {
             return false;
         };
         if report.leader.is_none() {
+            let asker = report.down_peers.first().and_then(|down| down.peer);
+            if let Some(((known, _), asker)) = self.regions.get(&region.id).zip(asker)
+                && known.leader.is_some_and(|leader| leader.id == asker.id)
+                && known.term <= report.term
+            {
+                self.abandoned.insert(region.id);
+            }
             return false;
         }
         let mut kept = report.clone();
@@ -152,6 +167,7 @@ impl Reports {
                 kept.approximate_size = known.approximate_size;
             }
         }
+        self.abandoned.remove(&region.id);
         self.regions.insert(region.id, (kept, now));
         region.id != SYSTEM_REGION_ID
     }
@@ -190,8 +206,8 @@ impl Reports {
         now.saturating_sub(self.led_since) <= self.down_time
     }
 
-    /// Returns a region's report and its arrival time, unless it is so old that the region must
-    /// have lost its leader. Includes region 1.
+    /// Returns a region's report and its arrival time, unless the region must have lost its
+    /// leader since then. Includes region 1.
     pub(crate) fn recent(
         &self,
         now: Duration,
@@ -199,7 +215,30 @@ impl Reports {
     ) -> Option<&(RegionHeartbeatRequest, Duration)> {
         self.regions
             .get(&region_id)
-            .filter(|(_, at)| now.saturating_sub(*at) <= self.down_time)
+            .filter(|(report, at)| self.is_valid(now, region_id, report, *at))
+    }
+
+    fn is_valid(
+        &self,
+        now: Duration,
+        region_id: u64,
+        report: &RegionHeartbeatRequest,
+        at: Duration,
+    ) -> bool {
+        let store = (report.leader).and_then(|leader| self.stores.get(&leader.store_id));
+        match store.filter(|store| store.condition.is_some_and(|is| is.regions_sleep)) {
+            Some(store) => {
+                now.saturating_sub(store.at) <= self.down_time
+                    && at >= store.restarted_at
+                    && !self.abandoned.contains(&region_id)
+            }
+            None => now.saturating_sub(at) <= self.down_time,
+        }
+    }
+
+    /// Returns the number of store restarts that this leader has seen.
+    pub(crate) fn restarts(&self) -> u64 {
+        self.restarts
     }
 
     /// Returns a region in which the store may still lag: either its peer is pending, or the
@@ -213,8 +252,8 @@ impl Reports {
         };
         self.regions.iter().find_map(|(id, (report, at))| {
             let is_outdated = *at < restarted_at && includes(&report.region.as_ref()?.peers);
-            let is_led = now.saturating_sub(*at) <= self.down_time;
-            (is_led && (is_outdated || includes(&report.pending_peers))).then_some(*id)
+            let may_lag = is_outdated || includes(&report.pending_peers);
+            (may_lag && self.is_valid(now, *id, report, *at)).then_some(*id)
         })
     }
 

@@ -186,6 +186,7 @@ impl LeaderState {
                 self.schedule.pin(now, pin);
             }
         }
+        reply.restarts = self.cluster.reports.restarts();
         (reply.steps, reply.is_scheduling) = self.schedule.take_steps(now, store_id);
         if message
             .condition
@@ -241,6 +242,7 @@ impl LeaderState {
             region_id: known.id,
             epoch: known.region_epoch,
             peer: Some(peer),
+            is_merged: false,
         })
     }
 
