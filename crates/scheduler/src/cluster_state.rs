@@ -4,9 +4,11 @@ use std::time::Duration;
 
 use strata_proto::metapb::{NodeState, Region};
 
+use crate::census::{Census, Process};
 use crate::directory::RegionDirectory;
 use crate::level::is_removed_store;
 use crate::loads::Loads;
+use crate::records::SYSTEM_REGION_ID;
 use crate::reports::Reports;
 use crate::stores::{Stores, find_record};
 
@@ -19,9 +21,58 @@ pub(crate) struct ClusterState {
     pub stores: Stores,
     pub reports: Reports,
     pub loads: Loads,
+    pub census: Census,
 }
 
 impl ClusterState {
+    /// Updates the census after a region's record or report may have changed.
+    pub fn recount(&mut self, region_id: u64) {
+        self.census.remove(region_id);
+        let Some(region) = self.directory.by_id(region_id) else {
+            return;
+        };
+        // A store's silence may end without new reports, so it is not considered here. At time
+        // zero, no store is silent.
+        let valid = self.reports.recent(Duration::ZERO, region_id);
+        let leader = valid.and_then(|(report, _)| report.leader);
+        let leader = leader.map(|peer| self.process(peer.store_id));
+        let report = self.reports.region(region_id);
+        let bytes = report.map(|report| report.approximate_size);
+        self.census.add(region, leader, bytes);
+    }
+
+    fn process(&self, store_id: u64) -> Process {
+        let report = self.reports.store(store_id);
+        (
+            store_id,
+            report.map_or(Duration::ZERO, |report| report.restarted_at),
+        )
+    }
+
+    /// Returns the number of user regions that a store has reported as their leader, even if it is
+    /// down.
+    pub fn leader_count(&self, store_id: u64) -> u64 {
+        self.census.leaders(self.process(store_id))
+    }
+
+    /// Returns the region with this ID, which may be region 1.
+    pub fn region(&self, region_id: u64) -> Option<&Region> {
+        match region_id {
+            SYSTEM_REGION_ID => self.system.as_ref(),
+            id => self.directory.by_id(id),
+        }
+    }
+
+    /// Iterates over all regions in ID order, including region 1. Starts at `first_id`, and wraps
+    /// around.
+    pub fn regions_from(&self, first_id: u64) -> impl Iterator<Item = &Region> {
+        let from = |id: u64| {
+            let system = self.system.iter().filter(move |system| system.id >= id);
+            system.chain(self.directory.iter_from(id))
+        };
+        from(first_id).chain(from(0).take_while(move |region| region.id < first_id))
+    }
+
     pub fn is_paused(&self) -> bool {
         self.stores.list().is_some_and(|list| list.paused)
     }
@@ -44,9 +95,6 @@ impl ClusterState {
 
     /// Returns a region whose first report of this term is still expected.
     pub fn unreported_region(&self, now: Duration) -> Option<u64> {
-        let mut ids = self.directory.iter().map(|region| region.id);
-        self.reports
-            .is_new(now)
-            .then(|| ids.find(|id| self.reports.region(*id).is_none()))?
+        (self.census.first_unreported()).filter(|_| self.reports.is_new(now))
     }
 }

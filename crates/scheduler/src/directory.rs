@@ -14,6 +14,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use strata_planted::planted;
@@ -24,10 +25,11 @@ use strata_raftstore::SYSTEM_REGION_ID;
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct RegionDirectory {
     /// The regions as last reported.
-    by_id: BTreeMap<u64, Region>,
+    by_id: BTreeMap<u64, Arc<Region>>,
     /// Disjoint ranges by start key, each with its region. A region has several ranges if newer
-    /// regions have cut pieces out of the range that it reported.
-    ranges: BTreeMap<Bytes, Region>,
+    /// regions have cut pieces out of the range that it reported. Otherwise, both maps share one
+    /// copy of the region.
+    ranges: BTreeMap<Bytes, Arc<Region>>,
 }
 
 /// A change to a stored record, caused by a report.
@@ -110,7 +112,7 @@ impl RegionDirectory {
 
     /// Returns the region with this ID, or `None` for region 1 and unknown regions.
     pub fn by_id(&self, region_id: u64) -> Option<&Region> {
-        self.by_id.get(&region_id)
+        self.by_id.get(&region_id).map(Arc::as_ref)
     }
 
     /// Returns the region that contains a key.
@@ -146,12 +148,12 @@ impl RegionDirectory {
         self.ranges
             .range::<Bytes, _>((Bound::Included(from), Bound::Unbounded))
             .take_while(move |(key, _)| end.is_empty() || &key[..] < end)
-            .map(|(_, region)| region)
+            .map(|(_, region)| &**region)
     }
 
     /// Iterates over all ranges in key order, each as a region with that range.
     pub fn ranges(&self) -> impl Iterator<Item = &Region> {
-        self.ranges.values()
+        self.ranges.values().map(Arc::as_ref)
     }
 
     /// Returns the first key that no region contains, or `None` if the key space is covered.
@@ -169,7 +171,12 @@ impl RegionDirectory {
 
     /// Iterates over all regions as last reported, in ID order.
     pub fn iter(&self) -> impl Iterator<Item = &Region> {
-        self.by_id.values()
+        self.iter_from(0)
+    }
+
+    /// Like [`RegionDirectory::iter`], but starts at this ID.
+    pub(crate) fn iter_from(&self, first_id: u64) -> impl Iterator<Item = &Region> {
+        self.by_id.range(first_id..).map(|(_, region)| &**region)
     }
 
     /// Checks a report without applying it.
@@ -178,7 +185,7 @@ impl RegionDirectory {
     /// Returns [`ReportRefused`] if the report is malformed, stale or conflicting.
     pub fn check(&self, region: &Region) -> Result<ReportVerdict, ReportRefused> {
         let epoch = well_formed_epoch(region)?;
-        if let Some(known) = self.by_id.get(&region.id) {
+        if let Some(known) = self.by_id(region.id) {
             let known_epoch = known.region_epoch.unwrap_or_default();
             if epoch.version < known_epoch.version || epoch.conf_ver < known_epoch.conf_ver {
                 return Err(ReportRefused::StaleEpoch {
@@ -275,16 +282,17 @@ impl RegionDirectory {
                 remaining_parts(&other, &region).filter(|_| !planted!(UncoveredRangeDropped));
             for part in left {
                 changes.push(Change::Range(part.start_key.clone(), Some(part.clone())));
-                self.ranges.insert(part.start_key.clone(), part);
+                self.ranges.insert(part.start_key.clone(), part.into());
             }
         }
         let start_key = region.start_key.clone();
         changes.push(Change::Range(start_key.clone(), Some(region.clone())));
         changes.push(Change::Region(region.id, Some(region.clone())));
+        let region = Arc::new(region);
         self.ranges.insert(start_key, region.clone());
         let inside = || self.scan(&region.start_key, &region.end_key);
         assert!(
-            inside().eq([&region]),
+            inside().eq([&*region]),
             "{region:?} overlaps {:?}",
             Vec::from_iter(inside())
         );
@@ -329,6 +337,7 @@ impl RegionDirectory {
             return;
         }
         self.remove(region.id);
+        let region = Arc::new(region);
         self.ranges.insert(region.start_key.clone(), region.clone());
         self.by_id.insert(region.id, region);
     }
@@ -336,12 +345,17 @@ impl RegionDirectory {
     /// Adds a region to the index by ID, but not to the index by key.
     pub(crate) fn insert_by_id(&mut self, region: Region) {
         if region.id != SYSTEM_REGION_ID {
-            self.by_id.insert(region.id, region);
+            self.by_id.insert(region.id, region.into());
         }
     }
 
     /// Adds a range under its start key.
     pub(crate) fn insert_range(&mut self, region: Region) {
+        let same = self
+            .by_id
+            .get(&region.id)
+            .filter(|known| ***known == region);
+        let region = same.cloned().unwrap_or_else(|| region.into());
         self.ranges.insert(region.start_key.clone(), region);
     }
 }

@@ -15,7 +15,7 @@
 //!   the splits itself ([`Split`]).
 //!
 //! Layers, from the bottom up. A module imports only from lower layers.
-//! 1. `command`, `directory`, `level`, `loads`, `lookup`, `cluster_id` and `split`.
+//! 1. `census`, `command`, `directory`, `level`, `loads`, `lookup`, `cluster_id` and `split`.
 //! 2. `records`, `update`, `oracle` and `agent`.
 //! 3. `gc`, `restore`, `reports` and `stores`.
 //! 4. `machine` and `cluster_state`.
@@ -30,6 +30,7 @@
 //! The client-facing RPCs, and forwarding them to the leader, are in the `server` crate.
 
 mod agent;
+mod census;
 mod cluster_id;
 mod cluster_state;
 mod command;

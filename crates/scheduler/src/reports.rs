@@ -292,13 +292,20 @@ impl Reports {
             .map(|(_, (report, _))| report)
     }
 
+    /// Like [`Reports::regions`], but only for the IDs above `region_id`.
+    pub fn regions_after(&self, region_id: u64) -> impl Iterator<Item = &RegionHeartbeatRequest> {
+        let later = self.regions.range(region_id.saturating_add(1)..);
+        later.filter_map(move |(id, _)| self.region(*id).filter(|_| *id > region_id))
+    }
+
     /// Returns the last report of a store about itself.
     pub fn store(&self, store_id: u64) -> Option<&StoreReport> {
         self.stores.get(&store_id)
     }
 
     /// Returns the number of regions that each store leads, according to the last reports.
-    pub fn leader_counts(&self) -> BTreeMap<u64, u64> {
+    #[cfg(test)]
+    fn leader_counts(&self) -> BTreeMap<u64, u64> {
         let mut counts = BTreeMap::new();
         for leader in self.regions().filter_map(|report| report.leader) {
             *counts.entry(leader.store_id).or_default() += 1;

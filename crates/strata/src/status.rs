@@ -5,6 +5,7 @@
 //! Instead, it prints the state of the nodes and what to do.
 
 mod health;
+mod regions;
 
 use crate::args::Global;
 use crate::connect::connect;
@@ -13,10 +14,10 @@ use crate::nodes::Nodes;
 use crate::{output, scheduling};
 pub use health::Observed;
 use health::is_cut_off;
+use regions::Regions;
 use serde_json::{Value, json};
 use std::pin::pin;
 use std::time::Duration;
-use strata_client::RegionInfo;
 use strata_proto::metapb::Store;
 use strata_proto::stratapb::{SchedulingResponse, StatusResponse, StoreStatus, Version1Use};
 use strata_server::findings::{Finding, Freshness, Kind, NodeView, findings};
@@ -28,13 +29,13 @@ const OUTAGE_TIMEOUT: Duration = Duration::from_millis(1900);
 /// Timeout of the whole command while region 1 has a majority but no leader.
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Fetches the cluster status, all regions and the scheduling state from the scheduler.
+/// Fetches the cluster status, the region counts and the scheduling state from the scheduler.
 async fn query_scheduler(
     global: &Global,
-) -> Result<(StatusResponse, Vec<RegionInfo>, SchedulingResponse), Failure> {
+) -> Result<(StatusResponse, Regions, SchedulingResponse), Failure> {
     let client = connect(global).await?;
     let status = client.admin().status().await?;
-    let regions = client.scheduler().all_regions().await?;
+    let regions = Regions::query(&client, &status).await?;
     let scheduling = match client.admin().scheduling().await {
         // The node runs an older version, which has no scheduling state.
         Err(strata_client::Error::Refused { .. }) => SchedulingResponse::default(),
@@ -114,7 +115,7 @@ pub async fn run(global: &Global) -> Outcome {
         true => Vec::new(),
         false => findings(&nodes.reports, Freshness::Now),
     };
-    let leaderless = regions.iter().filter(|info| info.leader.is_none()).count();
+    let leaderless = regions.leaderless;
     let silent = status
         .stores
         .iter()
@@ -140,9 +141,9 @@ pub async fn run(global: &Global) -> Outcome {
         "incomplete_restore": restore,
         "stores": status.stores.iter().map(|store| store_json(store, &observed)).collect::<Vec<_>>(),
         "regions": {
-            "count": regions.len(),
+            "count": regions.count,
             "without_leader": leaderless,
-            "leaders_by_store": leaders(&regions),
+            "leaders_by_store": regions.leaders_by_store,
         },
         "findings": findings_json(&found),
         "worst": worst,
@@ -174,7 +175,7 @@ pub async fn run(global: &Global) -> Outcome {
         format!(
             "cluster {}: {health}; {} regions; scheduler on store {}\n\n{}{}{restoring}{moving}{}{}{worst}",
             status.cluster_id,
-            regions.len(),
+            regions.count,
             status.scheduler_store_id,
             store_table(&status.stores, &observed),
             api_v1.map_or("", api_v1_text),
@@ -280,14 +281,6 @@ fn findings_text(found: &[Finding]) -> String {
         true => String::new(),
         false => format!("\n\n{}", lines.join("\n")),
     }
-}
-
-fn leaders(regions: &[RegionInfo]) -> Value {
-    let mut by_store = std::collections::BTreeMap::<u64, u64>::new();
-    for leader in regions.iter().filter_map(|info| info.leader.as_ref()) {
-        *by_store.entry(leader.store_id).or_default() += 1;
-    }
-    json!(by_store)
 }
 
 fn store_id(status: &StoreStatus) -> Option<u64> {

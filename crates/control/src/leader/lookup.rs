@@ -15,6 +15,8 @@ use crate::host::within;
 
 /// How often a waiting lookup rechecks which leader the region's local peer knows.
 const OWN_PEER_POLL: Duration = Duration::from_millis(20);
+/// Maximum number of reports that are copied while the state is locked.
+const REPORTS_IN_PAGE: usize = 1024;
 
 /// The way in which a lookup identifies a region.
 #[derive(Clone, Debug)]
@@ -82,9 +84,24 @@ impl Leader {
         self.state.lock().reports().with_down_peers(now, region_id)
     }
 
-    /// Returns the last report of every region.
+    /// Returns the last report of every region. Releases the lock after each page.
     pub fn region_reports(&self) -> Vec<RegionHeartbeatRequest> {
-        self.state.lock().reports().regions().cloned().collect()
+        let mut all: Vec<RegionHeartbeatRequest> = Vec::new();
+        loop {
+            let last = all.last().and_then(|report| report.region.as_ref());
+            let (last_id, count) = (last.map_or(0, |region| region.id), all.len());
+            let state = self.state.lock();
+            all.extend(
+                state
+                    .reports()
+                    .regions_after(last_id)
+                    .take(REPORTS_IN_PAGE)
+                    .cloned(),
+            );
+            if all.len() == count {
+                return all;
+            }
+        }
     }
 
     /// Returns the ID of the region that contains a key.

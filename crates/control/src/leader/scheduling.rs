@@ -92,8 +92,8 @@ impl Leader {
         }
     }
 
-    /// Writes an update to region 1, followed by any changes that accumulated meanwhile. A failed
-    /// update is retried with the next report.
+    /// Writes an update to region 1, followed by any changes that accumulated meanwhile. The state
+    /// returns a failed update again later.
     async fn replicate(self: Arc<Self>, update: Update, in_use: u64) {
         let (logger, mut pending) = (&self.context.logger, Some(update));
         while let Some(update) = pending {

@@ -71,13 +71,12 @@ impl Leader {
     pub(super) fn status(&self) -> StatusResponse {
         let (decisions, stores, now) = (self.decisions(), self.stores(), self.context.now());
         let state = self.state.lock();
-        let leaders = state.reports().leader_counts();
         let status = |store: Store| {
             let report = state.reports().store(store.id);
             let age = report.map(|report| now.saturating_sub(report.at));
             StoreStatus {
                 stats: report.and_then(|report| report.stats),
-                leader_count: leaders.get(&store.id).copied().unwrap_or(0),
+                leader_count: state.leader_count(store.id),
                 last_report_ago_ms: age.map(|age| age.as_millis() as u64),
                 level: level_of(&store),
                 store: Some(store),
@@ -91,7 +90,7 @@ impl Leader {
             scheduler_store_id: self.context.cluster.store_id,
             // The marker is only displayed, so it is read without a quorum.
             restore: *self.restore.lock(),
-            regions: None,
+            regions: Some(state.region_counts(now)),
         }
     }
 

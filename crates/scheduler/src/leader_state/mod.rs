@@ -4,8 +4,8 @@
 //! 2. [`LeaderState::on_reports`] handles a store's reports. It returns differences from the
 //!    replicated state as [`Update`]s, each of which is replicated as one command.
 //! 3. [`LeaderState::on_response`] handles the outcome of an update. The directory changes only
-//!    then, so lookups find only replicated regions. A failed update is retried with the next
-//!    report of its region or store. Changes reported during a successful write are written
+//!    then, so lookups find only replicated regions. A failed update of a store is retried
+//!    with its next report, and one of regions by a later tick. Changes reported during a successful write are written
 //!    immediately after it.
 //! 4. [`LeaderState::tick`] updates the store list and runs the scheduling policies.
 //! 5. The state is dropped when the term ends, because another leader may then write.
@@ -24,13 +24,15 @@ mod store_upkeep;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use bytes::Bytes;
 use strata_proto::metapb::{Peer, Region, Store};
 use strata_proto::pdpb::RegionHeartbeatRequest;
 use strata_proto::stratapb::{
-    ClusterDecisions, RegionReports, RegionReportsReply, StalePeer, Version1Use,
+    ClusterDecisions, RegionCounts, RegionReports, RegionReportsReply, StalePeer, Version1Use,
 };
 use strata_raftstore::{MEMBERSHIP_LEVEL, SPLIT_LEVEL};
 
+use crate::census::Census;
 use crate::cluster_state::ClusterState;
 use crate::command::Response;
 use crate::directory::{RegionDirectory, ReportRefused, ReportVerdict};
@@ -49,6 +51,9 @@ pub use store_requests::ChangeRefused;
 
 /// Maximum number of regions in one update.
 const REGIONS_IN_UPDATE: usize = 256;
+/// Maximum number of regions whose failed updates are retried at once, and the pause in between.
+const REGIONS_IN_RETRY: usize = 4 * REGIONS_IN_UPDATE;
+const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
 /// The result of handling a store's reports.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -95,6 +100,9 @@ pub struct LeaderState {
     writing_stores: BTreeSet<u64>,
     /// Stores whose removal is in flight or has an unknown outcome.
     leaving: BTreeSet<u64>,
+    /// Regions whose update has failed. An idle region does not repeat its report.
+    unwritten: BTreeSet<u64>,
+    retry_at: Duration,
 }
 
 impl LeaderState {
@@ -102,6 +110,8 @@ impl LeaderState {
     /// for longer than `down_time` counts as down.
     #[must_use]
     pub fn new(own_store: u64, now: Duration, down_time: Duration, system: SystemState) -> Self {
+        let mut census = Census::default();
+        (system.directory.iter()).for_each(|region| census.add(region, None, None));
         LeaderState {
             own_store,
             cluster: ClusterState {
@@ -110,6 +120,7 @@ impl LeaderState {
                 stores: Stores::new(system.stores, system.list),
                 reports: Reports::new(now, down_time),
                 loads: Loads::default(),
+                census,
             },
             schedule: Schedule::default(),
             followed: BTreeMap::new(),
@@ -120,6 +131,8 @@ impl LeaderState {
             writing_regions: BTreeSet::new(),
             writing_stores: BTreeSet::new(),
             leaving: BTreeSet::new(),
+            unwritten: BTreeSet::new(),
+            retry_at: now,
         }
     }
 
@@ -128,7 +141,7 @@ impl LeaderState {
     pub fn on_reports(
         &mut self,
         now: Duration,
-        message: RegionReports,
+        mut message: RegionReports,
         members: impl IntoIterator<Item = u64>,
         known: &ClusterDecisions,
     ) -> ReportOutcome {
@@ -163,6 +176,15 @@ impl LeaderState {
         }
         self.followed.insert(store_id, message.followed_level);
         self.has_old_store |= !message.is_new_cluster;
+        let mut reported = Vec::new();
+        for region in message
+            .regions
+            .iter_mut()
+            .flat_map(|report| &mut report.region)
+        {
+            self.detach_keys(region);
+            reported.push(region.id);
+        }
         let (store, stats) = (message.store, message.store_stats);
         let fresh = self
             .cluster
@@ -171,6 +193,9 @@ impl LeaderState {
         self.cluster
             .reports
             .on_condition(store_id, message.condition);
+        for region_id in reported {
+            self.cluster.recount(region_id);
+        }
         for (region_id, load) in message.region_loads {
             let leader = self
                 .cluster
@@ -201,12 +226,7 @@ impl LeaderState {
             }
         }
         let decisions = self.decisions(members, known);
-        // Below this level, some stores may support only the single-region command.
-        let batch_size = match decisions.in_use >= SPLIT_LEVEL {
-            true => REGIONS_IN_UPDATE,
-            false => 1,
-        };
-        let changed = changed.chunks(batch_size);
+        let changed = changed.chunks(batch_size(decisions.in_use));
         updates.extend(changed.map(|regions| Update::Regions(regions.to_vec())));
         if decisions.in_use >= SPLIT_LEVEL {
             updates.extend(self.decide_v1(requested_v1));
@@ -217,6 +237,18 @@ impl LeaderState {
             decisions,
             reply,
         }
+    }
+
+    /// Copies a reported region's keys, or shares them with the directory. A decoded key would keep
+    /// the buffer of its whole message in memory.
+    fn detach_keys(&self, region: &mut Region) {
+        let known = self.cluster.directory.by_id(region.id);
+        let detach = |key: &Bytes, known: Option<&Bytes>| {
+            let same = known.filter(|known| *known == key).cloned();
+            same.unwrap_or_else(|| Bytes::copy_from_slice(key))
+        };
+        region.start_key = detach(&region.start_key, known.map(|known| &known.start_key));
+        region.end_key = detach(&region.end_key, known.map(|known| &known.end_key));
     }
 
     fn lagging_region(&self, now: Duration, store_id: u64) -> Option<u64> {
@@ -264,7 +296,37 @@ impl LeaderState {
             self.schedule.run_round(now, settings, &self.cluster)
         });
         let list = may_list.then(|| self.maintain_stores(now, settings, known));
-        ids.into_iter().chain(list).flatten().collect()
+        let retries = self.retry_regions(now, known.in_use);
+        ids.into_iter()
+            .chain(list)
+            .flatten()
+            .chain(retries)
+            .collect()
+    }
+
+    /// Returns the updates for regions whose last update has failed.
+    fn retry_regions(&mut self, now: Duration, in_use: u64) -> Vec<Update> {
+        if now < self.retry_at || self.unwritten.is_empty() {
+            return Vec::new();
+        }
+        self.retry_at = now + RETRY_PAUSE;
+        let ids = std::iter::from_fn(|| self.unwritten.pop_first()).take(REGIONS_IN_RETRY);
+        let ids = Vec::from_iter(ids);
+        let batches = ids.chunks(batch_size(in_use));
+        batches
+            .filter_map(|ids| self.reported_meanwhile(ids))
+            .collect()
+    }
+
+    /// Applies a replicated region to the directory.
+    fn take_region(&mut self, region: Region) -> Result<(), ReportRefused> {
+        let id = region.id;
+        if let ReportVerdict::Changed { replaced } = self.cluster.directory.take(region)? {
+            for id in replaced.into_iter().chain([id]) {
+                self.cluster.recount(id);
+            }
+        }
+        Ok(())
     }
 
     /// Handles the response to an update. `None` means that it failed or that its outcome is
@@ -287,7 +349,7 @@ impl LeaderState {
                     let was_written = self.writing_regions.remove(&id);
                     assert!(was_written, "region {id} was not being written");
                     if let Err(reason) = match is_done {
-                        true => self.cluster.directory.take(region).map(drop),
+                        true => self.take_region(region),
                         false => Ok(()),
                     } {
                         written.refused = Some((id, reason));
@@ -295,6 +357,8 @@ impl LeaderState {
                 }
                 if is_done {
                     written.next = self.reported_meanwhile(&ids);
+                } else {
+                    self.unwritten.extend(ids);
                 }
             }
             Update::Store(store) => {
@@ -392,6 +456,28 @@ impl LeaderState {
         })
     }
 
+    /// Returns the number of user regions that a store has reported as their leader since it last
+    /// started, even if it is down.
+    #[must_use]
+    pub fn leader_count(&self, store_id: u64) -> u64 {
+        self.cluster.leader_count(store_id)
+    }
+
+    /// Returns the totals over all user regions.
+    #[must_use]
+    pub fn region_counts(&self, now: Duration) -> RegionCounts {
+        let is_up = |id: &&u64| **id == self.own_store || !self.cluster.reports.is_down(now, **id);
+        let up = self.cluster.census.replicas().keys().filter(is_up);
+        let led: u64 = up.map(|id| self.leader_count(*id)).sum();
+        let regions = self.cluster.directory.len() as u64;
+        RegionCounts {
+            regions,
+            leaderless: regions - led,
+            bytes: self.cluster.census.bytes(),
+            mergeable: 0,
+        }
+    }
+
     /// Returns the replicated regions.
     #[must_use]
     pub fn directory(&self) -> &RegionDirectory {
@@ -434,6 +520,15 @@ impl LeaderState {
     fn may_be_removed(&self, store_id: u64) -> bool {
         self.leaving.contains(&store_id)
             || self.stores().get(&store_id).is_some_and(is_removed_store)
+    }
+}
+
+/// Returns the maximum number of regions in one update. Below the split level, some stores may
+/// support only the single-region command.
+fn batch_size(in_use: u64) -> usize {
+    match in_use >= SPLIT_LEVEL {
+        true => REGIONS_IN_UPDATE,
+        false => 1,
     }
 }
 

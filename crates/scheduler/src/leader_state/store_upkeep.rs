@@ -122,6 +122,7 @@ impl LeaderState {
             .iter()
             .chain(self.cluster.directory.ranges());
         !self.schedule.involves(store_id)
+            && !self.cluster.census.replicas().contains_key(&store_id)
             && regions.all(|region| region.peers.iter().all(|peer| peer.store_id != store_id))
             && self.cluster.is_informed(now)
     }

@@ -3,6 +3,7 @@
 //! 1. Advance: running operators are updated from the reports. Finished and impossible ones end.
 //! 2. Plan: first repairs, drains and cleanup, starting with region 1; then moves off stores that
 //!    lack space, scattering and balancing. Later plans treat each new operator as already complete.
+//!    `search` selects the regions to examine.
 //! 3. Send: a store receives the steps for the regions that it leads in the response to its next
 //!    report.
 //!
@@ -12,13 +13,14 @@ mod manual;
 mod operator;
 mod policy;
 mod scatter;
+mod search;
 mod space;
 #[cfg(test)]
 mod tests;
 mod view;
 mod zones;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use strata_proto::stratapb::{OperatorStatus, PinnedLeader, RegionStep, SchedulingResponse};
@@ -30,6 +32,7 @@ use crate::update::Update;
 use operator::{Operator, Plan, Progress, Reason};
 use policy::{leaders, repair, replicas};
 use scatter::Scatter;
+use search::Group;
 use space::Arrivals;
 use view::{RegionView, View};
 
@@ -49,7 +52,7 @@ const MOVE_COOLDOWN: Duration = Duration::from_secs(600);
 const FAILURE_COOLDOWN: Duration = Duration::from_secs(10);
 /// An operator that runs for longer than this is reported as slow.
 const SLOW_OPERATOR: Duration = Duration::from_secs(120);
-/// Pause between rounds, per region in the cluster. This bounds the CPU share of scheduling.
+/// Pause between rounds, per region or group examined. This bounds the CPU share of scheduling.
 const PAUSE_PER_REGION: Duration = Duration::from_micros(20);
 /// Additional pause after a round without operators.
 const IDLE_PAUSE: Duration = Duration::from_millis(500);
@@ -115,9 +118,9 @@ pub(crate) struct Schedule {
     scatter: Scatter,
     arrivals: Arrivals,
     next_round: Duration,
-    /// Index of the region at which a round starts searching. It rotates, so that all regions get
+    /// ID of the region at which a round starts searching. It rotates, so that all regions get
     /// examined.
-    cursor: usize,
+    cursor: u64,
     stuck: Option<String>,
     /// The ended operators that the driver has not taken yet.
     pub(crate) ended: Vec<EndedOperator>,
@@ -190,7 +193,7 @@ impl Schedule {
         cooldown.leader = cooldown.leader.max(leader);
     }
 
-    fn advance(&mut self, now: Duration, view: &mut View, regions: &[RegionView]) {
+    fn advance(&mut self, now: Duration, view: &mut View, cluster: &ClusterState) {
         self.cooldowns.retain(|_, cooldown| {
             now < cooldown
                 .replicas
@@ -199,12 +202,12 @@ impl Schedule {
                 .max(cooldown.scattered)
         });
         for (id, mut operator) in std::mem::take(&mut self.operators) {
-            let Ok(index) = regions.binary_search_by_key(&id, |region| region.region.id) else {
+            let Some(region) = RegionView::of(cluster, now, id) else {
                 continue;
             };
-            let progress = operator.advance(now, view, &regions[index]);
+            let progress = operator.advance(now, view, &region);
             if progress == Progress::Done {
-                (self.arrivals).record(now, view, &regions[index], &operator.plan);
+                (self.arrivals).record(now, view, &region, &operator.plan);
             }
             match progress {
                 // The region needs a repair, which is more urgent, so drop this operator. The
@@ -212,9 +215,9 @@ impl Schedule {
                 Progress::Running
                     if operator.plan.reason > Reason::Surplus
                         && !operator.plan.moves_leader()
-                        && repair::need(view, &regions[index]) == Some(Reason::Repair) => {}
+                        && repair::need(view, &region) == Some(Reason::Repair) => {}
                 Progress::Running => {
-                    view.count_plan(&regions[index], &operator.plan);
+                    view.count_plan(&region, &operator.plan);
                     self.operators.insert(id, operator);
                     continue;
                 }
@@ -330,7 +333,7 @@ impl Schedule {
             .any(|operator| operator.plan.reason <= Reason::Drain);
         let targets = view.stores.iter().filter(|store| store.takes_replicas);
         let smallest = targets.map(|store| store.bytes).min();
-        for region in regions.take(SEARCHES_MAX) {
+        for region in regions {
             if !self.is_free(view, region) || self.scatter.is_waiting(region.region.id) {
                 continue;
             }
@@ -406,24 +409,46 @@ impl Schedule {
         cluster: &ClusterState,
     ) -> Option<Update> {
         let mut view = View::new(cluster, now, settings);
-        let regions: Vec<_> = RegionView::all(cluster, now).collect();
-        regions.iter().for_each(|region| view.count_region(region));
+        view.count_all(cluster, now);
         self.arrivals.count(&mut view, cluster);
-        self.advance(now, &mut view, &regions);
-        let earlier = self.started;
+        self.advance(now, &mut view, cluster);
+        let (earlier, mut examined) = (self.started, self.operators.len());
         self.stuck = None;
         self.scatter.expire(now);
         if !cluster.is_paused() && cluster.is_informed(now) {
-            self.cursor = (self.cursor + SEARCHES_MAX) % regions.len();
-            let (before, after) = regions.split_at(self.cursor);
-            self.plan_repairs(now, &mut view, after.iter().chain(before));
-            self.plan_shedding(now, &mut view, after.iter().chain(before));
-            self.plan_scatter(now, &mut view, &regions);
-            self.plan_balance(now, &mut view, after.iter().chain(before));
+            self.move_cursor(cluster);
+            let groups = Group::all(cluster, now);
+            let in_need = self.search_repairs(now, cluster, &view, &groups);
+            self.plan_repairs(now, &mut view, in_need.iter());
+            let movable = self.search_moves(now, cluster, &view, &groups);
+            self.plan_shedding(now, &mut view, movable.iter());
+            self.plan_scatter(now, &mut view, cluster);
+            self.plan_balance(now, &mut view, movable.iter());
+            examined += groups.len() + in_need.len() + movable.len();
         }
         let idle = IDLE_PAUSE * u32::from(self.operators.is_empty());
-        self.next_round = now + idle + PAUSE_PER_REGION * regions.len() as u32;
+        self.next_round = now + idle + PAUSE_PER_REGION * examined as u32;
         self.ids_since(earlier)
+    }
+
+    /// Returns the number of regions for which [`Schedule::need`] gives a reason.
+    fn regions_left(
+        &self,
+        now: Duration,
+        cluster: &ClusterState,
+        view: &View,
+        groups: &[Group],
+    ) -> u64 {
+        let in_need = |region: &RegionView| repair::need(view, region).is_some();
+        let groups = groups.iter().filter(|group| in_need(&group.sample));
+        let added = (self.cooldowns.iter()).filter(|(_, cooldown)| now < cooldown.surplus);
+        let ids = BTreeSet::from_iter(added.map(|(id, _)| id).chain(self.operators.keys()));
+        let requested = ids
+            .into_iter()
+            .filter_map(|id| RegionView::of(cluster, now, *id));
+        let requested =
+            requested.filter(|region| in_need(region) && self.need(now, view, region).is_none());
+        groups.map(Group::count).sum::<u64>() - requested.count() as u64
     }
 
     /// Returns the running operators, the remaining work and any reason why it is stuck.
@@ -434,20 +459,22 @@ impl Schedule {
         cluster: &ClusterState,
     ) -> SchedulingResponse {
         let view = View::new(cluster, now, settings);
+        let groups = Group::all(cluster, now);
         let operators = self.operators.iter();
         let mut response = SchedulingResponse {
             stores: cluster.stores.list().cloned(),
             operators: operators
                 .map(|(id, operator)| operator.status(now, *id))
                 .collect(),
-            badly_placed: zones::badly_placed(cluster, &view, RegionView::all(cluster, now)),
+            badly_placed: zones::badly_placed(cluster, &view, &groups),
+            regions_left: self.regions_left(now, cluster, &view, &groups),
             ..SchedulingResponse::default()
         };
-        for region in RegionView::all(cluster, now) {
-            response.regions_left += u64::from(self.need(now, &view, &region).is_some());
-            for peer in &region.region.peers {
-                *response.replicas.entry(peer.store_id).or_default() += 1;
-            }
+        for (store_id, replicas) in cluster.census.replicas() {
+            response.replicas.insert(*store_id, replicas.count);
+        }
+        for peer in cluster.system.iter().flat_map(|system| &system.peers) {
+            *response.replicas.entry(peer.store_id).or_default() += 1;
         }
         let slow = response
             .operators

@@ -9,6 +9,7 @@ use std::time::Duration;
 use super::operator::{Plan, Reason};
 use super::view::{RegionView, View};
 use super::{FAILURE_COOLDOWN, MOVE_COOLDOWN, SEARCHES_MAX, Schedule};
+use crate::cluster_state::ClusterState;
 
 /// Maximum number of regions waiting to be scattered.
 const WAITING_MAX: usize = 16_384;
@@ -55,14 +56,10 @@ impl Schedule {
             .map(Reason::name)
     }
 
-    pub(super) fn plan_scatter(&mut self, now: Duration, view: &mut View, regions: &[RegionView]) {
+    pub(super) fn plan_scatter(&mut self, now: Duration, view: &mut View, cluster: &ClusterState) {
         let waiting = self.scatter.waiting.keys().take(SEARCHES_MAX);
-        let found = waiting.filter_map(|id| {
-            regions
-                .binary_search_by_key(id, |region| region.region.id)
-                .ok()
-        });
-        for region in Vec::from_iter(found.map(|index| &regions[index])) {
+        let found = Vec::from_iter(waiting.filter_map(|id| RegionView::of(cluster, now, *id)));
+        for region in &found {
             let id = region.region.id;
             let cooldown_end = self
                 .cooldowns

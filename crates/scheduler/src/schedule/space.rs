@@ -20,7 +20,7 @@ use strata_planted::planted;
 use super::operator::{Plan, Reason};
 use super::policy::{best_target, repair};
 use super::view::{RegionView, StoreView, View};
-use super::{OPERATORS_MAX, SEARCHES_MAX, Schedule};
+use super::{OPERATORS_MAX, Schedule};
 use crate::cluster_state::ClusterState;
 
 /// A store's headroom is at least the size of its replicas divided by this number.
@@ -68,7 +68,7 @@ impl StoreView {
 
     /// Returns whether more replicas should leave the store. A full store does not report how much
     /// space it lacks, so it sheds replicas until it reports some.
-    fn sheds(&self) -> bool {
+    pub fn sheds(&self) -> bool {
         let is_low = self.spare_bytes.saturating_add(self.leaving_bytes) < self.headroom() / 2;
         (self.is_full() || self.executes_steps && is_low) && !planted!(DiskSpaceIgnored)
     }
@@ -131,7 +131,7 @@ impl Schedule {
         if !view.stores.iter().any(StoreView::sheds) {
             return;
         }
-        for region in regions.take(SEARCHES_MAX) {
+        for region in regions {
             // The leader writes a snapshot to its own disk, so a full one sends only one at a time.
             let leader = view.store(region.leader);
             if (leader.is_full() && leader.snapshots_out > 0)

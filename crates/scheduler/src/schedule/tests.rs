@@ -1,5 +1,6 @@
 //! Tests the scheduler against model stores, which execute each step immediately.
 
+mod census;
 mod cluster_id;
 mod heartbeats;
 mod load;
@@ -301,7 +302,7 @@ impl Model {
     fn leaders(&self) -> Vec<u64> {
         self.stores
             .keys()
-            .map(|id| self.leader_state.reports().leader_count(*id))
+            .map(|id| self.leader_state.leader_count(*id))
             .collect()
     }
 

@@ -7,16 +7,12 @@ use strata_proto::metapb::{NodeState, Peer, PeerRole, Region, Store};
 
 use super::Settings;
 use super::operator::Plan;
+use crate::census::assumed_bytes;
 use crate::cluster_state::ClusterState;
 use crate::level::is_removed_store;
 use crate::records::SYSTEM_REGION_ID;
 use crate::reports::is_impaired;
 use crate::stores::{PLACEMENT_LABELS, find_record};
-
-/// Minimum size assumed for a region, so that empty regions are balanced by count.
-const REGION_BYTES_MIN: u64 = 1 << 20;
-/// Upper limit on a reported region size, which keeps sums of sizes from overflowing.
-const REGION_BYTES_MAX: u64 = 1 << 40;
 
 /// A store as the policies see it. Its sizes and counts assume that running operators have
 /// completed.
@@ -81,17 +77,19 @@ impl<'a> RegionView<'a> {
                 .map_or(0, |peer| peer.store_id),
             is_current: epoch.is_some() && epoch == region.region_epoch,
             pending: report.map_or(&[], |report| &report.pending_peers),
-            bytes: report
-                .map_or(0, |report| report.approximate_size)
-                .clamp(REGION_BYTES_MIN, REGION_BYTES_MAX),
+            bytes: assumed_bytes(report.map_or(0, |report| report.approximate_size)),
             load: cluster.loads.of(region.id),
         }
     }
 
-    /// Iterates over all regions in ID order, including region 1.
-    pub fn all(cluster: &'a ClusterState, now: Duration) -> impl Iterator<Item = Self> {
-        let regions = cluster.system.iter().chain(cluster.directory.iter());
-        regions.map(move |region| RegionView::new(cluster, now, region))
+    /// Returns the region with this ID, which may be region 1.
+    pub fn of(cluster: &'a ClusterState, now: Duration, region_id: u64) -> Option<Self> {
+        Some(RegionView::new(cluster, now, cluster.region(region_id)?))
+    }
+
+    /// Iterates over the hot regions.
+    pub fn hot(cluster: &'a ClusterState, now: Duration) -> impl Iterator<Item = Self> {
+        (cluster.loads.hot()).filter_map(move |id| RegionView::of(cluster, now, id))
     }
 
     pub fn is_system(&self) -> bool {
@@ -246,6 +244,18 @@ impl View {
         })
     }
 
+    /// Sets the stores' totals to those of all regions.
+    pub fn count_all(&mut self, cluster: &ClusterState, now: Duration) {
+        for store in &mut self.stores {
+            let replicas = cluster.census.replicas().get(&store.id);
+            store.bytes = replicas.map_or(0, |replicas| replicas.bytes);
+            store.leaders = cluster.leader_count(store.id);
+        }
+        for region in RegionView::hot(cluster, now) {
+            self.change(region.leader, |store| store.load += region.load);
+        }
+    }
+
     /// Adds a region's size, leader and load to the totals of its stores. Region 1 is not balanced,
     /// so it is not counted.
     pub fn count_region(&mut self, region: &RegionView) {
@@ -267,7 +277,7 @@ impl View {
         for &to in &plan.to {
             if plan.moves_leader() {
                 self.change(region.leader, |store| {
-                    store.leaders -= 1;
+                    store.leaders = store.leaders.saturating_sub(1);
                     store.load -= region.load;
                 });
                 self.change(to, |store| {
@@ -292,7 +302,7 @@ impl View {
             .filter(|from| !plan.moves_leader() && region.peer_on(*from).is_some())
         {
             self.change(from, |store| {
-                store.bytes -= weight;
+                store.bytes = store.bytes.saturating_sub(weight);
                 store.leaving_bytes += weight;
             });
         }

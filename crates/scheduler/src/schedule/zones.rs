@@ -1,9 +1,10 @@
 //! Finds the regions that the loss of one zone would stop, although they could be placed safely.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use strata_proto::stratapb::BadPlacement;
 
+use super::search::Group;
 use super::view::{RegionView, StoreView, View};
 use crate::cluster_state::ClusterState;
 use crate::stores::PLACEMENT_LABELS;
@@ -11,30 +12,28 @@ use crate::stores::PLACEMENT_LABELS;
 /// Maximum number of regions that are listed by ID.
 const REGIONS_NAMED: usize = 8;
 
-/// Returns the regions that depend on one zone needlessly, or `None` if there are none.
-pub(super) fn badly_placed<'a>(
+/// Returns the regions that depend on one zone needlessly, or `None` if there are none. The size of
+/// a group's sample decides whether other stores have space for its regions.
+pub(super) fn badly_placed(
     cluster: &ClusterState,
     view: &View,
-    regions: impl Iterator<Item = RegionView<'a>>,
+    groups: &[Group],
 ) -> Option<BadPlacement> {
-    let mut found = None;
-    for region in regions {
-        let Some(store) = in_critical_zone(view, &region) else {
-            continue;
-        };
-        if !can_be_safe(view, &region) {
-            continue;
-        }
-        let found = found.get_or_insert_with(|| BadPlacement {
-            zone: zone_name(cluster, store.id).unwrap_or_default(),
-            ..BadPlacement::default()
-        });
-        found.regions += 1;
-        if found.region_ids.len() < REGIONS_NAMED {
-            found.region_ids.push(region.region.id);
-        }
-    }
-    found
+    let mut bad = Vec::from_iter(groups.iter().filter_map(|group| {
+        let store = in_critical_zone(view, &group.sample)?;
+        can_be_safe(view, &group.sample).then_some((group, store.id))
+    }));
+    bad.sort_by_key(|(group, _)| group.sample.region.id);
+    let first = bad.iter().take(REGIONS_NAMED);
+    let named = first.flat_map(|(group, _)| group.ids_from(0).take(REGIONS_NAMED));
+    Some(BadPlacement {
+        zone: zone_name(cluster, bad.first()?.1).unwrap_or_default(),
+        regions: bad.iter().map(|(group, _)| group.count()).sum(),
+        region_ids: BTreeSet::from_iter(named)
+            .into_iter()
+            .take(REGIONS_NAMED)
+            .collect(),
+    })
 }
 
 /// Returns how many voters a region can lose.

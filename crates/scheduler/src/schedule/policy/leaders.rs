@@ -16,6 +16,18 @@ const LOAD_GAP_MIN: u64 = 1000;
 /// Load fluctuates, so a difference below 1/`LOAD_TOLERANCE` of the higher load is ignored.
 const LOAD_TOLERANCE: u64 = 4;
 
+/// Returns false if [`by_number`] has no plan for any region.
+pub(in crate::schedule) fn are_uneven(view: &View) -> bool {
+    let live = view.stores.iter().filter(|store| store.is_live);
+    let targets = live
+        .clone()
+        .filter(|store| store.takes_leaders && store.is_settled);
+    let most = live.map(|store| store.leaders).max();
+    let fewest = targets.map(|store| store.leaders).min();
+    most.zip(fewest)
+        .is_some_and(|(from, to)| is_worth_moving(from, to, 1))
+}
+
 /// Plans a transfer that evens out leader counts. Region 1 is exempt, because moving its leader
 /// interrupts timestamp allocation for every client.
 pub(in crate::schedule) fn by_number(view: &View, region: &RegionView) -> Option<Plan> {

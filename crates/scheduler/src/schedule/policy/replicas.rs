@@ -2,8 +2,34 @@
 //! and the second is to even out the stores' sizes.
 
 use super::{best_target, is_worth_moving};
+use crate::census::REGION_BYTES_MIN;
 use crate::schedule::operator::{Plan, Reason};
 use crate::schedule::view::{RegionView, StoreView, View};
+
+/// Iterates over the stores to which balancing may move a replica.
+fn targets(view: &View) -> impl Iterator<Item = &StoreView> {
+    (view.stores.iter()).filter(|store| store.takes_replicas && store.is_settled)
+}
+
+/// Returns false if [`plan`] moves no region to even out the stores' sizes.
+pub(in crate::schedule) fn are_uneven(view: &View) -> bool {
+    let live = view.stores.iter().filter(|store| store.is_live);
+    let largest = live.map(|store| store.bytes).max();
+    let smallest = targets(view).map(|store| store.bytes).min();
+    largest
+        .zip(smallest)
+        .is_some_and(|(from, to)| is_worth_moving(from, to, REGION_BYTES_MIN))
+}
+
+/// Returns false if [`plan`] improves the placement of no region with these voters.
+pub(in crate::schedule) fn has_better_place(view: &View, region: &RegionView) -> bool {
+    region.voters().any(|id| {
+        let staying = region.voters().filter(move |other| *other != id);
+        let before = view.neighbours(view.store(id), staying.clone());
+        let mut others = targets(view).filter(|to| region.voters().all(|voter| voter != to.id));
+        before != [0, 0] && others.any(|to| view.neighbours(to, staying.clone()) < before)
+    })
+}
 
 /// Plans a replica move for the region. `smallest` is the size of the smallest store: if a move to
 /// that store would not help, the search for a target is skipped. Without it, only the placement is

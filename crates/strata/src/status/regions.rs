@@ -1,0 +1,50 @@
+//! Counts the regions and their leaders.
+
+use std::collections::BTreeMap;
+
+use strata_client::RawClient;
+use strata_proto::stratapb::StatusResponse;
+
+use super::store_id;
+use crate::exit::Failure;
+
+/// Up to this many regions are listed if some lack a leader, because a listing briefly waits for
+/// their elections.
+const LISTED_MAX: u64 = 2048;
+
+/// Totals over the user regions.
+pub(super) struct Regions {
+    pub(super) count: u64,
+    pub(super) leaderless: u64,
+    pub(super) leaders_by_store: BTreeMap<u64, u64>,
+}
+
+impl Regions {
+    /// Takes the totals from `status`, or lists the regions if the node's version sends none.
+    pub(super) async fn query(
+        client: &RawClient,
+        status: &StatusResponse,
+    ) -> Result<Self, Failure> {
+        let counts = status.regions;
+        if let Some(counts) = counts.filter(|all| all.leaderless == 0 || all.regions > LISTED_MAX) {
+            let leading = status.stores.iter().filter(|store| store.leader_count > 0);
+            let leaders = leading.filter_map(|store| Some((store_id(store)?, store.leader_count)));
+            return Ok(Regions {
+                count: counts.regions,
+                leaderless: counts.leaderless,
+                leaders_by_store: leaders.collect(),
+            });
+        }
+        let regions = client.scheduler().all_regions().await?;
+        let mut leaders_by_store = BTreeMap::<u64, u64>::new();
+        for leader in regions.iter().filter_map(|info| info.leader.as_ref()) {
+            *leaders_by_store.entry(leader.store_id).or_default() += 1;
+        }
+        let count = regions.len() as u64;
+        Ok(Regions {
+            count,
+            leaderless: count - leaders_by_store.values().sum::<u64>(),
+            leaders_by_store,
+        })
+    }
+}
