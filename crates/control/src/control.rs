@@ -14,8 +14,9 @@ use strata_proto::stratapb::{
     Connectivity, CoordinateRequest, CoordinateResponse, Pulse, StoreHealth, Version1Use,
     coordinate_request,
 };
-use strata_raftstore::{Containment, Error, RequestHeader, TRANSACTION_LEVEL};
+use strata_raftstore::{Containment, Error, RegionsStamp, RequestHeader, TRANSACTION_LEVEL};
 use strata_scheduler::level_of;
+use strata_txn::LedRegions;
 
 use crate::calls::{self, Call, CallError, Origin, Reply, SystemCall};
 use crate::context::{Context, Options};
@@ -47,6 +48,8 @@ pub struct Control {
     peers: PeerConditions,
     wall_clocks: WallClocks,
     repair: RepairState,
+    /// The last result of [`Control::led_regions`].
+    led: parking_lot::Mutex<Option<(RegionsStamp, LedRegions)>>,
     /// Whether the store was admitted before this process started.
     was_admitted: bool,
 }
@@ -78,6 +81,7 @@ impl Control {
             containment: Default::default(),
             peers: PeerConditions::default(),
             repair: RepairState::default(),
+            led: Default::default(),
             was_admitted: context.cluster.is_admitted(),
             context,
             locator,
@@ -418,12 +422,17 @@ impl Control {
     }
 
     /// Returns the user regions that this store believes it leads, each with its term.
-    pub fn led_regions(&self) -> Vec<(Region, u64)> {
+    pub fn led_regions(&self) -> LedRegions {
         let regions = self.context.host.local_regions();
-        let led = regions.iter().filter(|entry| entry.leads());
-        led.filter(|entry| entry.region.id != strata_raftstore::SYSTEM_REGION_ID)
-            .map(|entry| ((*entry.region).clone(), entry.view.term()))
-            .collect()
+        let (stamp, mut last) = (regions.leaders_stamp(), self.led.lock());
+        last.take_if(|(listed_at, _)| *listed_at != stamp);
+        let list = || {
+            let led = regions.iter().filter(|entry| entry.leads());
+            let led = led.filter(|entry| entry.region.id != strata_raftstore::SYSTEM_REGION_ID);
+            led.map(|entry| (entry.region.clone(), entry.view.term()))
+                .collect()
+        };
+        last.get_or_insert_with(|| (stamp, list())).1.clone()
     }
 
     /// Returns a store whose version does not support transactions, if one can be found.

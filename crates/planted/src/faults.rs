@@ -186,6 +186,10 @@ faults! {
     SafePointBeforeSnapshot = "safe point read before the snapshot",
     /// A rollback at or below the transaction safe point leaves a record.
     RollbackBelowSafePoint = "rollback recorded below the safe point",
+    /// A leader does not synchronize with region 1 again after its region has absorbed another.
+    WidenedRegionNotSynced = "merged region served without a new timestamp",
+    /// A GC round counts a range as resolved that a merge has added during the search for locks.
+    WidenedRangeResolved = "merged range reported as resolved without a search",
 }
 
 thread_local! {

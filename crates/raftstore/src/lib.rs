@@ -66,7 +66,7 @@ pub use level::{
 };
 pub use local_regions::{
     HeldFor, LaggingPeer, LocalRegion, LocalRegions, LocalRegionsCell, LogHold, PeerNumbers,
-    PeerView, SYSTEM_REGION_ID, find_peer, find_peer_on, is_joint,
+    PeerView, RegionsStamp, SYSTEM_REGION_ID, find_peer, find_peer_on, is_joint,
 };
 pub use message::apply::{
     Applied, ApplyOutput, ApplyTask, EntriesTask, Proposal, RegionChange, SplitApplied, Waiting,

@@ -16,8 +16,8 @@
 //!   snapshot, all keys that are read belong to the region.
 
 use std::ops::Bound;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -63,7 +63,21 @@ pub struct PeerView {
     log_hold: Mutex<LogHold>,
     lagging: Mutex<Vec<LaggingPeer>>,
     containment: Mutex<Containment>,
+    /// Set when the view is added to the [`LocalRegions`].
+    changes: OnceLock<Arc<ViewChanges>>,
 }
+
+/// Counts the changes to all views of a store. A counter is incremented after its change.
+#[derive(Debug, Default)]
+struct ViewChanges {
+    leaders: AtomicU64,
+    clocks: AtomicU64,
+}
+
+/// Identifies a state of a store's regions. Take it before visiting them: the result then stays
+/// valid for as long as the stamp is unchanged.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct RegionsStamp(u64, u64);
 
 /// A replica that lacks committed entries or is unresponsive, as seen by its leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -165,6 +179,13 @@ impl PeerView {
 
     pub(crate) fn set_installing(&self, installing: bool) {
         self.installing.store(installing, Ordering::SeqCst);
+        self.count_change(|changes| &changes.clocks);
+    }
+
+    fn count_change(&self, counter: fn(&ViewChanges) -> &AtomicU64) {
+        if let Some(changes) = self.changes.get() {
+            counter(changes).fetch_add(1, Ordering::SeqCst);
+        }
     }
 
     /// Increments the data epoch and the generation, and ends the lease. Must be called before the
@@ -249,7 +270,11 @@ impl PeerView {
     }
 
     pub(crate) fn set_lagging(&self, peers: Vec<LaggingPeer>) {
-        *self.lagging.lock() = peers;
+        let mut lagging = self.lagging.lock();
+        if *lagging != peers {
+            *lagging = peers;
+            self.count_change(|changes| &changes.leaders);
+        }
     }
 
     pub(crate) fn containment(&self) -> Containment {
@@ -296,15 +321,18 @@ impl PeerView {
         if self.range_version.load(Ordering::Relaxed) != numbers.range_version {
             self.range_version
                 .store(numbers.range_version, Ordering::SeqCst);
+            self.count_change(|changes| &changes.clocks);
         }
-        let changed = self.term.load(Ordering::Relaxed) != numbers.term
-            || self.leader.load(Ordering::Relaxed) != numbers.leader
-            || (lease == 0 && old_lease != 0);
-        if changed {
+        let has_new_leader = self.term.load(Ordering::Relaxed) != numbers.term
+            || self.leader.load(Ordering::Relaxed) != numbers.leader;
+        if has_new_leader || (lease == 0 && old_lease != 0) {
             self.lease_until.store(0, Ordering::SeqCst);
             self.generation.fetch_add(1, Ordering::SeqCst);
             self.term.store(numbers.term, Ordering::SeqCst);
             self.leader.store(numbers.leader, Ordering::SeqCst);
+        }
+        if has_new_leader {
+            self.count_change(|changes| &changes.leaders);
         }
         let set = |target: &AtomicU64, value: u64| target.store(value, Ordering::Relaxed);
         // Only this shard writes the view. Skip unchanged values, because sequentially consistent
@@ -322,7 +350,10 @@ impl PeerView {
         set(&self.last, numbers.last);
         set(&self.truncated, numbers.truncated);
         set(&self.truncated_term, numbers.truncated_term);
-        set(&self.clock_ms, numbers.clock_ms);
+        if self.clock_ms.load(Ordering::Relaxed) != numbers.clock_ms {
+            set(&self.clock_ms, numbers.clock_ms);
+            self.count_change(|changes| &changes.clocks);
+        }
         let lead = numbers.clock_ms.saturating_sub(whole_ms(now));
         set(
             &self.clock_lead_ms,
@@ -402,6 +433,7 @@ pub struct LocalRegions {
     by_id: OrdMap<u64, Arc<LocalRegion>>,
     /// Region IDs by start key. Excludes the system region, which has no range.
     by_start: OrdMap<Bytes, u64>,
+    changes: Arc<ViewChanges>,
 }
 
 impl LocalRegions {
@@ -420,6 +452,7 @@ impl LocalRegions {
     fn insert(&mut self, entry: LocalRegion) {
         let id = entry.region.id;
         self.remove(id);
+        entry.view.changes.get_or_init(|| self.changes.clone());
         if id != SYSTEM_REGION_ID {
             self.by_start.insert(entry.region.start_key.clone(), id);
         }
@@ -516,6 +549,21 @@ impl LocalRegions {
         self.between(&region.start_key, &region.end_key)
             .map(|entry| &*entry.region)
             .filter(move |other| other.id != region.id && overlaps(region, other))
+    }
+
+    /// Returns the number of regions, not counting region 1.
+    pub fn user_regions(&self) -> usize {
+        self.by_start.len()
+    }
+
+    /// Returns a stamp that changes with the regions, their terms, leaders and lagging replicas.
+    pub fn leaders_stamp(&self) -> RegionsStamp {
+        RegionsStamp(self.generation, self.changes.leaders.load(Ordering::SeqCst))
+    }
+
+    /// Returns a stamp that changes with the regions and their clocks.
+    pub(crate) fn clocks_stamp(&self) -> RegionsStamp {
+        RegionsStamp(self.generation, self.changes.clocks.load(Ordering::SeqCst))
     }
 
     /// Returns all regions in ID order.

@@ -2,6 +2,7 @@
 
 use std::future::{Future, poll_fn};
 use std::pin::pin;
+use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
@@ -14,6 +15,9 @@ pub use strata_proto::tikvpb::batch_commands_request::request::Cmd as Request;
 /// The response to a [`Request`].
 pub use strata_proto::tikvpb::batch_commands_response::response::Cmd as Response;
 use strata_raftstore::{ReadClass, ReadJob, ReplyFn};
+
+/// The regions that a store leads, each with its term.
+pub type LedRegions = Arc<[(Arc<Region>, u64)]>;
 
 /// A node's clock, store and connections. Times and deadlines are those of the store's monotonic clock. A future
 /// that takes a deadline must complete soon after it.
@@ -39,8 +43,9 @@ pub trait Host: Send + Sync + 'static {
     /// Counts a request's keys towards its region's load.
     fn sample_keys(&self, region: &Region, keys: &[Bytes], is_write: bool);
 
-    /// Returns the user regions that this store believes it leads, each with its term.
-    fn led_regions(&self) -> Vec<(Region, u64)>;
+    /// Returns the user regions that this store believes it leads, each with its term. While the
+    /// same allocation is returned, nothing has changed.
+    fn led_regions(&self) -> LedRegions;
 
     /// Returns whether this store serves despite damage, so that retrying a failed read is futile.
     fn serves_damaged(&self) -> bool {

@@ -29,7 +29,7 @@ mod timestamp;
 pub use coordinator::{Coordinator, GcProgress, SystemHost};
 pub use error::Refusal;
 pub use gc::GcOptions;
-pub use host::{Host, Request, Response};
+pub use host::{Host, LedRegions, Request, Response};
 pub use metrics::TxnMetrics;
 pub use salvage::{SalvagedRanges, salvage};
 pub use service::{Call, RAW_V1_BYTES_MAX, Refused, TxnOptions, TxnService, call_name, context_of};

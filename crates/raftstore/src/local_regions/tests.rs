@@ -181,3 +181,49 @@ fn local_regions_are_found_by_id_and_by_key() {
     assert_eq!((covering(b"f"), covering(b"\xff")), (Some(3), Some(3)));
     assert!(local_regions.get(1).is_some() && local_regions.get(4).is_none());
 }
+
+#[test]
+fn stamps_change_only_with_what_they_cover() {
+    let view = Arc::new(PeerView::default());
+    let entry = LocalRegion {
+        region: Arc::new(Region {
+            id: 2,
+            ..Region::default()
+        }),
+        peer: Peer::default(),
+        shard: 0,
+        view: view.clone(),
+        split_off: Arc::default(),
+    };
+    let regions = LocalRegions::default().with(1, [entry]);
+    let changes = |change: &dyn Fn()| {
+        let before = [regions.leaders_stamp(), regions.clocks_stamp()];
+        change();
+        [
+            regions.leaders_stamp() != before[0],
+            regions.clocks_stamp() != before[1],
+        ]
+    };
+    let publish = |leader, clock_ms, lease| {
+        let numbers = PeerNumbers {
+            leader,
+            clock_ms,
+            ..PeerNumbers::default()
+        };
+        view.publish(&numbers, lease, Duration::ZERO);
+    };
+    assert_eq!(
+        changes(&|| publish(7, 0, Some(Duration::from_secs(1)))),
+        [true, false]
+    );
+    assert_eq!(changes(&|| publish(7, 5, None)), [false, true]);
+    assert_eq!(changes(&|| publish(7, 5, None)), [false, false]);
+    let lagging = LaggingPeer {
+        peer: Peer::default(),
+        entries: 1,
+        is_live: true,
+        needs_snapshot: false,
+    };
+    assert_eq!(changes(&|| view.set_lagging(vec![lagging])), [true, false]);
+    assert_eq!(changes(&|| view.set_lagging(vec![lagging])), [false, false]);
+}

@@ -129,7 +129,7 @@ impl Host for NodeHost {
             .note_transactional(region, keys, is_write);
     }
 
-    fn led_regions(&self) -> Vec<(Region, u64)> {
+    fn led_regions(&self) -> strata_txn::LedRegions {
         self.control.led_regions()
     }
 

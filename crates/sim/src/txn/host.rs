@@ -126,7 +126,7 @@ impl Host for SimHost {
     /// Does nothing, because transactional runs do not split by load.
     fn sample_keys(&self, _: &Region, _: &[Bytes], _: bool) {}
 
-    fn led_regions(&self) -> Vec<(Region, u64)> {
+    fn led_regions(&self) -> strata_txn::LedRegions {
         self.control.led_regions()
     }
 

@@ -14,10 +14,12 @@
 //! wrongly rolled back.
 
 mod live;
+mod pace;
 mod resolve;
 mod sweep;
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::{BoxFuture, join3};
@@ -28,17 +30,21 @@ use strata_proto::stratapb::coordinate_request::Body;
 use strata_raftstore::{ReadClass, TRANSACTION_LEVEL};
 
 pub(crate) use live::LiveTransactions;
+use pace::Pace;
 pub(crate) use sweep::LockedRegions;
 
 use crate::command::collect::{Pass, collect};
 use crate::coordinator::Coverage;
 use crate::error::Result;
+use crate::host::LedRegions;
 use crate::mvcc::Api;
 use crate::service::{Target, TxnService};
 use crate::timestamp::Timestamp;
 
 /// Timeout for one step of GC: a report, a batch of lock resolution, or a batch of deletions.
 const STEP_TIME: Duration = Duration::from_secs(5);
+/// Maximum number of resolved ranges in one report.
+const REPORTED_RANGES_MAX: usize = 4096;
 
 /// Settings of garbage collection.
 #[derive(Clone, Copy, Debug)]
@@ -90,10 +96,11 @@ impl TxnService {
                 }
             };
             let working = async {
+                let mut led = LedRegions::default();
                 loop {
                     self.pause().await;
                     self.resolve_regions(&progress).await;
-                    self.collect_regions(&progress).await;
+                    self.collect_regions(&progress, &mut led).await;
                 }
             };
             join3(reporting, working, self.sweep_locks()).await.0
@@ -111,7 +118,7 @@ impl TxnService {
             return;
         }
         let oldest_live = self.live.oldest(self.host.now(), self.safe_points().txn);
-        let report = {
+        let mut report = {
             let progress = progress.lock();
             GcReport {
                 store_id: self.host.store_id(),
@@ -121,20 +128,26 @@ impl TxnService {
                 failure: progress.failure.clone(),
             }
         };
-        // A failure is ignored, because the next report repeats the information.
-        if let Ok(response) = self
-            .host
-            .coordinate(Body::GcReport(report), self.host.now() + STEP_TIME)
-            .await
-        {
+        loop {
+            let rest = (report.resolved).split_off(REPORTED_RANGES_MAX.min(report.resolved.len()));
+            let (part, deadline) = (Body::GcReport(report.clone()), self.host.now() + STEP_TIME);
+            // A failure is ignored, because the next report repeats the information.
+            let Ok(response) = self.host.coordinate(part, deadline).await else {
+                return;
+            };
             self.synced.learn(&response);
+            if rest.is_empty() {
+                return;
+            }
+            report.resolved = rest;
         }
     }
 
     async fn resolve_regions(&self, progress: &Mutex<Progress>) {
         let safe = self.safe_points();
         if safe.txn == safe.gc {
-            progress.lock().failure.clear();
+            let mut progress = progress.lock();
+            (progress.resolved, progress.failure) = Default::default();
             return;
         }
         if progress.lock().round != safe.txn {
@@ -144,7 +157,9 @@ impl TxnService {
             };
         }
         let (mut failure, mut has_progress) = (String::new(), false);
-        for (region, _) in self.host.led_regions() {
+        let led = self.host.led_regions();
+        let mut pace = Pace::new(&*self.host, self.options.gc, led.len());
+        for (region, _) in led.iter() {
             if progress
                 .lock()
                 .resolved
@@ -152,12 +167,10 @@ impl TxnService {
             {
                 continue;
             }
+            pace.next(&*self.host).await;
             match self.resolve_region(region.id, safe.txn).await {
-                Ok(resolved) => {
-                    progress
-                        .lock()
-                        .resolved
-                        .add(resolved.start_key.clone(), resolved.end_key.clone());
+                Ok((start, end)) => {
+                    progress.lock().resolved.add(start, end);
                     has_progress = true;
                 }
                 Err(error) => failure = format!("region {}: {error}", region.id),
@@ -169,24 +182,31 @@ impl TxnService {
         }
     }
 
-    async fn collect_regions(&self, progress: &Mutex<Progress>) {
-        let led: BTreeSet<u64> = self
-            .host
-            .led_regions()
-            .iter()
-            .map(|(region, _)| region.id)
-            .collect();
-        self.synced
-            .retain_regions(|region_id| led.contains(&region_id));
-        for region_id in led {
-            let safe = self.safe_points();
-            let safe_point = match planted!(CollectedBeforeRoundEnds) {
-                true => progress.lock().round,
-                false => safe.gc,
-            };
-            // Skip a region without garbage. Also skip a region whose leader has not synced with
-            // region 1 in its term yet; resolving the next round's locks will sync it.
-            if safe_point == Timestamp::ZERO || !self.synced.begin_pass(region_id, safe_point) {
+    /// Collects the garbage of all regions. `listed` holds the regions that this store led at the
+    /// last call.
+    async fn collect_regions(&self, progress: &Mutex<Progress>, listed: &mut LedRegions) {
+        let safe_point = || match planted!(CollectedBeforeRoundEnds) {
+            true => progress.lock().round,
+            false => self.safe_points().gc,
+        };
+        // This omits a region whose leader has not synced with region 1 in its term yet. Resolving
+        // the next round's locks will sync it.
+        let due = match safe_point() {
+            Timestamp::ZERO => Vec::new(),
+            safe_point => self.synced.with_garbage(safe_point),
+        };
+        let earlier = std::mem::replace(listed, self.host.led_regions());
+        if !Arc::ptr_eq(&earlier, listed) || !due.is_empty() {
+            let led = BTreeSet::from_iter(listed.iter().map(|(region, _)| region.id));
+            self.synced
+                .retain_regions(|region_id| led.contains(&region_id));
+        }
+        drop(earlier);
+        let mut pace = Pace::new(&*self.host, self.options.gc, due.len());
+        for region_id in due {
+            pace.next(&*self.host).await;
+            let safe_point = safe_point();
+            if !self.synced.begin_pass(region_id, safe_point) {
                 continue;
             }
             self.metrics.gc_passes.increment();

@@ -3,11 +3,8 @@
 //! A resolved range stays free of such locks, because every later leader learns the safe point
 //! before it serves requests, and rejects locks up to that point.
 
-use std::sync::Arc;
-
 use bytes::Bytes;
 use strata_planted::planted;
-use strata_proto::metapb::Region;
 use strata_raftstore::ReadClass;
 
 use super::STEP_TIME;
@@ -20,16 +17,16 @@ use crate::timestamp::Timestamp;
 
 impl TxnService {
     /// Resolves a region's locks up to `safe_point`. The store must already be refusing new locks
-    /// up to that point. Returns the region as last seen, whose range is now free of such locks.
+    /// up to that point. Returns the start and end of a range that is now free of such locks.
     pub(super) async fn resolve_region(
         &self,
         region_id: u64,
         safe_point: Timestamp,
-    ) -> Result<Arc<Region>> {
+    ) -> Result<(Bytes, Bytes)> {
         let target = |api| Target::local(region_id, api, self.host.now() + STEP_TIME);
         // Latch the whole region as a barrier. This waits for commands that were checked against an
         // earlier safe point, because they hold their latches until their locks are applied.
-        let mut region = match planted!(RoundWithoutBarrier) {
+        let region = match planted!(RoundWithoutBarrier) {
             true => self.snapshot(&target(Api::V1)).await?.store.region,
             false => {
                 self.latch(&target(Api::V1), Scope::Region, 0)
@@ -39,13 +36,20 @@ impl TxnService {
                     .region
             }
         };
+        let mut range = (region.start_key.clone(), region.end_key.clone());
         for api in Api::ALL {
             let mut next = Some(Bytes::new());
             while let Some(start) = next {
                 let snapshot = self.snapshot(&target(api)).await?;
-                // Return the region from the last snapshot. A region's range only shrinks, so all
-                // earlier steps have covered that range too.
-                region = snapshot.store.region.clone();
+                // A split or merge may change the range. Only keys that it has contained in every
+                // step have been searched.
+                let now = &snapshot.store.region;
+                if range.0 < now.start_key || planted!(WidenedRangeResolved) {
+                    range.0 = now.start_key.clone();
+                }
+                if range.1.is_empty() || (!now.end_key.is_empty() && now.end_key < range.1) {
+                    range.1 = now.end_key.clone();
+                }
                 let found = self.compute(
                     &snapshot,
                     ReadClass::Scan,
@@ -66,6 +70,6 @@ impl TxnService {
                 next = found.next;
             }
         }
-        Ok(region)
+        Ok(range)
     }
 }

@@ -1,7 +1,7 @@
 //! Resolves abandoned locks soon after they expire, so that they do not slow reads down until a GC round.
 //!
-//! A leader searches a region for locks once per term, and afterwards only while the region may
-//! hold locks. If it finds a transaction in two consecutive searches, it resolves the transaction
+//! A leader searches a region for locks once per term and range, and afterwards only while the
+//! region may hold locks. If it finds a transaction in two consecutive searches, it resolves it
 //! as a reader would, by comparing the primary lock's TTL with a fresh timestamp. Waiting for the
 //! second search means that a short transaction is never checked, and that a long transaction has
 //! had time for its first heartbeat.
@@ -18,8 +18,9 @@ use strata_raftstore::{ReadClass, TRANSACTION_LEVEL};
 use super::STEP_TIME;
 use crate::command::resolve_lock::{Found, find};
 use crate::error::Result;
+use crate::host::LedRegions;
 use crate::mvcc::Api;
-use crate::service::{Snapshot, Target, TxnService, groups};
+use crate::service::{Snapshot, Target, Tenure, TxnService, groups, tenure};
 use crate::timestamp::Timestamp;
 
 /// Maximum number of transactions that a region remembers between searches. Further transactions
@@ -42,13 +43,35 @@ impl LockedRegions {
     }
 }
 
-/// The result of a region's last search.
+/// The regions that this store leads, and those among them that may hold locks.
 #[derive(Default)]
-struct Searched {
-    /// The term in which the search ran, if the region had no locks afterwards.
-    clean_in: Option<u64>,
-    /// The start timestamps of the locks that remained after the search.
-    left: BTreeSet<u64>,
+struct Swept {
+    listed: LedRegions,
+    tenures: BTreeMap<u64, Tenure>,
+    /// The regions to search, each with the start timestamps of the locks that remained after its
+    /// last search.
+    due: BTreeMap<u64, BTreeSet<u64>>,
+}
+
+impl Swept {
+    fn update(&mut self, led: LedRegions, locked: BTreeSet<u64>) {
+        let mut changed = Vec::new();
+        if !Arc::ptr_eq(&led, &self.listed) {
+            let tenures = led
+                .iter()
+                .map(|(region, term)| (region.id, tenure(region, *term)));
+            let earlier = std::mem::replace(&mut self.tenures, tenures.collect());
+            let tenures = self.tenures.iter();
+            changed.extend(
+                tenures.filter_map(|(id, now)| (earlier.get(id) != Some(now)).then_some(*id)),
+            );
+            self.listed = led;
+        }
+        for region_id in changed.into_iter().chain(locked) {
+            self.due.entry(region_id).or_default();
+        }
+        self.due.retain(|id, _| self.tenures.contains_key(id));
+    }
 }
 
 /// The transactions whose outcome could not be determined in this sweep. The searches of other
@@ -57,7 +80,7 @@ type Failed = Mutex<BTreeSet<u64>>;
 
 impl TxnService {
     pub(super) async fn sweep_locks(&self) {
-        let mut regions: BTreeMap<u64, Searched> = BTreeMap::new();
+        let mut regions = Swept::default();
         loop {
             let next = self.host.now() + self.options.gc.sweep_interval();
             self.host.sleep_until(next).await;
@@ -65,25 +88,16 @@ impl TxnService {
                 continue;
             }
             let locked = std::mem::take(&mut *self.locked_regions.0.lock());
-            let (mut earlier, mut due) = (std::mem::take(&mut regions), Vec::new());
-            for (region, term) in self.host.led_regions() {
-                let searched = earlier.remove(&region.id).unwrap_or_default();
-                if searched.clean_in != Some(term) || locked.contains(&region.id) {
-                    due.push((region.id, term, searched.left));
-                } else {
-                    regions.insert(region.id, searched);
-                }
-            }
-            let failed = &Failed::default();
-            let searches = stream::iter(due).map(|(region_id, term, seen)| async move {
+            regions.update(self.host.led_regions(), locked);
+            let (due, failed) = (std::mem::take(&mut regions.due), &Failed::default());
+            let searches = stream::iter(due).map(|(region_id, seen)| async move {
                 let mut left = BTreeSet::new();
                 let result = self.sweep_region(region_id, &seen, &mut left, failed).await;
                 // A region whose search failed does not count as clean, so it is searched again.
-                let clean_in = (result.is_ok() && left.is_empty()).then_some(term);
-                (region_id, Searched { clean_in, left })
+                (result.is_err() || !left.is_empty()).then_some((region_id, left))
             });
             let searches = searches.buffer_unordered(CONCURRENT_REGIONS);
-            regions.extend(searches.collect::<Vec<_>>().await);
+            regions.due = searches.filter_map(std::future::ready).collect().await;
         }
     }
 

@@ -34,6 +34,7 @@ pub(crate) use admit::Target;
 pub use admit::{Call, RAW_V1_BYTES_MAX};
 pub(crate) use settle::groups;
 pub(crate) use steps::Snapshot;
+pub(crate) use sync::{Tenure, tenure};
 pub use wire::{Refused, call_name, context_of};
 
 use crate::concurrency::{InFlight, Latches, Waiters};

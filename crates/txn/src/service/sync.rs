@@ -2,7 +2,8 @@
 //!
 //! A region's new leader does not know which reads earlier leaders have served, nor which safe
 //! points they have acted on. So before it serves requests, it synchronizes with region 1, using a
-//! request sent after its election.
+//! request sent after its election. The same holds for a leader whose region has absorbed another,
+//! so it synchronizes again whenever its range has changed.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -10,6 +11,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use strata_planted::planted;
+use strata_proto::metapb::Region;
 use strata_proto::stratapb::coordinate_request::Body;
 use strata_proto::stratapb::{CoordinateResponse, SyncRequest};
 use strata_raftstore::RegionSnapshot;
@@ -42,10 +44,21 @@ struct State {
     /// The regions whose leader on this store has synchronized with region 1. GC removes the
     /// regions that this store no longer leads.
     regions: BTreeMap<u64, Led>,
+    /// No region has garbage while the GC safe point is before this timestamp.
+    garbage_from: Timestamp,
+}
+
+/// A leader's term and the version of its region's range. What a leader knows about its region's
+/// data holds only while both are unchanged.
+pub(crate) type Tenure = (u64, u64);
+
+pub(crate) fn tenure(region: &Region, term: u64) -> Tenure {
+    let version = region.region_epoch.map_or(0, |epoch| epoch.version);
+    (term, version * u64::from(!planted!(WidenedRegionNotSynced)))
 }
 
 struct Led {
-    term: u64,
+    tenure: Tenure,
     /// The region has no garbage while the GC safe point is before this timestamp.
     garbage_from: Timestamp,
 }
@@ -68,9 +81,28 @@ impl Synced {
 
     /// Notes that the region holds a write record at this timestamp.
     pub(crate) fn note_record(&self, region_id: u64, ts: Timestamp) {
-        if let Some(led) = self.state.lock().regions.get_mut(&region_id) {
+        let mut state = self.state.lock();
+        state.garbage_from = state.garbage_from.min(ts);
+        if let Some(led) = state.regions.get_mut(&region_id) {
             led.garbage_from = led.garbage_from.min(ts);
         }
+    }
+
+    /// Returns the regions that may have garbage. The caller must begin a pass on each of them.
+    pub(crate) fn with_garbage(&self, safe_point: Timestamp) -> Vec<u64> {
+        let mut state = self.state.lock();
+        if safe_point < state.garbage_from {
+            return Vec::new();
+        }
+        let (mut due, mut next) = (Vec::new(), Timestamp::MAX);
+        for (region_id, led) in &state.regions {
+            match led.garbage_from <= safe_point {
+                true => due.push(*region_id),
+                false => next = next.min(led.garbage_from),
+            }
+        }
+        state.garbage_from = next;
+        due
     }
 
     /// Returns whether a region may have garbage, and if so, marks it as clean. The caller must
@@ -103,19 +135,19 @@ impl TxnService {
     }
 
     /// Synchronizes with region 1, unless the region's leader has already done so in the snapshot's
-    /// term. Returns the safe points.
+    /// term and for its range. Returns the safe points.
     pub(super) async fn sync_leader(
         &self,
         snapshot: &RegionSnapshot,
         deadline: Duration,
     ) -> Result<SafePoints> {
-        let (region_id, term) = (snapshot.region.id, snapshot.term);
+        let (region_id, tenure) = (snapshot.region.id, tenure(&snapshot.region, snapshot.term));
         {
             let state = self.synced.state.lock();
             if state
                 .regions
                 .get(&region_id)
-                .is_some_and(|led| led.term == term)
+                .is_some_and(|led| led.tenure.0 == tenure.0 && led.tenure >= tenure)
             {
                 return Ok(state.safe);
             }
@@ -127,12 +159,13 @@ impl TxnService {
         if state
             .regions
             .get(&region_id)
-            .is_none_or(|led| led.term < term)
+            .is_none_or(|led| led.tenure < tenure)
         {
+            state.garbage_from = Timestamp::ZERO;
             state.regions.insert(
                 region_id,
                 Led {
-                    term,
+                    tenure,
                     garbage_from: Timestamp::ZERO,
                 },
             );

@@ -266,6 +266,7 @@ impl Cluster {
             ["dump", "--raw"] => return render::dump(&self.world.engine, true),
             ["advance", time] => self.advance(ms(time.parse().unwrap())),
             ["split", key] => self.state().split(&bytes(key)),
+            ["merge", key] => self.state().merge(&bytes(key)),
             ["elect", key, store_id] => self.state().elect(&bytes(key), store_id.parse().unwrap()),
             ["safe_points", txn, gc] => {
                 let mut state = self.state();

@@ -24,8 +24,8 @@ use strata_raftstore::{
 };
 use strata_storage::{Durability, Engine, EngineKind, MemEngine, WriteBatch, keys, memcomparable};
 use strata_txn::{
-    Call, Coordinator, GcOptions, Host, Refusal, Request, Response, SystemHost, Timestamp,
-    TxnService,
+    Call, Coordinator, GcOptions, Host, LedRegions, Refusal, Request, Response, SystemHost,
+    Timestamp, TxnService,
 };
 
 use super::view::{CountingView, Work};
@@ -91,6 +91,8 @@ pub struct State {
     pub(super) services: Vec<Arc<TxnService>>,
     timers: BTreeMap<(Duration, u64), oneshot::Sender<()>>,
     last_timer: u64,
+    /// The regions that each store last listed.
+    listed: BTreeMap<u64, LedRegions>,
 }
 
 impl State {
@@ -107,7 +109,7 @@ impl State {
     /// Splits at `key`. The new region gets the right half.
     pub(super) fn split(&mut self, key: &[u8]) {
         let boundary = Bytes::from(memcomparable::encode(key));
-        let (place, id) = (self.position(&boundary), self.regions.len() as u64 + 2);
+        let (place, id) = (self.position(&boundary), self.next_region_id());
         let left = &mut self.regions[place];
         left.region.region_epoch.as_mut().unwrap().version += 1;
         let region = Region {
@@ -118,6 +120,21 @@ impl State {
         left.region.end_key = boundary;
         let right = Replica { region, ..*left };
         self.regions.insert(place + 1, right);
+    }
+
+    fn next_region_id(&self) -> u64 {
+        let ids = self.regions.iter().map(|replica| replica.region.id);
+        ids.max().unwrap() + 1
+    }
+
+    /// Merges the region that contains `key` into its right neighbour, whose leader stays.
+    pub(super) fn merge(&mut self, key: &[u8]) {
+        let place = self.position(&memcomparable::encode(key));
+        let source = self.regions.remove(place).region;
+        let target = &mut self.regions[place].region;
+        let epoch = target.region_epoch.as_mut().unwrap();
+        epoch.version = epoch.version.max(source.region_epoch.unwrap().version) + 1;
+        target.start_key = source.start_key;
     }
 
     pub(super) fn elect(&mut self, key: &[u8], store_id: u64) {
@@ -382,14 +399,19 @@ impl Host for Node {
 
     fn sample_keys(&self, _: &Region, _: &[Bytes], _: bool) {}
 
-    fn led_regions(&self) -> Vec<(Region, u64)> {
-        let state = self.world.state.lock();
+    fn led_regions(&self) -> LedRegions {
+        let mut state = self.world.state.lock();
         let led = state
             .regions
             .iter()
             .filter(|replica| replica.store_id == self.id);
-        led.map(|replica| (replica.region.clone(), replica.term))
-            .collect()
+        let led =
+            LedRegions::from_iter(led.map(|replica| (replica.region.clone().into(), replica.term)));
+        let listed = state.listed.entry(self.id).or_default();
+        if *listed != led {
+            *listed = led;
+        }
+        listed.clone()
     }
 
     fn cluster_level(&self) -> u64 {

@@ -3,6 +3,7 @@
 mod admission;
 mod collection;
 mod lock_waits;
+mod many_regions;
 mod ordering;
 #[cfg(feature = "planted-faults")]
 mod planted;

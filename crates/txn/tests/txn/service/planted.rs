@@ -6,7 +6,7 @@ use super::*;
 
 #[test]
 fn planted_fault_in_each_ordering_rule_fails_its_test() {
-    let tests: [(Fault, fn()); 6] = [
+    let tests: [(Fault, fn()); 8] = [
         (
             Fault::ChangesInAnotherVersion,
             ordering::changes_are_refused_after_an_election_or_split_since_their_snapshot,
@@ -30,6 +30,14 @@ fn planted_fault_in_each_ordering_rule_fails_its_test() {
         (
             Fault::RollbackBelowSafePoint,
             rounds::no_lock_or_rollback_record_is_written_at_the_txn_safe_point,
+        ),
+        (
+            Fault::WidenedRegionNotSynced,
+            many_regions::commit_after_a_merge_is_later_than_the_sources_reads,
+        ),
+        (
+            Fault::WidenedRangeResolved,
+            many_regions::gc_round_searches_the_range_that_a_merge_adds_during_its_pass,
         ),
     ];
     assert_eq!(tests.map(|(fault, _)| fault), Fault::SCRIPTED);

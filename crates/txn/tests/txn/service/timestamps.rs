@@ -52,9 +52,9 @@ fn new_leaders_commit_ts_exceeds_its_predecessors_read_ts() {
 }
 
 #[test]
-fn a_leader_synchronizes_once_for_each_term_and_region() {
+fn a_leader_synchronizes_once_for_each_term_and_range() {
     let cluster = Cluster::new();
-    for (event, syncs) in [("", 1), ("", 1), ("elect m 1", 2), ("split m", 3), ("", 3)] {
+    for (event, syncs) in [("", 1), ("", 1), ("elect m 1", 2), ("split m", 4), ("", 4)] {
         cluster.script(&format!("{event}\nget 10 m => none\nget 10 a => none"));
         assert_eq!(cluster.state().syncs, syncs, "after {event:?}");
     }
