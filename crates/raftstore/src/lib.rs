@@ -93,8 +93,8 @@ pub use request::{
     ReplyFn, Request, RequestBody, RequestHeader, RequestToken, RequestWatch,
 };
 pub use runtime::{
-    Dependencies, ReadJob, RegionState, RegionSummary, ReportSink, StartError, Store, StoreApi,
-    StoreHandle, Transport, stop_process,
+    Dependencies, ReadJob, RegionState, ReportSink, StartError, Store, StoreApi, StoreHandle,
+    Transport, stop_process,
 };
 pub use shard::Shard;
 pub use snapshot_transfer::{

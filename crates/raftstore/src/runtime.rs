@@ -42,7 +42,7 @@ use strata_storage::{Cf, EngineError, EnginePressure, Engines};
 use tokio::runtime::Handle;
 
 use crate::error::Error;
-use crate::local_regions::{LaggingPeer, LocalRegions, LogHold};
+use crate::local_regions::{LocalRegions, LogHold};
 use crate::message::split::SplitProposal;
 use crate::metrics::StoreMetrics;
 use crate::options::StoreOptions;
@@ -112,21 +112,6 @@ pub struct RegionState {
     pub size_bytes: u64,
     /// The followers for which the log is retained, if this peer is the leader.
     pub log_hold: LogHold,
-}
-
-/// A summary of one region on this store.
-#[derive(Clone, Debug, PartialEq)]
-pub struct RegionSummary {
-    /// The region as applied by this peer.
-    pub region: metapb::Region,
-    /// The leader according to this peer.
-    pub leader: Option<metapb::Peer>,
-    /// Term of this peer.
-    pub term: u64,
-    /// Last applied index.
-    pub applied_index: u64,
-    /// The lagging replicas, if this peer is the leader.
-    pub lagging: Vec<LaggingPeer>,
 }
 
 /// The reason why a store could not start.
@@ -265,9 +250,6 @@ pub trait StoreApi: Send + Sync {
 
     /// Returns the state of this store's peer of a region, if there is one.
     fn region_state(&self, region_id: u64) -> Option<RegionState>;
-
-    /// Returns all regions on this store in ID order, including region 1.
-    fn regions(&self) -> Vec<RegionSummary>;
 
     /// Immediately reports every region that this store leads, in one batch per shard.
     fn report_all_regions(&self);

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 use strata_client::Security;
 use strata_proto::stratapb::{Connectivity, CutLink, NodeSummary};
-use strata_server::findings::{Finding, NodeView, ReplicaReport, groups};
+use strata_server::findings::{Finding, GroupReport, NodeView, ReplicaReport, groups};
 use tokio::task::JoinSet;
 
 /// Timeouts of the two query rounds. The first round queries the user's endpoints, and the second
@@ -221,9 +221,18 @@ pub async fn query(global: &Global, replicas: Replicas) -> Result<Nodes, Failure
 }
 
 fn summary_of(status: &Value, replicas: &Value) -> serde_json::Result<NodeSummary> {
-    let replicas: Vec<ReplicaReport> = serde_json::from_value(replicas.clone())?;
+    let groups = match replicas.get("groups") {
+        Some(grouped) => {
+            let grouped: Vec<GroupReport> = serde_json::from_value(grouped.clone())?;
+            grouped.into_iter().map(Into::into).collect()
+        }
+        // Older versions list every replica.
+        None => groups(serde_json::from_value::<Vec<ReplicaReport>>(
+            replicas.clone(),
+        )?),
+    };
     Ok(NodeSummary {
-        groups: groups(replicas),
+        groups,
         connectivity: connectivity_of(status),
         ..NodeSummary::default()
     })
@@ -250,7 +259,7 @@ async fn pages(
     let page = |path| json_page(address, path, time, security);
     let replicas = async {
         match replicas {
-            Replicas::Listed => page("/debug/regions").await,
+            Replicas::Listed => page("/debug/regions?grouped").await,
             Replicas::Omitted => Ok(Value::Array(Vec::new())),
         }
     };

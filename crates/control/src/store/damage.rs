@@ -6,12 +6,12 @@
 //! It withdraws at first wherever the other stores could suffice, because a restarted store has not
 //! received their pulses yet. Afterwards, the decision changes only when its cause has lasted.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use slog::{error, warn};
 use strata_proto::metapb::{PeerRole, Region};
-use strata_proto::stratapb::StoreHealth;
 use strata_raftstore::{Containment, PULSE_LEVEL};
 
 use crate::context::Context;
@@ -37,6 +37,8 @@ pub(crate) async fn contain_damage(context: &Context, decision: &Mutex<Containme
     context.pulses.change_health(|health| health.damaged = true);
     let has_pulses = context.cluster.level_in_use().get() >= PULSE_LEVEL;
     let mut is_withdrawn = has_pulses && others_suffice(context, |_| true);
+    // The last inputs and result of `others_suffice`, which visits every region.
+    let (mut checked, mut is_enough) = (None, false);
     loop {
         let (containment, delay) = match is_withdrawn {
             true => (Containment::Withdrawn, RETURN_DELAY),
@@ -57,13 +59,17 @@ pub(crate) async fn contain_damage(context: &Context, decision: &Mutex<Containme
         let mut confirmed_at = context.now();
         while context.now() < confirmed_at + delay {
             host.sleep(CHECK_INTERVAL).await;
-            let reachable = context.pulses.reachable();
             // Stores at the ends of a cut link may be unable to elect each other.
-            let is_healthy = |id| {
-                let impairment = |health: &StoreHealth| context.pulses.impairment(id, *health);
-                reachable.get(&id).map(impairment) == Some(Impairment::None)
-            };
-            if others_suffice(context, is_healthy) == is_withdrawn {
+            let mut reachable = context.pulses.reachable();
+            reachable
+                .retain(|id, health| context.pulses.impairment(*id, *health) == Impairment::None);
+            let healthy = BTreeSet::from_iter(reachable.into_keys());
+            let inputs = (host.local_regions().generation, healthy);
+            if checked.as_ref() != Some(&inputs) {
+                is_enough = others_suffice(context, |id| inputs.1.contains(&id));
+                checked = Some(inputs);
+            }
+            if is_enough == is_withdrawn {
                 confirmed_at = context.now();
             }
         }

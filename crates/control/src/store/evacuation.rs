@@ -3,12 +3,13 @@
 //!
 //! 1. Check the health of the other stores. A store that is down or stopping gets no leaders, so
 //!    nothing moves when the whole cluster stops.
-//! 2. Transfer many regions concurrently. For each, try its voters on the healthy stores until one
-//!    becomes leader.
+//! 2. Transfer many regions concurrently, busy ones first. For each, try its voters on the healthy
+//!    stores until one becomes leader.
 //!
 //! A region that could not be transferred is served here until the store stops. Its other replicas
 //! then elect a leader.
 
+use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,7 +18,7 @@ use futures::{StreamExt, stream};
 use slog::{debug, info};
 use strata_planted::planted;
 use strata_proto::metapb::PeerRole;
-use strata_raftstore::{LocalRegion, Request, RequestBody, RequestHeader};
+use strata_raftstore::{LocalRegion, Request, RequestBody, RequestHeader, SYSTEM_REGION_ID};
 use strata_scheduler::spread_leaders;
 
 use super::peers::{LAG_ENTRIES, PeerConditions};
@@ -98,28 +99,48 @@ fn unfit_stores(context: &Context, peers: &PeerConditions) -> BTreeSet<u64> {
     unfit
 }
 
-/// Transfers the leaders of the `selected` regions to `targets`. Returns the stores that took over
-/// at least one region.
+/// The result of a pass over this store's leaders.
+#[derive(Default)]
+pub(super) struct Pass {
+    /// The stores that took over at least one region.
+    pub(super) new_leaders: BTreeSet<u64>,
+    /// Transfers were succeeding, but there were too many for the time.
+    pub(super) is_cut_short: bool,
+}
+
+/// Transfers the leaders of the `selected` regions to `targets`, until `end` at the latest.
 pub(super) async fn transfer_leaders(
     context: &Context,
     targets: &BTreeSet<u64>,
     selected: impl Fn(&LocalRegion) -> bool,
     end: Duration,
-) -> BTreeSet<u64> {
+) -> Pass {
+    let mut pass = Pass::default();
+    if context.now() >= end || targets.is_empty() {
+        return pass;
+    }
     let mut led = led_regions(context);
     led.retain(|region| selected(region));
-    let (count, mut moved, mut new_leaders) = (led.len(), 0, BTreeSet::new());
-    if count == 0 || targets.is_empty() {
-        return new_leaders;
+    let (count, mut moved, now) = (led.len(), 0, context.now());
+    if count == 0 {
+        return pass;
+    }
+    if count > CONCURRENT_TRANSFERS {
+        // Only recent reads keep a lease alive, and only writes advance a region's clock.
+        led.sort_by_cached_key(|led| {
+            let (is_read, written_ms) = (led.view.holds_lease(now), led.view.numbers().clock_ms);
+            Reverse((led.region.id == SYSTEM_REGION_ID, is_read, written_ms))
+        });
     }
     let plan = spread_leaders(led.iter().map(|led| &*led.region), targets);
     let transfers = async {
         let mut transfers = stream::iter(plan)
+            .take_while(|_| std::future::ready(context.now() < end))
             .map(|(region_id, targets)| transfer_leader(context, region_id, targets, end))
             .buffer_unordered(CONCURRENT_TRANSFERS);
         while let Some(target) = transfers.next().await {
             moved += usize::from(target.is_some());
-            new_leaders.extend(target);
+            pass.new_leaders.extend(target);
         }
     };
     let logger = &context.logger;
@@ -127,7 +148,8 @@ pub(super) async fn transfer_leaders(
         Some(()) => info!(logger, "transferred leadership"; "regions" => moved, "of" => count),
         None => info!(logger, "timed out transferring leadership of some regions"; "of" => count),
     }
-    new_leaders
+    pass.is_cut_short = moved > CONCURRENT_TRANSFERS && context.now() >= end;
+    pass
 }
 
 /// Tries each target in turn, and returns the store that took over the leadership, if any.

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use slog::{info, warn};
 use strata_planted::planted;
-use strata_raftstore::{LocalRegion, PULSE_LEVEL};
+use strata_raftstore::{LocalRegion, PULSE_LEVEL, RegionsStamp};
 
 use super::evacuation::{transfer_leaders, voters};
 use crate::context::Context;
@@ -46,6 +46,7 @@ pub(crate) async fn send_pulses(context: &Context) {
 pub(crate) async fn hand_over_leaders(context: &Context) {
     let (host, logger) = (&context.host, &context.logger);
     let (mut last, mut due, mut pause) = (Impairment::None, Duration::ZERO, RETRY_PAUSE_MIN);
+    let mut settled = None;
     loop {
         host.sleep(PULSE_INTERVAL).await;
         let own = context.pulses.own_impairment();
@@ -67,7 +68,7 @@ pub(crate) async fn hand_over_leaders(context: &Context) {
         if own == Impairment::CutLink && planted!(LeadersStayAtCutLink) {
             continue;
         }
-        pause = match transfer_to_healthier(context, own).await {
+        pause = match transfer_to_healthier(context, own, &mut settled).await {
             true => RETRY_PAUSE_MIN,
             false => (pause * 2).min(RETRY_PAUSE_MAX),
         };
@@ -86,9 +87,22 @@ fn reason(impairment: Impairment) -> &'static str {
     }
 }
 
+/// Everything that decides which leaders can move.
+#[derive(PartialEq)]
+struct Situation {
+    regions: RegionsStamp,
+    healthier: BTreeMap<Impairment, BTreeSet<u64>>,
+    /// The reachable stores whose disks work, which may include this one.
+    working: BTreeSet<u64>,
+}
+
 /// Transfers each leader to the least impaired store that can take it. Returns false if a transfer
-/// has failed.
-async fn transfer_to_healthier(context: &Context, own: Impairment) -> bool {
+/// has failed. `settled` is the last situation in which no leader was left to move.
+async fn transfer_to_healthier(
+    context: &Context,
+    own: Impairment,
+    settled: &mut Option<Situation>,
+) -> bool {
     let (pulses, end) = (&context.pulses, context.now() + TRANSFER_TIME);
     let reachable = pulses.reachable();
     let mut healthier = BTreeMap::<Impairment, BTreeSet<u64>>::new();
@@ -98,21 +112,37 @@ async fn transfer_to_healthier(context: &Context, own: Impairment) -> bool {
             healthier.entry(impairment).or_default().insert(store_id);
         }
     }
+    let stores = reachable
+        .into_iter()
+        .chain([(context.cluster.store_id, pulses.health())]);
+    let situation = Situation {
+        regions: context.host.local_regions().leaders_stamp(),
+        healthier,
+        working: stores
+            .filter_map(|(id, health)| (!health.disk_slow).then_some(id))
+            .collect(),
+    };
+    if settled.as_ref() == Some(&situation) {
+        return true;
+    }
     // Without a majority of working disks, the target could not be elected, and the region would
     // lose its reads too.
     let has_majority = |local: &LocalRegion| {
-        let is_working = |id: &u64| reachable.get(id).is_some_and(|health| !health.disk_slow);
-        let own_vote = usize::from(!pulses.health().disk_slow);
-        voters(local).filter(is_working).count() + own_vote > voters(local).count() / 2
+        let working = voters(local).filter(|id| situation.working.contains(id));
+        working.count() > voters(local).count() / 2
     };
     let mut is_complete = true;
-    for targets in healthier.values() {
+    for targets in situation.healthier.values() {
         let can_move = |local: &LocalRegion| {
             voters(local).any(|id| targets.contains(&id)) && has_majority(local)
         };
-        transfer_leaders(context, targets, can_move, end).await;
+        let pass = transfer_leaders(context, targets, can_move, end).await;
+        if pass.is_cut_short {
+            return true;
+        }
         let regions = context.host.local_regions();
         is_complete &= !regions.iter().any(|local| local.leads() && can_move(local));
     }
+    *settled = is_complete.then_some(situation);
     is_complete
 }

@@ -123,7 +123,8 @@ async fn transfer_stuck_leaders(context: &Context) {
     // Select regions with committed but unapplied entries. Such an entry waits for this disk, so a
     // majority must have synced it on working disks.
     let waits = |local: &LocalRegion| !local.view.is_applied_to_commit();
-    let healthy = transfer_leaders(context, &others, waits, end).await;
+    let pass = transfer_leaders(context, &others, waits, end).await;
+    let healthy = pass.new_leaders;
     let has_majority = |local: &LocalRegion| {
         voters(local).filter(|id| healthy.contains(id)).count() > voters(local).count() / 2
     };

@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures::channel::oneshot;
 use strata_proto::pdpb::StoreStats;
 use strata_proto::stratapb::{RegionReports, RegionReportsReply, StoreCondition, Version1Use};
-use strata_raftstore::{Request, RequestHeader, SYSTEM_REGION_ID};
+use strata_raftstore::{RegionsStamp, Request, RequestHeader};
 use strata_scheduler::Action;
 
 use super::disk::DiskCondition;
@@ -38,12 +38,12 @@ pub(crate) struct Reporter<'a> {
 impl Reporter<'_> {
     pub(crate) async fn run(self) {
         let (Context { host, options, .. }, agent) = (&*self.locator.context, &self.reports.agent);
-        let mut reached_at = host.now();
+        let (mut reached_at, mut led_nothing_at) = (host.now(), None);
         loop {
             let ready = self.reports.ready.listen();
             let action = (self.current_leader()).and_then(|leader| agent.lock().on_leader(leader));
             action.into_iter().for_each(|action| self.execute(action));
-            if let Some(message) = self.next_message() {
+            if let Some(message) = self.next_message(&mut led_nothing_at) {
                 let Some(reply) = self.send(message.clone()).await else {
                     agent.lock().on_failure(message);
                     if host.now() >= reached_at + SEARCH_AFTER {
@@ -75,7 +75,8 @@ impl Reporter<'_> {
         }
     }
 
-    fn next_message(&self) -> Option<RegionReports> {
+    /// `led_nothing_at` is the last state of the regions in which this store had no leaders.
+    fn next_message(&self, led_nothing_at: &mut Option<RegionsStamp>) -> Option<RegionReports> {
         let context = &*self.locator.context;
         let cluster = &context.cluster;
         // Send no reports before admission, because this may be a wiped node that is using an
@@ -85,8 +86,11 @@ impl Reporter<'_> {
         }
         // A store whose disk hangs stores nothing. Once its leaders have left, it falls silent, so
         // that the scheduler rebuilds its replicas in time.
-        let leads = || (context.host.local_regions().iter()).any(|region| region.leads());
+        let regions = context.host.local_regions();
+        let stamp = Some(regions.leaders_stamp());
+        let leads = || *led_nothing_at != stamp && regions.iter().any(|region| region.leads());
         if self.pending_sync.hangs(context) && !leads() {
+            *led_nothing_at = stamp;
             return None;
         }
         let usage = context.host.disk_usage();
@@ -106,8 +110,6 @@ impl Reporter<'_> {
         let message =
             (self.reports.agent.lock()).next_message(context.now(), condition, is_urgent)?;
         let (known, store) = (cluster.decisions(), &cluster.process.store);
-        let regions = context.host.local_regions();
-        let user_regions = (regions.iter()).filter(|entry| entry.region.id != SYSTEM_REGION_ID);
         Some(RegionReports {
             cluster_id: cluster.cluster_id,
             store_id: cluster.store_id,
@@ -116,7 +118,7 @@ impl Reporter<'_> {
                 capacity: usage.bytes,
                 available: usage.free_bytes,
                 used_size: usage.used_bytes,
-                region_count: user_regions.count() as u32,
+                region_count: regions.user_regions() as u32,
                 start_time: u32::try_from(store.start_timestamp).unwrap_or(0),
                 ..StoreStats::default()
             }),

@@ -24,7 +24,7 @@ use super::reclaim::ReclaimThread;
 use super::region_jobs::{SnapshotPace, run_region_worker};
 use super::shard_task::{ApplyLane, ShardTask};
 use super::threads::{PanicGuard, stop_process};
-use super::{Dependencies, ReadJob, RegionState, RegionSummary, StartError, StoreApi, Transport};
+use super::{Dependencies, ReadJob, RegionState, StartError, StoreApi, Transport};
 use crate::apply::ApplyShard;
 use crate::error::Error;
 use crate::gate::{Gate, GateAction};
@@ -496,15 +496,6 @@ impl<E: SnapshotEngine> StoreApi for Running<E> {
             .map(|entry| state_of(&entry))
     }
 
-    fn regions(&self) -> Vec<RegionSummary> {
-        self.gate
-            .local_regions()
-            .load()
-            .iter()
-            .map(|entry| summary_of(entry))
-            .collect()
-    }
-
     fn report_all_regions(&self) {
         self.to_all_shards(|| ShardEvent::ReportAll);
     }
@@ -575,19 +566,5 @@ fn state_of(entry: &LocalRegion) -> RegionState {
         log_bytes: numbers.log_bytes,
         size_bytes: numbers.size_bytes,
         log_hold: entry.view.log_hold(),
-    }
-}
-
-fn summary_of(entry: &LocalRegion) -> RegionSummary {
-    let numbers = entry.view.numbers();
-    RegionSummary {
-        region: (*entry.region).clone(),
-        leader: find_peer(&entry.region, numbers.leader),
-        term: numbers.term,
-        applied_index: numbers.applied,
-        lagging: match numbers.leader == entry.peer.id {
-            true => entry.view.lagging(),
-            false => Vec::new(),
-        },
     }
 }

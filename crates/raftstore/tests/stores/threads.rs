@@ -444,7 +444,10 @@ fn removed_peer_is_destroyed_on_real_threads() {
     until("the peer is destroyed", || {
         store.region_state(region_id).is_none() && store.metrics().peers_destroyed.get() > 0
     });
-    assert_eq!(store.regions().len(), cluster.regions.len() - 1);
+    assert_eq!(
+        store.local_regions().iter().count(),
+        cluster.regions.len() - 1
+    );
     assert_eq!(store.metrics().peers_destroyed.get(), 1);
     match cluster.call(region_id, &get("k")) {
         RegionResponse::Value(Some(value)) => assert_eq!(&value[..], b"v"),

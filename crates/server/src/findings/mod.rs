@@ -32,7 +32,7 @@ use key_text::shown;
 /// group.
 const GROUPS_MAX: usize = 200;
 /// Maximum number of region IDs listed in a group.
-const REGIONS_NAMED: usize = 8;
+pub(crate) const REGIONS_NAMED: usize = 8;
 
 /// Number of snapshots sent to a lagging replica from which the finding mentions their count.
 const REPEATED_SNAPSHOTS: u64 = 3;
@@ -67,6 +67,41 @@ pub struct ReplicaReport {
     pub leader: Option<u64>,
     /// Term of this replica.
     pub term: u64,
+}
+
+/// The JSON form of a [`ReplicaGroup`]: the replicas of a store with the same voters and leader.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct GroupReport {
+    /// Stores whose replicas vote.
+    pub voters: Vec<u64>,
+    /// The leader's store, if there is a leader.
+    pub leader: Option<u64>,
+    /// Number of regions.
+    pub regions: u64,
+    /// A sample of the regions.
+    pub region_ids: Vec<u64>,
+}
+
+impl From<ReplicaGroup> for GroupReport {
+    fn from(group: ReplicaGroup) -> Self {
+        GroupReport {
+            voters: group.voters,
+            leader: Some(group.leader).filter(|id| *id != 0),
+            regions: group.regions,
+            region_ids: group.region_ids,
+        }
+    }
+}
+
+impl From<GroupReport> for ReplicaGroup {
+    fn from(group: GroupReport) -> Self {
+        ReplicaGroup {
+            voters: group.voters,
+            leader: group.leader.unwrap_or(0),
+            regions: group.regions,
+            region_ids: group.region_ids,
+        }
+    }
 }
 
 /// What another node or a tool knows about a node.
@@ -110,25 +145,33 @@ impl fmt::Display for Finding {
 /// Groups a store's replicas by voters and leader, for its summary.
 #[must_use]
 pub fn groups(replicas: impl IntoIterator<Item = ReplicaReport>) -> Vec<ReplicaGroup> {
-    let mut found: BTreeMap<(Vec<u64>, u64), ReplicaGroup> = BTreeMap::new();
     // Skip uninitialized peers, which know no voters until their snapshot arrives.
-    for mut replica in replicas
+    let replicas = replicas
         .into_iter()
-        .filter(|replica| !replica.voters.is_empty())
-    {
-        replica.voters.sort_unstable();
-        let leader = replica.leader.unwrap_or(0);
+        .filter(|replica| !replica.voters.is_empty());
+    merge_groups(replicas.map(|replica| ReplicaGroup {
+        voters: replica.voters,
+        leader: replica.leader.unwrap_or(0),
+        regions: 1,
+        region_ids: vec![replica.region_id],
+    }))
+}
+
+/// Combines the groups that have the same voters and leader, and keeps the most important ones.
+pub(crate) fn merge_groups(parts: impl IntoIterator<Item = ReplicaGroup>) -> Vec<ReplicaGroup> {
+    let mut found: BTreeMap<(Vec<u64>, u64), ReplicaGroup> = BTreeMap::new();
+    for mut part in parts {
+        part.voters.sort_unstable();
         let group = found
-            .entry((replica.voters.clone(), leader))
+            .entry((part.voters.clone(), part.leader))
             .or_insert_with(|| ReplicaGroup {
-                voters: replica.voters,
-                leader,
+                voters: part.voters,
+                leader: part.leader,
                 ..ReplicaGroup::default()
             });
-        group.regions += 1;
-        if group.region_ids.len() < REGIONS_NAMED {
-            group.region_ids.push(replica.region_id);
-        }
+        group.regions += part.regions;
+        part.region_ids.append(&mut group.region_ids);
+        group.region_ids = named(part.region_ids);
     }
     let mut groups: Vec<_> = found.into_values().collect();
     groups.sort_by_key(|group| (group.leader != 0, std::cmp::Reverse(group.regions)));

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use axum::Router;
-use axum::extract::{Path, State};
+use axum::extract::{Path, RawQuery, State};
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
@@ -21,16 +21,15 @@ use strata_proto::pdpb::{GetMembersRequest, ScanRegionsRequest};
 use strata_proto::stratapb::StatusRequest;
 use strata_proto::stratapb::strata_server::Strata;
 use strata_raftstore::{KNOWN_LEVEL, StoreHandle};
-use strata_scheduler::SYSTEM_REGION_ID;
 use strata_storage::RaftEngineKind;
 use strata_txn::TxnService;
 use tonic::Request;
 
 use crate::config::Config;
 use crate::disk::DiskSpace;
-use crate::findings::ReplicaReport;
+use crate::findings::GroupReport;
 use crate::metrics::{ServerMetrics, render_txn};
-use crate::overview::{Overview, report};
+use crate::overview::{Overview, Replicas, report};
 use crate::pd::PdService;
 use crate::services::tools::ToolService;
 use crate::transport::SnapshotStreams;
@@ -61,6 +60,10 @@ const REMOVED: &str = "this store was removed from the cluster";
 type Shared = State<Arc<HttpState>>;
 
 impl HttpState {
+    fn replicas(&self) -> Arc<Replicas> {
+        self.overview.replicas.recent(&self.store.local_regions())
+    }
+
     /// Builds a `GetMembers` request with a short timeout, so that a page does not wait for an
     /// election.
     fn members_request(&self) -> Request<GetMembersRequest> {
@@ -134,9 +137,9 @@ async fn health(State(state): Shared) -> Response {
 /// holds.
 async fn ready(State(state): Shared) -> Response {
     let leaderless = || {
-        let regions = state.store.regions();
-        let first = regions.iter().find(|region| region.leader.is_none());
-        first.map(|region| format!("region {} has no leader", region.region.id))
+        let stores = state.control.connectivity();
+        let (_, first) = state.replicas().leaderless(stores.as_ref());
+        first.map(|region_id| format!("region {region_id} has no leader"))
     };
     let removed = || state.cluster.is_removed().then(|| REMOVED.to_owned());
     match state
@@ -167,28 +170,29 @@ async fn why(State(state): Shared) -> Response {
     }))
 }
 
-/// Returns this store's replicas, for `strata status`.
-async fn replicas(State(state): Shared) -> Response {
-    let regions = state.store.regions();
-    let replicas: Vec<ReplicaReport> = regions.iter().map(report).collect();
-    response(json!(replicas))
+/// Returns this store's replicas. `strata status` adds `?grouped`, which older versions ignore.
+async fn replicas(State(state): Shared, RawQuery(query): RawQuery) -> Response {
+    if query.as_deref() == Some("grouped") {
+        let groups = state
+            .replicas()
+            .groups(state.control.connectivity().as_ref());
+        let groups = Vec::from_iter(groups.into_iter().map(GroupReport::from));
+        return response(json!({ "groups": groups }));
+    }
+    // A long list takes too long for a thread that runs Raft.
+    let regions = state.store.local_regions();
+    let list = move || {
+        response(json!(Vec::from_iter(
+            regions.iter().map(|entry| report(entry))
+        )))
+    };
+    let listed = tokio::task::spawn_blocking(list).await;
+    listed.unwrap_or_else(|_| refuse(StatusCode::SERVICE_UNAVAILABLE, "this node is stopping"))
 }
 
 async fn status(State(state): Shared) -> Response {
-    let regions = state.store.regions();
-    let users: Vec<_> = regions
-        .iter()
-        .filter(|region| region.region.id != SYSTEM_REGION_ID)
-        .collect();
-    let led = users
-        .iter()
-        .filter(|region| {
-            region
-                .leader
-                .as_ref()
-                .is_some_and(|leader| leader.store_id == state.store_id)
-        })
-        .count();
+    let regions = state.store.local_regions();
+    let led = state.replicas().user_leaders;
     let disk = state.disk.usage();
     let decisions = state.cluster.decisions();
     let connectivity = state.control.connectivity().map(|own| {
@@ -211,7 +215,7 @@ async fn status(State(state): Shared) -> Response {
         "supported_level": KNOWN_LEVEL,
         "admitted": state.cluster.is_admitted(),
         "connectivity": connectivity,
-        "regions": users.len(),
+        "regions": regions.user_regions(),
         "leaders": led,
         "uptime_seconds": state.started.elapsed().as_secs(),
         "raft_engine": state.raft_engine.to_string(),

@@ -12,6 +12,7 @@
 mod busy_keys;
 mod history;
 mod measure;
+mod replicas;
 mod share;
 mod state;
 mod summary;
@@ -42,9 +43,10 @@ use crate::wall_clock::wall_clock_ms;
 pub(crate) use busy_keys::{BusyKeys, KeyMap};
 pub(crate) use history::{DAY_STEP, HOUR_STEP, Moment};
 use measure::Measurer;
+use replicas::ReplicaCounter;
+pub(crate) use replicas::{Replicas, report};
 pub(crate) use state::{KnownNode, State};
 use summary::SummaryBuilder;
-pub(crate) use summary::report;
 
 /// Pause between two iterations of each thread.
 const TICK_INTERVAL: Duration = Duration::from_secs(1);
@@ -100,6 +102,7 @@ pub(crate) struct Overview {
     has_news: Notify,
     /// The rendered cluster page.
     page: Mutex<Arc<str>>,
+    pub(crate) replicas: ReplicaCounter,
 }
 
 impl Overview {
@@ -119,6 +122,7 @@ impl Overview {
             own: Mutex::default(),
             has_news: Notify::new(),
             page: Mutex::new(Arc::from("")),
+            replicas: ReplicaCounter::default(),
             connections,
         }
     }
@@ -155,7 +159,7 @@ impl Overview {
     }
 
     fn tick(&self, builder: &mut SummaryBuilder, render: fn(&State, Duration, u64) -> String) {
-        let summary = builder.current();
+        let summary = builder.current(&self.replicas);
         let (now, at_ms) = (self.begun.elapsed(), wall_clock_ms());
         let mut state = self.state.lock();
         state.on_summary(now, at_ms, summary.clone());

@@ -5,17 +5,15 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use strata_proto::metapb::PeerRole;
 use strata_proto::stratapb::{
     LaggingReplica, NodeFigures, NodeSummary, SchedulingSummary, TxnFigures,
 };
-use strata_raftstore::RegionSummary;
 use strata_storage::Cf;
 
 use super::Sources;
 use super::measure::Measured;
+use super::replicas::{ReplicaCounter, Replicas};
 use super::transactions::{self, TxnTotals};
-use crate::findings::{ReplicaReport, groups, is_behind};
 use crate::load::summarise;
 use crate::metrics::CallTotals;
 use crate::wall_clock::wall_clock_ms;
@@ -26,8 +24,6 @@ const RATE_TIME: Duration = Duration::from_secs(10);
 const ELECTIONS_TIME: Duration = Duration::from_secs(300);
 /// A summary is reused for this many times as long as it took to build, which bounds the CPU cost.
 const IDLE_FACTOR: u32 = 50;
-/// Maximum number of lagging replicas in a summary.
-const LAGGING_MAX: usize = 20;
 /// Maximum number of operators in a summary.
 const OPERATORS_MAX: usize = 16;
 
@@ -67,26 +63,24 @@ impl SummaryBuilder {
         }
     }
 
-    /// Returns the latest summary. Building one is slow with many regions, so the summary is cached
-    /// for [`IDLE_FACTOR`] times as long as it took to build.
-    pub(super) fn current(&mut self) -> NodeSummary {
+    /// Returns the latest summary. Building one is slow if any of many regions has changed, so the
+    /// summary is cached for [`IDLE_FACTOR`] times as long as it took to build.
+    pub(super) fn current(&mut self, counter: &ReplicaCounter) -> NodeSummary {
         let begun = Instant::now();
         if begun >= self.next {
-            self.last = self.build();
+            self.last = self.build(&counter.current(&self.sources.store.local_regions()));
             self.next = begun + begun.elapsed() * IDLE_FACTOR;
         }
         self.last.connectivity = self.sources.control.connectivity();
         self.last.clone()
     }
 
-    fn build(&mut self) -> NodeSummary {
-        let (cluster, store) = (self.sources.control.cluster(), &self.sources.store);
+    fn build(&mut self, replicas: &Replicas) -> NodeSummary {
+        let cluster = self.sources.control.cluster();
         let (cluster_id, store_id) = (cluster.cluster_id, cluster.store_id);
-        let regions = store.regions();
-        let led = regions.iter().filter(|region| leads(region, store_id));
-        let leaders = led.count() as u64;
-        let lagging = self.lagging(&regions);
-        let figures = self.figures(&regions, leaders, &lagging);
+        let connectivity = self.sources.control.connectivity();
+        let (leaderless, _) = replicas.leaderless(connectivity.as_ref());
+        let figures = self.figures(replicas, leaderless);
         let Sources { control, load, .. } = &self.sources;
         let certificates = self.sources.certificates.as_ref();
         NodeSummary {
@@ -96,8 +90,8 @@ impl SummaryBuilder {
             started_ms: self.started_ms,
             fault: control.unready_reason().unwrap_or_default(),
             figures: Some(figures),
-            groups: groups(regions.iter().map(report)),
-            lagging: lagging.into_iter().take(LAGGING_MAX).collect(),
+            groups: replicas.groups(connectivity.as_ref()),
+            lagging: self.lagging(replicas),
             busy_region: control.reports().busy_region().map(summarise),
             key_load: Some(load.last_period()),
             certificate: certificates.map(|monitor| monitor.report()),
@@ -106,7 +100,7 @@ impl SummaryBuilder {
             gc: transactions::gc(&self.sources),
             oversized: transactions::oversized(&self.sources),
             api_v1: self.sources.control.cluster().decisions().v1,
-            connectivity: control.connectivity(),
+            connectivity,
             damage: self.sources.store.damage().get().unwrap_or_default(),
             repair: control.repair_state(),
         }
@@ -134,32 +128,15 @@ impl SummaryBuilder {
     }
 
     /// Returns the lagging replicas of the regions that this store leads, worst first.
-    fn lagging(&self, regions: &[RegionSummary]) -> Vec<LaggingReplica> {
-        let of_region = |region: &RegionSummary| {
-            let region_id = region.region.id;
-            let lagging = region.lagging.iter().map(move |lag| LaggingReplica {
-                region_id,
-                store_id: lag.peer.store_id,
-                entries: lag.entries,
-                needs_snapshot: lag.needs_snapshot,
-                snapshots_sent: 0,
-            });
-            lagging.collect::<Vec<_>>()
-        };
-        let mut all: Vec<_> = regions.iter().flat_map(of_region).collect();
-        all.sort_by_key(|lag| std::cmp::Reverse((lag.needs_snapshot, lag.entries)));
-        for lag in all.iter_mut().take(LAGGING_MAX) {
+    fn lagging(&self, replicas: &Replicas) -> Vec<LaggingReplica> {
+        let mut worst = replicas.lagging.clone();
+        for lag in &mut worst {
             lag.snapshots_sent = self.sources.snapshots.of_region(lag.region_id).sent;
         }
-        all
+        worst
     }
 
-    fn figures(
-        &mut self,
-        regions: &[RegionSummary],
-        leaders: u64,
-        lagging: &[LaggingReplica],
-    ) -> NodeFigures {
+    fn figures(&mut self, replicas: &Replicas, leaderless: u64) -> NodeFigures {
         let measured = *self.measured.lock();
         let disk = self.sources.disk.usage();
         let (metrics, store) = (&self.sources.metrics, self.sources.store.metrics());
@@ -208,20 +185,17 @@ impl SummaryBuilder {
             stalled: rate(first.stalled_seconds, last.stalled_seconds).min(1.0),
             elections_lately,
             snapshots_installed: store.snapshots_installed.get(),
-            regions: regions.len() as u64,
-            leaders,
+            regions: replicas.regions,
+            leaders: replicas.leaders,
             raw_v1_bytes: self.sources.store.family_bytes(Cf::Raw),
             measured_seconds_ago: measured.at.elapsed().as_secs_f64(),
         };
-        let leaderless = regions.iter().filter(|region| region.leader.is_none());
-        let behind = lagging.iter().filter(|lag| is_behind(lag));
-        let slowest = lagging.iter().map(|lag| lag.entries).max();
         for (name, value) in [
             ("strata_regions", figures.regions as f64),
             ("strata_leaders", figures.leaders as f64),
-            ("strata_regions_without_leader", leaderless.count() as f64),
-            ("strata_replicas_lagging", behind.count() as f64),
-            ("strata_replica_lag_entries", slowest.unwrap_or(0) as f64),
+            ("strata_regions_without_leader", leaderless as f64),
+            ("strata_replicas_lagging", replicas.behind as f64),
+            ("strata_replica_lag_entries", replicas.lag_entries as f64),
             ("strata_disk_bytes", figures.disk_bytes as f64),
             ("strata_disk_free_bytes", figures.disk_free_bytes as f64),
             (
@@ -251,22 +225,5 @@ fn keep<T>(queue: &mut VecDeque<T>, entry: T, time: Duration, at: impl Fn(&T) ->
     queue.push_back(entry);
     while queue.len() > 2 && now.duration_since(at(&queue[1])) >= time {
         queue.pop_front();
-    }
-}
-
-fn leads(region: &RegionSummary, store_id: u64) -> bool {
-    let leader = region.leader.as_ref();
-    leader.is_some_and(|leader| leader.store_id == store_id)
-}
-
-/// Converts a region summary to a replica report.
-pub(crate) fn report(region: &RegionSummary) -> ReplicaReport {
-    let voters = region.region.peers.iter();
-    let voters = voters.filter(|peer| peer.role() != PeerRole::Learner);
-    ReplicaReport {
-        region_id: region.region.id,
-        voters: voters.map(|peer| peer.store_id).collect(),
-        leader: region.leader.as_ref().map(|leader| leader.store_id),
-        term: region.term,
     }
 }

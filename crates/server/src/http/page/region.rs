@@ -15,7 +15,6 @@ use strata_proto::metapb::{Peer, Region};
 use strata_proto::pdpb::pd_server::Pd as _;
 use strata_proto::pdpb::{GetRegionByIdRequest, GetRegionRequest, GetRegionResponse};
 use strata_raftstore::{RegionState, WriteSample};
-use strata_scheduler::SYSTEM_REGION_ID;
 use tonic::metadata::MetadataValue;
 use tonic::{Request, Status};
 
@@ -76,9 +75,7 @@ pub(in crate::http) async fn find(
         },
         _ => word.into_bytes(),
     };
-    let regions = state.store.regions().into_iter();
-    let mut here = regions.filter(|region| region.region.id != SYSTEM_REGION_ID);
-    if let Some(found) = here.find(|region| holds(&region.region, &key)) {
+    if let Some(found) = state.store.local_regions().covering(&key) {
         return to(found.region.id);
     }
     let request = GetRegionRequest {
@@ -101,10 +98,6 @@ pub(in crate::http) async fn find(
             &reason,
         ),
     }
-}
-
-fn holds(region: &Region, key: &[u8]) -> bool {
-    region.start_key <= key && (region.end_key.is_empty() || key < &region.end_key[..])
 }
 
 /// Waits for the scheduler's response. Returns an error message on failure or timeout.

@@ -92,11 +92,8 @@ async fn leads_one(nodes: &[TestNode]) -> usize {
 
 /// Returns the number of regions that the node leads.
 fn led(node: &TestNode) -> usize {
-    let own = node.cluster.store_id;
-    let regions = node.store.regions().into_iter();
-    regions
-        .filter(|region| region.leader.is_some_and(|leader| leader.store_id == own))
-        .count()
+    let regions = node.store.local_regions();
+    regions.iter().filter(|region| region.leads()).count()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

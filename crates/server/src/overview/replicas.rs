@@ -1,0 +1,200 @@
+//! Totals over this store's replicas, which are counted again only after a change.
+//!
+//! A sleeping replica notices late that its leader's store or its majority is gone. The totals
+//! therefore apply the state of the stores, which the pulses show at once.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use strata_proto::metapb::PeerRole;
+use strata_proto::stratapb::{Connectivity, LaggingReplica, ReplicaGroup};
+use strata_raftstore::{LocalRegion, LocalRegions, RegionsStamp, SYSTEM_REGION_ID};
+
+use crate::findings::{REGIONS_NAMED, ReplicaReport, is_behind, merge_groups};
+
+/// Maximum number of lagging replicas in a summary.
+const LAGGING_MAX: usize = 20;
+/// A request counts up to this many regions itself. With more, it uses the last count of the
+/// `overview` thread, because requests share their threads with Raft.
+const COUNTED_IN_REQUEST_MAX: usize = 4096;
+
+/// The replicas of a store, including that of region 1.
+#[derive(Default)]
+pub(crate) struct Replicas {
+    pub(crate) regions: u64,
+    pub(crate) leaders: u64,
+    /// Like `leaders`, but without region 1.
+    pub(crate) user_leaders: u64,
+    /// The replicas that lag the most in the regions that this store leads, worst first.
+    pub(super) lagging: Vec<LaggingReplica>,
+    /// Number of replicas that [lag too far](is_behind).
+    pub(super) behind: usize,
+    /// The most entries that any replica lacks.
+    pub(super) lag_entries: u64,
+    /// The leaders are those in the views.
+    groups: Vec<ReplicaGroup>,
+}
+
+impl Replicas {
+    fn count(regions: &LocalRegions) -> Self {
+        let mut all = Replicas::default();
+        let (mut groups, mut key) = (BTreeMap::new(), (Vec::new(), 0));
+        for entry in regions.iter() {
+            let region_id = entry.region.id;
+            key.0.clear();
+            key.0.extend(voters(entry));
+            key.1 = entry.leader().map_or(0, |leader| leader.store_id);
+            if !groups.contains_key(&key) {
+                groups.insert(key.clone(), ReplicaGroup::default());
+            }
+            if let Some(group) = groups.get_mut(&key) {
+                group.regions += 1;
+                let is_named = group.region_ids.len() < REGIONS_NAMED;
+                group.region_ids.extend(is_named.then_some(region_id));
+            }
+            all.regions += 1;
+            if entry.leads() {
+                all.leaders += 1;
+                all.user_leaders += u64::from(region_id != SYSTEM_REGION_ID);
+                let lagging = entry.view.lagging().into_iter();
+                all.lagging.extend(lagging.map(|lag| LaggingReplica {
+                    region_id,
+                    store_id: lag.peer.store_id,
+                    entries: lag.entries,
+                    needs_snapshot: lag.needs_snapshot,
+                    snapshots_sent: 0,
+                }));
+            }
+        }
+        all.behind = all.lagging.iter().filter(|lag| is_behind(lag)).count();
+        all.lag_entries = all.lagging.iter().map(|lag| lag.entries).max().unwrap_or(0);
+        all.lagging
+            .sort_by_key(|lag| Reverse((lag.needs_snapshot, lag.entries)));
+        all.lagging.truncate(LAGGING_MAX);
+        all.lagging.shrink_to_fit();
+        let groups = groups
+            .into_iter()
+            .filter(|((voters, _), _)| !voters.is_empty());
+        let complete = |((voters, leader), group)| ReplicaGroup {
+            voters,
+            leader,
+            ..group
+        };
+        all.groups = groups.map(complete).collect();
+        all
+    }
+
+    /// Iterates over the groups. A leader counts only if its store and a majority are running.
+    fn checked(&self, stores: Option<&Connectivity>) -> impl Iterator<Item = ReplicaGroup> {
+        let is_running = move |id: &&u64| stores.is_none_or(|stores| !stores.silent.contains(id));
+        self.groups.iter().cloned().map(move |mut group| {
+            let running = group.voters.iter().filter(is_running).count();
+            if !is_running(&&group.leader) || running <= group.voters.len() / 2 {
+                group.leader = 0;
+            }
+            group
+        })
+    }
+
+    /// Returns the groups for a summary.
+    pub(crate) fn groups(&self, stores: Option<&Connectivity>) -> Vec<ReplicaGroup> {
+        merge_groups(self.checked(stores))
+    }
+
+    /// Returns the number of regions without a leader, and the lowest of their IDs.
+    pub(crate) fn leaderless(&self, stores: Option<&Connectivity>) -> (u64, Option<u64>) {
+        let groups = Vec::from_iter(self.checked(stores).filter(|group| group.leader == 0));
+        let first = groups.iter().flat_map(|group| &group.region_ids).min();
+        (
+            groups.iter().map(|group| group.regions).sum(),
+            first.copied(),
+        )
+    }
+}
+
+/// Holds the last count of the replicas.
+#[derive(Default)]
+pub(crate) struct ReplicaCounter(Mutex<Option<(RegionsStamp, Arc<Replicas>)>>);
+
+impl ReplicaCounter {
+    /// Returns the current totals.
+    pub(super) fn current(&self, regions: &LocalRegions) -> Arc<Replicas> {
+        let (stamp, last) = (regions.leaders_stamp(), self.0.lock().clone());
+        if let Some((_, last)) = last.filter(|(counted_at, _)| *counted_at == stamp) {
+            return last;
+        }
+        let counted = Arc::new(Replicas::count(regions));
+        *self.0.lock() = Some((stamp, counted.clone()));
+        counted
+    }
+
+    /// Returns the totals for a request. With many regions, they may be a few seconds old.
+    pub(crate) fn recent(&self, regions: &LocalRegions) -> Arc<Replicas> {
+        let last = self.0.lock().clone();
+        match last.filter(|_| regions.user_regions() > COUNTED_IN_REQUEST_MAX) {
+            Some((_, last)) => last,
+            None => self.current(regions),
+        }
+    }
+}
+
+fn voters(entry: &LocalRegion) -> impl Iterator<Item = u64> {
+    let peers = entry.region.peers.iter();
+    let voters = peers.filter(|peer| peer.role() != PeerRole::Learner);
+    voters.map(|peer| peer.store_id)
+}
+
+/// Describes one replica.
+pub(crate) fn report(entry: &LocalRegion) -> ReplicaReport {
+    ReplicaReport {
+        region_id: entry.region.id,
+        voters: voters(entry).collect(),
+        leader: entry.leader().map(|leader| leader.store_id),
+        term: entry.view.term(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn leader_does_not_count_without_its_store_or_its_majority() {
+        let group = |leader, region_id| ReplicaGroup {
+            voters: vec![1, 2, 3],
+            leader,
+            regions: 10,
+            region_ids: vec![region_id],
+        };
+        let replicas = Replicas {
+            groups: vec![group(1, 4), group(2, 5), group(3, 6)],
+            ..Replicas::default()
+        };
+        let without = |silent: &[u64]| Connectivity {
+            silent: silent.to_vec(),
+            ..Connectivity::default()
+        };
+        assert_eq!(replicas.leaderless(None), (0, None));
+        assert_eq!(replicas.leaderless(Some(&without(&[4]))), (0, None));
+        assert_eq!(replicas.leaderless(Some(&without(&[3]))), (10, Some(6)));
+        let all = ReplicaGroup {
+            regions: 30,
+            region_ids: vec![4, 5, 6],
+            ..group(0, 0)
+        };
+        assert_eq!(replicas.groups(Some(&without(&[2, 3]))), [all]);
+    }
+
+    #[test]
+    fn replicas_are_counted_again_only_after_a_change() {
+        let (counter, regions) = (ReplicaCounter::default(), LocalRegions::default());
+        let first = counter.current(&regions);
+        assert!(Arc::ptr_eq(&first, &counter.current(&regions)));
+        assert!(!Arc::ptr_eq(
+            &first,
+            &counter.current(&regions.without(1, 2))
+        ));
+    }
+}
