@@ -198,13 +198,15 @@ pub(crate) fn load_neighbours(
     bootstrap: &[Region],
     reported: &[Region],
 ) -> Result<RegionDirectory, SystemViewError> {
-    let mut directory = RegionDirectory::default();
+    // The parts of a split all overlap their parent, whose ranges are loaded only once.
+    let (mut directory, mut loaded) = (RegionDirectory::default(), BTreeSet::new());
     for region in reported {
         load_ranges(view, &region.start_key, &region.end_key, &mut directory)?;
         let overlapped = directory.scan(&region.start_key, &region.end_key);
         let ids: BTreeSet<u64> = overlapped
             .map(|other| other.id)
             .chain([region.id])
+            .filter(|id| loaded.insert(*id))
             .collect();
         for id in ids {
             let Some(known) = load_region(view, bootstrap, id)? else {

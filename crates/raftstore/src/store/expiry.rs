@@ -9,6 +9,9 @@
 //! 4. An idle region's clock does not advance. If that keeps expired values on disk, the region's
 //!    leader proposes an entry that only advances the clock.
 //!
+//! The clocks are collected again only after one has changed, and a clock that is known to be
+//! flushed is not read again.
+//!
 //! Invariant: a key has no clock, and is therefore kept, if no region on this store covers it or if
 //! its region is installing a snapshot.
 
@@ -17,12 +20,21 @@ use std::sync::Arc;
 
 use strata_storage::{Cf, Engine, Error, ExpiredRange, keys, read_durable_apply_state};
 
-use crate::local_regions::{LocalRegions, SYSTEM_REGION_ID, range_version};
+use crate::local_regions::{LocalRegions, RegionsStamp, SYSTEM_REGION_ID, range_version};
 
 /// Keeps the data engine's region clocks up to date.
 #[derive(Debug, Default)]
 pub struct ClockPublisher {
     published: Option<Arc<RegionClocks>>,
+    /// The state of the regions in which `applied` was collected.
+    stamp: Option<RegionsStamp>,
+    applied: Arc<RegionClocks>,
+    /// If the data engine has no WAL, each clock is capped at its flushed value. This avoids
+    /// flushing just for the clocks, which would create small tables.
+    durable: Arc<RegionClocks>,
+    /// A region whose clock is capped. A flush covers all regions, so this one shows when to read
+    /// the others again.
+    unflushed: Option<u64>,
 }
 
 impl ClockPublisher {
@@ -38,8 +50,8 @@ impl ClockPublisher {
         local_regions: Arc<LocalRegions>,
         expired: &[ExpiredRange],
     ) -> Result<BTreeSet<u64>, Error> {
-        let applied = RegionClocks::collect(local_regions.clone());
-        let durable = RegionClocks::collect_durable(local_regions.clone(), kv)?;
+        self.refresh(kv, &local_regions)?;
+        let (applied, durable) = (self.applied.clone(), self.durable.clone());
         let (mut behind, mut needs_flush) = (BTreeSet::new(), false);
         for expired in expired {
             // Treat a bound that is not a data key as unbounded. A table that ends with a range
@@ -58,24 +70,54 @@ impl ClockPublisher {
                 needs_flush |= expired.is_due && durable < applied.min(needed);
             }
         }
-        let clocks = Arc::new(if needs_flush { applied } else { durable });
+        let clocks = if needs_flush { applied } else { durable };
         if self
             .published
             .as_ref()
-            .is_none_or(|older| clocks.differ_from(older))
+            .is_none_or(|older| !Arc::ptr_eq(older, &clocks) && clocks.differ_from(older))
         {
             if needs_flush || !kv.is_durable_by_flush() {
                 kv.make_durable()?;
             }
-            self.published = Some(clocks.clone());
+            let clocks = clocks.clone();
             kv.publish_expiry_clocks(Arc::new(move |cf, key| clocks.clock_of(cf, key)));
         }
+        self.published = Some(clocks);
         Ok(behind)
+    }
+
+    /// Brings `applied` and `durable` up to date.
+    fn refresh(
+        &mut self,
+        kv: &impl Engine,
+        local_regions: &Arc<LocalRegions>,
+    ) -> Result<(), Error> {
+        let stamp = Some(local_regions.clocks_stamp());
+        let applied = match self.unflushed {
+            _ if self.stamp != stamp => Arc::new(RegionClocks::collect(local_regions.clone())),
+            Some(id) if flushed_clock(kv, id)? != self.durable.by_region.get(&id).copied() => {
+                self.applied.clone()
+            }
+            _ => return Ok(()),
+        };
+        self.durable = match kv.is_durable_by_flush() {
+            true => Arc::new(applied.flushed(kv, &self.durable)?),
+            false => applied.clone(),
+        };
+        let mut clocks = applied.by_region.iter();
+        let capped = clocks.find(|(id, clock_ms)| self.durable.by_region.get(id) != Some(clock_ms));
+        self.unflushed = capped.map(|(id, _)| *id);
+        (self.stamp, self.applied) = (stamp, applied);
+        Ok(())
     }
 }
 
+fn flushed_clock(kv: &impl Engine, region_id: u64) -> Result<Option<u64>, Error> {
+    Ok(read_durable_apply_state(kv, region_id)?.map(|state| state.region_clock_ms))
+}
+
 /// The clocks of all regions on a store at one point in time.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct RegionClocks {
     local_regions: Arc<LocalRegions>,
     by_region: BTreeMap<u64, u64>,
@@ -101,33 +143,21 @@ impl RegionClocks {
         }
     }
 
-    /// Collects the clocks like [`RegionClocks::collect`], but if the data engine has no WAL, caps
-    /// each clock at its flushed value. This avoids flushing just for the clocks, which would
-    /// create small tables.
-    ///
-    /// # Errors
-    /// An engine error, or `CorruptRecord`.
-    pub fn collect_durable(
-        local_regions: Arc<LocalRegions>,
-        kv: &impl Engine,
-    ) -> Result<Self, Error> {
-        let clocks = Self::collect(local_regions);
-        match kv.is_durable_by_flush() {
-            true => clocks.into_flushed(kv),
-            false => Ok(clocks),
+    /// Caps each clock at the value in the region's flushed apply state. The clocks in `known` are
+    /// flushed already.
+    fn flushed(&self, kv: &impl Engine, known: &RegionClocks) -> Result<Self, Error> {
+        let mut by_region = Vec::new();
+        for (&region_id, &clock_ms) in &self.by_region {
+            let flushed_ms = match known.by_region.get(&region_id) == Some(&clock_ms) {
+                true => Some(clock_ms),
+                false => flushed_clock(kv, region_id)?,
+            };
+            by_region.extend(flushed_ms.map(|flushed_ms| (region_id, clock_ms.min(flushed_ms))));
         }
-    }
-
-    /// Caps each clock at the value in the region's flushed apply state.
-    fn into_flushed(mut self, kv: &impl Engine) -> Result<Self, Error> {
-        let mut flushed = BTreeMap::new();
-        for (region_id, clock_ms) in self.by_region {
-            if let Some(state) = read_durable_apply_state(kv, region_id)? {
-                flushed.insert(region_id, clock_ms.min(state.region_clock_ms));
-            }
-        }
-        self.by_region = flushed;
-        Ok(self)
+        Ok(RegionClocks {
+            local_regions: self.local_regions.clone(),
+            by_region: by_region.into_iter().collect(),
+        })
     }
 
     /// Returns whether any clock has changed since `older`.
@@ -178,7 +208,10 @@ mod tests {
             local_regions: Arc::default(),
             by_region: [(2, 150), (3, 250), (4, 100)].into(),
         };
-        let flushed = clocks.into_flushed(&kv).unwrap();
+        let flushed = clocks.flushed(&kv, &RegionClocks::default()).unwrap();
         assert_eq!(flushed.by_region, [(2, 100), (3, 250)].into());
+        // Only the clocks that were capped are read again, so an empty engine still yields region 3.
+        let again = clocks.flushed(&MemEngine::new(EngineKind::Kv), &flushed);
+        assert_eq!(again.unwrap().by_region, [(3, 250)].into());
     }
 }

@@ -156,7 +156,12 @@ impl<E: SnapshotEngine> Writer<E> {
         shared: &Shared<E>,
         mut installer: Installer<E>,
     ) -> Result<Vec<JobDone>, WorkerFault> {
-        let stepped = installer.step(&self.live_regions(shared));
+        let installing = installer
+            .snapshots()
+            .iter()
+            .map(|snapshot| snapshot.region());
+        let live = self.live_regions(shared, installing);
+        let stepped = installer.step(&live);
         let region_id = installer.region_id();
         self.retry_reason = None;
         match stepped {
@@ -192,7 +197,7 @@ impl<E: SnapshotEngine> Writer<E> {
         let (mut last, mut last_id) = (WriteBatch::new(), 0);
         for region in regions {
             self.installed.remove(&region.id);
-            let data = clear_region(region, &self.live_regions(shared));
+            let data = clear_region(region, &self.live_regions(shared, [region]));
             (shared.kv.write(&data, Durability::Unsynced))
                 .map_err(|error| failed(region.id, error))?;
             last.delete(Cf::Raft, keys::apply_state(region.id));
@@ -201,9 +206,13 @@ impl<E: SnapshotEngine> Writer<E> {
         (shared.kv.write(&last, Durability::Synced)).map_err(|error| failed(last_id, error))
     }
 
-    /// Returns the regions whose data must be kept. Installs and clears ignore their own region in
-    /// this list.
-    fn live_regions(&mut self, shared: &Shared<E>) -> Vec<Region> {
+    /// Returns regions whose data must be kept, including all that overlap `regions`. Installs and
+    /// clears ignore their own region in this list.
+    fn live_regions<'a>(
+        &mut self,
+        shared: &Shared<E>,
+        regions: impl IntoIterator<Item = &'a Region>,
+    ) -> Vec<Region> {
         let local_regions = shared.local_regions.load();
         self.installed.retain(|region_id, region| {
             // Drop this entry once `LocalRegions` has an epoch of the region that is at least as
@@ -215,7 +224,7 @@ impl<E: SnapshotEngine> Writer<E> {
                 shown.version < own.version || shown.conf_ver < own.conf_ver
             })
         });
-        let shown = local_regions.iter().map(|entry| (*entry.region).clone());
-        shown.chain(self.installed.values().cloned()).collect()
+        let shown = (regions.into_iter()).flat_map(|region| local_regions.overlapping(region));
+        shown.chain(self.installed.values()).cloned().collect()
     }
 }
