@@ -123,9 +123,10 @@ test-containers: build ## run the commands of the Docker and Kubernetes files as
 bench: build ## measure StrataKV beside etcd and rewrite docs/benchmarks.md; takes under an hour
 	scripts/bench/bench.py --seconds $(SECONDS) $(if $(QUICK),--quick) $(if $(ONLY),--only $(ONLY))
 
-bench-data: build ## print the results of the long scenarios: large data, limits, growth and backups
+bench-data: build ## print the results of the long scenarios: large data, limits, growth, backups and regions
 	@cargo build $(ALL) -q --example count --example queue
-	scripts/bench/bench_data.py --seconds $(SECONDS) $(if $(QUICK),--quick) $(if $(ONLY),--only $(ONLY))
+	scripts/bench/bench_data.py --seconds $(SECONDS) $(if $(QUICK),--quick) $(if $(ONLY),--only $(ONLY)) \
+		$(if $(REGIONS),--regions $(REGIONS)) $(if $(UPDATE),--update)
 
 bench-quick: build ## measure the key ratios and run hot-paths; UPDATE=1 writes docs/benchmarks.json
 	@cargo build $(ALL) -q --bin hot-paths

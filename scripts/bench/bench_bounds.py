@@ -134,13 +134,6 @@ def startup_figures(part):
     yield Figure("MiB of an idle node", part["idle_resident_bytes"] / MIB, lower_is_better=True)
 
 
-def idle_figures(part):
-    node = f"an idle node with {part['regions']:,} regions"
-    yield Figure(f"MiB of {node}", max(part["resident_bytes"]) / MIB, lower_is_better=True)
-    yield Figure(f"% of a core of {node}", max(part["cpu_cores"]) * 100, 2.0, lower_is_better=True,
-                 tolerance=None)
-
-
 def failover_figures(part):
     """Timeouts determine this time, so it hardly depends on the machine's speed."""
     yield Figure("median seconds of a failover", statistics.median(gaps(part["rounds"]["strata"])),
@@ -168,7 +161,6 @@ FIGURES = {
     "batch": batch_figures,
     "scan": scan_figures,
     "regions": region_figures,
-    "idle": idle_figures,
     "kills": failover_figures,
     "snapshot": snapshot_figures,
     "recovery": recovery_figures,

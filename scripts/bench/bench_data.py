@@ -1,7 +1,8 @@
 #!/usr/bin/env python3
-"""Runs the long scenarios: large data, slow disks, queues, limits, restarts, growth and backups.
+"""Runs the long scenarios: large data, slow disks, queues, limits, restarts, growth, backups and regions.
 
     make bench-data [ONLY=sizes,queues] [QUICK=1]
+    make bench-data ONLY=sleep,merges [REGIONS=100000] [UPDATE=1]
 
 Each part prints a table, and docs/benchmarks.md describes its method. A quick run uses little data.
 Exit code 1: a call returned a wrong value, or failed in a part that does not count failed calls.
@@ -15,6 +16,7 @@ from typing import Any
 
 import bench_backup
 import bench_limits
+import bench_regions
 import bench_scheduling
 from bench import commit
 from bench_clusters import (
@@ -127,7 +129,7 @@ PARTS: dict[str, Callable[[Run], Table]] = {
     "memory": bench_limits.memory, "sustained": bench_limits.sustained,
     "restart": lambda run: restart_table(restart(run)),
     "grow": bench_scheduling.grow, "replace": bench_scheduling.replace,
-    "backup": bench_backup.backup}
+    "backup": bench_backup.backup, "sleep": bench_regions.sleeping, "merges": bench_regions.merges}
 
 
 def main() -> None:
@@ -135,12 +137,17 @@ def main() -> None:
     parser.add_argument("--seconds", type=int, default=10, help="length of each run")
     parser.add_argument("--quick", action="store_true", help="little data and short runs")
     parser.add_argument("--only", default=",".join(PARTS), help="parts (default: %(default)s)")
+    parser.add_argument("--regions", type=int, default=Run.regions, help="the most regions of a cluster")
+    parser.add_argument("--update", action="store_true", help="write sleep and merges to docs/benchmarks.md")
     options = parser.parse_args()
+    if options.regions < bench_regions.FEWEST_REGIONS:
+        parser.error(f"--regions must be at least {bench_regions.FEWEST_REGIONS}")
     names = options.only.split(",")
     if not set(names) <= set(PARTS):
         parser.error(f"--only takes these parts: {', '.join(PARTS)}")
     print(f"commit {commit()}")
     with prepared(2 if options.quick else options.seconds, options.quick, needs_etcd=False) as run:
+        run.regions, run.updates_page = options.regions, options.update
         for name in names:
             print("", f"{name}:", *PARTS[name](run), sep="\n", flush=True)
 

@@ -43,7 +43,7 @@ LAYOUTS = (None, 8, 64, 512)
 # Profiled loads: kind, clients, regions (None: the default).
 PROFILES = (("put", 1, None), ("put", 256, None), ("put", 256, 512), ("get", 256, None),
             ("scan", MANY_CLIENTS, None), ("idle", 0, 2000))
-# Regions of the clusters that idle or restart, and values before a restart: 2 GiB.
+# Regions of the cluster that restarts, and values before a restart: 2 GiB.
 MANY_REGIONS = 2000
 RESTART_KEYS = 1 << 19
 RESTART_VALUE_BYTES = 4096
@@ -61,6 +61,9 @@ class Run:
     etcd: str
     seconds: int
     quick: bool
+    # The most regions of a cluster, and whether the parts of bench_data.py write their results.
+    regions: int = 100_000
+    updates_page: bool = False
 
     def pick(self, full, quick):
         """`full` in a whole run, `quick` in a quick one."""
@@ -251,18 +254,6 @@ def regions(run):
     return {"rows": rows}
 
 
-def idle(run):
-    """CPU time and memory of nodes with many regions and no load."""
-    with run.strata(regions=MANY_REGIONS) as cluster:
-        time.sleep(run.pick(15, 5))
-        seconds = run.pick(30, 5)
-        cores = idle_cores(cluster.pids(), seconds)
-        found = {"regions": MANY_REGIONS, "measured_seconds": seconds, "cpu_cores": cores,
-                 "resident_bytes": [resident_bytes(pid) for pid in cluster.pids()]}
-    say(f"  idle: {found}")
-    return found
-
-
 def restart(run):
     """Time until a node, and a whole cluster, serves again after a kill -9, with much data and many
     regions."""
@@ -363,7 +354,6 @@ PARTS = {
     "batch": batch,
     "scan": scan,
     "regions": regions,
-    "idle": idle,
     "kills": leader_kills,
     "snapshot": snapshot,
     "recovery": recovery,

@@ -12,7 +12,8 @@ from bench_bounds import fastest
 PANEL_WIDTH, PANEL_HEIGHT = 330, 230
 LEFT, RIGHT, TOP, BOTTOM = 66, 14, 34, 44
 LEGEND_HEIGHT = 26
-COLOURS = {"StrataKV": "#1f6feb", "etcd": "#d1495b", "no-op server": "#8a8f98"}
+COLOURS = {"StrataKV": "#1f6feb", "etcd": "#d1495b", "no-op server": "#8a8f98",
+           "region in use": "#2da44e", "idle region": "#bf8700", "all regions": "#8250df"}
 # Ticks of a linear axis, about.
 TICKS = 5
 CLIENTS = (1, 64, 256)

@@ -146,11 +146,6 @@ def regions_table(part):
     return table(["workload", *names], lines)
 
 
-def idle_table(part):
-    return [f"An idle node with {part['regions']:,} regions uses up to "
-            f"{max(part['cpu_cores']) * 100:.1f} % of a core and {mib(max(part['resident_bytes']))} MiB."]
-
-
 def restart_table(part):
     lines = [[one["killed"], *(f"{one[name]:.2f}" for name in (
         "healthy_seconds", "answered_seconds", "all_led_seconds"))] for one in part["rounds"]]
@@ -230,7 +225,6 @@ TABLES = {
     "batch": batch_table,
     "scan": scan_table,
     "regions": regions_table,
-    "idle": idle_table,
     "kills": kills_table,
     "snapshot": snapshot_table,
     "recovery": recovery_table,

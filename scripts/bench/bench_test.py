@@ -68,7 +68,6 @@ def good():
                           {"target": "rocksdb", "kind": "iterator", "keys_per_call": 1000,
                            "ops_per_second": 300, "wrong_answers": 0}]},
         "regions": {"rows": layouts},
-        "idle": {"regions": 2000, "cpu_cores": [0.01, 0.099], "resident_bytes": [1, 2]},
         "kills": {"rounds": {"strata": [kill, kill, kill | {"longest_gap_us": 2_900_000}],
                              "etcd": [kill]}},
         "snapshot": {"value_bytes": 1 << 30, "unlimited": [steps | {"copy_seconds": 3.0}]},

@@ -1,0 +1,302 @@
+"""The parts of bench_data.py with many regions: idle ones, and ones that merge."""
+import json
+import math
+import os
+import re
+import statistics
+import subprocess
+import time
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from typing import Any, NamedTuple
+
+from bench_clusters import (
+    NODES,
+    ONE_REGION,
+    STRATA,
+    Strata,
+    end_bench,
+    http,
+    resident_bytes,
+    say,
+    start_bench,
+    strata,
+    wait_for,
+)
+from bench_parts import Run, idle_cores
+from bench_plots import Panel, draw
+from bench_table import PAGE, RESULTS, table
+
+FEWEST_REGIONS = 6
+COUNTS = (FEWEST_REGIONS, 1000, 10_000)
+# The number of regions that one split produces, and the number of concurrent splits.
+SPLIT_PARTS = 17
+CONCURRENT_SPLITS = 32
+# Regions sleep after this long without requests.
+SLEEP_SECONDS = 5
+# Requests per second that leave a region asleep when the next one reaches it.
+SLEEPING_RATE = 20
+WAIT_SECONDS_MAX = 600
+PLOT_LINK = "![CPU, memory and failover time by number of regions](benchmarks/regions.svg)"
+
+MERGE_DELAY_SECONDS = 10
+MERGING = {"STRATA_STORE_REGION_SPLIT_SIZE": "128KiB", "STRATA_STORE_REGION_SPLIT_LOAD": "0",
+           "STRATA_SCHEDULER_MERGE_DELAY": f"{MERGE_DELAY_SECONDS}s"}
+# The prefix of the queue's keys, which sorts after the last fixed boundary.
+QUEUE = "z"
+QUEUE_VALUE_BYTES = 4096
+# The jobs that the queue gains in a second, which fill about two regions, and its backlog.
+QUEUE_JOBS = 48
+QUEUE_BACKLOG_SECONDS = 10
+EMPTIED_SECONDS_MAX = 300
+EMPTIED_LEFT_MAX = 10
+
+Row = dict[str, Any]
+
+
+class Figures(NamedTuple):
+    """The results for one number of regions. Each is that of the worst node."""
+
+    regions: int
+    cpu_percent: float
+    resident_mib: float
+    status_seconds: float
+    busy_failover_seconds: float
+    idle_failover_seconds: float
+    all_led_seconds: float
+    restart_seconds: float
+
+
+def ask(cluster: Strata, *words: str) -> Any:
+    return json.loads(strata("--endpoints", cluster.endpoints(), "--format", "json", *words))
+
+
+def timed(action: Callable[[], object]) -> float:
+    started = time.monotonic()
+    action()
+    return time.monotonic() - started
+
+
+def first_bytes(key_hex: str) -> int:
+    return int(key_hex[:8].ljust(8, "0"), 16)
+
+
+def split_evenly(cluster: Strata, region: Row, parts: int) -> None:
+    start = first_bytes(region["start_key_hex"])
+    end = first_bytes(region["end_key_hex"] or "ffffffff")
+    # Each key is the memcomparable encoding of four bytes.
+    keys = [f"--key={start + (end - start) * part // parts:08x}00000000fb" for part in range(1, parts)]
+    try:
+        ask(cluster, "--timeout", "60", "region", "split", str(region["region_id"]), "--hex", *keys)
+    except subprocess.CalledProcessError:
+        say(f"  region {region['region_id']} was not split")
+
+
+def split_into(cluster: Strata, count: int) -> None:
+    """Splits the widest regions until there are this many."""
+    def width(region: Row) -> int:
+        return first_bytes(region["end_key_hex"] or "ffffffff") - first_bytes(region["start_key_hex"])
+
+    def has_all() -> bool:
+        regions = sorted(cluster.regions(), key=width, reverse=True)
+        missing = range(count - len(regions), 0, 1 - SPLIT_PARTS)
+        with ThreadPoolExecutor(CONCURRENT_SPLITS) as pool:
+            list(pool.map(lambda region, more: split_evenly(cluster, region, min(more + 1, SPLIT_PARTS)),
+                          regions, missing))
+        return not missing
+
+    wait_for(f"{count} regions", has_all, 6 * WAIT_SECONDS_MAX, pause=SLEEP_SECONDS)
+
+
+def are_led_without(cluster: Strata, victim: int) -> bool:
+    pages = (http(cluster.port + node - 1, "/debug/regions?grouped")
+             for node in range(1, NODES + 1) if node != victim)
+    return all(group["leader"] not in (None, victim)
+               for page in pages for group in json.loads(page)["groups"])
+
+
+def fail_over(cluster: Strata) -> tuple[float, float, float, float]:
+    """Kills and restarts the leader of a busy region. Returns the last four `Figures`."""
+    regions = cluster.regions()
+    load = start_bench(cluster.bench_words("put", 16, 10, "--single-region", keys=1000))
+    # Its first progress line shows that the writes have begun.
+    load.stderr.readline()
+    victim = ask(cluster, "region", "show", str(regions[0]["region_id"]))["leader"]["store_id"]
+    # Regions elect in the order of their IDs, so the one with the highest ID would wait longest.
+    idle = max(regions[1:], key=lambda one: (one["leader_store_id"] == victim, one["region_id"]))
+    key = idle["start_key_hex"] + "00"
+    others = ",".join(cluster.endpoint(node) for node in range(1, NODES + 1) if node != victim)
+    cluster.kill(victim)
+    killed = time.monotonic()
+    strata("--endpoints", others, "--timeout", "60", "kv", "--hex", "put", key, "01")
+    first_put = time.monotonic() - killed
+    wait_for("all leaders", lambda: are_led_without(cluster, victim), WAIT_SECONDS_MAX)
+    all_led = time.monotonic() - killed
+    gap = end_bench(load)[-1]["longest_gap_us"] / 1e6
+    started = time.monotonic()
+    cluster.start(victim)
+    wait_for("the restarted node", lambda: cluster.healthy(victim) and strata(
+        "--endpoints", cluster.endpoint(victim), "kv", "--hex", "get", key), WAIT_SECONDS_MAX)
+    return gap, first_put, all_led, time.monotonic() - started
+
+
+def measure(run: Run, count: int) -> Figures:
+    """The largest cluster gets its regions by splits, and the others by bootstrap."""
+    first = count if count < run.regions else max(FEWEST_REGIONS, math.ceil(count / SPLIT_PARTS))
+    with run.strata(regions=first) as cluster:
+        say(f"  {count:,} regions after {timed(lambda: split_into(cluster, count)):.0f} s")
+        wait_for("all leaders", lambda: ask(cluster, "status")["healthy"], WAIT_SECONDS_MAX, pause=1)
+        cluster.wait_until_quiet()
+        # The first search for locks wakes every region once.
+        time.sleep(run.pick(20, SLEEP_SECONDS))
+        cluster.wait_until_quiet()
+        cpu = max(idle_cores(cluster.pids(), 6 * run.seconds))
+        resident = max(resident_bytes(pid) for pid in cluster.pids())
+        status = statistics.median(timed(lambda: ask(cluster, "status")) for _ in range(3))
+        figures = Figures(count, cpu * 100, resident / (1 << 20), status, *fail_over(cluster))
+    say(f"  {figures}")
+    return figures
+
+
+def put_ratio(run: Run, count: int) -> float:
+    """Puts over many regions as a ratio to one region, from the faster of two turns."""
+    def rate(regions: int | None, *flags: str) -> float:
+        with run.strata(environment=ONE_REGION, regions=regions) as cluster:
+            return float(cluster.bench("put", 256, run.seconds, *flags)["ops_per_second"])
+
+    turns = [(rate(count), rate(None, "--single-region")) for _ in range(run.pick(2, 1))]
+    return max(many for many, _ in turns) / max(one for _, one in turns)
+
+
+def first_read_ratio(run: Run, count: int) -> float:
+    """The median latency of a get on a sleeping region, as a ratio to that of a put."""
+    def median_us(kind: str, *flags: str) -> float:
+        time.sleep(SLEEP_SECONDS)
+        row = cluster.bench(kind, 1, run.seconds, "--rate", str(SLEEPING_RATE), *flags, keys=count)
+        return float(dict(row["latency_us"])[50.0])
+
+    with run.strata(regions=count) as cluster:
+        cluster.bench("get", 1, 1, keys=count)
+        return median_us("get", "--loaded") / median_us("put")
+
+
+def target(name: str, value: float, limit: float, is_minimum: bool = False) -> list[str]:
+    is_met = value >= limit if is_minimum else value <= limit
+    return [name, f"{value:.2f}", f"{'≥' if is_minimum else '≤'} {limit:g}", "met" if is_met else "missed"]
+
+
+def published(run: Run, name: str, targets: list[list[str]], *after: str) -> list[str]:
+    """Returns the table of targets, and writes it to the page if the run asks for that."""
+    lines = table(["figure", "result", "target", ""], targets)
+    if run.updates_page:
+        block = re.compile(rf"(<!--data:{name}-->\n).*?(<!--data:end-->)", re.DOTALL)
+        page = PAGE.read_text(encoding="utf-8")
+        text = "\n".join([*lines, "", *(f"{line}\n" for line in after), ""])
+        PAGE.write_text(block.sub(lambda found: found[1] + text + found[2], page), encoding="utf-8")
+    return lines
+
+
+def plot(rows: list[Figures]) -> str:
+    def panel(title: str, unit: str, lines: dict[str, list[float]]) -> Panel:
+        return Panel(title, "regions", unit, [f"{row.regions:,}" for row in rows], lines, False)
+
+    failover = {"region in use": [row.busy_failover_seconds for row in rows],
+                "idle region": [row.idle_failover_seconds for row in rows],
+                "all regions": [row.all_led_seconds for row in rows]}
+    return str(draw([[panel("idle CPU", "% of a core", {"StrataKV": [row.cpu_percent for row in rows]}),
+                      panel("memory", "MiB", {"StrataKV": [row.resident_mib for row in rows]}),
+                      panel("failover", "seconds", failover)]]))
+
+
+def sleeping(run: Run) -> list[str]:
+    counts = [count for count in COUNTS if count < run.regions] + [run.regions]
+    rows = [measure(run, count) for count in counts]
+    few, most = rows[0], rows[-1]
+    many = next((row for row in rows if row.regions == COUNTS[-1]), most)
+    spread = min(512, run.regions)
+    targets = [
+        target(f"CPU of {many.regions:,} idle regions, ratio to six", many.cpu_percent / few.cpu_percent, 2),
+        target(f"% of a core with {most.regions:,}", most.cpu_percent, 5),
+        target("KiB per region", (most.resident_mib - few.resident_mib) * 1024 / most.regions, 6),
+        target("`status`, s", most.status_seconds, 1),
+        target("restart, s", most.restart_seconds, 15),
+        target("failover in use, s", most.busy_failover_seconds, 1.5),
+        target("failover on request, s", most.idle_failover_seconds, 1.5),
+        target("failover of all, s", most.all_led_seconds, 30),
+        target(f"puts over {spread} regions, ratio to one", put_ratio(run, spread), 0.75, is_minimum=True),
+        target("first read, ratio to a put", first_read_ratio(run, min(COUNTS[1], run.regions)), 1)]
+    if run.updates_page:
+        (RESULTS.parent / "regions.svg").write_text(plot(rows), encoding="utf-8")
+    head = [name.replace("_", " ") for name in Figures._fields]
+    cells = [[f"{row.regions:,}", *(f"{value:.2f}" for value in row[1:])] for row in rows]
+    return [*table(head, cells), "", *published(run, "sleep", targets, PLOT_LINK)]
+
+
+def job_key(job: int) -> str:
+    return f"{QUEUE}{job:07x}"
+
+
+def enqueue(cluster: Strata, jobs: range) -> None:
+    lines = "".join(f"{job_key(job)}\t{os.urandom(QUEUE_VALUE_BYTES // 2).hex()}\n" for job in jobs)
+    file = cluster.folder / "jobs.tsv"
+    file.write_text(lines, encoding="ascii")
+    subprocess.run([STRATA, "--endpoints", cluster.endpoints(), "--timeout", "60", "kv", "import", file],
+                   check=True, capture_output=True)
+
+
+def dequeue(cluster: Strata, end: int) -> None:
+    strata("--endpoints", cluster.endpoints(), "--timeout", "60", "kv", "delete-range", QUEUE, job_key(end))
+
+
+def queue_regions(cluster: Strata) -> int:
+    return 1 + sum(region["start_key_hex"] >= QUEUE.encode().hex() for region in cluster.regions())
+
+
+def emptied(run: Run) -> list[list[str]]:
+    count, jobs = min(1000, run.regions), 0
+
+    def p99_elsewhere() -> float:
+        row = cluster.bench("put", 16, run.seconds, "--single-region", "--rate", "200", keys=100,
+                            value_bytes=16)
+        return float(row["p99_us"])
+
+    def has_enough() -> bool:
+        nonlocal jobs
+        missing = count - queue_regions(cluster)
+        if missing > 0:
+            more = QUEUE_JOBS * min(missing // 4 + 1, 20)
+            enqueue(cluster, range(jobs, jobs + more))
+            jobs += more
+        return missing <= 0
+
+    with run.strata(environment=MERGING) as cluster:
+        wait_for(f"{count} regions", has_enough, WAIT_SECONDS_MAX, pause=0.5)
+        time.sleep(MERGE_DELAY_SECONDS)
+        cluster.wait_until_quiet()
+        count = queue_regions(cluster)
+        before = statistics.median(p99_elsewhere() for _ in range(3))
+        dequeue(cluster, jobs)
+        started, during = time.monotonic(), [p99_elsewhere()]
+        while queue_regions(cluster) > EMPTIED_LEFT_MAX and time.monotonic() < started + EMPTIED_SECONDS_MAX:
+            during.append(p99_elsewhere())
+        seconds, left = time.monotonic() - started, queue_regions(cluster)
+    return [target(f"left of {count:,} emptied regions after {seconds:.0f} s", left, EMPTIED_LEFT_MAX),
+            target("p99 elsewhere, ratio to before", statistics.median(during) / before, 2)]
+
+
+def advancing_queue(run: Run) -> list[str]:
+    """Compares the highest region counts in the last two thirds of the run."""
+    seconds, counts = run.pick(180 * run.seconds, 90), []
+    with run.strata(environment=MERGING) as cluster:
+        started = time.monotonic()
+        for second in range(seconds):
+            enqueue(cluster, range(second * QUEUE_JOBS, (second + 1) * QUEUE_JOBS))
+            dequeue(cluster, max(second - QUEUE_BACKLOG_SECONDS, 0) * QUEUE_JOBS)
+            counts.append(queue_regions(cluster))
+            time.sleep(max(started + second + 1 - time.monotonic(), 0))
+    middle, last = max(counts[seconds // 3:2 * seconds // 3]), max(counts[2 * seconds // 3:])
+    return target(f"growth of a queue's {last} regions in the last third of {seconds} s", last / middle, 1.2)
+
+
+def merges(run: Run) -> list[str]:
+    return published(run, "merges", [*emptied(run), advancing_queue(run)])
