@@ -25,6 +25,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use event_listener::Event;
+use futures::channel::oneshot;
 use parking_lot::Mutex;
 use slog::warn;
 use strata_proto::stratapb::RestoreMarker;
@@ -70,8 +71,16 @@ impl Leader {
     /// Reads the state of region 1 for a new term. Returns `None` if that fails.
     pub(crate) async fn load(context: Arc<Context>, term: u64) -> Option<Self> {
         let view = read(&context, context.now() + LOAD_TIME).await.ok()?;
+        // With many regions, this takes too long for a thread that runs Raft.
+        let (shared, (done, loaded)) = (context.clone(), oneshot::channel());
+        let load = move || drop(done.send(Self::from_state(shared, term, &*view)));
+        context.host.run_blocking(Box::new(load)).await;
+        loaded.await.ok()?
+    }
+
+    fn from_state(context: Arc<Context>, term: u64, view: &dyn SystemView) -> Option<Self> {
         let (options, now) = (&context.options, context.now());
-        let system = SystemState::load(&*view, &options.layout).inspect_err(|error| {
+        let system = SystemState::load(view, &options.layout).inspect_err(|error| {
             warn!(context.logger, "cannot read the scheduler's state"; "reason" => %error);
         });
         let system = system.ok()?;
