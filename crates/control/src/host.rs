@@ -132,6 +132,10 @@ pub enum StoreInput {
     ReportAll,
     /// Start to take part in Raft.
     Admitted,
+    /// The stores that are running have changed.
+    Liveness(strata_raftstore::Liveness),
+    /// A client is waiting for a region that has no known leader, and whose peers may be asleep.
+    Wake(Box<strata_proto::metapb::Region>),
     /// The stores that lack disk space have changed.
     Shortages(Shortages),
     /// The space that incoming snapshots may use.

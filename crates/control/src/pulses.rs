@@ -13,11 +13,14 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use strata_proto::stratapb::{Connectivity, CutLink, Pulse, StoreHealth};
+use strata_raftstore::Liveness;
 
 /// Interval between the pulses of a store.
 pub(crate) const PULSE_INTERVAL: Duration = Duration::from_millis(100);
 /// Minimum age of an echo at which support ends. A long election timeout extends it.
 const SUPPORT_TIME_MIN: Duration = Duration::from_secs(1);
+/// Minimum silence after which sleeping followers give up on a store. It spans several pulses.
+const ALIVE_TIME_MIN: Duration = Duration::from_millis(400);
 
 /// The main reason why a store should not lead regions, from least to most severe.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -35,6 +38,8 @@ pub(crate) struct Pulses {
     own_id: u64,
     boot: u64,
     support_time: Duration,
+    /// How long after its last pulse a store counts as running.
+    alive_time: Duration,
     state: Mutex<State>,
 }
 
@@ -54,6 +59,8 @@ struct State {
 #[derive(Default)]
 struct Peer {
     last: Pulse,
+    /// When `last` arrived.
+    heard_at: Duration,
     /// When this store sent the newest pulse that the peer has echoed.
     echoed: Option<Duration>,
     is_supported: bool,
@@ -64,7 +71,8 @@ impl Pulses {
     pub(crate) fn new(own_id: u64, boot: u64, election_timeout: Duration) -> Self {
         Pulses {
             own_id,
-            boot,
+            boot: boot.max(1),
+            alive_time: ALIVE_TIME_MIN.max(election_timeout),
             support_time: SUPPORT_TIME_MIN.max(election_timeout * 2),
             state: Mutex::default(),
         }
@@ -93,7 +101,7 @@ impl Pulses {
         if pulse.echo_boot == self.boot && echoed <= now {
             peer.echoed = peer.echoed.max(Some(echoed));
         }
-        peer.last = pulse;
+        (peer.last, peer.heard_at) = (pulse, now);
     }
 
     /// Updates the diagnosis, and returns the pulse for each of the `others`. Only the `active`
@@ -171,6 +179,18 @@ impl Pulses {
     /// Returns the diagnosis of the last round, or `None` if stores have not exchanged pulses yet.
     pub(crate) fn connectivity(&self) -> Option<Connectivity> {
         self.state.lock().connectivity.clone()
+    }
+
+    /// Returns the processes on which sleeping regions can rely. A crash shows sooner here than in
+    /// the support, because it delays elections.
+    pub(crate) fn liveness(&self, now: Duration, may_sleep: bool) -> Liveness {
+        let state = self.state.lock();
+        let is_alive = |peer: &Peer| peer.is_supported && now <= peer.heard_at + self.alive_time;
+        let alive = state.peers.iter().filter(|(_, peer)| is_alive(peer));
+        Liveness {
+            own_boot: if may_sleep { self.boot } else { 0 },
+            boots: alive.map(|(id, peer)| (*id, peer.last.boot)).collect(),
+        }
     }
 
     /// Returns the health of each other store whose link to this store works.

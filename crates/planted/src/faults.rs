@@ -168,6 +168,12 @@ faults! {
     /// A client's status check with the maximum timestamp expires a live transaction.
     MaximumExpiresLiveLock = "a client's GC expires a live lock",
     ;
+    /// A quiet leader keeps its lease without heartbeats.
+    QuietLeaderKeepsLease = "keep the lease while asleep",
+    /// A peer without a leader falls asleep.
+    LeaderlessPeerSleeps = "sleep without a leader",
+    /// A vote request wakes neither a leader nor a follower.
+    VoteRequestDoesNotWake = "vote request does not wake",
     /// Balancing fills a store regardless of its headroom and of moves that it has not reported,
     /// and a full store keeps its replicas.
     DiskSpaceIgnored = "disk space ignored by moves",

@@ -20,6 +20,7 @@ use strata_proto::eraftpb::{ConfChangeV2, ConfState, Entry, HardState, Message, 
 
 use crate::config::Config;
 use crate::error::Error;
+use crate::progress::Progress;
 use crate::ready::{LightReady, Ready};
 use crate::replica::Replica;
 use crate::status::{Counts, Status};
@@ -86,6 +87,29 @@ impl<S: Storage> RawNode<S> {
             "{ticks} ticks were skipped, but only {idle} are idle"
         );
         self.replica.skip_ticks(ticks);
+    }
+
+    /// Sends a round of heartbeats now, for a driver that does not tick an idle leader. Returns the
+    /// round's number (see [`Progress::acked_round`]), or 0 if this replica is not the leader.
+    pub fn send_heartbeats(&mut self, now: Duration) -> u64 {
+        self.replica.set_now(now);
+        self.replica.send_heartbeats()
+    }
+
+    /// Returns a leader's view of the other members. Unlike [`RawNode::status`], it copies nothing.
+    pub fn followers(&self) -> impl Iterator<Item = (PeerId, &Progress)> {
+        let members = self.replica.tracker.all_progress();
+        members.filter(|(id, _)| *id != self.replica.id)
+    }
+
+    /// Returns the target of the leader transfer in progress.
+    pub fn transferee(&self) -> Option<PeerId> {
+        self.replica.transferee()
+    }
+
+    /// Returns whether a leader's log may contain a change that is not applied yet.
+    pub fn has_pending_change(&self) -> bool {
+        self.replica.has_pending_change()
     }
 
     /// Starts an election now. No effect on a leader.

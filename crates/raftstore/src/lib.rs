@@ -35,6 +35,7 @@ mod fault;
 mod gate;
 mod held_logs;
 mod level;
+mod liveness;
 mod local_regions;
 mod message;
 mod metrics;
@@ -64,6 +65,7 @@ pub use level::{
     MERGE_LEVEL, PULSE_LEVEL, RESTORE_LEVEL, ROLLBACK_POINTER_LEVEL, SLEEP_LEVEL, SPLIT_LEVEL,
     TRANSACTION_LEVEL,
 };
+pub use liveness::Liveness;
 pub use local_regions::{
     HeldFor, LaggingPeer, LocalRegion, LocalRegions, LocalRegionsCell, LogHold, PeerNumbers,
     PeerView, SYSTEM_REGION_ID, find_peer, find_peer_on, is_joint,

@@ -47,6 +47,10 @@ pub struct PeerView {
     leader: AtomicU64,
     /// End of the lease in nanoseconds on the driver's clock, or 0 if there is no lease.
     lease_until: AtomicU64,
+    /// Whether a read has used the lease since it was last renewed.
+    is_lease_used: AtomicBool,
+    /// Whether this is a follower whose leader may send no more heartbeats.
+    has_quiet_leader: AtomicBool,
     applied: AtomicU64,
     committed: AtomicU64,
     first: AtomicU64,
@@ -193,6 +197,26 @@ impl PeerView {
     /// Returns whether the peer's lease is valid at `now`.
     pub fn holds_lease(&self, now: Duration) -> bool {
         (now.as_nanos() as u64) < self.lease_until.load(Ordering::SeqCst)
+    }
+
+    /// Asks the leader to renew its lease, because a read has used it.
+    pub(crate) fn note_lease_use(&self) {
+        // Most reads only load the flag, so that threads do not contend for its cache line.
+        if !self.is_lease_used.load(Ordering::Relaxed) {
+            self.is_lease_used.store(true, Ordering::Relaxed);
+        }
+    }
+
+    pub(crate) fn take_lease_use(&self) -> bool {
+        self.is_lease_used.swap(false, Ordering::Relaxed)
+    }
+
+    pub(crate) fn has_quiet_leader(&self) -> bool {
+        self.has_quiet_leader.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set_quiet_leader(&self, is_quiet: bool) {
+        self.has_quiet_leader.store(is_quiet, Ordering::Relaxed);
     }
 
     /// Returns whether the peer has applied every entry that it knows to be committed. Followers

@@ -27,9 +27,11 @@ pub struct StoreOptions {
     pub election_ticks: usize,
     /// Maximum election timeout, in ticks.
     pub election_ticks_max: usize,
-    /// Whether ticks skip idle peers. If false, every peer receives every tick. This affects only
-    /// CPU use, and the tests compare both modes.
-    pub hibernate: bool,
+    /// Whether idle regions sleep once the cluster level allows it. Tests turn this off to cover
+    /// the lower levels.
+    pub sleep: bool,
+    /// How often each sleeping leader sends a heartbeat, measures its region and reports it.
+    pub sweep_interval: Duration,
     /// Maximum drift between two monotonic clocks, in percent.
     pub max_clock_drift_percent: u32,
     /// Whether leaders serve reads under a lease. If false, each read is confirmed by a majority,
@@ -151,7 +153,8 @@ impl Default for StoreOptions {
             heartbeat_ticks: 2,
             election_ticks: 8,
             election_ticks_max: 16,
-            hibernate: true,
+            sleep: true,
+            sweep_interval: Duration::from_secs(600),
             max_clock_drift_percent: 10,
             lease_reads: true,
             park_time: Duration::from_millis(300),

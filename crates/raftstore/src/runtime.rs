@@ -276,6 +276,12 @@ pub trait StoreApi: Send + Sync {
     /// incoming and outgoing Raft messages, and its peers do not tick.
     fn set_admitted(&self, admitted: bool);
 
+    /// Notifies the store of the stores that are running, on which its sleeping regions rely.
+    fn set_liveness(&self, liveness: crate::Liveness);
+
+    /// Wakes the peers of a region on all its stores, because a client is waiting for its leader.
+    fn wake(&self, region: metapb::Region);
+
     /// Notifies the store of the stores that lack disk space. A region that depends on them refuses
     /// writes, but deletes and reads continue.
     fn set_shortages(&self, shortages: Shortages);

@@ -124,6 +124,9 @@ impl EntryCache {
             self.evicted = self.entries.front().map(|entry| (entry.index, entry.term));
             self.pop_front();
         }
+        if bytes_max == 0 {
+            self.entries.shrink_to_fit();
+        }
     }
 
     fn get(&self, index: u64) -> Option<&Entry> {

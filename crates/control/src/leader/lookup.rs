@@ -11,10 +11,12 @@ use strata_proto::pdpb::{
 use strata_scheduler::{LeaderState, RegionDirectory};
 
 use super::{Leader, response};
-use crate::host::within;
+use crate::host::{StoreInput, within};
 
 /// How often a waiting lookup rechecks which leader the region's local peer knows.
 const OWN_PEER_POLL: Duration = Duration::from_millis(20);
+/// Maximum number of regions that one lookup wakes. A scan of all regions must not wake them all.
+const WAKES_PER_LOOKUP_MAX: usize = 16;
 
 /// The way in which a lookup identifies a region.
 #[derive(Clone, Debug)]
@@ -53,6 +55,7 @@ impl Leader {
         find: impl Fn(&RegionDirectory) -> Vec<Region>,
     ) -> Vec<(Region, Option<Peer>)> {
         let host = &*self.context.host;
+        let mut is_first = true;
         loop {
             let reported = self.reported.listen();
             let found = self.inspect(|state| {
@@ -65,7 +68,18 @@ impl Leader {
             if found.iter().all(|(_, leader)| leader.is_some()) || host.now() >= deadline {
                 return found;
             }
+            if std::mem::take(&mut is_first) {
+                self.wake_leaderless(found.iter());
+            }
             within(host, deadline.min(host.now() + OWN_PEER_POLL), reported).await;
+        }
+    }
+
+    /// Lets the regions without a leader elect one before the idle regions do.
+    fn wake_leaderless<'a>(&self, found: impl Iterator<Item = &'a (Region, Option<Peer>)>) {
+        let leaderless = found.filter(|(_, leader)| leader.is_none());
+        for (region, _) in leaderless.take(WAKES_PER_LOOKUP_MAX) {
+            (self.context.host).send(StoreInput::Wake(Box::new(region.clone())));
         }
     }
 
@@ -124,6 +138,7 @@ impl Leader {
             };
             Vec::from_iter(Lookup::all_of(request).map(resolve))
         });
+        self.wake_leaderless(found.iter().flatten());
         // Lock the state again for each report, because threads that run Raft wait for that lock.
         let with_report = |(region, leader): (Region, _)| {
             let report = self.region_report(region.id).unwrap_or_default();

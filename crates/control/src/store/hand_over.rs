@@ -13,10 +13,11 @@ use std::time::Duration;
 
 use slog::{info, warn};
 use strata_planted::planted;
-use strata_raftstore::{LocalRegion, PULSE_LEVEL};
+use strata_raftstore::{Liveness, LocalRegion, PULSE_LEVEL, SLEEP_LEVEL};
 
 use super::evacuation::{transfer_leaders, voters};
 use crate::context::Context;
+use crate::host::StoreInput;
 use crate::pulses::{Impairment, PULSE_INTERVAL};
 
 /// How long an impairment must last before leaders move. If all stores have the same problem, their
@@ -29,14 +30,22 @@ const TRANSFER_TIME: Duration = Duration::from_secs(3);
 const RETRY_PAUSE_MIN: Duration = Duration::from_millis(200);
 const RETRY_PAUSE_MAX: Duration = Duration::from_secs(10);
 
-/// Sends this store's pulses, once the cluster level allows them.
+/// Sends this store's pulses, once the cluster level allows them, and tells the store which other
+/// stores are running.
 pub(crate) async fn send_pulses(context: &Context) {
     let (host, cluster) = (&context.host, &context.cluster);
     (cluster.wait_until(|cluster| cluster.level_in_use().get() >= PULSE_LEVEL)).await;
+    let mut known = Liveness::default();
     loop {
         let (others, active) = (cluster.others(), cluster.active_others());
         for (store_id, pulse) in context.pulses.round(host.now(), &others, &active) {
             host.send_pulse(store_id, pulse);
+        }
+        let may_sleep = cluster.level_in_use().get() >= SLEEP_LEVEL;
+        let liveness = context.pulses.liveness(host.now(), may_sleep);
+        if liveness != known {
+            known = liveness.clone();
+            host.send(StoreInput::Liveness(liveness));
         }
         host.sleep(PULSE_INTERVAL).await;
     }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures::channel::oneshot;
 use strata_proto::pdpb::StoreStats;
 use strata_proto::stratapb::{RegionReports, RegionReportsReply, StoreCondition, Version1Use};
-use strata_raftstore::{Request, RequestHeader, SYSTEM_REGION_ID};
+use strata_raftstore::{Request, RequestHeader, SLEEP_LEVEL, SYSTEM_REGION_ID};
 use strata_scheduler::Action;
 
 use super::disk::DiskCondition;
@@ -95,6 +95,7 @@ impl Reporter<'_> {
             stopping: context.is_leaving(),
             disk_slow: self.disk.is_slow(),
             refuses_leaders: context.pulses.own_impairment() != Impairment::None,
+            regions_sleep: cluster.level_in_use().get() >= SLEEP_LEVEL,
             spare_bytes: match self.disk.is_short() {
                 true => 0,
                 false => (usage.free_bytes).saturating_sub(context.options.reserve_bytes),

@@ -33,6 +33,14 @@ impl<S: Storage> Replica<S> {
         }
     }
 
+    /// Sends a round at the driver's request. Returns its number, or 0 if this is not the leader.
+    pub fn send_heartbeats(&mut self) -> u64 {
+        if self.is_leader() {
+            self.send_round();
+        }
+        self.rounds.current()
+    }
+
     /// Sends a heartbeat to every other member.
     pub(super) fn send_round(&mut self) {
         assert_eq!(

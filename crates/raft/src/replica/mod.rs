@@ -183,6 +183,10 @@ impl<S: Storage> Replica<S> {
         self.transferee
     }
 
+    pub fn has_pending_change(&self) -> bool {
+        self.pending_conf_index > self.log.applied()
+    }
+
     pub fn counts(&self) -> Counts {
         Counts {
             votes_withheld: self.votes_withheld,

@@ -43,7 +43,7 @@ impl<S: Storage> Replica<S> {
         !self.config.lazy_commit
             || progress.needs_commit
             || self.transferee.is_some()
-            || self.pending_conf_index > self.log.applied()
+            || self.has_pending_change()
     }
 
     /// Builds appends for all followers that need them.

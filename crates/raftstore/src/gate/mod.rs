@@ -171,7 +171,11 @@ impl<E: Engine> Gate<E> {
             term: entry.view.term(),
             leader: entry.leader(),
         };
-        let route = check_address(self.store_id, header, body, &facts)?;
+        let route = match check_address(self.store_id, header, body, &facts) {
+            // Only the shard can tell whether a quiet leader is still running.
+            Err(Error::NotLeader { .. }) if entry.view.has_quiet_leader() => Route::NoLeader,
+            route => route?,
+        };
         Ok((entry, route, bytes))
     }
 
@@ -248,6 +252,7 @@ impl<E: Engine> Gate<E> {
         if !entry.leads() || !entry.view.holds_lease(now.monotonic) {
             return Ok(LeaseRead::ToShard);
         }
+        entry.view.note_lease_use();
         // A follower may have applied and served committed entries that this peer has not applied
         // yet. The shard makes the read wait for them.
         if !entry.view.is_applied_to_commit() {

@@ -11,6 +11,7 @@ use strata_storage::{FetchedLog, LogFetch, WriteBatch};
 
 use crate::containment::Containment;
 use crate::error::Error;
+use crate::liveness::Liveness;
 use crate::local_regions::PeerView;
 use crate::message::apply::{Applied, ApplyTask};
 use crate::message::job::{JobDone, RegionJob};
@@ -64,6 +65,10 @@ pub enum ShardEvent {
     /// Allows the store to take part in Raft (true) or stops it from doing so (false), depending on
     /// whether its cluster has admitted it.
     Admitted(bool),
+    /// The stores that are running have changed.
+    Liveness(Box<Liveness>),
+    /// A client is waiting for a region that has no known leader, and whose peers may be asleep.
+    Wake(Box<Region>),
     /// The stores that lack disk space have changed.
     Shortages(Box<Shortages>),
     /// The rate at which each shard may propose writes, in bytes per second, or `None` for no

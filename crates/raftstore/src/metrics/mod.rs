@@ -198,4 +198,6 @@ store_metrics! {
     admin_refused,
     /// Ticks dropped because they were late.
     ticks_missed,
+    /// Ticks of individual peers. A sleeping peer gets none.
+    peer_ticks,
 }

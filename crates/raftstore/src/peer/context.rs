@@ -19,6 +19,7 @@ use strata_storage::{LogFetch, WriteBatch};
 
 use crate::error::Error;
 use crate::held_logs::HeldLogs;
+use crate::liveness::Liveness;
 use crate::message::apply::ApplyTask;
 use crate::message::job::RegionJob;
 use crate::message::split::SplitProposal;
@@ -37,6 +38,7 @@ pub(crate) struct StepContext<'a> {
     pub store_id: u64,
     pub shard: usize,
     pub shortages: &'a Shortages,
+    pub liveness: &'a Liveness,
     pub throttle: &'a mut Throttle,
     /// Number of peers in the shard, at least one.
     pub peers: usize,

@@ -1,10 +1,13 @@
 //! Dispatches a peer's events: requests, ticks, flushes and leader changes.
 
+use std::time::Duration;
+
 use strata_raft::Role;
 use strata_storage::Engine;
 
 use crate::error::Error;
 use crate::peer::context::StepContext;
+use crate::peer::state::sleep::Quiet;
 use crate::peer::{Peer, refuse_expired};
 use crate::request::check::{PeerFacts, Route, check_address};
 use crate::request::pending::PendingRequest;
@@ -26,12 +29,14 @@ impl<E: Engine> Peer<E> {
             context.out.replies.push((pending.reply, Err(error)));
             return;
         }
+        // A request waits for the election instead of being sent to a leader that has stopped.
+        let has_leader = self.leads() || self.vouches_for_leader(context);
         let facts = PeerFacts {
             region: &self.region,
             split_off: &self.split_off,
             peer_id: self.peer.id,
             term: self.term,
-            leader: self.known_leader(),
+            leader: self.known_leader().filter(|_| has_leader),
         };
         let Request { header, body } = &pending.request;
         let route = check_address(context.store_id, header, body, &facts);
@@ -75,16 +80,16 @@ impl<E: Engine> Peer<E> {
     /// Handles one tick: elections and heartbeats first, then expired requests and periodic work. Returns
     /// whether there may be a Ready or something to propose.
     pub(crate) fn on_tick(&mut self, context: &mut StepContext<'_>, admitted: bool) -> bool {
-        let mut ready = false;
         if admitted && !self.is_installing() {
-            ready = self.raft.tick(context.now.monotonic);
+            self.tick_raft(context);
             let is_asking = self.raft.soft_state().role == Role::Candidate;
             if std::mem::take(&mut self.campaign_first) && self.leader == 0 && !is_asking {
                 // Ignore errors. Campaigning fails if another peer may already be the leader, and
                 // the normal election timeout still applies.
                 let _ = self.raft.campaign(context.now.monotonic);
-                ready = true;
             }
+        } else {
+            self.sleep.follower.timer_at = context.now.monotonic;
         }
         self.tick_halted(context);
         self.expire_parked(context);
@@ -95,14 +100,14 @@ impl<E: Engine> Peer<E> {
         self.tick_admin(context);
         if admitted {
             self.tick_stale(context);
+            self.wake_removed(context);
         }
         self.expire_snapshots(context);
         self.maybe_compact_log(context);
         self.maybe_generate(context);
         self.maybe_measure(context);
         self.maybe_report(context);
-        ready
-            || self.raft.has_ready()
+        self.raft.has_ready()
             || !self.writes.is_empty()
             || self.reads.needs_round()
             || self.admin.is_due()
@@ -161,6 +166,12 @@ impl<E: Engine> Peer<E> {
         }
         // Stop counting the writes in flight, because they were proposed in an earlier term.
         self.window.clear();
+        self.sleep.leader = Quiet::default();
+        self.sleep.follower.timer_at = now;
+        if led_before && self.leader == 0 && context.liveness.own_boot != 0 {
+            // The scheduler would otherwise rely on this peer's last report indefinitely.
+            self.report_no_leader(context, Duration::ZERO);
+        }
         self.admin.end_split(None);
         if self.leads() {
             self.lost_leadership_at = None;

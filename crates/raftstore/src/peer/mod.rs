@@ -13,20 +13,20 @@
 //! * `leader` and `term` are the values from the last Ready, and match the published view.
 //!
 //! See also: `events` (dispatch), `propose` (writes), `replicate` (messages, Readys, persistence
-//! and apply results), `read_index` (reads), `send`, `space`, `damage`, `transfer_leader` and
-//! `report`.
+//! and apply results), `read_index` (reads), `send`, `sleep`, `space`, `damage`, `transfer_leader`
+//! and `report`.
 
 mod compact_log;
 pub(crate) mod context;
 mod damage;
 mod events;
-mod hibernate;
 mod log_capacity;
 mod propose;
 mod read_index;
 mod replicate;
 mod report;
 mod send;
+pub(crate) mod sleep;
 mod space;
 pub(crate) mod state;
 mod transfer_leader;
@@ -35,6 +35,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
+use strata_planted::planted;
 use strata_proto::eraftpb::HardState;
 use strata_proto::metapb::{self, Region};
 use strata_proto::stratapb::RaftApplyState;
@@ -50,12 +51,12 @@ use crate::options::StoreOptions;
 use crate::peer::context::StepContext;
 use crate::peer::state::addresses::Addresses;
 use crate::peer::state::admin::{AdminQueue, Transfer};
-use crate::peer::state::hibernation::Hibernation;
 use crate::peer::state::install::Install;
 use crate::peer::state::log_gc::LogGc;
 use crate::peer::state::reads::Reads;
 use crate::peer::state::ready::{FreshProposal, UnsyncedReady};
 use crate::peer::state::size::RegionSize;
+use crate::peer::state::sleep::Sleep;
 use crate::peer::state::snapshot_sends::SnapshotSends;
 use crate::peer::state::write_queue::WriteQueue;
 use crate::peer::state::write_window::WriteWindow;
@@ -67,8 +68,7 @@ pub(crate) const MAX_COMMITTED_BYTES_PER_READY: u64 = 1 << 20;
 
 /// A replica of a region.
 pub struct Peer<E: Engine> {
-    /// Ticks that the shard may skip for this peer.
-    pub(crate) hibernation: Hibernation,
+    pub(crate) sleep: Sleep,
     /// Whether the peer has handled an event since the last `Shard::flush`.
     pub(crate) touched: bool,
     pub(crate) region: Arc<Region>,
@@ -126,6 +126,8 @@ pub struct Peer<E: Engine> {
     pub(crate) reported_at: Option<Duration>,
     /// IDs of the peers that the last report to the scheduler listed as pending.
     pub(crate) reported_pending: Vec<u64>,
+    /// The size in the last report.
+    pub(crate) reported_size: Option<u64>,
     pub(crate) clock_proposed_at: Option<Duration>,
     /// Start of the current wait for a leader: when this peer last heard from one, or last asked
     /// whether it is still a member.
@@ -187,8 +189,8 @@ impl<E: Engine> Peer<E> {
                 .is_some_and(|first| first.id == peer.id);
         let nonce =
             u128::from(options.seed) << 64 | now.monotonic.as_nanos() & u128::from(u64::MAX);
-        let this = Peer {
-            hibernation: Hibernation::awake(0),
+        let mut this = Peer {
+            sleep: Sleep::default(),
             touched: false,
             split_off: Arc::default(),
             peer,
@@ -217,6 +219,7 @@ impl<E: Engine> Peer<E> {
             lost_leadership_at: None,
             reported_at: None,
             reported_pending: Vec::new(),
+            reported_size: None,
             clock_proposed_at: None,
             leader_contact_at: None,
             leaderless_for: Duration::ZERO,
@@ -232,6 +235,7 @@ impl<E: Engine> Peer<E> {
             counted: Counts::default(),
             region,
         };
+        this.sleep.follower.timer_at = now.monotonic;
         this.publish(now.monotonic);
         Ok(this)
     }
@@ -265,11 +269,6 @@ impl<E: Engine> Peer<E> {
     /// Returns whether this peer is the leader, as of the last Ready.
     pub fn leads(&self) -> bool {
         self.leader == self.peer.id
-    }
-
-    /// Returns whether this peer has not had its first tick yet and will campaign on it.
-    pub(crate) fn campaigns_first(&self) -> bool {
-        self.campaign_first
     }
 
     /// Sets whether this peer campaigns on its first tick.
@@ -314,11 +313,14 @@ impl<E: Engine> Peer<E> {
             log_bytes: storage.log_bytes(),
             size_bytes: self.size.bytes.unwrap_or(0),
         };
-        let lease_until = if self.leads() {
+        let lease_until = if planted!(QuietLeaderKeepsLease) && self.sleep.leader.is_on {
+            Some(now + Duration::from_secs(3600))
+        } else if self.leads() {
             self.raft.lease_until()
         } else {
             None
         };
+        self.view.set_quiet_leader(self.has_quiet_leader());
         self.view.publish(&numbers, lease_until, now);
     }
 }

@@ -33,6 +33,9 @@ impl<E: Engine> Peer<E> {
     pub(crate) fn on_read(&mut self, context: &mut StepContext<'_>, pending: PendingRequest) {
         let now = context.now.monotonic;
         let leased = self.leads() && self.raft.lease_until().is_some_and(|until| now < until);
+        if leased {
+            self.view.note_lease_use();
+        }
         // Even under a lease, serve the read now only if all committed entries are applied here,
         // because a follower may already have served reads that include them.
         if leased && self.committed <= self.apply_state.applied_index {

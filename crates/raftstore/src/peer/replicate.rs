@@ -29,6 +29,7 @@ use strata_storage::{Engine, FetchedLog};
 use crate::local_regions::find_peer;
 use crate::message::apply::{Applied, ApplyTask, EntriesTask, Proposal, RegionChange};
 use crate::peer::context::StepContext;
+use crate::peer::sleep::is_wake_up;
 use crate::peer::state::ready::UnsyncedReady;
 use crate::peer::{MAX_COMMITTED_BYTES_PER_READY, Peer};
 
@@ -39,8 +40,14 @@ impl<E: Engine> Peer<E> {
         context: &mut StepContext<'_>,
         mut envelope: RaftMessage,
     ) {
+        if is_wake_up(&envelope) && envelope.from_peer.is_some_and(|from| from.id == 0) {
+            return self.on_wake_up(context, true);
+        }
         if !self.is_for_this_peer(context, &envelope) {
             return;
+        }
+        if is_wake_up(&envelope) {
+            return self.on_wake_up(context, false);
         }
         // An envelope without a Raft message asks whether its sender is still a member. Removed
         // senders were handled above, so no response is needed.
@@ -75,7 +82,12 @@ impl<E: Engine> Peer<E> {
             context.metrics.messages_dropped_refused.increment();
             return;
         }
+        if self.withholds_vote(context, &message) {
+            context.metrics.votes_withheld.increment();
+            return;
+        }
         if message.msg_type() == MessageType::MsgSnapshot {
+            self.sleep.follower.process = None;
             envelope.message = Some(message);
             self.on_snapshot_message(context, envelope);
             return;
@@ -89,6 +101,8 @@ impl<E: Engine> Peer<E> {
         if self.raft.step(context.now.monotonic, message).is_err() {
             context.metrics.messages_dropped_refused.increment();
         }
+        let store_id = envelope.from_peer.map_or(0, |from| from.store_id);
+        self.watch_sender(now, sender, (store_id, envelope.strata_leader_boot));
         self.note_counts(context.metrics);
     }
 

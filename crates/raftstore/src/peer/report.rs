@@ -1,8 +1,8 @@
 //! Region heartbeats: a leader's reports to the scheduler.
 //!
-//! A leader reports when it is elected, when the region changes, when a new leader of the system
-//! region requests all reports, and otherwise every `report_interval`. A lost report is harmless,
-//! because each report is complete.
+//! A leader reports when it is elected, when the region changes, and when the scheduler requests all
+//! reports. Every `report_interval`, and before it falls asleep, it reports again if its size or its
+//! pending peers have changed. If regions do not sleep yet, it repeats unchanged reports too.
 //!
 //! Peers that are unresponsive or far behind are reported as pending. Replica moves wait for
 //! pending peers, so a leader also reports as soon as such a peer has caught up.
@@ -10,7 +10,7 @@
 use std::time::Duration;
 
 use strata_proto::metapb;
-use strata_proto::pdpb::RegionHeartbeatRequest;
+use strata_proto::pdpb::{PeerStats, RegionHeartbeatRequest};
 use strata_raft::Role;
 use strata_storage::Engine;
 
@@ -30,6 +30,7 @@ impl<E: Engine> Peer<E> {
         self.reported_at = Some(context.now.monotonic);
         let pending_peers = self.pending_peers(context);
         self.reported_pending = pending_peers.iter().map(|peer| peer.id).collect();
+        self.reported_size = self.size.bytes;
         context.out.reports.push(RegionHeartbeatRequest {
             region: Some((*self.region).clone()),
             leader: Some(self.peer),
@@ -38,6 +39,20 @@ impl<E: Engine> Peer<E> {
             // region.
             approximate_size: self.size.bytes.map_or(0, |bytes| bytes.max(1)),
             pending_peers,
+            ..RegionHeartbeatRequest::default()
+        });
+    }
+
+    /// Tells the scheduler that this peer has no leader. If the peer has been removed, the scheduler
+    /// responds with a tombstone message.
+    pub(crate) fn report_no_leader(&self, context: &mut StepContext<'_>, since: Duration) {
+        context.out.reports.push(RegionHeartbeatRequest {
+            region: Some((*self.region).clone()),
+            term: self.term,
+            down_peers: vec![PeerStats {
+                peer: Some(self.peer),
+                down_seconds: since.as_secs(),
+            }],
             ..RegionHeartbeatRequest::default()
         });
     }
@@ -52,7 +67,7 @@ impl<E: Engine> Peer<E> {
 
     /// Returns whether a peer that was reported as pending is responsive, and so may catch up at
     /// any time.
-    pub(crate) fn awaits_catch_up(&self, now: Duration, options: &StoreOptions) -> bool {
+    fn awaits_catch_up(&self, now: Duration, options: &StoreOptions) -> bool {
         self.reported_pending
             .iter()
             .any(|id| self.leads() && self.log_gc.is_live(*id, now, options))
@@ -67,16 +82,13 @@ impl<E: Engine> Peer<E> {
 
     /// Returns the other replicas that lack committed entries or have not responded recently.
     fn lagging(&self, context: &StepContext<'_>) -> Vec<LaggingPeer> {
-        let status = self.raft.status();
-        let (committed, first) = (status.hard_state.commit, status.first_index);
-        let others = status.progress.iter();
-        let others = others.filter(|(id, _)| *id != self.peer.id);
-        let lagging = others.filter_map(|(id, progress)| {
+        let (committed, first) = (self.committed, self.raft.storage().truncated().index + 1);
+        let lagging = self.raft.followers().filter_map(|(id, progress)| {
             let (now, options) = (context.now.monotonic, context.options);
             let lagging = LaggingPeer {
-                peer: find_peer(&self.region, *id)?,
+                peer: find_peer(&self.region, id)?,
                 entries: committed.saturating_sub(progress.matched),
-                is_live: self.log_gc.is_live(*id, now, options),
+                is_live: self.log_gc.is_live(id, now, options),
                 needs_snapshot: progress.matched + 1 < first,
             };
             (lagging.entries > 0 || !lagging.is_live).then_some(lagging)
@@ -94,8 +106,27 @@ impl<E: Engine> Peer<E> {
                 && self.pending_peers(context).len() < self.reported_pending.len()
         };
         if self.tracks_followers() && (due || has_caught_up()) {
-            self.view.set_lagging(self.lagging(context));
-            self.report_if_leader(context);
+            self.report_changes(context);
+        }
+    }
+
+    /// Publishes this leader's lagging followers, and reports the region unless the scheduler's last
+    /// report still holds.
+    pub(crate) fn report_changes(&mut self, context: &mut StepContext<'_>) {
+        if !self.tracks_followers() {
+            return;
+        }
+        self.view.set_lagging(self.lagging(context));
+        let pending = self.pending_peers(context);
+        let is_unchanged = self.reported_at.is_some()
+            && self.reported_size == self.size.bytes
+            && pending
+                .iter()
+                .map(|peer| &peer.id)
+                .eq(&self.reported_pending);
+        match is_unchanged && context.liveness.own_boot != 0 {
+            true => self.reported_at = Some(context.now.monotonic),
+            false => self.report_if_leader(context),
         }
     }
 }

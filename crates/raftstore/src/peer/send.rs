@@ -14,6 +14,10 @@ impl<E: Engine> Peer<E> {
     /// Addresses a Raft message and puts it into the outbox.
     pub(crate) fn send(&mut self, context: &mut StepContext<'_>, message: Message) {
         if self.avoids_leading(message.msg_type(), true) {
+            // The other peers may be asleep, and must elect a leader without this one.
+            if let Some(to) = find_peer(&self.region, message.to) {
+                self.send_wake_up(context, to);
+            }
             return;
         }
         if self.is_paused && message.msg_type() == MessageType::MsgHeartbeatResponse {
@@ -32,7 +36,9 @@ impl<E: Engine> Peer<E> {
         };
         let to_store_id = to_peer.store_id;
         let extra_ctx = self.log_capacity_context(message.msg_type());
+        let boot = self.quiet_boot(context, message.msg_type());
         let mut message = self.envelope(to_peer, message);
+        message.strata_leader_boot = boot;
         message.extra_ctx = extra_ctx;
         if snapshot {
             return self.send_snapshot(context, to_store_id, message);

@@ -44,6 +44,7 @@ use crate::message::store::StoreRequest;
 use crate::metrics::StoreMetrics;
 use crate::options::StoreOptions;
 use crate::peer::Peer;
+use crate::peer::sleep::wake_up;
 use crate::region::stale_peer::{expects_reply, tombstone_response};
 use crate::shard::Shard;
 use crate::time::Now;
@@ -222,8 +223,13 @@ impl Creations {
                 Some(self.response(region_id, event))
             }
             Decision::Hold => {
+                // The covering peer may have been removed, and would not notice while it sleeps.
+                let sleeping = (covered.local_regions)
+                    .between(&message.start_key, &message.end_key)
+                    .find(|one| one.view.has_quiet_leader());
+                let wake = sleeping.map(|one| wake_up(one.region.id, one.peer, one.peer));
                 self.hold(message, since);
-                None
+                wake.map(|wake| self.response(wake.region_id, ShardEvent::Message(Box::new(wake))))
             }
             Decision::Refuse { response } => {
                 self.metrics.messages_dropped_unknown.increment();

@@ -138,6 +138,7 @@ impl<E: Engine> Shard<E> {
                 now,
                 store_id: self.store_id,
                 shortages: &self.shortages,
+                liveness: &self.liveness,
                 throttle: &mut self.throttle,
                 peers: self.peers.len() + 1,
                 shard: self.index,

@@ -26,7 +26,6 @@ use std::time::Duration;
 
 use strata_proto::eraftpb::{Message, MessageType};
 use strata_proto::metapb::{Peer as PeerMeta, RegionEpoch};
-use strata_proto::pdpb::{PeerStats, RegionHeartbeatRequest};
 use strata_proto::raft_serverpb::{ExtraMessage, ExtraMessageType, RaftMessage};
 use strata_storage::Engine;
 
@@ -81,8 +80,12 @@ impl<E: Engine> Peer<E> {
             && find_peer(&self.region, from.id).is_none();
         if removed {
             context.metrics.messages_dropped_removed.increment();
-            let response = tombstone_response(message, own).filter(|_| expects_reply(message));
-            context.out.send_to(from.store_id, response);
+            if expects_reply(message) {
+                (context.out).send_to(from.store_id, tombstone_response(message, own));
+            } else if message.message.is_some() {
+                // The sender has handled a delayed message, which may have put it to sleep.
+                self.send_wake_up(context, from);
+            }
         }
         removed
     }
@@ -106,19 +109,15 @@ impl<E: Engine> Peer<E> {
             self.leader_contact_at = Some(now);
             return;
         }
+        if self.trusts_leader(context.liveness) {
+            return;
+        }
         let since = *self.leader_contact_at.get_or_insert(now);
         if now < since + context.options.stale_time() {
             return;
         }
         self.leader_contact_at = Some(now);
-        context.out.reports.push(RegionHeartbeatRequest {
-            region: Some((*self.region).clone()),
-            down_peers: vec![PeerStats {
-                peer: Some(self.peer),
-                down_seconds: (now - since).as_secs(),
-            }],
-            ..RegionHeartbeatRequest::default()
-        });
+        self.report_no_leader(context, now - since);
         self.leaderless_for += now - since;
         if self.leaderless_for < context.options.peer_stale_time {
             return;

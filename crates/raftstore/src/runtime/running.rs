@@ -513,6 +513,15 @@ impl<E: SnapshotEngine> StoreApi for Running<E> {
         self.to_all_shards(|| ShardEvent::Admitted(admitted));
     }
 
+    fn set_liveness(&self, liveness: crate::Liveness) {
+        self.to_all_shards(|| ShardEvent::Liveness(Box::new(liveness.clone())));
+    }
+
+    fn wake(&self, region: strata_proto::metapb::Region) {
+        let shard = shard_of(region.id, self.inboxes.len());
+        self.inboxes[shard].event(ShardEvent::Wake(Box::new(region)));
+    }
+
     fn set_shortages(&self, shortages: Shortages) {
         self.to_all_shards(|| ShardEvent::Shortages(Box::new(shortages.clone())));
     }

@@ -17,9 +17,11 @@
 //! * A peer's view is published before any message of the same flush is sent.
 //!
 //! See also: `peer::context` (effects that accumulate until a flush), `emit` (how they become
-//! actions), `peer` (how a peer handles an event) and `runtime` (threads).
+//! actions), `tick` (which peers get ticks), `peer` (how a peer handles an event) and `runtime`
+//! (threads).
 
 pub(crate) mod emit;
+mod tick;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -32,6 +34,7 @@ use strata_storage::{Engine, Engines};
 use crate::containment::Containment;
 use crate::error::Error;
 use crate::held_logs::HeldLogs;
+use crate::liveness::Liveness;
 use crate::message::apply::Applied;
 use crate::message::job::JobDone;
 use crate::message::shard::{ShardAction, ShardEvent, shard_of};
@@ -39,10 +42,10 @@ use crate::metrics::StoreMetrics;
 use crate::options::StoreOptions;
 use crate::peer::Peer;
 use crate::peer::context::{Outbox, StepContext};
-use crate::peer::state::hibernation::Hibernation;
 use crate::request::Reply;
 use crate::request::pending::{PendingRequest, ReadTask};
 use crate::shard::emit::{ApplyQueue, LogQueue};
+use crate::shard::tick::Ticks;
 use crate::space::Shortages;
 use crate::throttle::Throttle;
 use crate::time::Now;
@@ -57,6 +60,7 @@ pub struct Shard<E: Engine> {
     pub(crate) held_logs: Arc<HeldLogs>,
     pub(crate) admitted: bool,
     pub(crate) shortages: Shortages,
+    pub(crate) liveness: Liveness,
     containment: Containment,
     pub(crate) throttle: Throttle,
     /// The peers by region ID. They are boxed to keep the map's nodes small, which makes lookups
@@ -68,8 +72,7 @@ pub struct Shard<E: Engine> {
     pub(crate) unknown_in_flight: usize,
     /// The regions whose peers have handled an event since the last flush, without duplicates.
     dirty: Vec<u64>,
-    /// Number of ticks so far.
-    ticks: u64,
+    ticks: Ticks,
     pub(crate) out: Outbox,
     pub(crate) log: LogQueue,
     pub(crate) apply: Vec<ApplyQueue>,
@@ -116,6 +119,7 @@ impl<E: Engine> Shard<E> {
             // admitted.
             admitted: options.admitted || planted!(WipedStoreVotes),
             shortages: Shortages::default(),
+            liveness: Liveness::default(),
             containment: Containment::default(),
             throttle: Throttle::default(),
             options,
@@ -126,7 +130,7 @@ impl<E: Engine> Shard<E> {
             destroying: BTreeMap::new(),
             unknown_in_flight: 0,
             dirty: Vec::new(),
-            ticks: 0,
+            ticks: Ticks::default(),
             out: Outbox::default(),
             log: LogQueue::default(),
             apply,
@@ -148,7 +152,6 @@ impl<E: Engine> Shard<E> {
         );
         let job = peer.install.as_ref().map(|i| i.job(peer.region_id()));
         self.out.jobs.extend(job);
-        peer.hibernation = Hibernation::awake(self.ticks);
         peer.view.set_containment(self.containment);
         peer.touched = true;
         self.dirty.push(peer.region_id());
@@ -186,12 +189,9 @@ impl<E: Engine> Shard<E> {
                 });
             }
             ShardEvent::Unreachable { store_id } => self.on_unreachable(now, store_id),
-            ShardEvent::Admitted(admitted) => {
-                // Count the ticks that hibernating peers have skipped before the state changes,
-                // because Raft cores tick only while the store is admitted.
-                self.peers.values_mut().for_each(|p| p.wake(self.ticks));
-                self.admitted = admitted;
-            }
+            ShardEvent::Admitted(admitted) => self.admitted = admitted,
+            ShardEvent::Liveness(liveness) => self.on_liveness(now, *liveness),
+            ShardEvent::Wake(region) => self.on_wake(now, &region),
             ShardEvent::Shortages(shortages) => self.shortages = *shortages,
             ShardEvent::WriteRate(rate) => self.throttle.set_rate(now.monotonic, rate),
             ShardEvent::Containment(mode) => {
@@ -243,7 +243,6 @@ impl<E: Engine> Shard<E> {
 
     /// Returns the actions that follow from the events since the last flush, in order.
     pub fn flush(&mut self, now: Now) -> Vec<ShardAction> {
-        let (ticks, admitted) = (self.ticks, self.admitted);
         let mut dirty = std::mem::take(&mut self.dirty);
         dirty.sort_unstable();
         for region_id in dirty.drain(..) {
@@ -251,9 +250,6 @@ impl<E: Engine> Shard<E> {
                 continue;
             };
             peer.collect(&mut context);
-            if admitted {
-                peer.maybe_hibernate(context.options, ticks);
-            }
             peer.touched = false;
         }
         // Put the emptied vector back to reuse its allocation. The loop marked no peer as dirty, so
@@ -301,12 +297,12 @@ impl<E: Engine> Shard<E> {
     fn peer_of(&mut self, now: Now, region_id: u64) -> Option<(&mut Peer<E>, StepContext<'_>)> {
         let peers = self.peers.len();
         let peer = self.peers.get_mut(&region_id)?;
-        peer.wake(self.ticks);
         let context = StepContext {
             now,
             store_id: self.store_id,
             shard: self.index,
             shortages: &self.shortages,
+            liveness: &self.liveness,
             throttle: &mut self.throttle,
             peers,
             options: &self.options,
@@ -314,6 +310,11 @@ impl<E: Engine> Shard<E> {
             metrics: &self.metrics,
             out: &mut self.out,
         };
+        if peer.is_asleep() {
+            peer.sleep.is_awake = true;
+            self.ticks.awake.insert(region_id);
+            peer.refresh_contacts(&context);
+        }
         Some((peer, context))
     }
 
@@ -389,42 +390,6 @@ impl<E: Engine> Shard<E> {
         self.out.replies.push((reply, Err(error)));
     }
 
-    fn on_tick(&mut self, now: Now) {
-        self.ticks += 1;
-        let peers = self.peers.len();
-        let mut context = StepContext {
-            now,
-            store_id: self.store_id,
-            shard: self.index,
-            shortages: &self.shortages,
-            throttle: &mut self.throttle,
-            peers,
-            options: &self.options,
-            held_logs: &self.held_logs,
-            metrics: &self.metrics,
-            out: &mut self.out,
-        };
-        for peer in self.peers.values_mut() {
-            if self.options.hibernate && peer.hibernation.covers(self.ticks, now.monotonic) {
-                continue;
-            }
-            // Count the ticks that the peer skipped, excluding the current tick.
-            peer.wake(self.ticks - 1);
-            let due = peer.on_tick(&mut context, self.admitted);
-            peer.hibernation = Hibernation::awake(self.ticks);
-            if due {
-                if !std::mem::replace(&mut peer.touched, true) {
-                    self.dirty.push(peer.region_id());
-                }
-            } else if self.admitted {
-                peer.maybe_hibernate(context.options, self.ticks);
-            }
-        }
-        // A changed commit index does not trigger a log write of its own. If no other write is in
-        // flight, write it now, once per tick.
-        self.out.log_sync |= !self.out.log.is_empty() && self.log.in_flight.is_empty();
-    }
-
     fn on_log_persisted(&mut self, now: Now, number: u64) {
         self.log.check_response(number);
         while self
@@ -464,15 +429,15 @@ impl<E: Engine> Shard<E> {
     }
 
     fn on_unreachable(&mut self, now: Now, store_id: u64) {
-        let regions: Vec<u64> = self.peers.keys().copied().collect();
-        for region_id in regions {
+        // A sleeping leader has no appends in flight to a store that it reaches.
+        for region_id in Vec::from_iter(self.ticks.awake.iter().copied()) {
             self.step(now, region_id, |peer, _| peer.on_unreachable(store_id));
         }
     }
 
     fn on_report_all(&mut self, now: Now) {
-        let regions: Vec<u64> = self.peers.keys().copied().collect();
-        for region_id in regions {
+        let leaders = self.peers().filter(|peer| peer.leads());
+        for region_id in Vec::from_iter(leaders.map(Peer::region_id)) {
             self.step(now, region_id, |peer, context| {
                 peer.report_if_leader(context)
             });

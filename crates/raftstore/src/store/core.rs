@@ -234,6 +234,12 @@ impl<E: SnapshotEngine> StoreCore<E> {
             StoreEvent::Shortages(shortages) => {
                 self.each_shard(now, || ShardEvent::Shortages(shortages.clone()));
             }
+            StoreEvent::Liveness(liveness) => {
+                self.each_shard(now, || ShardEvent::Liveness(liveness.clone()));
+            }
+            StoreEvent::Wake(region) => {
+                self.hand_to_shard(now, region.id, ShardEvent::Wake(region))
+            }
             StoreEvent::ReportAll => self.each_shard(now, || ShardEvent::ReportAll),
             StoreEvent::JobDone(done) => {
                 self.hand_to_shard(now, done.region_id(), ShardEvent::JobDone(done));

@@ -17,12 +17,14 @@
 
 use std::time::Duration;
 
+use strata_proto::metapb::Region;
 use strata_proto::pdpb::RegionHeartbeatRequest;
 use strata_proto::raft_serverpb::RaftMessage;
 use strata_storage::{Durability, Engine, EngineError, FetchedLog, LogFetch, WriteBatch};
 
 use crate::containment::Containment;
 use crate::error::Error;
+use crate::liveness::Liveness;
 use crate::message::apply::{ApplyOutput, ApplyTask};
 use crate::message::job::{JobDone, RegionJob};
 use crate::message::shard::LogBatch;
@@ -79,6 +81,10 @@ pub enum StoreEvent {
     /// Allows the store to take part in Raft (true) or stops it from doing so (false), depending on
     /// whether its cluster has admitted it.
     Admitted(bool),
+    /// The stores that are running have changed.
+    Liveness(Box<Liveness>),
+    /// A client is waiting for a region that has no known leader, and whose peers may be asleep.
+    Wake(Box<Region>),
     /// The stores that lack disk space have changed.
     Shortages(Box<Shortages>),
     /// The rate at which each shard may propose writes, in bytes per second, or `None` for no

@@ -60,7 +60,8 @@ pub(crate) fn store_options(
         heartbeat_ticks: raft.heartbeat_ticks as usize,
         election_ticks: raft.election_ticks as usize,
         election_ticks_max: raft.election_ticks as usize * 2,
-        hibernate: true,
+        sleep: true,
+        sweep_interval: StoreOptions::default().sweep_interval,
         // Round up, because a shorter lease is safer.
         max_clock_drift_percent: (raft.max_clock_drift * 100.0).ceil() as u32,
         lease_reads: raft.read_mode == ReadMode::Lease,

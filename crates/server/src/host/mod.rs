@@ -122,6 +122,8 @@ impl Host for NodeHost {
             StoreInput::Message(message) => store.deliver(vec![*message]),
             StoreInput::ReportAll => store.report_all_regions(),
             StoreInput::Admitted => store.set_admitted(true),
+            StoreInput::Liveness(liveness) => store.set_liveness(liveness),
+            StoreInput::Wake(region) => store.wake(*region),
             StoreInput::Shortages(shortages) => store.set_shortages(shortages),
             StoreInput::SnapshotSpace(space) => store.set_snapshot_space(space),
             StoreInput::FreeSpace(bytes) => store.set_free_space(bytes),

@@ -284,6 +284,8 @@ impl Cluster {
                 self.store_mut(id).was_admitted = true;
                 StoreEvent::Admitted(true)
             }
+            StoreInput::Liveness(liveness) => StoreEvent::Liveness(Box::new(liveness)),
+            StoreInput::Wake(region) => StoreEvent::Wake(region),
             StoreInput::Shortages(shortages) => StoreEvent::Shortages(Box::new(shortages)),
             StoreInput::SnapshotSpace(space) => {
                 let core = self.store(id).core.as_ref().expect("the store is live");

@@ -108,6 +108,9 @@ impl Plan {
             // After this time, a peer that was removed while its store was down asks whether it
             // still belongs to the region.
             peer_stale_time: ms(2_000),
+            sleep: self.seed % 8 != 7,
+            // Most runs end before the first sweep, which would hide a lost wake-up.
+            sweep_interval: ms(if self.seed % 4 == 1 { 3_000 } else { 600_000 }),
             ..defaults
         };
         if settings.tight {

@@ -41,6 +41,7 @@ use crate::local_regions::{find_peer, find_peer_on, is_joint};
 use crate::message::store::StoreRequest;
 use crate::peer::Peer;
 use crate::peer::context::StepContext;
+use crate::peer::state::sleep::Removed;
 use crate::request::{PeerChange, PeerChangeKind};
 
 use region::change_region;
@@ -129,6 +130,9 @@ impl<E: Engine> Peer<E> {
                 // Remember the removed peer's store, because the leader still needs to send it a
                 // final message.
                 self.addresses.note(*gone);
+                if context.liveness.own_boot != 0 && gone.id != self.peer.id {
+                    (self.sleep.removed).push(Removed::new(*gone, context.now.monotonic));
+                }
             }
         }
         context.metrics.peer_changes.increment();

@@ -28,8 +28,8 @@ const SPLIT_TIME: Duration = Duration::from_secs(10);
 const ABANDONED_SEARCH_DELAY: Duration = Duration::from_secs(60);
 
 impl<E: Engine> Peer<E> {
-    /// Returns whether a measurement is due or scheduled, in which case the peer must not
-    /// hibernate.
+    /// Returns whether a measurement is due or scheduled, in which case the peer must stay
+    /// awake.
     pub(crate) fn awaits_measure(&self, options: &StoreOptions) -> bool {
         let size = &self.size;
         let is_outdated =

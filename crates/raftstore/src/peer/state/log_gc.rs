@@ -48,12 +48,6 @@ impl LogGc {
         }
     }
 
-    /// Returns when the leader next checks its log, or `None` if the next tick will schedule the
-    /// check.
-    pub(crate) fn next_at(&self) -> Option<Duration> {
-        self.next_at
-    }
-
     /// Returns whether this peer still has state from its time as leader.
     pub(crate) fn has_led(&self) -> bool {
         !self.contacts.is_empty() || self.next_at.is_some()

@@ -2,13 +2,13 @@
 
 pub(crate) mod addresses;
 pub(crate) mod admin;
-pub(crate) mod hibernation;
 pub(crate) mod install;
 pub(crate) mod log_gc;
 pub(crate) mod reads;
 pub(crate) mod ready;
 pub(crate) mod recovery;
 pub(crate) mod size;
+pub(crate) mod sleep;
 pub(crate) mod snapshot_sends;
 pub(crate) mod write_queue;
 pub(crate) mod write_window;

@@ -41,6 +41,13 @@ impl Reads {
         }
     }
 
+    /// Frees the memory of the empty queues.
+    pub(crate) fn shrink(&mut self) {
+        self.asking.shrink_to_fit();
+        self.rounds.shrink_to_fit();
+        self.confirmed.shrink_to_fit();
+    }
+
     /// Returns whether no reads are waiting.
     pub(crate) fn is_empty(&self) -> bool {
         self.asking.is_empty() && self.rounds.is_empty() && self.confirmed.is_empty()

@@ -25,7 +25,12 @@ impl RegionSize {
         };
     }
 
+    /// Makes a measurement due, and keeps the size until then.
+    pub(crate) fn expire(&mut self) {
+        self.written = u64::MAX;
+    }
+
     pub(crate) fn on_written(&mut self, bytes: usize) {
-        self.written += bytes as u64;
+        self.written = self.written.saturating_add(bytes as u64);
     }
 }

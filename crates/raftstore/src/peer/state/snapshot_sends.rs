@@ -38,11 +38,14 @@ pub(crate) struct SnapshotSends {
 }
 
 impl SnapshotSends {
-    /// Returns whether any timeout is pending, in which case the peer must not hibernate.
+    /// Returns whether any timeout is pending, in which case the peer must stay awake.
     /// `leads_since` does not count: it matters only if the log grows, and writes wake the peer
     /// anyway.
     pub(crate) fn has_timers(&self) -> bool {
-        self.generating.is_some() || self.generated_at.is_some() || !self.recoveries.is_empty()
+        self.since_ms.is_some()
+            || self.generating.is_some()
+            || self.generated_at.is_some()
+            || !self.recoveries.is_empty()
     }
 
     /// Returns the snapshot that is being generated, unless it has stalled.

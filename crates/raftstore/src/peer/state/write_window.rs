@@ -93,6 +93,11 @@ impl Period {
 }
 
 impl WriteWindow {
+    /// Frees the memory of entries that are no longer in flight.
+    pub(crate) fn shrink(&mut self) {
+        self.entries.shrink_to_fit();
+    }
+
     /// Records a proposed entry with `writes` writes. Its index must be higher than in earlier
     /// calls.
     pub(crate) fn on_proposed(&mut self, index: u64, writes: usize, now: Duration) {

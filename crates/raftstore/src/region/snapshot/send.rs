@@ -206,7 +206,7 @@ impl<E: Engine> Peer<E> {
     pub(crate) fn expire_snapshots(&mut self, context: &mut StepContext<'_>) {
         let now = context.now.monotonic;
         let sends = &self.snapshots;
-        if !sends.has_timers() && sends.since_ms.is_none() && !self.may_inherit(context) {
+        if !sends.has_timers() && !self.may_inherit(context) {
             return;
         }
         if !self.leads() {

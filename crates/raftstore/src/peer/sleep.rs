@@ -1,0 +1,488 @@
+//! Lets an idle region sleep: its peers get no ticks and send no messages.
+//!
+//! * A leader's appends and heartbeats are *quiet*: they carry its store's boot number. A follower
+//!   stops its election timer for as long as that process sends pulses ([`Liveness`]).
+//! * A quiet leader ticks its Raft core only while something has been outstanding for a whole tick.
+//!   So even a busy region has no periodic heartbeats. The leader sends a round to announce the
+//!   last commit index, to renew a lease that reads use, and on request.
+//! * A follower *doubts* its leader after a vote request, a client's request or a gap in the pulses.
+//!   It then requests a heartbeat and runs its election timer until one arrives.
+//! * A peer that has no pending work, but lacks a leader or a majority, ticks only during its
+//!   *turn*. The shard limits the number of turns (`shard::tick`).
+//!
+//! To Raft, sleep is only a slow clock for ticks, so safety does not depend on it. Leases come from
+//! a region's own heartbeats, never from pulses, and a leader sleeps only after its lease has ended.
+//!
+//! Invariant: everything that [`Peer::on_tick`] waits for also keeps the peer awake.
+//!
+//! [`Liveness`]: crate::Liveness
+
+use std::time::Duration;
+
+use strata_planted::planted;
+use strata_proto::eraftpb::{Message, MessageType};
+use strata_proto::metapb::{self, PeerRole};
+use strata_proto::raft_serverpb::{ExtraMessage, ExtraMessageType, RaftMessage};
+use strata_raft::{CAMPAIGN_TRANSFER, Progress, Role};
+use strata_storage::Engine;
+use strata_storage::bootstrap::BOOTSTRAP_INDEX;
+
+use crate::liveness::Liveness;
+use crate::local_regions::{SYSTEM_REGION_ID, find_peer, is_joint};
+use crate::options::StoreOptions;
+use crate::peer::Peer;
+use crate::peer::context::StepContext;
+
+/// Length of a turn in maximum election timeouts, which allows for one split vote.
+const TURN_TIMEOUTS: u32 = 2;
+/// Delay of the first candidate, so that the other voters have noticed the failure too.
+const FIRST_CANDIDATE_TICKS: usize = 2;
+/// Number of sweeps without a message from the leader after which a follower doubts it.
+const MISSED_SWEEPS_MAX: u32 = 2;
+
+/// Whether a peer needs ticks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Need {
+    /// It has pending work.
+    Ticks,
+    /// It lacks a leader, a majority or a heartbeat response, but nothing is waiting for that.
+    Turn,
+    Nothing,
+}
+
+/// Returns a message that asks a leader for a heartbeat, or makes a follower doubt its leader. If
+/// the sender's ID is 0, a client is waiting for the region.
+pub(crate) fn wake_up(region_id: u64, from: metapb::Peer, to: metapb::Peer) -> RaftMessage {
+    RaftMessage {
+        region_id,
+        from_peer: Some(from),
+        to_peer: Some(to),
+        extra_msg: Some(ExtraMessage {
+            r#type: ExtraMessageType::MsgRegionWakeUp.into(),
+        }),
+        ..RaftMessage::default()
+    }
+}
+
+/// Returns whether a message is a [`wake_up`].
+pub(crate) fn is_wake_up(message: &RaftMessage) -> bool {
+    (message.extra_msg).is_some_and(|extra| extra.r#type() == ExtraMessageType::MsgRegionWakeUp)
+}
+
+impl<E: Engine> Peer<E> {
+    /// Returns whether the shard has stopped ticking this peer.
+    pub fn is_asleep(&self) -> bool {
+        !self.sleep.is_awake
+    }
+
+    /// Decides before each tick whether this peer still needs it.
+    pub(crate) fn need(&self, context: &StepContext<'_>) -> Need {
+        let need = match self.leads() {
+            true => self.leader_need(context),
+            false => self.follower_need(context),
+        };
+        match need != Need::Ticks && self.is_idle(context.options) {
+            true => need,
+            false => Need::Ticks,
+        }
+    }
+
+    /// Returns whether no request, proposal or timer is pending.
+    fn is_idle(&self, options: &StoreOptions) -> bool {
+        let waits = !self.proposals.is_empty()
+            || !self.writes.is_empty()
+            || !self.parked.is_empty()
+            || !self.reads.is_empty()
+            || self.transfer.is_some()
+            || self.lost_leadership_at.is_some()
+            || self.is_installing()
+            || self.is_halted()
+            || self.admin.is_due()
+            || !self.sleep.removed.is_empty()
+            || self.snapshots.has_timers()
+            || self.awaits_measure(options)
+            || self.raft.storage().has_snapshot_request()
+            || self.raft.has_ready();
+        !waits
+    }
+
+    /// Frees what only an active peer needs, and sends the report that no later tick would send.
+    pub(crate) fn fall_asleep(&mut self, context: &mut StepContext<'_>) {
+        self.sleep.is_awake = false;
+        self.sleep.turn_until = None;
+        self.report_changes(context);
+        self.raft.storage_mut().evict_applied(0);
+        self.unsynced.shrink_to_fit();
+        self.proposals.shrink_to_fit();
+        self.parked.shrink_to_fit();
+        self.fresh.shrink_to_fit();
+        self.reads.shrink();
+        self.window.shrink();
+        drop(self.writes.take());
+    }
+
+    /// Starts this peer's turn.
+    pub(crate) fn begin_turn(&mut self, context: &mut StepContext<'_>) {
+        let (now, options) = (context.now.monotonic, context.options);
+        let length = options.tick_interval * options.election_ticks_max as u32 * TURN_TIMEOUTS;
+        self.sleep.turn_until = Some(now + length);
+        if std::mem::take(&mut self.sleep.needs_check) {
+            self.check_contact(context);
+        }
+        // The election timer was stopped, so make up for the time that the peer has waited.
+        let has_waited = self.sleep.follower.timer_at + options.election_timeout() / 2 <= now;
+        if has_waited && !self.leads() && !self.sees_leader(context.liveness) {
+            let idle = self.raft.idle_ticks();
+            self.raft
+                .skip_ticks(match self.is_first_candidate(context.liveness) {
+                    true => idle.saturating_sub(FIRST_CANDIDATE_TICKS),
+                    false => idle.min(options.election_ticks / 2),
+                });
+            self.sleep.follower.timer_at = now;
+        }
+    }
+
+    /// Returns whether this peer campaigns before the other voters, which avoids split votes.
+    pub(crate) fn is_first_candidate(&self, liveness: &Liveness) -> bool {
+        let voters = (self.region.peers.iter()).filter(|peer| peer.role() == PeerRole::Voter);
+        let running = voters.filter(|peer| {
+            peer.id == self.peer.id || peer.id != self.leader && liveness.is_alive(peer.store_id)
+        });
+        // The hash spreads the first candidates evenly, whatever the pattern of the IDs.
+        let hash = (self.region.id.wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 32) as usize;
+        let position = hash.checked_rem(running.clone().count());
+        let first = position.and_then(|position| running.clone().nth(position));
+        first.is_some_and(|first| first.id == self.peer.id)
+    }
+
+    /// Makes a leader send a heartbeat, or a follower ask for one.
+    fn check_contact(&mut self, context: &mut StepContext<'_>) {
+        match self.leads() {
+            true => self.sleep.leader.is_on = false,
+            false => self.doubt_leader(context),
+        }
+    }
+
+    /// Handles a [`wake_up`].
+    pub(crate) fn on_wake_up(&mut self, context: &mut StepContext<'_>, is_for_client: bool) {
+        self.check_contact(context);
+        if is_for_client {
+            self.reported_at = None;
+            self.begin_turn(context);
+        }
+    }
+
+    /// Returns whether the ten-minute sweep must give this peer a turn. The sweep limits the harm of
+    /// any wake-up that was lost.
+    pub(crate) fn on_sweep(&mut self, context: &StepContext<'_>) -> bool {
+        if self.leads() {
+            self.size.expire();
+            self.reported_at = None;
+            return true;
+        }
+        let silence = context.options.sweep_interval * MISSED_SWEEPS_MAX;
+        self.leader_contact_at
+            .is_some_and(|at| at + silence <= context.now.monotonic)
+    }
+
+    /// Returns whether this peer must check on a store whose liveness has changed from `before`.
+    pub(crate) fn depends_on_change(&self, before: &Liveness, now: &Liveness) -> bool {
+        if self.leads() {
+            let is_new = |peer: &metapb::Peer| {
+                let boot = now.boots.get(&peer.store_id);
+                boot.is_some() && boot != before.boots.get(&peer.store_id)
+            };
+            return self.region.peers.iter().any(is_new);
+        }
+        self.sees_leader(before) && !self.sees_leader(now)
+    }
+
+    /// Sends the wake-ups that are due to removed peers.
+    pub(crate) fn wake_removed(&mut self, context: &mut StepContext<'_>) {
+        let now = context.now.monotonic;
+        let mut removed = std::mem::take(&mut self.sleep.removed);
+        for one in removed.iter_mut().filter(|one| one.due_at <= now) {
+            self.send_wake_up(context, one.peer);
+            one.due_at = now + context.options.election_timeout();
+            one.wake_ups -= 1;
+        }
+        removed.retain(|one| one.wake_ups > 0);
+        self.sleep.removed = removed;
+    }
+
+    /// Ticks the Raft core if necessary.
+    pub(crate) fn tick_raft(&mut self, context: &StepContext<'_>) {
+        if self.leads() {
+            self.tick_leader(context);
+        } else if !self.trusts_leader(context.liveness) {
+            self.sleep.follower.timer_at = context.now.monotonic;
+            self.raft.tick(context.now.monotonic);
+        }
+    }
+}
+
+// The leader.
+impl<E: Engine> Peer<E> {
+    fn leader_need(&self, context: &StepContext<'_>) -> Need {
+        let (quiet, now) = (&self.sleep.leader, context.now.monotonic);
+        if !quiet.is_on || !self.is_settled(context) {
+            return Need::Ticks;
+        }
+        let mut followers = self.reachable_followers(context.liveness);
+        if !self.reaches_majority(context.liveness)
+            || followers.any(|(_, progress)| progress.acked_round < quiet.round)
+        {
+            return Need::Turn;
+        }
+        // The report must list a follower on a failed store as pending before this leader sleeps.
+        let is_failing = |peer: &metapb::Peer| {
+            !context.liveness.is_alive(peer.store_id)
+                && self.log_gc.is_live(peer.id, now, context.options)
+        };
+        let is_active = quiet.announced < self.raft.storage().last().index
+            || self.raft.lease_until().is_some_and(|until| now < until)
+            || self.region.peers.iter().any(is_failing);
+        match is_active {
+            true => Need::Ticks,
+            false => Need::Nothing,
+        }
+    }
+
+    /// Returns whether this leader may be quiet. During a change, it might leave the region without
+    /// its followers learning that. Region 1 always needs its lease.
+    fn is_settled(&self, context: &StepContext<'_>) -> bool {
+        context.liveness.own_boot != 0
+            && self.region.id != SYSTEM_REGION_ID
+            && self.apply_state.applied_term == self.term
+            && !self.raft.has_pending_change()
+            && !is_joint(&self.region)
+    }
+
+    fn tick_leader(&mut self, context: &StepContext<'_>) {
+        let (now, timeout) = (context.now.monotonic, context.options.election_timeout());
+        if !self.is_settled(context) {
+            self.sleep.leader.is_on = false;
+            self.raft.tick(now);
+            return;
+        }
+        self.refresh_contacts(context);
+        let is_stalled = self.is_stalled(context);
+        let last = self.raft.storage().last().index;
+        let quiet = &mut self.sleep.leader;
+        if std::mem::replace(&mut quiet.last_index, last) != last {
+            quiet.changed_at = now;
+        }
+        let has_paused = quiet.announced < last && quiet.changed_at + timeout <= now;
+        if !quiet.is_on || has_paused && !is_stalled {
+            self.request_round(context);
+        } else if !is_stalled && self.must_renew_lease(now, timeout) {
+            self.raft.send_heartbeats(now);
+        }
+        if is_stalled {
+            self.raft.tick(now);
+        }
+    }
+
+    /// Returns whether a message may have been lost, or this leader may have to step down.
+    fn is_stalled(&self, context: &StepContext<'_>) -> bool {
+        let quiet = &self.sleep.leader;
+        let asked_before = (context.now.monotonic).saturating_sub(context.options.tick_interval);
+        let mut followers = self.reachable_followers(context.liveness);
+        followers.any(|(_, one)| one.matched < quiet.last_index || one.acked_round < quiet.round)
+            || self.committed < quiet.last_index
+            || (self.reads.rounds.front()).is_some_and(|round| round.asked_at <= asked_before)
+            || self.raft.transferee().is_some()
+            || !self.reaches_majority(context.liveness)
+    }
+
+    /// Returns whether half of the lease has passed, and a read has used it.
+    fn must_renew_lease(&self, now: Duration, timeout: Duration) -> bool {
+        let lease = self.raft.lease_until();
+        lease.is_some_and(|until| until < now + timeout / 2) && self.view.take_lease_use()
+    }
+
+    /// Sends a round that stops the followers' timers and gives them the commit index.
+    fn request_round(&mut self, context: &StepContext<'_>) {
+        let now = context.now.monotonic;
+        let is_complete = (self.reachable_followers(context.liveness))
+            .all(|(_, progress)| progress.matched >= self.committed);
+        let quiet = &mut self.sleep.leader;
+        quiet.is_on = true;
+        quiet.announced = if is_complete { self.committed } else { 0 };
+        quiet.round = self.raft.send_heartbeats(now);
+        // This leader may be asleep when its log is next due for a check.
+        self.log_gc.next_at = Some(now);
+    }
+
+    /// Counts the followers that owe no response, and whose stores are running, as just heard from.
+    pub(crate) fn refresh_contacts(&mut self, context: &StepContext<'_>) {
+        let quiet = &self.sleep.leader;
+        if !quiet.is_on {
+            return;
+        }
+        let last = self.raft.storage().last().index;
+        for (id, progress) in self.raft.followers() {
+            let peer = find_peer(&self.region, id);
+            if progress.matched == last
+                && progress.acked_round >= quiet.round
+                && peer.is_some_and(|peer| context.liveness.is_alive(peer.store_id))
+            {
+                self.log_gc.note_contact(id, context.now.monotonic, None);
+            }
+        }
+    }
+
+    fn reachable_followers(&self, liveness: &Liveness) -> impl Iterator<Item = (u64, &Progress)> {
+        self.raft.followers().filter(|(id, _)| {
+            find_peer(&self.region, *id).is_some_and(|peer| liveness.is_alive(peer.store_id))
+        })
+    }
+
+    fn reaches_majority(&self, liveness: &Liveness) -> bool {
+        let voters = (self.region.peers.iter()).filter(|peer| peer.role() == PeerRole::Voter);
+        let is_reached =
+            |peer: &&metapb::Peer| peer.id == self.peer.id || liveness.is_alive(peer.store_id);
+        voters.clone().filter(is_reached).count() * 2 > voters.count()
+    }
+
+    /// Returns the boot number that makes an outgoing message quiet, or 0.
+    pub(crate) fn quiet_boot(&mut self, context: &StepContext<'_>, kind: MessageType) -> u64 {
+        if !self.sleep.leader.is_on || !is_from_leader(kind) {
+            return 0;
+        }
+        self.sleep.leader.is_on = self.is_settled(context);
+        match self.sleep.leader.is_on {
+            true => context.liveness.own_boot,
+            false => 0,
+        }
+    }
+}
+
+// The follower.
+impl<E: Engine> Peer<E> {
+    fn follower_need(&self, context: &StepContext<'_>) -> Need {
+        let watch = &self.sleep.follower;
+        if self.trusts_leader(context.liveness) {
+            // Stay awake between the writes of a busy region, to keep its buffers.
+            return match context.now.monotonic < watch.timer_at + context.options.election_timeout()
+            {
+                true => Need::Ticks,
+                false => Need::Nothing,
+            };
+        }
+        match self.leader != 0 && watch.process.is_none() {
+            true => Need::Ticks,
+            false
+                if planted!(LeaderlessPeerSleeps)
+                    && self.leader == 0
+                    && self.replay_to > BOOTSTRAP_INDEX =>
+            {
+                Need::Nothing
+            }
+            false => Need::Turn,
+        }
+    }
+
+    /// Returns whether the process of this follower's quiet leader is sending pulses.
+    fn sees_leader(&self, liveness: &Liveness) -> bool {
+        let is_running = |(store_id, boot)| liveness.boots.get(&store_id) == Some(&boot);
+        self.has_quiet_leader() && self.sleep.follower.process.is_some_and(is_running)
+    }
+
+    /// Returns whether this peer follows a leader that may send no more heartbeats.
+    pub(crate) fn has_quiet_leader(&self) -> bool {
+        let state = self.raft.soft_state();
+        self.sleep.follower.process.is_some()
+            && state.role == Role::Follower
+            && state.leader.is_some()
+    }
+
+    /// Returns whether this follower's election timer is stopped.
+    pub(crate) fn trusts_leader(&self, liveness: &Liveness) -> bool {
+        self.sees_leader(liveness) && self.sleep.follower.doubted_at.is_none()
+    }
+
+    fn doubt_leader(&mut self, context: &mut StepContext<'_>) {
+        let now = context.now.monotonic;
+        if !self.has_quiet_leader() || self.sleep.follower.doubted_at.is_some() {
+            return;
+        }
+        self.sleep.follower.doubted_at = Some(now);
+        self.leader_contact_at = Some(now);
+        if let Some(leader) = self.known_leader()
+            && self.sees_leader(context.liveness)
+        {
+            self.sleep.follower.timer_at = now;
+            self.send_wake_up(context, leader);
+        }
+    }
+
+    /// Sends a [`wake_up`], if the cluster level allows that.
+    pub(crate) fn send_wake_up(&self, context: &mut StepContext<'_>, to: metapb::Peer) {
+        let mut message = wake_up(self.region.id, self.peer, to);
+        message.region_epoch = self.region.region_epoch;
+        let is_known = context.liveness.own_boot != 0;
+        context
+            .out
+            .send_to(to.store_id, is_known.then_some(message));
+    }
+
+    /// Reacts to a client's request on a peer that is not the leader: the client may have failed to
+    /// reach the leader. Returns false if the known leader's process has stopped.
+    pub(crate) fn vouches_for_leader(&mut self, context: &mut StepContext<'_>) -> bool {
+        let (now, timeout) = (context.now.monotonic, context.options.election_timeout());
+        let is_silent = self.has_quiet_leader()
+            && (self.sleep.needs_check || self.sleep.follower.timer_at + timeout <= now);
+        if is_silent {
+            self.doubt_leader(context);
+        }
+        if is_silent || self.leader == 0 && self.sleep.turn_until.is_none() {
+            self.begin_turn(context);
+        }
+        let is_doubted = self.has_quiet_leader() && self.sleep.follower.doubted_at.is_some();
+        !is_doubted || self.sees_leader(context.liveness)
+    }
+
+    /// Wakes the region for a vote request. Returns whether this follower must ignore the request
+    /// while it waits for its leader's response. Otherwise, every restart of a store would depose
+    /// the leaders on the other stores.
+    pub(crate) fn withholds_vote(&mut self, context: &mut StepContext<'_>, vote: &Message) -> bool {
+        let is_request = matches!(
+            vote.msg_type(),
+            MessageType::MsgRequestVote | MessageType::MsgRequestPreVote
+        );
+        if !is_request || vote.context == CAMPAIGN_TRANSFER {
+            return false;
+        }
+        if !planted!(VoteRequestDoesNotWake) {
+            self.check_contact(context);
+        }
+        let waits = |since| context.now.monotonic < since + context.options.election_timeout();
+        self.sees_leader(context.liveness)
+            && vote.from != self.leader
+            && self.sleep.follower.doubted_at.is_none_or(waits)
+    }
+
+    /// Updates the watch after the Raft core has handled a message. `process` is the sender's store
+    /// and the boot number in the message.
+    pub(crate) fn watch_sender(
+        &mut self,
+        now: Duration,
+        (from, kind): (u64, MessageType),
+        process: (u64, u64),
+    ) {
+        let is_quiet = process.1 != 0 && self.is_initialized();
+        let watch = &mut self.sleep.follower;
+        if is_from_leader(kind) && self.raft.soft_state().leader == Some(from) {
+            watch.process = is_quiet.then_some(process);
+            (watch.doubted_at, watch.timer_at) = (None, now);
+            self.sleep.needs_check = false;
+        } else if kind == MessageType::MsgRequestVote {
+            watch.timer_at = now;
+        }
+    }
+}
+
+fn is_from_leader(kind: MessageType) -> bool {
+    matches!(kind, MessageType::MsgAppend | MessageType::MsgHeartbeat)
+}

@@ -1,0 +1,182 @@
+//! Ticks the peers of a shard that are awake, and paces the others (`peer::sleep`).
+//!
+//! Any event wakes a peer, and it falls asleep before the first tick that it does not need. When a
+//! store fails or returns, thousands of idle regions need an election or a heartbeat at once. They
+//! wait in a queue, and only a limited number have their turn at a time, so that no message queue
+//! overflows. A region that a client requests takes its turn immediately.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::ops::Bound;
+use std::time::Duration;
+
+use strata_proto::metapb::{self, Region};
+use strata_storage::Engine;
+
+use crate::liveness::Liveness;
+use crate::peer::sleep::{Need, wake_up};
+use crate::shard::Shard;
+use crate::time::Now;
+
+/// Maximum number of peers of a store that have their turn.
+const TURNS_MAX: usize = 512;
+/// A follower that has heard from its leader this recently counts as in use.
+const IN_USE_TIME: Duration = Duration::from_secs(10);
+
+/// The peers that need ticks, by region ID. An ID may outlive its peer.
+#[derive(Debug, Default)]
+pub(crate) struct Ticks {
+    pub awake: BTreeSet<u64>,
+    /// The peers that wait for a turn, each at most once.
+    queue: VecDeque<u64>,
+    /// The last region that the sweep has visited.
+    swept: u64,
+    /// Number of peers that the sweep is due to visit, times the number of ticks in a sweep.
+    sweep_credit: u128,
+}
+
+impl<E: Engine> Shard<E> {
+    pub(super) fn on_tick(&mut self, now: Now) {
+        self.sweep(now);
+        let turns = self.put_to_sleep(now);
+        self.start_turns(now, turns);
+        let admitted = self.admitted;
+        for region_id in Vec::from_iter(self.ticks.awake.iter().copied()) {
+            if let Some((peer, mut context)) = self.peer_of(now, region_id)
+                && peer.on_tick(&mut context, admitted)
+                && !std::mem::replace(&mut peer.touched, true)
+            {
+                self.dirty.push(region_id);
+            }
+        }
+        let metrics = &self.metrics;
+        metrics.peer_ticks.add(self.ticks.awake.len() as u64);
+        // A changed commit index does not trigger a log write of its own. If no other write is in
+        // flight, write it now, once per tick.
+        self.out.log_sync |= !self.out.log.is_empty() && self.log.in_flight.is_empty();
+    }
+
+    /// Stops ticking the peers that need nothing or have no turn. Returns the number of turns.
+    fn put_to_sleep(&mut self, now: Now) -> usize {
+        let mut turns = 0;
+        let mut awake = std::mem::take(&mut self.ticks.awake);
+        awake.retain(|&region_id| {
+            let Some((peer, mut context)) = self.peer_of(now, region_id) else {
+                return false;
+            };
+            let has_turn = (peer.sleep.turn_until).is_some_and(|until| now.monotonic < until);
+            let need = peer.need(&context);
+            match need {
+                // The peer's events have not been flushed yet, so they may still cause work.
+                _ if peer.touched => turns += usize::from(has_turn),
+                Need::Turn if has_turn => turns += 1,
+                Need::Ticks if peer.leader == 0 => turns += usize::from(has_turn),
+                Need::Ticks => peer.sleep.turn_until = None,
+                Need::Turn | Need::Nothing => {
+                    peer.fall_asleep(&mut context);
+                    if need == Need::Turn {
+                        self.enqueue(region_id);
+                    }
+                    return false;
+                }
+            }
+            true
+        });
+        self.ticks.awake = awake;
+        turns
+    }
+
+    fn start_turns(&mut self, now: Now, mut turns: usize) {
+        while turns < TURNS_MAX.div_ceil(self.options.raft_shards)
+            && let Some(region_id) = self.ticks.queue.pop_front()
+        {
+            let Some((peer, mut context)) = self.peer_of(now, region_id) else {
+                continue;
+            };
+            peer.sleep.is_queued = false;
+            if peer.sleep.needs_check || peer.need(&context) == Need::Turn {
+                peer.begin_turn(&mut context);
+                turns += 1;
+            }
+        }
+    }
+
+    fn enqueue(&mut self, region_id: u64) {
+        if let Some(peer) = self.peers.get_mut(&region_id)
+            && !std::mem::replace(&mut peer.sleep.is_queued, true)
+        {
+            self.ticks.queue.push_back(region_id);
+        }
+    }
+
+    /// Visits as many peers as it takes to visit each once per `sweep_interval`.
+    fn sweep(&mut self, now: Now) {
+        if self.liveness.own_boot == 0 {
+            return;
+        }
+        let ticks = self.options.sweep_interval.as_nanos() / self.options.tick_interval.as_nanos();
+        self.ticks.sweep_credit += self.peers.len() as u128;
+        while let Some(credit) = self.ticks.sweep_credit.checked_sub(ticks.max(1)) {
+            self.ticks.sweep_credit = credit;
+            let later = (Bound::Excluded(self.ticks.swept), Bound::Unbounded);
+            let Some((&region_id, _)) = self.peers.range(later).chain(&self.peers).next() else {
+                return;
+            };
+            self.ticks.swept = region_id;
+            if let Some((peer, context)) = self.peer_of(now, region_id)
+                && peer.on_sweep(&context)
+            {
+                peer.sleep.needs_check = true;
+                self.enqueue(region_id);
+            }
+        }
+    }
+
+    /// Wakes or queues the peers that depend on a store that has failed, restarted or returned.
+    pub(super) fn on_liveness(&mut self, now: Now, mut liveness: Liveness) {
+        if !self.options.sleep {
+            liveness.own_boot = 0;
+        }
+        let before = std::mem::replace(&mut self.liveness, liveness);
+        let is_lost = |peer: &metapb::Peer| {
+            before.is_alive(peer.store_id) && !self.liveness.is_alive(peer.store_id)
+        };
+        let (mut checks, mut reports) = (Vec::new(), Vec::new());
+        for (&region_id, peer) in &mut self.peers {
+            if peer.depends_on_change(&before, &self.liveness) {
+                peer.sleep.needs_check = true;
+                let is_idle = peer.sleep.follower.timer_at + IN_USE_TIME <= now.monotonic;
+                let is_second = !peer.is_first_candidate(&self.liveness);
+                checks.push((peer.leads(), is_idle, is_second, region_id));
+            }
+            if peer.leads() && peer.region.peers.iter().any(is_lost) {
+                reports.push(region_id);
+            }
+        }
+        // Elections come first, and among them those of the regions in use.
+        checks.sort_unstable();
+        for (.., region_id) in checks {
+            self.enqueue(region_id);
+        }
+        for region_id in reports {
+            self.peer_of(now, region_id);
+        }
+    }
+
+    /// Wakes all peers of a region that a client is waiting for.
+    pub(super) fn on_wake(&mut self, now: Now, region: &Region) {
+        if self.liveness.own_boot == 0 {
+            return;
+        }
+        let from = metapb::Peer {
+            store_id: self.store_id,
+            ..metapb::Peer::default()
+        };
+        for &to in &region.peers {
+            let message = wake_up(region.id, from, to);
+            match to.store_id == self.store_id {
+                true => self.on_message(now, message),
+                false => self.out.send_to(to.store_id, Some(message)),
+            }
+        }
+    }
+}
