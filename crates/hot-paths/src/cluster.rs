@@ -15,8 +15,8 @@ use bytes::Bytes;
 use strata_proto::metapb::Region;
 use strata_proto::raft_serverpb::RaftMessage;
 use strata_raftstore::{
-    Now, Reply, Request, StoreCore, StoreEffect, StoreEvent, StoreOptions, SystemStateMachine,
-    SystemView, SystemViewError, SystemWrites,
+    Liveness, Now, Reply, Request, StoreCore, StoreEffect, StoreEvent, StoreOptions,
+    SystemStateMachine, SystemView, SystemViewError, SystemWrites,
 };
 use strata_storage::bootstrap::{ClusterSpec, write_bootstrap};
 use strata_storage::snapshot::{MemFiles, SnapshotManager};
@@ -125,6 +125,16 @@ impl Cluster {
     pub fn send(&mut self, index: usize, request: Request, reply: Reply) {
         let event = StoreEvent::Request { request, reply };
         self.stores[index].inbox.push(event);
+    }
+
+    /// Tells each store that the others are running, as their pulses would.
+    pub fn allow_sleep(&mut self) {
+        for (own_boot, store) in STORES.into_iter().zip(&mut self.stores) {
+            let others = STORES.into_iter().filter(|id| *id != own_boot);
+            let boots = others.map(|id| (id, id)).collect();
+            let liveness = Box::new(Liveness { own_boot, boots });
+            store.inbox.push(StoreEvent::Liveness(liveness));
+        }
     }
 
     /// Steps the stores until all inboxes are empty.
@@ -257,6 +267,7 @@ fn start(spec: &ClusterSpec, id: u64, now: Now) -> anyhow::Result<Store> {
         seed: id,
         log_gc_tick_interval: NEVER,
         report_interval: NEVER,
+        sweep_interval: NEVER,
         ..StoreOptions::default()
     };
     let system: Arc<dyn SystemStateMachine> = Arc::new(NoSystem);

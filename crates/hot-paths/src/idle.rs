@@ -1,7 +1,6 @@
 //! Ticks of idle regions, of which a store may have thousands.
 //!
-//! All stores of a cluster are ticked, and heartbeats and their responses are delivered. The
-//! message count verifies that the peers sent them.
+//! All stores of a cluster are ticked. The message count verifies that only region 1 is awake.
 
 use anyhow::ensure;
 use strata_raftstore::StoreOptions;
@@ -12,24 +11,24 @@ use crate::paths::HotPath;
 /// Number of user regions. Every run's operation count must be a multiple of this number plus one
 /// (the system region).
 const REGIONS: u32 = 31;
-/// Followers per region. Each receives a heartbeat and responds to it.
+/// Followers of region 1. Each receives a heartbeat and responds to it.
 const FOLLOWERS: u64 = 2;
 
-/// Ticks idle regions on all their stores, including heartbeats and responses.
+/// Ticks the stores of sleeping regions.
 pub struct IdleTick {
     cluster: Cluster,
     sent_before: u64,
 }
 
 impl IdleTick {
-    /// Starts a cluster and waits for its leaders to be elected.
+    /// Starts a cluster and waits for its regions to sleep.
     ///
     /// # Errors
     /// The cluster does not start.
     pub fn new() -> anyhow::Result<Self> {
         let mut cluster = Cluster::new(REGIONS)?;
-        // Let the stores finish the work that the elections caused.
-        for _ in 0..StoreOptions::default().election_ticks_max {
+        cluster.allow_sleep();
+        for _ in 0..StoreOptions::default().election_ticks_max * 2 {
             cluster.tick()?;
         }
         Ok(Self {
@@ -59,8 +58,8 @@ impl HotPath for IdleTick {
     fn check(&self, operations: u64) -> anyhow::Result<()> {
         let ticks = self.ticks(operations)?;
         let round = StoreOptions::default().heartbeat_ticks as u64;
-        let in_round = self.cluster.regions() as u64 * FOLLOWERS * 2;
-        // Allow a range, because a region may be anywhere in its heartbeat interval when the run
+        let in_round = FOLLOWERS * 2;
+        // Allow a range, because region 1 may be anywhere in its heartbeat interval when the run
         // begins.
         let least = ticks / round * in_round;
         let most = ticks.div_ceil(round) * in_round;

@@ -317,8 +317,31 @@ fn scenarios_have_no_violations_without_planted_faults() {
 /// takes directed scenarios.
 #[test]
 fn planted_fault_moves_that_ignore_disk_space_are_detected() {
-    assert_eq!(Fault::DIRECTED, [Fault::DiskSpaceIgnored]);
     let _planting = plant(Some(Fault::DiskSpaceIgnored));
     assert!(common::space::small_store_joins(0).is_err());
     assert!(common::space::one_of_four_disks_fills(0, common::space::RESERVE / 4).is_err());
+}
+
+/// Runs a scenario of sleeping regions with a fault, and returns whether some seed fails.
+fn breaks(fault: Fault, scenario: fn(u64) -> bool) -> bool {
+    let _planting = plant(Some(fault));
+    !(0..10).all(scenario)
+}
+
+#[test]
+fn planted_fault_lease_of_a_sleeping_leader_is_detected() {
+    let scenario = common::sleep::isolated_leader_serves_no_stale_read;
+    assert!(breaks(Fault::QuietLeaderKeepsLease, scenario));
+}
+
+#[test]
+fn planted_fault_sleep_without_a_leader_is_detected() {
+    let scenario = common::sleep::regions_elect_after_a_power_cut;
+    assert!(breaks(Fault::LeaderlessPeerSleeps, scenario));
+}
+
+#[test]
+fn planted_fault_vote_request_that_wakes_nobody_is_detected() {
+    let scenario = common::sleep::follower_finds_its_leader_after_a_short_cut;
+    assert!(breaks(Fault::VoteRequestDoesNotWake, scenario));
 }

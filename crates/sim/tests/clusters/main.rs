@@ -19,6 +19,7 @@ mod restarts;
 mod runners;
 mod scheduling;
 mod sessions;
+mod sleep;
 mod snapshots;
 mod space;
 mod splits;

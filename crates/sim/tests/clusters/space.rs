@@ -93,6 +93,7 @@ fn follower_below_the_reserve_keeps_up_if_it_cannot_shed() {
         }
         assert_eq!(cluster.counters().disk_full_refusals, 0);
         assert_ne!(leader_at(cluster, "a"), full);
+        cluster.run_for(SECOND);
         assert_eq!(stored(cluster, full, "a"), cluster.get("a"));
         assert_eq!(replicas_on(cluster, full), 6);
     });
@@ -195,7 +196,8 @@ fn store_that_paused_before_the_others_filled_recovers_by_moving_its_replicas() 
         (1..=2).for_each(|id| cluster.set_free_space(id, PLENTY));
         assert!(writes_within(cluster, 2 * SECOND));
         cluster.join_store();
-        assert!(cluster.run_until(120 * SECOND, |cluster| replicas_on(cluster, 3) == 0));
+        let has_shed = cluster.run_until(120 * SECOND, |cluster| replicas_on(cluster, 3) == 0);
+        assert!(has_shed, "{:?}", cluster.finish_scheduling());
         assert!(cluster.run_until(10 * SECOND, |cluster| stored(cluster, 3, "b1").is_none()));
     });
 }

@@ -6,7 +6,6 @@
 
 use std::time::Duration;
 
-use strata_raftstore::StoreOptions;
 use strata_sim::swarm::{Plan, trace_file};
 use strata_sim::{FaultKind, Mix, Scenario};
 
@@ -48,33 +47,6 @@ fn equal_plans_give_equal_traces_byte_for_byte() {
     let (_, events) = trace_file::read(&texts[0]).expect("a trace as it was written");
     let (_, trace) = plan.run_traced();
     assert_eq!(trace_file::compare(&events, &trace), Ok(()));
-}
-
-/// A hibernating peer skips only ticks that would do nothing, so the trace is the same as when
-/// every tick is handled.
-#[test]
-fn hibernation_does_not_change_the_trace() {
-    let hash = |seed, hibernate| {
-        let scenario = Scenario {
-            mix: Mix::all(),
-            unreliable: seed % 2 == 0,
-            crashes: true,
-            faults: FaultKind::ALL.to_vec(),
-            replica_reads: 0.3,
-            cancelled: 0.1,
-            round: Duration::from_secs(1),
-            store: StoreOptions {
-                hibernate,
-                ..StoreOptions::default()
-            },
-            ..Scenario::new(seed)
-        };
-        // Avoid `run_clean`, which requires more progress than some of these runs make.
-        scenario.run_rounds().finish_clean().hash
-    };
-    for seed in 30..40 {
-        assert_eq!(hash(seed, true), hash(seed, false), "seed {seed}");
-    }
 }
 
 #[test]

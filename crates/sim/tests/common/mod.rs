@@ -3,6 +3,7 @@
 #![allow(dead_code)] // Each test binary uses only some of these helpers.
 
 pub mod peers;
+pub mod sleep;
 pub mod space;
 
 use std::ops::Range;

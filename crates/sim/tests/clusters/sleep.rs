@@ -1,0 +1,275 @@
+//! Idle regions cost nothing, and wake when a client or a failure needs them.
+
+use std::cell::RefCell;
+use std::rc::Rc;
+use std::time::Duration;
+
+use strata_proto::eraftpb::MessageType;
+use strata_raftstore::{PULSE_LEVEL, PeerChange, PeerChangeKind, RequestBody, SYSTEM_REGION_ID};
+use strata_sim::{AttemptResult, CallOptions, Cluster, ClusterOptions, Crash, Verdict};
+
+use crate::common::sleep::{
+    asleep, asleep_with, awake, falls_asleep, follower_finds_its_leader_after_a_short_cut,
+    isolated_leader_serves_no_stale_read, leaderless, puts_within, regions_elect_after_a_power_cut,
+    total,
+};
+use crate::common::{SECOND, get_at, leader_at, ms, seeds_or, started_with, stored};
+
+type Sent = Rc<RefCell<Vec<(u64, Option<MessageType>)>>>;
+
+/// Records the region and type of every later message of a user region.
+fn record(cluster: &mut Cluster) -> Sent {
+    let sent = Sent::default();
+    let shared = sent.clone();
+    cluster.network.add_filter(move |envelope| {
+        let region_id = envelope.message.region_id;
+        if region_id != SYSTEM_REGION_ID {
+            shared.borrow_mut().push((region_id, envelope.kind()));
+        }
+        Verdict::Pass
+    });
+    sent
+}
+
+fn take_heartbeats(sent: &Sent) -> usize {
+    let kinds = sent.take().into_iter().map(|(_, kind)| kind);
+    (kinds.filter(|kind| *kind == Some(MessageType::MsgHeartbeat))).count()
+}
+
+fn terms(cluster: &Cluster, store: u64) -> Vec<(u64, u64)> {
+    let regions = cluster.regions().iter();
+    let entries = regions.filter_map(|region| cluster.store(store).entry(region.id));
+    let led = entries.filter(|entry| entry.leads());
+    Vec::from_iter(led.map(|entry| (entry.region.id, entry.view.term())))
+}
+
+#[test]
+fn idle_regions_send_no_messages_or_reports_and_get_no_ticks() {
+    let mut cluster = asleep(60, 1);
+    cluster.run_for(2 * SECOND);
+    let sent = record(&mut cluster);
+    let work = |cluster: &Cluster| {
+        let reports = total(cluster, |metrics| metrics.region_heartbeats.get());
+        (reports, total(cluster, |metrics| metrics.peer_ticks.get()))
+    };
+    let before = work(&cluster);
+    cluster.run_for(5 * SECOND);
+    let (reports, ticks) = work(&cluster);
+    assert_eq!((sent.take(), reports), (vec![], before.0));
+    // The three peers of region 1 get 100 ticks each.
+    assert!(ticks - before.1 <= 303, "{} ticks", ticks - before.1);
+    cluster.finish_clean();
+}
+
+#[test]
+fn regions_keep_their_heartbeats_below_the_sleep_level() {
+    let mut cluster = started_with(ClusterOptions {
+        scheduler: true,
+        initial_level: PULSE_LEVEL,
+        ..ClusterOptions::new(3, 1)
+    });
+    cluster.run_for(5 * SECOND);
+    assert_eq!(awake(&cluster), 18);
+    for id in 1..=3 {
+        cluster.restart_gracefully(id, ms(100), strata_raftstore::KNOWN_LEVEL);
+        cluster.run_for(10 * SECOND);
+    }
+    assert!(falls_asleep(&mut cluster));
+    cluster.finish_clean();
+}
+
+#[test]
+fn first_read_takes_one_round_and_only_further_reads_renew_the_lease() {
+    let mut cluster = asleep(6, 2);
+    let (leader, sent) = (leader_at(&mut cluster, "a"), record(&mut cluster));
+    let rounds = |cluster: &Cluster| total(cluster, |metrics| metrics.read_index_rounds.get());
+    cluster.run_for(SECOND);
+    sent.take();
+    let before = rounds(&cluster);
+    assert_eq!(get_at(&mut cluster, leader, "a", false), Ok(None));
+    assert!(falls_asleep(&mut cluster));
+    assert_eq!((rounds(&cluster) - before, take_heartbeats(&sent)), (1, 2));
+
+    for _ in 0..100 {
+        assert_eq!(get_at(&mut cluster, leader, "a", false), Ok(None));
+        cluster.run_for(ms(20));
+    }
+    assert_eq!(rounds(&cluster) - before, 2);
+    assert!(falls_asleep(&mut cluster));
+    cluster.finish_clean();
+}
+
+#[test]
+fn busy_region_sends_one_round_of_heartbeats_after_its_last_write() {
+    let mut cluster = asleep(6, 3);
+    let (leader, sent) = (leader_at(&mut cluster, "a"), record(&mut cluster));
+    for _ in 0..30 {
+        assert!(puts_within(&mut cluster, leader, "a", SECOND));
+        cluster.run_for(ms(70));
+    }
+    assert_eq!(take_heartbeats(&sent), 0);
+    assert!(falls_asleep(&mut cluster));
+    assert_eq!(take_heartbeats(&sent), 2);
+    (1..=3).for_each(|id| assert_eq!(stored(&cluster, id, "a"), Some("new".into())));
+    cluster.finish_clean();
+}
+
+#[test]
+fn lost_append_is_sent_again_without_periodic_heartbeats() {
+    let mut cluster = asleep(6, 4);
+    let follower = leader_at(&mut cluster, "a") % 3 + 1;
+    let filter = cluster
+        .network
+        .add_filter(move |envelope| match envelope.to == follower {
+            true if envelope.message.region_id != SYSTEM_REGION_ID => Verdict::Drop,
+            _ => Verdict::Pass,
+        });
+    cluster.put("a", "value");
+    cluster.run_for(2 * SECOND);
+    assert_eq!(stored(&cluster, follower, "a"), None);
+    cluster.network.remove_filter(filter);
+    assert!(falls_asleep(&mut cluster));
+    assert_eq!(stored(&cluster, follower, "a"), Some("value".into()));
+    cluster.finish_clean();
+}
+
+#[test]
+fn regions_in_use_elect_first_and_the_rest_at_a_bounded_pace() {
+    let mut cluster = asleep(4500, 5);
+    cluster.run_for(11 * SECOND);
+    let dead = leader_at(&mut cluster, "a");
+    assert!(puts_within(&mut cluster, dead, "a", SECOND));
+    let in_use = cluster.region_of(b"a").id;
+    cluster.crash_store(dead, Crash::Power);
+    assert!(leaderless(&cluster) > 1200);
+    let sent = record(&mut cluster);
+    assert!(cluster.run_until(ms(900), |cluster| cluster.leader_of(in_use).is_some()));
+    assert!(leaderless(&cluster) > 200, "the other regions did not wait");
+    assert!(puts_within(&mut cluster, dead % 3 + 1, "a", ms(100)));
+    while leaderless(&cluster) > 0 {
+        sent.take();
+        cluster.run_for(ms(50));
+        let sent = sent.take().into_iter();
+        let asked = sent.filter(|(_, kind)| *kind == Some(MessageType::MsgRequestPreVote));
+        // Each of two stores has 512 turns, and asks two voters.
+        assert!(asked.count() <= 2 * 512 * 2);
+        assert!(cluster.now() < 60 * SECOND);
+    }
+    assert!(falls_asleep(&mut cluster));
+    cluster.start_store(dead);
+    assert!(falls_asleep(&mut cluster));
+    assert_eq!(cluster.why_unconverged(), None);
+}
+
+#[test]
+fn restart_of_a_follower_deposes_no_leader() {
+    for (seed, outage) in seeds_or(0..6).zip([ms(0), ms(300), 3 * SECOND].into_iter().cycle()) {
+        let mut cluster = asleep(30, seed);
+        let before = [1, 2].map(|id| terms(&cluster, id));
+        assert!(before.iter().all(|led| !led.is_empty()));
+        cluster.crash_store(3, Crash::Power);
+        cluster.run_for(outage);
+        cluster.start_store(3);
+        assert!(falls_asleep(&mut cluster));
+        let after = [terms(&cluster, 1), terms(&cluster, 2)].concat();
+        assert!(
+            before.concat().iter().all(|led| after.contains(led)),
+            "seed {seed}"
+        );
+        assert_eq!(cluster.why_unconverged(), None);
+        cluster.finish_clean();
+    }
+}
+
+#[test]
+fn sleeping_leader_steps_down_without_its_majority() {
+    let mut cluster = asleep(30, 6);
+    cluster.crash_store(2, Crash::Power);
+    cluster.crash_store(3, Crash::Power);
+    assert!(leaderless(&cluster) < 31);
+    assert!(cluster.run_until(2 * SECOND, |cluster| leaderless(cluster) == 31));
+    cluster.start_store(2);
+    assert!(falls_asleep(&mut cluster));
+    cluster.finish_clean();
+}
+
+#[test]
+fn request_replaces_a_leader_whose_store_sends_only_pulses() {
+    let mut cluster = asleep(6, 7);
+    let (region_id, stuck) = (cluster.region_of(b"a").id, leader_at(&mut cluster, "a"));
+    let filter = cluster.network.add_filter(move |envelope| {
+        match envelope.message.region_id == region_id && envelope.from == stuck {
+            true => Verdict::Drop,
+            false => Verdict::Pass,
+        }
+    });
+    cluster.run_for(5 * SECOND);
+    assert_eq!(cluster.leader_of(region_id), Some(stuck));
+    assert!(get_at(&mut cluster, stuck % 3 + 1, "a", false).is_err());
+    assert!(
+        cluster.run_until(3 * SECOND, |cluster| cluster.leader_of(region_id)
+            != Some(stuck))
+    );
+    cluster.network.remove_filter(filter);
+    cluster.finish_clean();
+}
+
+#[test]
+fn peer_that_sleeps_through_its_removal_is_woken() {
+    let mut cluster = asleep(6, 9);
+    let (region_id, leader) = (cluster.region_of(b"a").id, leader_at(&mut cluster, "a"));
+    let removed = leader % 3 + 1;
+    let filter = cluster.network.add_filter(move |envelope| {
+        match envelope.message.region_id == region_id && envelope.to == removed {
+            true => Verdict::Drop,
+            false => Verdict::Pass,
+        }
+    });
+    let peer = cluster.store(removed).entry(region_id).unwrap().peer;
+    let kind = PeerChangeKind::Remove;
+    let changes = vec![PeerChange { kind, peer }];
+    let body = RequestBody::ChangePeers { changes };
+    let call = cluster.call(leader, region_id, body, &CallOptions::default());
+    assert!(matches!(
+        cluster.wait_for(call),
+        AttemptResult::Responded(_)
+    ));
+    cluster.run_for(SECOND);
+    let is_gone = |cluster: &Cluster| cluster.store(removed).entry(region_id).is_none();
+    assert!(!is_gone(&cluster));
+    cluster.network.remove_filter(filter);
+    assert!(cluster.run_until(2 * SECOND, is_gone));
+}
+
+#[test]
+fn sweep_visits_each_region_once_per_interval() {
+    let mut options = ClusterOptions::new(3, 8);
+    options.store.sweep_interval = Duration::from_secs(60);
+    let mut cluster = asleep_with(options);
+    let sent = record(&mut cluster);
+    cluster.run_for(60 * SECOND);
+    let mut sent = sent.take();
+    sent.retain(|(_, kind)| *kind == Some(MessageType::MsgHeartbeat));
+    sent.sort_unstable();
+    let regions = cluster.regions()[1..].iter();
+    let expected = Vec::from_iter(regions.flat_map(|region| [region.id; 2]));
+    assert_eq!(Vec::from_iter(sent.iter().map(|(id, _)| *id)), expected);
+    cluster.finish_clean();
+}
+
+#[test]
+fn sleeping_leader_holds_no_lease() {
+    seeds_or(0..5).for_each(|seed| assert!(isolated_leader_serves_no_stale_read(seed), "{seed}"));
+}
+
+#[test]
+fn peers_without_a_leader_stay_awake() {
+    seeds_or(0..5).for_each(|seed| assert!(regions_elect_after_a_power_cut(seed), "{seed}"));
+}
+
+#[test]
+fn vote_request_wakes_the_leader() {
+    for seed in seeds_or(0..10) {
+        assert!(follower_finds_its_leader_after_a_short_cut(seed), "{seed}");
+    }
+}

@@ -1,0 +1,108 @@
+//! Scenarios with sleeping regions, which also run with planted faults.
+
+use std::time::Duration;
+
+use strata_raftstore::{SYSTEM_REGION_ID, StoreMetrics};
+use strata_sim::{ClientOperation, Cluster, ClusterOptions, Crash};
+
+use super::{SECOND, leader_at, ms, started_with};
+
+/// Starts three stores whose scheduler moves nothing, and waits until all regions sleep.
+pub fn asleep(regions: u32, seed: u64) -> Cluster {
+    let mut options = ClusterOptions::new(3, seed);
+    options.regions = regions;
+    // The sweep would hide a lost wake-up.
+    options.store.sweep_interval = 10_000_000 * SECOND;
+    asleep_with(options)
+}
+
+/// Like [`asleep`], with these options.
+pub fn asleep_with(mut options: ClusterOptions) -> Cluster {
+    options.scheduler = true;
+    let mut cluster = started_with(options);
+    assert!(falls_asleep(&mut cluster), "{} awake", awake(&cluster));
+    cluster
+}
+
+/// Returns the number of peers of user regions that get ticks.
+pub fn awake(cluster: &Cluster) -> usize {
+    let ids = cluster.store_ids().into_iter();
+    let cores = ids.filter_map(|id| cluster.store(id).core.as_ref());
+    let peers = cores
+        .flat_map(|core| core.shards())
+        .flat_map(|shard| shard.peers());
+    let awake = peers.filter(|peer| peer.region_id() != SYSTEM_REGION_ID && !peer.is_asleep());
+    awake.count()
+}
+
+/// Returns the number of regions without a leader.
+pub fn leaderless(cluster: &Cluster) -> usize {
+    let regions = cluster.regions().iter();
+    let leaderless = regions.filter(|region| cluster.leader_of(region.id).is_none());
+    leaderless.count()
+}
+
+/// Returns whether all regions have leaders and sleep within 30 s.
+pub fn falls_asleep(cluster: &mut Cluster) -> bool {
+    (0..30).any(|_| {
+        cluster.run_for(SECOND);
+        awake(cluster) == 0 && leaderless(cluster) == 0
+    })
+}
+
+/// Sums a counter over the running stores.
+pub fn total(cluster: &Cluster, counter: impl Fn(&StoreMetrics) -> u64) -> u64 {
+    let ids = cluster.store_ids().into_iter();
+    let cores = ids.filter_map(|id| cluster.store(id).core.as_ref());
+    cores.map(|core| counter(core.metrics())).sum()
+}
+
+/// Returns whether a put is acknowledged in time, if its client first asks `store`.
+pub fn puts_within(cluster: &mut Cluster, store: u64, key: &str, limit: Duration) -> bool {
+    let put = ClientOperation::Put(key.to_owned().into(), "new".into());
+    cluster.execute_at(store, put, limit).is_some()
+}
+
+/// A sleeping leader is isolated, and another one accepts a write. Returns whether no checker
+/// objects, and the old leader does not serve the old value.
+pub fn isolated_leader_serves_no_stale_read(seed: u64) -> bool {
+    let mut cluster = asleep(6, seed);
+    cluster.put("a", "old");
+    assert!(falls_asleep(&mut cluster));
+    let old = leader_at(&mut cluster, "a");
+    // The pause keeps the old leader from noticing its isolation.
+    cluster.network.isolate(old, &[1, 2, 3]);
+    cluster.pause_store(old, 3 * SECOND);
+    let resumes = cluster.now() + 3 * SECOND;
+    cluster.run_for(ms(1500));
+    assert!(puts_within(&mut cluster, old % 3 + 1, "a", SECOND));
+    cluster.run_for(resumes - cluster.now());
+    let region_id = cluster.region_of(b"a").id;
+    assert!(cluster.store(old).entry(region_id).unwrap().leads());
+    super::get_at(&mut cluster, old, "a", false).is_err() && cluster.finish().is_ok()
+}
+
+/// All stores lose power while their regions sleep. Returns whether all regions elect leaders
+/// although no client asks for them.
+pub fn regions_elect_after_a_power_cut(seed: u64) -> bool {
+    let mut cluster = asleep(6, seed);
+    (1..=3).for_each(|id| cluster.crash_store(id, Crash::Power));
+    (1..=3).for_each(|id| cluster.start_store(id));
+    assert_eq!(leaderless(&cluster), 7);
+    falls_asleep(&mut cluster)
+}
+
+/// A follower misses its leader's pulses for so short a time that only the follower notices.
+/// Returns whether it finds the same leader again.
+pub fn follower_finds_its_leader_after_a_short_cut(seed: u64) -> bool {
+    let mut cluster = asleep(6, seed);
+    let (region_id, leader) = (cluster.region_of(b"a").id, leader_at(&mut cluster, "a"));
+    let view = |cluster: &Cluster, id| cluster.store(id).entry(region_id).unwrap().view.clone();
+    let (follower, term) = (leader % 3 + 1, view(&cluster, leader).term());
+    cluster.network.cut(leader, follower);
+    cluster.run_for(ms(650));
+    cluster.network.heal();
+    let is_lost = |cluster: &Cluster| view(cluster, follower).leader() == 0;
+    assert!(awake(&cluster) > 0, "seed {seed}: nobody noticed the cut");
+    falls_asleep(&mut cluster) && !is_lost(&cluster) && view(&cluster, leader).term() == term
+}
