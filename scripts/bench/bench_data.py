@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Runs the long scenarios: large data, slow disks, queues, limits, restarts, growth, backups and regions.
+"""Runs the long scenarios: large data, slow disks, limits, restarts, growth, backups and regions.
 
     make bench-data [ONLY=sizes,queues] [QUICK=1]
     make bench-data ONLY=sleep,merges [REGIONS=100000] [UPDATE=1]
@@ -137,8 +137,8 @@ def main() -> None:
     parser.add_argument("--seconds", type=int, default=10, help="length of each run")
     parser.add_argument("--quick", action="store_true", help="little data and short runs")
     parser.add_argument("--only", default=",".join(PARTS), help="parts (default: %(default)s)")
-    parser.add_argument("--regions", type=int, default=Run.regions, help="the most regions of a cluster")
-    parser.add_argument("--update", action="store_true", help="write sleep and merges to docs/benchmarks.md")
+    parser.add_argument("--regions", type=int, default=Run.regions, help="maximum region count")
+    parser.add_argument("--update", action="store_true", help="write sleep and merges to the page")
     options = parser.parse_args()
     if options.regions < bench_regions.FEWEST_REGIONS:
         parser.error(f"--regions must be at least {bench_regions.FEWEST_REGIONS}")

@@ -13,7 +13,6 @@ from typing import Any, NamedTuple
 from bench_clusters import (
     NODES,
     ONE_REGION,
-    STRATA,
     Strata,
     end_bench,
     http,
@@ -40,9 +39,11 @@ WAIT_SECONDS_MAX = 600
 PLOT_LINK = "![CPU, memory and failover time by number of regions](benchmarks/regions.svg)"
 
 MERGE_DELAY_SECONDS = 10
+# A region's size counts only flushed data, so small regions need a small memtable.
 MERGING = {"STRATA_STORE_REGION_SPLIT_SIZE": "128KiB", "STRATA_STORE_REGION_SPLIT_LOAD": "0",
+           "STRATA_STORAGE_WRITE_BUFFER_SIZE": "256KiB",
            "STRATA_SCHEDULER_MERGE_DELAY": f"{MERGE_DELAY_SECONDS}s"}
-# The prefix of the queue's keys, which sorts after the last fixed boundary.
+# The prefix of the queue's keys, far from those of `--single-region`.
 QUEUE = "z"
 QUEUE_VALUE_BYTES = 4096
 # The jobs that the queue gains in a second, which fill about two regions, and its backlog.
@@ -77,15 +78,17 @@ def timed(action: Callable[[], object]) -> float:
     return time.monotonic() - started
 
 
-def first_bytes(key_hex: str) -> int:
-    return int(key_hex[:8].ljust(8, "0"), 16)
+def bounds(region: Row) -> range:
+    """The region's range, by the first four bytes of its keys."""
+    keys = region["start_key_hex"], region["end_key_hex"] or "ffffffff"
+    return range(*(int(key[:8].ljust(8, "0"), 16) for key in keys))
 
 
-def split_evenly(cluster: Strata, region: Row, parts: int) -> None:
-    start = first_bytes(region["start_key_hex"])
-    end = first_bytes(region["end_key_hex"] or "ffffffff")
+def split_evenly(cluster: Strata, region: Row, missing: int) -> None:
+    span, parts = bounds(region), min(missing + 1, SPLIT_PARTS)
     # Each key is the memcomparable encoding of four bytes.
-    keys = [f"--key={start + (end - start) * part // parts:08x}00000000fb" for part in range(1, parts)]
+    keys = [f"--key={span[len(span) * part // parts]:08x}00000000fb"
+            for part in range(1, parts)]
     try:
         ask(cluster, "--timeout", "60", "region", "split", str(region["region_id"]), "--hex", *keys)
     except subprocess.CalledProcessError:
@@ -95,13 +98,14 @@ def split_evenly(cluster: Strata, region: Row, parts: int) -> None:
 def split_into(cluster: Strata, count: int) -> None:
     """Splits the widest regions until there are this many."""
     def width(region: Row) -> int:
-        return first_bytes(region["end_key_hex"] or "ffffffff") - first_bytes(region["start_key_hex"])
+        return len(bounds(region))
 
     def has_all() -> bool:
         regions = sorted(cluster.regions(), key=width, reverse=True)
         missing = range(count - len(regions), 0, 1 - SPLIT_PARTS)
+        regions = [region for region in regions if width(region) >= SPLIT_PARTS]
         with ThreadPoolExecutor(CONCURRENT_SPLITS) as pool:
-            list(pool.map(lambda region, more: split_evenly(cluster, region, min(more + 1, SPLIT_PARTS)),
+            list(pool.map(lambda region, more: split_evenly(cluster, region, more),
                           regions, missing))
         return not missing
 
@@ -145,7 +149,7 @@ def measure(run: Run, count: int) -> Figures:
     first = count if count < run.regions else max(FEWEST_REGIONS, math.ceil(count / SPLIT_PARTS))
     with run.strata(regions=first) as cluster:
         say(f"  {count:,} regions after {timed(lambda: split_into(cluster, count)):.0f} s")
-        wait_for("all leaders", lambda: ask(cluster, "status")["healthy"], WAIT_SECONDS_MAX, pause=1)
+        wait_for("all leaders", lambda: ask(cluster, "status")["healthy"], WAIT_SECONDS_MAX, 1)
         cluster.wait_until_quiet()
         # The first search for locks wakes every region once.
         time.sleep(run.pick(20, SLEEP_SECONDS))
@@ -182,7 +186,8 @@ def first_read_ratio(run: Run, count: int) -> float:
 
 def target(name: str, value: float, limit: float, is_minimum: bool = False) -> list[str]:
     is_met = value >= limit if is_minimum else value <= limit
-    return [name, f"{value:.2f}", f"{'≥' if is_minimum else '≤'} {limit:g}", "met" if is_met else "missed"]
+    return [name, f"{value:.2f}", f"{'≥' if is_minimum else '≤'} {limit:g}",
+            "met" if is_met else "missed"]
 
 
 def published(run: Run, name: str, targets: list[list[str]], *after: str) -> list[str]:
@@ -203,7 +208,8 @@ def plot(rows: list[Figures]) -> str:
     failover = {"region in use": [row.busy_failover_seconds for row in rows],
                 "idle region": [row.idle_failover_seconds for row in rows],
                 "all regions": [row.all_led_seconds for row in rows]}
-    return str(draw([[panel("idle CPU", "% of a core", {"StrataKV": [row.cpu_percent for row in rows]}),
+    cpu = {"StrataKV": [row.cpu_percent for row in rows]}
+    return str(draw([[panel("idle CPU", "% of a core", cpu),
                       panel("memory", "MiB", {"StrataKV": [row.resident_mib for row in rows]}),
                       panel("failover", "seconds", failover)]]))
 
@@ -215,7 +221,8 @@ def sleeping(run: Run) -> list[str]:
     many = next((row for row in rows if row.regions == COUNTS[-1]), most)
     spread = min(512, run.regions)
     targets = [
-        target(f"CPU of {many.regions:,} idle regions, ratio to six", many.cpu_percent / few.cpu_percent, 2),
+        target(f"CPU of {many.regions:,} idle regions, ratio to six",
+               many.cpu_percent / few.cpu_percent, 2),
         target(f"% of a core with {most.regions:,}", most.cpu_percent, 5),
         target("KiB per region", (most.resident_mib - few.resident_mib) * 1024 / most.regions, 6),
         target("`status`, s", most.status_seconds, 1),
@@ -223,8 +230,10 @@ def sleeping(run: Run) -> list[str]:
         target("failover in use, s", most.busy_failover_seconds, 1.5),
         target("failover on request, s", most.idle_failover_seconds, 1.5),
         target("failover of all, s", most.all_led_seconds, 30),
-        target(f"puts over {spread} regions, ratio to one", put_ratio(run, spread), 0.75, is_minimum=True),
-        target("first read, ratio to a put", first_read_ratio(run, min(COUNTS[1], run.regions)), 1)]
+        target(f"puts over {spread} regions, ratio to one",
+               put_ratio(run, spread), 0.75, is_minimum=True),
+        target("first read, ratio to a put",
+               first_read_ratio(run, min(COUNTS[1], run.regions)), 1)]
     if run.updates_page:
         (RESULTS.parent / "regions.svg").write_text(plot(rows), encoding="utf-8")
     head = [name.replace("_", " ") for name in Figures._fields]
@@ -240,16 +249,17 @@ def enqueue(cluster: Strata, jobs: range) -> None:
     lines = "".join(f"{job_key(job)}\t{os.urandom(QUEUE_VALUE_BYTES // 2).hex()}\n" for job in jobs)
     file = cluster.folder / "jobs.tsv"
     file.write_text(lines, encoding="ascii")
-    subprocess.run([STRATA, "--endpoints", cluster.endpoints(), "--timeout", "60", "kv", "import", file],
-                   check=True, capture_output=True)
+    strata("--endpoints", cluster.endpoints(), "--timeout", "60", "kv", "import", str(file))
 
 
 def dequeue(cluster: Strata, end: int) -> None:
-    strata("--endpoints", cluster.endpoints(), "--timeout", "60", "kv", "delete-range", QUEUE, job_key(end))
+    strata("--endpoints", cluster.endpoints(), "--timeout", "60", "kv", "delete-range", QUEUE,
+           job_key(end))
 
 
 def queue_regions(cluster: Strata) -> int:
-    return 1 + sum(region["start_key_hex"] >= QUEUE.encode().hex() for region in cluster.regions())
+    prefix = QUEUE.encode().hex()
+    return 1 + sum(region["start_key_hex"].startswith(prefix) for region in cluster.regions())
 
 
 def emptied(run: Run) -> list[list[str]]:
@@ -277,10 +287,12 @@ def emptied(run: Run) -> list[list[str]]:
         before = statistics.median(p99_elsewhere() for _ in range(3))
         dequeue(cluster, jobs)
         started, during = time.monotonic(), [p99_elsewhere()]
-        while queue_regions(cluster) > EMPTIED_LEFT_MAX and time.monotonic() < started + EMPTIED_SECONDS_MAX:
+        end = started + EMPTIED_SECONDS_MAX
+        while queue_regions(cluster) > EMPTIED_LEFT_MAX and time.monotonic() < end:
             during.append(p99_elsewhere())
         seconds, left = time.monotonic() - started, queue_regions(cluster)
-    return [target(f"left of {count:,} emptied regions after {seconds:.0f} s", left, EMPTIED_LEFT_MAX),
+    return [target(f"left of {count:,} emptied regions after {seconds:.0f} s", left,
+                   EMPTIED_LEFT_MAX),
             target("p99 elsewhere, ratio to before", statistics.median(during) / before, 2)]
 
 
@@ -295,7 +307,8 @@ def advancing_queue(run: Run) -> list[str]:
             counts.append(queue_regions(cluster))
             time.sleep(max(started + second + 1 - time.monotonic(), 0))
     middle, last = max(counts[seconds // 3:2 * seconds // 3]), max(counts[2 * seconds // 3:])
-    return target(f"growth of a queue's {last} regions in the last third of {seconds} s", last / middle, 1.2)
+    return target(f"growth of a queue's {last} regions in the last third of {seconds} s",
+                  last / middle, 1.2)
 
 
 def merges(run: Run) -> list[str]:

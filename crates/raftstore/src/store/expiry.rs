@@ -210,7 +210,7 @@ mod tests {
         };
         let flushed = clocks.flushed(&kv, &RegionClocks::default()).unwrap();
         assert_eq!(flushed.by_region, [(2, 100), (3, 250)].into());
-        // Only the clocks that were capped are read again, so an empty engine still yields region 3.
+        // Only capped clocks are read again, so an empty engine still yields region 3.
         let again = clocks.flushed(&MemEngine::new(EngineKind::Kv), &flushed);
         assert_eq!(again.unwrap().by_region, [(3, 250)].into());
     }

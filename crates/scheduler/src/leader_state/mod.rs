@@ -5,8 +5,8 @@
 //!    replicated state as [`Update`]s, each of which is replicated as one command.
 //! 3. [`LeaderState::on_response`] handles the outcome of an update. The directory changes only
 //!    then, so lookups find only replicated regions. A failed update of a store is retried
-//!    with its next report, and one of regions by a later tick. Changes reported during a successful write are written
-//!    immediately after it.
+//!    with its next report, and one of regions by a later tick. Changes reported during a
+//!    successful write are written immediately after it.
 //! 4. [`LeaderState::tick`] updates the store list and runs the scheduling policies.
 //! 5. The state is dropped when the term ends, because another leader may then write.
 //!
