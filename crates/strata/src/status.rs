@@ -94,7 +94,7 @@ pub async fn run(global: &Global) -> Outcome {
         }
     };
     let reports = &nodes.reports;
-    let (status, regions, moves) = match response {
+    let (status, mut regions, moves) = match response {
         Ok(response) => response,
         Err(failure) if nodes.is_partial || reports.is_empty() => return Err(failure),
         Err(failure) => {
@@ -107,6 +107,8 @@ pub async fn run(global: &Global) -> Outcome {
     };
     let observed = Observed::new(&mut nodes, &status);
     let health = |store: &StoreStatus| observed.health(store);
+    let is_down = |store: &&StoreStatus| !matches!(health(store), "up" | "draining");
+    regions.omit_leaders(status.stores.iter().filter(is_down).filter_map(store_id));
     let is_removed = |store: &&StoreStatus| health(store) == "removed";
     let removed = status.stores.iter().filter(is_removed);
     let has_replicas = |id: &u64| moves.stores.is_none() || moves.replicas.contains_key(id);

@@ -17,9 +17,18 @@ pub(super) struct Regions {
     pub(super) count: u64,
     pub(super) leaderless: u64,
     pub(super) leaders_by_store: BTreeMap<u64, u64>,
+    /// Whether `leaders_by_store` may include the last leaders of stores that are down.
+    has_stale_leaders: bool,
 }
 
 impl Regions {
+    /// Omits the leaders of the stores that are down, as a listing of the regions does.
+    pub(super) fn omit_leaders(&mut self, down: impl Iterator<Item = u64>) {
+        for store_id in down.filter(|_| self.has_stale_leaders) {
+            self.leaders_by_store.remove(&store_id);
+        }
+    }
+
     /// Takes the totals from `status`, or lists the regions if the node's version sends none.
     pub(super) async fn query(
         client: &RawClient,
@@ -33,6 +42,7 @@ impl Regions {
                 count: counts.regions,
                 leaderless: counts.leaderless,
                 leaders_by_store: leaders.collect(),
+                has_stale_leaders: counts.leaderless > 0,
             });
         }
         let regions = client.scheduler().all_regions().await?;
@@ -45,6 +55,7 @@ impl Regions {
             count,
             leaderless: count - leaders_by_store.values().sum::<u64>(),
             leaders_by_store,
+            has_stale_leaders: false,
         })
     }
 }
