@@ -19,8 +19,8 @@ use strata_raftstore::Liveness;
 pub(crate) const PULSE_INTERVAL: Duration = Duration::from_millis(100);
 /// Minimum age of an echo at which support ends. A long election timeout extends it.
 const SUPPORT_TIME_MIN: Duration = Duration::from_secs(1);
-/// Minimum silence after which sleeping followers give up on a store. It spans several pulses.
-const ALIVE_TIME_MIN: Duration = Duration::from_millis(400);
+/// Minimum silence after which a store is late (see [`Liveness`]). It spans several pulses.
+const LATE_TIME_MIN: Duration = Duration::from_millis(400);
 
 /// The main reason why a store should not lead regions, from least to most severe.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -38,8 +38,7 @@ pub(crate) struct Pulses {
     own_id: u64,
     boot: u64,
     support_time: Duration,
-    /// How long after its last pulse a store counts as running.
-    alive_time: Duration,
+    late_time: Duration,
     state: Mutex<State>,
 }
 
@@ -72,7 +71,7 @@ impl Pulses {
         Pulses {
             own_id,
             boot: boot.max(1),
-            alive_time: ALIVE_TIME_MIN.max(election_timeout),
+            late_time: LATE_TIME_MIN.max(election_timeout),
             support_time: SUPPORT_TIME_MIN.max(election_timeout * 2),
             state: Mutex::default(),
         }
@@ -181,15 +180,19 @@ impl Pulses {
         self.state.lock().connectivity.clone()
     }
 
-    /// Returns the processes on which sleeping regions can rely. A crash shows sooner here than in
-    /// the support, because it delays elections.
+    /// Returns the processes on which sleeping regions can rely. A store stays alive for twice as long
+    /// as it is supported.
     pub(crate) fn liveness(&self, now: Duration, may_sleep: bool) -> Liveness {
         let state = self.state.lock();
-        let is_alive = |peer: &Peer| peer.is_supported && now <= peer.heard_at + self.alive_time;
+        let is_alive =
+            |peer: &Peer| (peer.echoed).is_some_and(|at| now <= at + self.support_time * 2);
+        let is_late = |peer: &Peer| !peer.is_supported || now > peer.heard_at + self.late_time;
         let alive = state.peers.iter().filter(|(_, peer)| is_alive(peer));
+        let late = alive.clone().filter(|(_, peer)| is_late(peer));
         Liveness {
             own_boot: if may_sleep { self.boot } else { 0 },
             boots: alive.map(|(id, peer)| (*id, peer.last.boot)).collect(),
+            late: late.map(|(id, _)| *id).collect(),
         }
     }
 

@@ -132,7 +132,11 @@ impl Cluster {
         for (own_boot, store) in STORES.into_iter().zip(&mut self.stores) {
             let others = STORES.into_iter().filter(|id| *id != own_boot);
             let boots = others.map(|id| (id, id)).collect();
-            let liveness = Box::new(Liveness { own_boot, boots });
+            let liveness = Box::new(Liveness {
+                own_boot,
+                boots,
+                ..Liveness::default()
+            });
             store.inbox.push(StoreEvent::Liveness(liveness));
         }
     }

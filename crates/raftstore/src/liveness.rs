@@ -1,6 +1,10 @@
 //! Which stores are running. Sleeping regions rely on this instead of heartbeats (`peer::sleep`).
+//!
+//! There are two verdicts. A store is *late* after an election timeout without pulses, which concerns
+//! only the regions in use. It is no longer *alive* after a few seconds, which concerns all regions.
+//! A busy machine delays pulses at times. If that woke every region, the work would delay them more.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// What a store has learned from the pulses of the other stores. Each process has a boot number,
 /// which is never 0.
@@ -8,8 +12,10 @@ use std::collections::BTreeMap;
 pub struct Liveness {
     /// This store's boot number once the cluster level allows regions to sleep, and 0 before.
     pub own_boot: u64,
-    /// The boot number of each other store whose pulses are arriving.
+    /// The boot number of each other store that is alive.
     pub boots: BTreeMap<u64, u64>,
+    /// Those of them that are late.
+    pub late: BTreeSet<u64>,
 }
 
 impl Liveness {

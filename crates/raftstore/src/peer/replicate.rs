@@ -98,11 +98,18 @@ impl<E: Engine> Peer<E> {
             self.region.id,
             self.fresh.len()
         );
+        // The empty entry of a new leader is not a write.
+        let is_write = (message.entries.last()).is_some_and(|entry| !entry.data.is_empty());
         if self.raft.step(context.now.monotonic, message).is_err() {
             context.metrics.messages_dropped_refused.increment();
         }
         let store_id = envelope.from_peer.map_or(0, |from| from.store_id);
-        self.watch_sender(now, sender, (store_id, envelope.strata_leader_boot));
+        self.watch_sender(
+            now,
+            sender,
+            is_write,
+            (store_id, envelope.strata_leader_boot),
+        );
         self.note_counts(context.metrics);
     }
 

@@ -37,6 +37,8 @@ use crate::peer::context::StepContext;
 const TURN_TIMEOUTS: u32 = 2;
 /// Delay of the first candidate, so that the other voters have noticed the failure too.
 const FIRST_CANDIDATE_TICKS: usize = 2;
+/// A region counts as in use for this long after a write.
+const IN_USE_TIME: Duration = Duration::from_secs(10);
 /// Number of sweeps without a message from the leader after which a follower doubts it.
 const MISSED_SWEEPS_MAX: u32 = 2;
 
@@ -146,7 +148,10 @@ impl<E: Engine> Peer<E> {
     pub(crate) fn is_first_candidate(&self, liveness: &Liveness) -> bool {
         let voters = (self.region.peers.iter()).filter(|peer| peer.role() == PeerRole::Voter);
         let running = voters.filter(|peer| {
-            peer.id == self.peer.id || peer.id != self.leader && liveness.is_alive(peer.store_id)
+            peer.id == self.peer.id
+                || peer.id != self.leader
+                    && liveness.is_alive(peer.store_id)
+                    && !liveness.late.contains(&peer.store_id)
         });
         // The hash spreads the first candidates evenly, whatever the pattern of the IDs.
         let hash = (self.region.id.wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 32) as usize;
@@ -186,15 +191,21 @@ impl<E: Engine> Peer<E> {
     }
 
     /// Returns whether this peer must check on a store whose liveness has changed from `before`.
-    pub(crate) fn depends_on_change(&self, before: &Liveness, now: &Liveness) -> bool {
+    pub(crate) fn depends_on_change(
+        &self,
+        now: Duration,
+        before: &Liveness,
+        after: &Liveness,
+    ) -> bool {
         if self.leads() {
             let is_new = |peer: &metapb::Peer| {
-                let boot = now.boots.get(&peer.store_id);
+                let boot = after.boots.get(&peer.store_id);
                 boot.is_some() && boot != before.boots.get(&peer.store_id)
             };
-            return self.region.peers.iter().any(is_new);
+            return before.boots != after.boots && self.region.peers.iter().any(is_new);
         }
-        self.sees_leader(before) && !self.sees_leader(now)
+        self.leader_is_alive(before) && !self.leader_is_alive(after)
+            || self.is_in_use(now) && self.sees_leader(before) && !self.sees_leader(after)
     }
 
     /// Sends the wake-ups that are due to removed peers.
@@ -383,10 +394,22 @@ impl<E: Engine> Peer<E> {
         }
     }
 
-    /// Returns whether the process of this follower's quiet leader is sending pulses.
-    fn sees_leader(&self, liveness: &Liveness) -> bool {
+    /// Returns whether the process of this follower's quiet leader is alive.
+    fn leader_is_alive(&self, liveness: &Liveness) -> bool {
         let is_running = |(store_id, boot)| liveness.boots.get(&store_id) == Some(&boot);
-        self.has_quiet_leader() && self.sleep.follower.process.is_some_and(is_running)
+        self.sleep.follower.process.is_some_and(is_running) && self.has_quiet_leader()
+    }
+
+    /// Returns whether that process is alive, and not late.
+    fn sees_leader(&self, liveness: &Liveness) -> bool {
+        let is_late = |(store_id, _)| liveness.late.contains(&store_id);
+        self.leader_is_alive(liveness) && !self.sleep.follower.process.is_some_and(is_late)
+    }
+
+    /// Returns whether this follower's region has had a recent write, or somebody is waiting for it.
+    pub(crate) fn is_in_use(&self, now: Duration) -> bool {
+        let watch = &self.sleep.follower;
+        watch.doubted_at.is_some() || watch.written_at.is_some_and(|at| now < at + IN_USE_TIME)
     }
 
     /// Returns whether this peer follows a leader that may send no more heartbeats.
@@ -399,7 +422,7 @@ impl<E: Engine> Peer<E> {
 
     /// Returns whether this follower's election timer is stopped.
     pub(crate) fn trusts_leader(&self, liveness: &Liveness) -> bool {
-        self.sees_leader(liveness) && self.sleep.follower.doubted_at.is_none()
+        self.leader_is_alive(liveness) && self.sleep.follower.doubted_at.is_none()
     }
 
     fn doubt_leader(&mut self, context: &mut StepContext<'_>) {
@@ -409,10 +432,12 @@ impl<E: Engine> Peer<E> {
         }
         self.sleep.follower.doubted_at = Some(now);
         self.leader_contact_at = Some(now);
-        if let Some(leader) = self.known_leader()
-            && self.sees_leader(context.liveness)
-        {
+        if self.sees_leader(context.liveness) {
             self.sleep.follower.timer_at = now;
+        }
+        if let Some(leader) = self.known_leader()
+            && self.leader_is_alive(context.liveness)
+        {
             self.send_wake_up(context, leader);
         }
     }
@@ -469,6 +494,7 @@ impl<E: Engine> Peer<E> {
         &mut self,
         now: Duration,
         (from, kind): (u64, MessageType),
+        is_write: bool,
         process: (u64, u64),
     ) {
         let is_quiet = process.1 != 0 && self.is_initialized();
@@ -476,6 +502,7 @@ impl<E: Engine> Peer<E> {
         if is_from_leader(kind) && self.raft.soft_state().leader == Some(from) {
             watch.process = is_quiet.then_some(process);
             (watch.doubted_at, watch.timer_at) = (None, now);
+            watch.written_at = is_write.then_some(now).or(watch.written_at);
             self.sleep.needs_check = false;
         } else if kind == MessageType::MsgRequestVote {
             watch.timer_at = now;

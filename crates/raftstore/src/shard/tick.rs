@@ -7,7 +7,6 @@
 
 use std::collections::{BTreeSet, VecDeque};
 use std::ops::Bound;
-use std::time::Duration;
 
 use strata_proto::metapb::{self, Region};
 use strata_storage::Engine;
@@ -19,8 +18,6 @@ use crate::time::Now;
 
 /// Maximum number of peers of a store that have their turn.
 const TURNS_MAX: usize = 512;
-/// A follower that has heard from its leader this recently counts as in use.
-const IN_USE_TIME: Duration = Duration::from_secs(10);
 
 /// The peers that need ticks, by region ID. An ID may outlive its peer.
 #[derive(Debug, Default)]
@@ -142,9 +139,9 @@ impl<E: Engine> Shard<E> {
         };
         let (mut checks, mut reports) = (Vec::new(), Vec::new());
         for (&region_id, peer) in &mut self.peers {
-            if peer.depends_on_change(&before, &self.liveness) {
+            if peer.depends_on_change(now.monotonic, &before, &self.liveness) {
                 peer.sleep.needs_check = true;
-                let is_idle = peer.sleep.follower.timer_at + IN_USE_TIME <= now.monotonic;
+                let is_idle = !peer.is_in_use(now.monotonic);
                 let is_second = !peer.is_first_candidate(&self.liveness);
                 checks.push((peer.leads(), is_idle, is_second, region_id));
             }

@@ -144,7 +144,18 @@ fn regions_in_use_elect_first_and_the_rest_at_a_bounded_pace() {
     assert!(leaderless(&cluster) > 1200);
     let sent = record(&mut cluster);
     assert!(cluster.run_until(ms(900), |cluster| cluster.leader_of(in_use).is_some()));
-    assert!(leaderless(&cluster) > 200, "the other regions did not wait");
+    assert!(
+        leaderless(&cluster) > 1200,
+        "the other regions did not wait"
+    );
+    // The first request to an idle region does not wait for the queue either.
+    let is_idle = |key: &String| {
+        cluster
+            .leader_of(cluster.region_of(key.as_bytes()).id)
+            .is_none()
+    };
+    let idle = ('b'..='z').map(String::from).find(is_idle).unwrap();
+    assert!(puts_within(&mut cluster, dead % 3 + 1, &idle, ms(700)));
     assert!(puts_within(&mut cluster, dead % 3 + 1, "a", ms(100)));
     while leaderless(&cluster) > 0 {
         sent.take();
@@ -159,6 +170,18 @@ fn regions_in_use_elect_first_and_the_rest_at_a_bounded_pace() {
     cluster.start_store(dead);
     assert!(falls_asleep(&mut cluster));
     assert_eq!(cluster.why_unconverged(), None);
+}
+
+#[test]
+fn late_pulses_wake_no_idle_region() {
+    let mut cluster = asleep(30, 10);
+    let sent = record(&mut cluster);
+    for id in 1..=3 {
+        cluster.pause_store(id, ms(1200));
+        cluster.run_for(3 * SECOND);
+    }
+    assert_eq!(sent.take(), []);
+    cluster.finish_clean();
 }
 
 #[test]
@@ -187,7 +210,7 @@ fn sleeping_leader_steps_down_without_its_majority() {
     cluster.crash_store(2, Crash::Power);
     cluster.crash_store(3, Crash::Power);
     assert!(leaderless(&cluster) < 31);
-    assert!(cluster.run_until(2 * SECOND, |cluster| leaderless(cluster) == 31));
+    assert!(cluster.run_until(4 * SECOND, |cluster| leaderless(cluster) == 31));
     cluster.start_store(2);
     assert!(falls_asleep(&mut cluster));
     cluster.finish_clean();

@@ -72,9 +72,9 @@ pub fn isolated_leader_serves_no_stale_read(seed: u64) -> bool {
     let old = leader_at(&mut cluster, "a");
     // The pause keeps the old leader from noticing its isolation.
     cluster.network.isolate(old, &[1, 2, 3]);
-    cluster.pause_store(old, 3 * SECOND);
-    let resumes = cluster.now() + 3 * SECOND;
-    cluster.run_for(ms(1500));
+    cluster.pause_store(old, 5 * SECOND);
+    let resumes = cluster.now() + 5 * SECOND;
+    cluster.run_for(3 * SECOND);
     assert!(puts_within(&mut cluster, old % 3 + 1, "a", SECOND));
     cluster.run_for(resumes - cluster.now());
     let region_id = cluster.region_of(b"a").id;
@@ -99,10 +99,11 @@ pub fn follower_finds_its_leader_after_a_short_cut(seed: u64) -> bool {
     let (region_id, leader) = (cluster.region_of(b"a").id, leader_at(&mut cluster, "a"));
     let view = |cluster: &Cluster, id| cluster.store(id).entry(region_id).unwrap().view.clone();
     let (follower, term) = (leader % 3 + 1, view(&cluster, leader).term());
+    assert!(puts_within(&mut cluster, leader, "a", SECOND));
+    cluster.run_for(SECOND);
     cluster.network.cut(leader, follower);
-    cluster.run_for(ms(650));
-    cluster.network.heal();
     let is_lost = |cluster: &Cluster| view(cluster, follower).leader() == 0;
-    assert!(awake(&cluster) > 0, "seed {seed}: nobody noticed the cut");
+    assert!(cluster.run_until(ms(1500), is_lost), "seed {seed}");
+    cluster.network.heal();
     falls_asleep(&mut cluster) && !is_lost(&cluster) && view(&cluster, leader).term() == term
 }

@@ -51,6 +51,8 @@ pub(crate) struct Watch {
     pub process: Option<(u64, u64)>,
     /// When the follower began to doubt its leader, unless it has heard from it since.
     pub doubted_at: Option<Duration>,
+    /// When the last write arrived.
+    pub written_at: Option<Duration>,
     /// When the election timer was last ticked or restarted.
     pub timer_at: Duration,
 }
