@@ -65,6 +65,9 @@ pub trait Host: Clock + 'static {
     /// Takes the samples of the keys that clients have accessed since the last call.
     fn take_key_samples(&self) -> Vec<KeySample>;
 
+    /// Returns the last tick of the Raft shard that has gone longest without one.
+    fn oldest_tick(&self) -> Option<Duration>;
+
     /// Returns the approximate size of the store's raw API v1 data.
     fn raw_v1_bytes(&self) -> u64;
 

@@ -65,19 +65,20 @@ impl Leader {
                 };
                 Vec::from_iter(find(state.directory()).into_iter().map(with_leader))
             });
-            if found.iter().all(|(_, leader)| leader.is_some()) || host.now() >= deadline {
-                return found;
-            }
             if std::mem::take(&mut is_first) {
                 self.wake_leaderless(found.iter());
+            }
+            if found.iter().all(|(_, leader)| leader.is_some()) || host.now() >= deadline {
+                return found;
             }
             within(host, deadline.min(host.now() + OWN_PEER_POLL), reported).await;
         }
     }
 
-    /// Lets the regions without a leader elect one before the idle regions do.
+    /// Lets the regions without a reachable leader elect one before the idle regions do.
     fn wake_leaderless<'a>(&self, found: impl Iterator<Item = &'a (Region, Option<Peer>)>) {
-        let leaderless = found.filter(|(_, leader)| leader.is_none());
+        let is_lost = |leader: Peer| self.context.pulses.is_unreachable(leader.store_id);
+        let leaderless = found.filter(|(_, leader)| leader.is_none_or(is_lost));
         for (region, _) in leaderless.take(WAKES_PER_LOOKUP_MAX) {
             (self.context.host).send(StoreInput::Wake(Box::new(region.clone())));
         }

@@ -23,6 +23,8 @@ use crate::pulses::{Impairment, PULSE_INTERVAL};
 /// How long an impairment must last before leaders move. If all stores have the same problem, their
 /// pulses say so by then.
 const SETTLE_TIME: Duration = Duration::from_millis(600);
+/// Minimum time without a tick after which a Raft shard counts as blocked.
+const SHARD_BLOCKED_MIN: Duration = Duration::from_millis(500);
 /// Timeout for one pass of leader transfers.
 const TRANSFER_TIME: Duration = Duration::from_secs(3);
 /// Minimum and maximum pause after a pass that left leaders behind. The pause grows, because a
@@ -38,8 +40,13 @@ pub(crate) async fn send_pulses(context: &Context) {
     let mut known = Liveness::default();
     loop {
         let (others, active) = (cluster.others(), cluster.active_others());
+        // The followers of a blocked shard must elect other leaders, and they watch only the pulses.
+        let blocked_after = SHARD_BLOCKED_MIN.max(cluster.process.election_timeout);
+        let is_blocked = (host.oldest_tick()).is_some_and(|at| at + blocked_after < host.now());
         for (store_id, pulse) in context.pulses.round(host.now(), &others, &active) {
-            host.send_pulse(store_id, pulse);
+            if !is_blocked {
+                host.send_pulse(store_id, pulse);
+            }
         }
         let may_sleep = cluster.level_in_use().get() >= SLEEP_LEVEL;
         let liveness = context.pulses.liveness(host.now(), may_sleep);

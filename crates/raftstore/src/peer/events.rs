@@ -168,6 +168,7 @@ impl<E: Engine> Peer<E> {
         self.window.clear();
         self.sleep.leader = Quiet::default();
         self.sleep.follower.timer_at = now;
+        self.sleep.turn_until = self.sleep.turn_until.filter(|_| !led_before);
         if led_before && self.leader == 0 && context.liveness.own_boot != 0 {
             // The scheduler would otherwise rely on this peer's last report indefinitely.
             self.report_no_leader(context, Duration::ZERO);

@@ -131,6 +131,13 @@ impl<E: Engine> Peer<E> {
         if std::mem::take(&mut self.sleep.needs_check) {
             self.check_contact(context);
         }
+        // A learner never campaigns, so it must repeat its question.
+        let is_overdue = |since| since + length <= now;
+        if self.sleep.follower.doubted_at.is_some_and(is_overdue)
+            && let Some(leader) = self.known_leader().filter(|_| self.has_quiet_leader())
+        {
+            self.send_wake_up(context, leader);
+        }
         // The election timer was stopped, so make up for the time that the peer has waited.
         let has_waited = self.sleep.follower.timer_at + options.election_timeout() / 2 <= now;
         if has_waited && !self.leads() && !self.sees_leader(context.liveness) {
@@ -349,7 +356,8 @@ impl<E: Engine> Peer<E> {
         })
     }
 
-    fn reaches_majority(&self, liveness: &Liveness) -> bool {
+    /// Returns whether a majority of the voters is on this store or on stores that are alive.
+    pub(crate) fn reaches_majority(&self, liveness: &Liveness) -> bool {
         let voters = (self.region.peers.iter()).filter(|peer| peer.role() == PeerRole::Voter);
         let is_reached =
             |peer: &&metapb::Peer| peer.id == self.peer.id || liveness.is_alive(peer.store_id);

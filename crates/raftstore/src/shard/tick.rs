@@ -12,12 +12,15 @@ use strata_proto::metapb::{self, Region};
 use strata_storage::Engine;
 
 use crate::liveness::Liveness;
+use crate::peer::Peer;
 use crate::peer::sleep::{Need, wake_up};
 use crate::shard::Shard;
 use crate::time::Now;
 
 /// Maximum number of peers of a store that have their turn.
 const TURNS_MAX: usize = 512;
+/// Peers without a majority get a turn only while fewer than this many peers have one.
+const STRANDED_TURNS_MAX: usize = 128;
 
 /// The peers that need ticks, by region ID. An ID may outlive its peer.
 #[derive(Debug, Default)]
@@ -25,6 +28,9 @@ pub(crate) struct Ticks {
     pub awake: BTreeSet<u64>,
     /// The peers that wait for a turn, each at most once.
     queue: VecDeque<u64>,
+    /// More such peers, which are unlikely to find a leader because they lack a majority. They go back
+    /// to `queue` when a store fails or returns.
+    stranded: VecDeque<u64>,
     /// The last region that the sweep has visited.
     swept: u64,
     /// Number of peers that the sweep is due to visit, times the number of ticks in a sweep.
@@ -46,6 +52,7 @@ impl<E: Engine> Shard<E> {
             }
         }
         let metrics = &self.metrics;
+        metrics.last_ticks.note(self.index, now.monotonic);
         metrics.peer_ticks.add(self.ticks.awake.len() as u64);
         // A changed commit index does not trigger a log write of its own. If no other write is in
         // flight, write it now, once per tick.
@@ -83,9 +90,19 @@ impl<E: Engine> Shard<E> {
     }
 
     fn start_turns(&mut self, now: Now, mut turns: usize) {
-        while turns < TURNS_MAX.div_ceil(self.options.raft_shards)
-            && let Some(region_id) = self.ticks.queue.pop_front()
-        {
+        let shards = self.options.raft_shards;
+        while turns < TURNS_MAX.div_ceil(shards) {
+            let region_id = match self.ticks.queue.pop_front() {
+                Some(region_id) if self.is_stranded(region_id) => {
+                    self.ticks.stranded.push_back(region_id);
+                    continue;
+                }
+                None if turns >= STRANDED_TURNS_MAX.div_ceil(shards) => None,
+                next => next.or_else(|| self.ticks.stranded.pop_front()),
+            };
+            let Some(region_id) = region_id else {
+                return;
+            };
             let Some((peer, mut context)) = self.peer_of(now, region_id) else {
                 continue;
             };
@@ -103,6 +120,16 @@ impl<E: Engine> Shard<E> {
         {
             self.ticks.queue.push_back(region_id);
         }
+    }
+
+    fn is_stranded(&self, region_id: u64) -> bool {
+        let lacks_majority =
+            |peer: &Peer<E>| !peer.leads() && !peer.reaches_majority(&self.liveness);
+        self.liveness.own_boot != 0
+            && self
+                .peers
+                .get(&region_id)
+                .is_some_and(|peer| lacks_majority(peer))
     }
 
     /// Visits as many peers as it takes to visit each once per `sweep_interval`.
@@ -153,6 +180,9 @@ impl<E: Engine> Shard<E> {
         checks.sort_unstable();
         for (.., region_id) in checks {
             self.enqueue(region_id);
+        }
+        if before.boots != self.liveness.boots {
+            self.ticks.queue.append(&mut self.ticks.stranded);
         }
         for region_id in reports {
             self.peer_of(now, region_id);

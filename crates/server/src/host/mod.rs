@@ -136,6 +136,10 @@ impl Host for NodeHost {
         }
     }
 
+    fn oldest_tick(&self) -> Option<Duration> {
+        self.store.metrics().last_ticks.oldest()
+    }
+
     fn take_key_samples(&self) -> Vec<KeySample> {
         self.store.metrics().key_samples.take()
     }

@@ -159,6 +159,10 @@ impl Host for SimHost {
         (self.port).submit(move |cluster| cluster.on_store_input(id, input));
     }
 
+    fn oldest_tick(&self) -> Option<Duration> {
+        self.metrics.last_ticks.oldest()
+    }
+
     fn take_key_samples(&self) -> Vec<KeySample> {
         self.metrics.key_samples.take()
     }

@@ -206,13 +206,31 @@ fn restart_of_a_follower_deposes_no_leader() {
 
 #[test]
 fn sleeping_leader_steps_down_without_its_majority() {
-    let mut cluster = asleep(30, 6);
+    let mut cluster = asleep(3000, 6);
     cluster.crash_store(2, Crash::Power);
     cluster.crash_store(3, Crash::Power);
-    assert!(leaderless(&cluster) < 31);
-    assert!(cluster.run_until(4 * SECOND, |cluster| leaderless(cluster) == 31));
+    assert!(leaderless(&cluster) < 2500);
+    // The followers cannot elect anyone, and must not hold up the leaders.
+    cluster.run_for(6 * SECOND);
+    assert_eq!(leaderless(&cluster), 3001);
+    cluster.run_for(2 * SECOND);
+    assert!((1..=128).contains(&awake(&cluster)), "{}", awake(&cluster));
     cluster.start_store(2);
     assert!(falls_asleep(&mut cluster));
+}
+
+#[test]
+fn blocked_shard_loses_its_leaders() {
+    let mut cluster = asleep(30, 11);
+    let led = Vec::from_iter(
+        terms(&cluster, 1)
+            .into_iter()
+            .map(|(region_id, _)| region_id),
+    );
+    assert!(!led.is_empty());
+    cluster.stall_shards(1, 5 * SECOND);
+    cluster.run_for(4 * SECOND);
+    assert!(led.iter().all(|id| cluster.leader_of(*id) > Some(1)));
     cluster.finish_clean();
 }
 
