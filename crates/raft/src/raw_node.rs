@@ -96,6 +96,13 @@ impl<S: Storage> RawNode<S> {
         self.replica.send_heartbeats()
     }
 
+    /// Frees the spare memory of all queues, for a replica that will be idle for a while.
+    pub fn shrink_to_fit(&mut self) {
+        self.replica.messages.shrink_to_fit();
+        self.replica.messages_after_sync.shrink_to_fit();
+        self.replica.log.shrink_to_fit();
+    }
+
     /// Returns a leader's view of the other members. Unlike [`RawNode::status`], it copies nothing.
     pub fn followers(&self) -> impl Iterator<Item = (PeerId, &Progress)> {
         let members = self.replica.tracker.all_progress();

@@ -385,6 +385,11 @@ impl<S: Storage> RaftLog<S> {
         self.unstable.recycle(entries);
     }
 
+    pub fn shrink_to_fit(&mut self) {
+        self.unstable.shrink_to_fit();
+        self.writes.shrink_to_fit();
+    }
+
     /// Returns whether the next Ready must sync the commit index, even if nothing else changed.
     pub fn needs_commit_sync(&self) -> bool {
         self.synced_commit

@@ -156,6 +156,11 @@ impl Unstable {
         }
     }
 
+    pub fn shrink_to_fit(&mut self) {
+        self.entries.shrink_to_fit();
+        self.spare = Vec::new();
+    }
+
     /// Removes all entries after `last`, which may be a stored entry.
     pub fn truncate_after(&mut self, last: EntryId) {
         if let Some(id) = self.snapshot_id() {

@@ -27,6 +27,10 @@ pub(super) struct Writes {
 }
 
 impl Writes {
+    pub fn shrink_to_fit(&mut self) {
+        self.records.shrink_to_fit();
+    }
+
     #[inline]
     pub fn add(
         &mut self,

@@ -114,6 +114,7 @@ impl<E: Engine> Peer<E> {
         self.sleep.turn_until = None;
         self.report_changes(context);
         self.raft.storage_mut().evict_applied(0);
+        self.raft.shrink_to_fit();
         self.unsynced.shrink_to_fit();
         self.proposals.shrink_to_fit();
         self.parked.shrink_to_fit();
