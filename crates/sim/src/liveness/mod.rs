@@ -44,8 +44,10 @@ impl Cluster {
     /// until the next [`Cluster::heal`].
     pub fn check_liveness(&mut self, fault: LastingFault) {
         let result = self.recover().and_then(|()| {
+            let idle = self.start_idle_clients(SERVICE_MAX)?;
             let injected = self.inject_lasting(fault)?;
-            let result = self.observe(injected);
+            // Unlike the probes, the idle clients still have routes to the former leaders.
+            let result = (self.observe(injected)).and_then(|()| self.read_with(&idle, SERVICE_MAX));
             self.end_hang(injected);
             result.map_err(|problem| format!("with {injected}, {problem}"))
         });

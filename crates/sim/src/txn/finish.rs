@@ -36,6 +36,10 @@ async fn visit_all(recorder: &Recorder, locks: bool) -> TxnResult<u64> {
     Ok(recorder.client.timestamp().await?.version())
 }
 
+/// Clients that have cached their routes, and then send nothing for a while.
+#[derive(Default)]
+pub(crate) struct IdleClients(Vec<Recorder>);
+
 impl Cluster {
     /// Runs the final checks if the run is transactional. Afterwards, the stores no longer serve
     /// transactions.
@@ -79,16 +83,50 @@ impl Cluster {
         }
         let spaces = self.journal().spaces.len();
         for space in 0..spaces {
-            loop {
-                let (recorder, _) = self.start_process(space);
-                match self.run_task_until(end, async move { visit_all(&recorder, true).await }) {
-                    Some(Ok(_)) => break,
-                    Some(Err(_)) if self.now() + PAUSE < end => self.run_for(PAUSE),
-                    result => return Err(format!("no transaction commits: {result:?}")),
-                }
-            }
+            let visited = self.visit_until(end, true, |cluster| cluster.start_process(space).0);
+            visited.map_err(|result| format!("no transaction commits: {result}"))?;
         }
         Ok(())
+    }
+
+    /// Starts a client for each key space, and lets it read all keys within `time`.
+    pub(crate) fn start_idle_clients(&mut self, time: Duration) -> Result<IdleClients, String> {
+        if self.txn.is_none() {
+            return Ok(IdleClients::default());
+        }
+        let spaces = 0..self.journal().spaces.len();
+        let clients = IdleClients(spaces.map(|space| self.start_process(space).0).collect());
+        self.read_with(&clients, time).map(|()| clients)
+    }
+
+    /// Lets each of these clients read all keys within `time`.
+    pub(crate) fn read_with(
+        &mut self,
+        clients: &IdleClients,
+        time: Duration,
+    ) -> Result<(), String> {
+        for recorder in &clients.0 {
+            let visited = self.visit_until(self.now() + time, false, |_| recorder.clone());
+            visited.map_err(|result| format!("a client that was idle cannot read: {result}"))?;
+        }
+        Ok(())
+    }
+
+    /// Retries [`visit_all`] until it succeeds or until `end`. The error is its last result.
+    fn visit_until(
+        &mut self,
+        end: Duration,
+        locks: bool,
+        client: impl Fn(&mut Self) -> Recorder,
+    ) -> Result<(), String> {
+        loop {
+            let recorder = client(self);
+            match self.run_task_until(end, async move { visit_all(&recorder, locks).await }) {
+                Some(Ok(_)) => return Ok(()),
+                Some(Err(_)) if self.now() + PAUSE < end => self.run_for(PAUSE),
+                result => return Err(format!("{result:?}")),
+            }
+        }
     }
 
     fn settle(&mut self) -> Result<(), Violation> {

@@ -113,7 +113,7 @@ impl TxnService {
                         continue;
                     }
                     if current_ts == Timestamp::ZERO {
-                        current_ts = self.current_ts(target().deadline()).await?;
+                        current_ts = self.current_ts(&target()).await?;
                     }
                     attempts.push(self.sweep_group(group, current_ts, &target, failed));
                 }

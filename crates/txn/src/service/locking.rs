@@ -83,11 +83,8 @@ impl TxnService {
         };
         let ticket = self.waiters.register(start_ts, wanted);
         let read_ts = start_ts.max(Timestamp(request.for_update_ts));
-        self.check_not_future(
-            read_ts.max(Timestamp(request.min_commit_ts)),
-            target.deadline(),
-        )
-        .await?;
+        self.check_not_future(target, read_ts.max(Timestamp(request.min_commit_ts)))
+            .await?;
         // Raise `max_ts` as for a read, because the response may reveal the keys' values or
         // existence at this timestamp.
         self.raise_max_ts(read_ts);

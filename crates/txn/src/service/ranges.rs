@@ -42,10 +42,9 @@ impl TxnService {
             resolutions.insert(start_ts, resolution);
         }
         let highest = infos.iter().map(|info| info.status).max().unwrap_or(0);
-        self.check_not_future(Timestamp(highest), target.deadline())
-            .await?;
+        self.check_not_future(target, Timestamp(highest)).await?;
         let current_ts = match source {
-            Source::ClientGc => self.current_ts(target.deadline()).await?,
+            Source::ClientGc => self.current_ts(target).await?,
             _ => Timestamp::MAX,
         };
         let has_rolled_back = self

@@ -31,7 +31,7 @@ impl TxnService {
         keys: KeySet<'_>,
         ts: Timestamp,
     ) -> Result<Snapshot> {
-        self.check_read_ts(ts, target.deadline()).await?;
+        self.check_read_ts(target, ts).await?;
         let blockers = self
             .in_flight
             .begin_read((target.api, target.header.region_id), &keys, ts);

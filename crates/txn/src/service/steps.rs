@@ -73,7 +73,7 @@ impl TxnService {
 
     pub(crate) async fn snapshot(&self, target: &Target) -> Result<Snapshot> {
         let store = self.store_snapshot(target).await?;
-        let safe = self.sync_leader(&store, target.deadline()).await?;
+        let safe = self.sync_leader(target, &store).await?;
         Ok(Snapshot {
             store,
             api: target.api,

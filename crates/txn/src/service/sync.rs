@@ -5,16 +5,18 @@
 //! request sent after its election.
 
 use std::collections::BTreeMap;
+use std::pin::pin;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use futures::future::{Either, select};
 use parking_lot::Mutex;
 use strata_planted::planted;
 use strata_proto::stratapb::coordinate_request::Body;
 use strata_proto::stratapb::{CoordinateResponse, SyncRequest};
 use strata_raftstore::RegionSnapshot;
 
-use super::TxnService;
+use super::{Target, TxnService};
 use crate::error::{Error, Result};
 use crate::host::within;
 use crate::timestamp::{SafePoints, Timestamp};
@@ -24,6 +26,8 @@ use crate::timestamp::{SafePoints, Timestamp};
 const AHEAD_MS_MAX: u64 = 1000;
 /// Maximum wait for region 1. The client then retries.
 const SYNC_TIME: Duration = Duration::from_secs(3);
+/// How often a request that waits for region 1 checks that this store still leads its region.
+const LEADER_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 
 #[derive(Default)]
 pub(crate) struct Synced {
@@ -106,8 +110,8 @@ impl TxnService {
     /// term. Returns the safe points.
     pub(super) async fn sync_leader(
         &self,
+        target: &Target,
         snapshot: &RegionSnapshot,
-        deadline: Duration,
     ) -> Result<SafePoints> {
         let (region_id, term) = (snapshot.region.id, snapshot.term);
         {
@@ -121,7 +125,7 @@ impl TxnService {
             }
         }
         if !planted!(NewLeaderNotSynced) {
-            Box::pin(self.sync(deadline)).await?;
+            Box::pin(self.sync_while_leading(target)).await?;
         }
         let mut state = self.synced.state.lock();
         if state
@@ -141,12 +145,12 @@ impl TxnService {
     }
 
     /// Refuses a timestamp that region 1 has not allocated yet.
-    pub(super) async fn check_not_future(&self, ts: Timestamp, deadline: Duration) -> Result<()> {
+    pub(super) async fn check_not_future(&self, target: &Target, ts: Timestamp) -> Result<()> {
         let is_ahead = || ts.physical_ms() > self.synced.newest_ts().physical_ms() + AHEAD_MS_MAX;
         if !is_ahead() || planted!(FutureTimestampAccepted) {
             return Ok(());
         }
-        Box::pin(self.sync(deadline)).await?;
+        Box::pin(self.sync_while_leading(target)).await?;
         match is_ahead() {
             true => Err(Error::abort(format!(
                 "timestamp {ts} is in the future: the current timestamp is {}",
@@ -158,18 +162,37 @@ impl TxnService {
 
     /// Like [`TxnService::check_not_future`], but allows `Timestamp::MAX`, which reads the latest
     /// version.
-    pub(super) async fn check_read_ts(&self, ts: Timestamp, deadline: Duration) -> Result<()> {
+    pub(super) async fn check_read_ts(&self, target: &Target, ts: Timestamp) -> Result<()> {
         match ts {
             Timestamp::MAX => Ok(()),
-            _ => self.check_not_future(ts, deadline).await,
+            _ => self.check_not_future(target, ts).await,
         }
     }
 
     /// Returns a timestamp that region 1 allocates during this call. Also refreshes the safe
     /// points.
-    pub(crate) async fn current_ts(&self, deadline: Duration) -> Result<Timestamp> {
-        Box::pin(self.sync(deadline)).await?;
+    pub(crate) async fn current_ts(&self, target: &Target) -> Result<Timestamp> {
+        Box::pin(self.sync_while_leading(target)).await?;
         Ok(self.synced.newest_ts())
+    }
+
+    /// Like [`TxnService::sync`], but fails with a region error once this store no longer leads the
+    /// target. A client retries at the same store if region 1 is unavailable, so an isolated store
+    /// would otherwise keep its clients until the network heals.
+    async fn sync_while_leading(&self, target: &Target) -> Result<()> {
+        let mut sync = pin!(self.sync(target.deadline()));
+        loop {
+            let check_at = self.host.now() + LEADER_CHECK_INTERVAL;
+            if let Some(result) = within(&*self.host, check_at, &mut sync).await {
+                return result;
+            }
+            // Keep polling the request meanwhile, because other callers may be waiting for it.
+            match select(&mut sync, pin!(self.store_snapshot(target))).await {
+                Either::Left((Ok(()), _)) => return Ok(()),
+                Either::Left((failure, check)) => return check.await.and(failure),
+                Either::Right((checked, _)) => drop(checked?),
+            }
+        }
     }
 
     /// Fetches a timestamp and the safe points from region 1, with a request that is sent after

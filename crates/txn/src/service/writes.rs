@@ -28,11 +28,8 @@ impl TxnService {
         }
         let keys = self.check_prewrite(target, &request)?;
         let read_ts = Timestamp(request.start_version.max(request.for_update_ts));
-        self.check_not_future(
-            read_ts.max(Timestamp(request.min_commit_ts)),
-            target.deadline(),
-        )
-        .await?;
+        self.check_not_future(target, read_ts.max(Timestamp(request.min_commit_ts)))
+            .await?;
         // Raise `max_ts` as for a read, because a prewrite's existence checks read the keys.
         self.raise_max_ts(read_ts);
         let stale_max_ts = planted!(MaxTsBeforeInFlight).then(|| self.in_flight.max_ts());
@@ -63,7 +60,7 @@ impl TxnService {
         // this transaction's commit could be invisible to the next transaction or, with two-phase
         // commit, overwrite that last commit.
         if staged.last_commit_ts > read_ts && staged.last_commit_ts > self.synced.newest_ts() {
-            self.current_ts(target.deadline()).await?;
+            self.current_ts(target).await?;
         }
 
         let entered = staged.needs_timestamp(&request).then(|| {
@@ -147,7 +144,7 @@ impl TxnService {
         );
         check_commit_order(start_ts, commit_ts)?;
         let keys = self.written_keys(target, request.keys, 0)?;
-        self.check_not_future(commit_ts, target.deadline()).await?;
+        self.check_not_future(target, commit_ts).await?;
         self.write_keys(target, keys, move |reader, keys, safe| {
             Ok((
                 commit::commit(reader, keys, (start_ts, commit_ts), safe)?,
@@ -170,7 +167,7 @@ impl TxnService {
             Timestamp(request.start_version),
             self.written_keys(target, request.keys, 0)?,
         );
-        self.check_not_future(start_ts, target.deadline()).await?;
+        self.check_not_future(target, start_ts).await?;
         if !keys.is_empty() {
             self.cancel_lock_requests(target, start_ts, &keys, Timestamp::MAX);
         }
@@ -188,8 +185,7 @@ impl TxnService {
             .into_iter()
             .filter(|ts| *ts != u64::MAX)
             .fold(lock_ts, u64::max);
-        self.check_not_future(Timestamp(highest), target.deadline())
-            .await?;
+        self.check_not_future(target, Timestamp(highest)).await?;
         self.raise_max_ts(Timestamp(highest));
         Ok(())
     }
@@ -204,7 +200,7 @@ impl TxnService {
         if is_abandoned() {
             return Ok(Timestamp::MAX);
         }
-        let current_ts = self.current_ts(target.deadline()).await?;
+        let current_ts = self.current_ts(target).await?;
         Ok(if is_abandoned() {
             Timestamp::MAX
         } else {

@@ -101,6 +101,22 @@ fn a_new_leader_serves_nothing_without_region_1() {
 }
 
 #[test]
+fn store_that_cannot_reach_region_1_redirects_its_callers_once_it_is_deposed() {
+    let cluster = Cluster::new();
+    cluster.script("get 10 a => none");
+    cluster.advance(ms(5000));
+    cluster.hold(Gate::Sync);
+    let calls = ["get 5000ms a", "prewrite 5000ms b=1"].map(|line| cluster.start(line));
+    cluster.advance(ms(500));
+    assert!(calls.iter().all(|call| call.is_pending()));
+    cluster.script("elect a 2");
+    cluster.advance(ms(200));
+    for call in calls {
+        call.expect("region_error: NotLeader");
+    }
+}
+
+#[test]
 fn region_1_is_asked_only_about_timestamps_more_than_a_second_ahead() {
     let cluster = Cluster::new();
     cluster.script("get 1000ms+7 a => none");
