@@ -100,7 +100,7 @@ impl Control {
             |this| store::contain_damage(&this.context, &this.containment).boxed(),
             |this| store::throttle_writes(&this.context).boxed(),
             |this| store::send_pulses(&this.context).boxed(),
-            |this| store::hand_over_leaders(&this.context).boxed(),
+            |this| store::hand_over_leaders(&this.context, &this.disk).boxed(),
             |this| this.wall_clocks.watch().boxed(),
         ];
         let start = |task: fn(&Control) -> BoxFuture<'_, ()>| {

@@ -92,11 +92,12 @@ impl SnapshotBudget {
         (budget.measured, budget.arrived) = (Some(space), 0);
     }
 
-    /// Reserves the space for a snapshot. Region 1 is exempt, because it is small and the cluster
-    /// depends on it.
+    /// Reserves the space for a snapshot, of which `received` bytes are already on disk. Region 1
+    /// is exempt, because it is small and the cluster depends on it.
     pub(crate) fn take(
         &self,
         meta: &SnapshotMeta,
+        received: u64,
         to_peer: &Peer,
     ) -> Result<SnapshotGrant, SnapshotError> {
         let mut budget = self.0.lock();
@@ -109,7 +110,7 @@ impl SnapshotBudget {
             _ => space.above_floor,
         };
         let available = free.saturating_sub(budget.granted.saturating_add(budget.arrived));
-        let bytes = total_bytes(meta);
+        let bytes = total_bytes(meta).saturating_sub(received);
         if bytes > available {
             return Err(SnapshotError::DiskFull {
                 path: SNAPSHOT_DIR.to_owned(),
@@ -199,7 +200,7 @@ mod tests {
     #[test]
     fn snapshots_share_the_space_above_the_reserve_or_the_floor() {
         let budget = SnapshotBudget::default();
-        let take = |region_id, role, length| {
+        let resume = |region_id, role, length, received| {
             let region = Region {
                 id: region_id,
                 ..region(&[role])
@@ -213,8 +214,9 @@ mod tests {
                 }],
                 ..SnapshotMeta::default()
             };
-            budget.take(&meta, &to_peer).ok()
+            budget.take(&meta, received, &to_peer).ok()
         };
+        let take = |region_id, role, length| resume(region_id, role, length, 0);
         let fits = |region_id, role, length| take(region_id, role, length).is_some();
         assert!(fits(7, Learner, 1000));
         let space = SnapshotSpace {
@@ -231,5 +233,6 @@ mod tests {
         assert!(!fits(8, Learner, 41));
         budget.set(space);
         assert!(fits(8, Learner, 100));
+        assert!(resume(8, Learner, 150, 50).is_some() && resume(8, Learner, 150, 49).is_none());
     }
 }

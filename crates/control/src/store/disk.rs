@@ -47,6 +47,11 @@ impl DiskCondition {
         self.shortage.lock().is_some()
     }
 
+    /// Returns whether the free space is below the floor.
+    pub(super) fn is_paused(&self) -> bool {
+        self.is_paused.load(Ordering::Relaxed)
+    }
+
     pub(super) fn is_slow(&self) -> bool {
         self.is_slow.load(Ordering::Relaxed)
     }
@@ -159,7 +164,7 @@ async fn send_shortages(context: &Context, disk: &DiskCondition) {
         let measured = disk.measured.listen();
         let mut shortages = Shortages {
             own: *disk.shortage.lock(),
-            is_paused: disk.is_paused.load(Ordering::Relaxed),
+            is_paused: disk.is_paused(),
             ..Shortages::default()
         };
         for (store_id, health) in context.pulses.reachable() {

@@ -6,15 +6,17 @@
 //! scheduler may be on the far side of the fault.
 //!
 //! A transfer always goes to a store with a lesser impairment, so leaders cannot move in a cycle.
-//! They return by ordinary balancing once the store has recovered.
+//! The exception is a paused store, which also hands regions to a majority of slow disks. Leaders
+//! return by ordinary balancing once the store has recovered.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use slog::{info, warn};
 use strata_planted::planted;
-use strata_raftstore::{LocalRegion, PULSE_LEVEL};
+use strata_raftstore::{LocalRegion, PULSE_LEVEL, SYSTEM_REGION_ID};
 
+use super::disk::DiskCondition;
 use super::evacuation::{transfer_leaders, voters};
 use crate::context::Context;
 use crate::pulses::{Impairment, PULSE_INTERVAL};
@@ -43,7 +45,7 @@ pub(crate) async fn send_pulses(context: &Context) {
 }
 
 /// Transfers this store's leaders whenever it is impaired.
-pub(crate) async fn hand_over_leaders(context: &Context) {
+pub(crate) async fn hand_over_leaders(context: &Context, disk: &DiskCondition) {
     let (host, logger) = (&context.host, &context.logger);
     let (mut last, mut due, mut pause) = (Impairment::None, Duration::ZERO, RETRY_PAUSE_MIN);
     loop {
@@ -67,7 +69,7 @@ pub(crate) async fn hand_over_leaders(context: &Context) {
         if own == Impairment::CutLink && planted!(LeadersStayAtCutLink) {
             continue;
         }
-        pause = match transfer_to_healthier(context, own).await {
+        pause = match transfer_to_healthier(context, own, disk.is_paused()).await {
             true => RETRY_PAUSE_MIN,
             false => (pause * 2).min(RETRY_PAUSE_MAX),
         };
@@ -88,7 +90,7 @@ fn reason(impairment: Impairment) -> &'static str {
 
 /// Transfers each leader to the least impaired store that can take it. Returns false if a transfer
 /// has failed.
-async fn transfer_to_healthier(context: &Context, own: Impairment) -> bool {
+async fn transfer_to_healthier(context: &Context, own: Impairment, is_paused: bool) -> bool {
     let (pulses, end) = (&context.pulses, context.now() + TRANSFER_TIME);
     let reachable = pulses.reachable();
     let mut healthier = BTreeMap::<Impairment, BTreeSet<u64>>::new();
@@ -110,9 +112,34 @@ async fn transfer_to_healthier(context: &Context, own: Impairment) -> bool {
         let can_move = |local: &LocalRegion| {
             voters(local).any(|id| targets.contains(&id)) && has_majority(local)
         };
-        transfer_leaders(context, targets, can_move, end).await;
-        let regions = context.host.local_regions();
-        is_complete &= !regions.iter().any(|local| local.leads() && can_move(local));
+        is_complete &= transfer_all(context, targets, can_move, end).await;
+    }
+    if is_paused {
+        // A paused leader accepts no values, so even slow disks serve its regions better. They do
+        // not hand these regions back, because that too needs a majority of working disks.
+        let with_space = reachable.iter().filter(|(id, health)| {
+            !health.disk_short && pulses.impairment(**id, **health) <= Impairment::DiskSlow
+        });
+        let targets = BTreeSet::from_iter(with_space.map(|(id, _)| *id));
+        let can_move = |local: &LocalRegion| {
+            local.region.id != SYSTEM_REGION_ID
+                && !has_majority(local)
+                && voters(local).filter(|id| targets.contains(id)).count()
+                    > voters(local).count() / 2
+        };
+        is_complete &= transfer_all(context, &targets, can_move, end).await;
     }
     is_complete
+}
+
+/// Transfers the leaders of the `selected` regions. Returns whether none of them is left.
+async fn transfer_all(
+    context: &Context,
+    targets: &BTreeSet<u64>,
+    selected: impl Fn(&LocalRegion) -> bool,
+    end: Duration,
+) -> bool {
+    transfer_leaders(context, targets, &selected, end).await;
+    let regions = context.host.local_regions();
+    !regions.iter().any(|local| local.leads() && selected(local))
 }

@@ -478,7 +478,8 @@ impl<E: SnapshotEngine> StoreApi for Running<E> {
         to_peer: &Peer,
     ) -> Result<SnapshotGrant, SnapshotError> {
         check_offer(&self.gate.local_regions().load(), meta, to_peer)?;
-        self.snapshot_budget.take(meta, to_peer)
+        let received = self.snapshots.received_bytes(meta);
+        self.snapshot_budget.take(meta, received, to_peer)
     }
 
     fn local_regions(&self) -> Arc<LocalRegions> {

@@ -142,7 +142,8 @@ impl<E: SnapshotEngine> StoreCore<E> {
         to_peer: &metapb::Peer,
     ) -> Result<(), SnapshotError> {
         check_offer(&self.local_regions().load(), meta, to_peer)?;
-        (self.snapshot_budget.take(meta, to_peer)).map(SnapshotGrant::complete)
+        let received = self.snapshots.received_bytes(meta);
+        (self.snapshot_budget.take(meta, received, to_peer)).map(SnapshotGrant::complete)
     }
 
     /// See [`StoreApi::set_snapshot_space`](crate::StoreApi::set_snapshot_space).

@@ -135,6 +135,27 @@ fn follower_pauses_below_the_floor_and_catches_up_once_it_has_space() {
 }
 
 #[test]
+fn paused_leader_hands_over_to_followers_with_slow_disks() {
+    three_stores(|cluster| {
+        add_writer(cluster);
+        let full = leader_at(cluster, "a");
+        let followers = (1..=3).filter(|id| *id != full);
+        (followers.clone()).for_each(|id| cluster.store_mut(id).disk.sync = (ms(120), ms(130)));
+        assert!(cluster.run_until(30 * SECOND, |cluster| {
+            let health = |id| cluster.control_of(full).unwrap().health_of(id);
+            (followers.clone()).all(|id| health(id).is_some_and(|health| health.disk_slow))
+        }));
+        assert_eq!(leader_at(cluster, "a"), full);
+        cluster.set_free_space(full, BELOW_FLOOR);
+        cluster.run_for(SECOND);
+        assert!(writes_within(cluster, 9 * SECOND));
+        let region = cluster.region_of(b"a").id;
+        let returns = |cluster: &Cluster| cluster.leader_of(region) == Some(full);
+        assert!(!cluster.run_until(15 * SECOND, returns));
+    });
+}
+
+#[test]
 fn paused_follower_applies_a_deletion_in_a_region_without_new_values() {
     three_stores(|cluster| {
         put_deletable(cluster, "s1");

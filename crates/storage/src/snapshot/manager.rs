@@ -225,6 +225,20 @@ impl<F: FileStore> SnapshotManager<F> {
         Receiver::open(guard?, Arc::new(meta.clone())).map(Offered::Receive)
     }
 
+    /// Returns how much of an offered snapshot is already on disk. Blocks.
+    #[must_use]
+    pub fn received_bytes(&self, meta: &SnapshotMeta) -> u64 {
+        if check(meta, F::FORM).is_err() {
+            return 0;
+        }
+        let key = SnapshotKey::new(Origin::Received, meta);
+        let names = contents(meta).flat_map(|content| {
+            [Role::Part(content), Role::Table(content)].map(|role| key.name(role, F::SUFFIX))
+        });
+        let lengths = names.filter_map(|name| self.shared.files.length(&name).ok().flatten());
+        lengths.sum()
+    }
+
     /// Returns a reference to a complete snapshot, or `None` if there is none.
     #[must_use]
     pub fn get(&self, key: &SnapshotKey) -> Option<SnapshotRef<F>> {

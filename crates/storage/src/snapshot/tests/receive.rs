@@ -315,6 +315,25 @@ fn region_has_only_one_receiver_at_a_time() {
 }
 
 #[test]
+fn received_bytes_count_the_parts_or_the_files_of_the_same_snapshot() {
+    let (_, _, snapshot) = sender();
+    let (manager, meta) = (open(&MemFiles::new()), snapshot.meta());
+    assert_eq!(manager.received_bytes(meta), 0);
+    let (mut broken, (first, _)) = (receiver(&manager, meta), halves(&snapshot));
+    broken.accept(&first).unwrap();
+    broken.sync().unwrap();
+    drop(broken);
+    assert_eq!(manager.received_bytes(meta), first.data.len() as u64);
+    let mut other = meta.clone();
+    other.id ^= 1;
+    assert_eq!(manager.received_bytes(&other), 0);
+    let mut resumed = receiver(&manager, meta);
+    send(&snapshot, &mut resumed);
+    resumed.finish().unwrap();
+    assert_eq!(manager.received_bytes(meta), total_bytes(meta));
+}
+
+#[test]
 fn crash_rule_transfer_resumes_only_for_the_same_snapshot_id() {
     let (kv, sending, snapshot) = sender();
     let files = MemFiles::new();
