@@ -15,12 +15,17 @@
 //! | server_is_busy | kept | back off for at least `backoff_ms` |
 //! | disk_full | kept | return an error |
 //! | raft_entry_too_large | kept | return an error |
+//! | only a message about damaged data | kept | return an error |
 //! | anything else | route dropped | back off |
 
 use crate::Error;
 use crate::scheduler::first_line;
 use std::time::Duration;
 use strata_proto::{errorpb, metapb};
+
+/// How a store's message begins if a call needs a corrupt or missing file. The store also sets
+/// `read_index_not_ready` if another replica is about to take over.
+const DAMAGED_PREFIX: &str = "this node's data is damaged: ";
 
 /// What to do after a region error.
 #[derive(Debug, Clone, PartialEq)]
@@ -88,6 +93,11 @@ pub(crate) fn judge(error: &errorpb::Error) -> Verdict {
         || error.max_timestamp_not_synced.is_some()
     {
         return Verdict::Wait(Duration::ZERO);
+    }
+    if error.message.starts_with(DAMAGED_PREFIX) {
+        return Verdict::Fail(Error::Refused {
+            message: first_line(&error.message),
+        });
     }
     Verdict::Forget
 }

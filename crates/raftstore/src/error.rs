@@ -143,6 +143,7 @@ pub enum Error {
     #[error("this node's data is damaged: {0}")]
     Damaged(String),
     /// Like `Damaged`, but no other replica is expected to take over, so the client does not retry.
+    /// `strata-client` recognises it by the beginning of its text.
     #[error("this node's data is damaged: {0}; see `strata why`")]
     Unreadable(String),
     /// The deadline passed before the request was proposed or read.

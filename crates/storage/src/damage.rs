@@ -1,4 +1,4 @@
-//! The record that a data engine is damaged: a file has failed its checksum or is missing
+//! The record that an engine is damaged: a file has failed its checksum or is missing
 //! (rule `damage-is-recorded`).
 //!
 //! The record is the file `DAMAGED` in the engine's directory. It survives restarts, and goes away
@@ -44,8 +44,21 @@ impl Damage {
         }
     }
 
+    /// Returns an empty record, whose first damage replaces the record in `dir`.
+    pub(crate) fn replacing(dir: &Path) -> Self {
+        Damage {
+            description: Arc::default(),
+            dir: Some(Arc::new(dir.to_owned())),
+        }
+    }
+
+    /// Deletes the record in `dir`. If that fails, the next startup only repeats its checks.
+    pub(crate) fn delete(dir: &Path) {
+        let _ = std::fs::remove_file(dir.join(RECORD_FILE));
+    }
+
     /// Records damage, unless some is already recorded. The description should name the file. The
-    /// first call waits for the disk.
+    /// record survives the end of the process at once, and a power cut shortly afterwards.
     pub fn record(&self, description: impl AsRef<str>) {
         let description = one_line(description.as_ref());
         if self.description.set(description.clone()).is_ok()
@@ -100,8 +113,11 @@ fn one_line(text: &str) -> String {
 
 fn write(dir: &Path, description: &str) -> io::Result<()> {
     let mut file = File::create(dir.join(RECORD_FILE))?;
-    let written = writeln!(file, "{description}").and_then(|()| file.sync_all());
-    File::open(dir)?.sync_all().and(written)
+    let (written, dir) = (writeln!(file, "{description}"), File::open(dir)?);
+    // The caller may be a network thread, which must not wait for a failing disk.
+    let sync = move || file.sync_all().and(dir.sync_all());
+    let thread = std::thread::Builder::new().name("damage-record".to_owned());
+    thread.spawn(sync).and(written)
 }
 
 #[cfg(test)]

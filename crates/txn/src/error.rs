@@ -26,17 +26,18 @@ pub enum Refusal {
 }
 
 impl Refusal {
-    /// Decides whether the client retries after a damaged file. Only a read may fail permanently,
-    /// because a client would conclude that a write has failed, although an earlier attempt may
-    /// have succeeded.
-    pub(crate) fn for_damage(self, is_final: impl FnOnce() -> bool) -> Self {
+    /// Decides whether the client retries after a damaged file. Only a read is aborted, because a
+    /// published client would conclude that a write has failed, although an earlier attempt may
+    /// have succeeded. A write gets a region error, which only StrataKV's client treats as final.
+    pub(crate) fn for_damage(self, is_read: bool, is_final: impl FnOnce() -> bool) -> Self {
         use strata_raftstore::Error::{Damaged, Unreadable};
         let Refusal::Store(error) = self else {
             return self;
         };
         match *error {
             Damaged(damage) | Unreadable(damage) => match is_final() {
-                true => Refusal::Abort(Unreadable(damage).to_string()),
+                true if is_read => Refusal::Abort(Unreadable(damage).to_string()),
+                true => Refusal::Store(Box::new(Unreadable(damage))),
                 false => Refusal::Store(Box::new(Damaged(damage))),
             },
             other => Refusal::Store(Box::new(other)),

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use bytes::Bytes;
 use nix::sys::signal::Signal;
-use strata_client::TxnClient;
+use strata_client::{TxnClient, TxnError, TxnOptions};
 use strata_tests::{Cluster, ClusterOptions, Finished, eventually, eventually_sync, strata};
 
 use crate::snapshot::random_bytes;
@@ -131,17 +131,36 @@ async fn backup_survives_a_flipped_bit_on_a_leader() {
     assert_survives("txn", &["backup", "create", "/dev/null"]).await;
 }
 
+/// Locks each key with a write command that also reads its value.
+async fn lock_all_keys(cluster: &Cluster) -> Result<(), TxnError> {
+    let client = TxnClient::new(cluster.client().await.scheduler().clone());
+    let mut txn = client.begin_with(TxnOptions::pessimistic()).await?;
+    let mut result = Ok(());
+    for number in 0..KEYS {
+        result = txn.get_for_update(&key(number)).await.map(drop);
+        if result.is_err() {
+            break;
+        }
+    }
+    txn.rollback().await;
+    result
+}
+
 async fn assert_single_node_serves(api: &str) {
     let mut cluster = written(1, api).await;
     let file = restart_corrupted(&mut cluster).await;
     cluster.wait_ready().await;
-    // A raw scan can fail only with a region error, which the client retries until its timeout.
-    let flags = ["--endpoints", &cluster.endpoints_flag(), "--timeout", "2"];
-    eventually_sync("a scan to fail with the file's name", || {
-        let scan = strata(&[&flags[..], &[api, "scan", "--hex"]].concat(), b"").expect(3);
-        scan.stderr.contains(&file).then_some(()).ok_or(scan.stderr)
+    eventually_sync("a scan to be refused with the file's name", || {
+        let scan = run(&cluster, &[api, "scan", "--hex"]).expect(3);
+        let is_refused = scan.stderr.contains("refused: ") && scan.stderr.contains(&file);
+        is_refused.then_some(()).ok_or(scan.stderr)
     })
     .await;
+    if api == "txn" {
+        let error = lock_all_keys(&cluster).await.unwrap_err();
+        let is_refused = matches!(&error, TxnError::Refused(text) if text.contains(&file));
+        assert!(is_refused, "{error}");
+    }
     // The record survives a crash, and no read has to find the damage again.
     cluster.kill(VICTIM);
     cluster.start_node(VICTIM);

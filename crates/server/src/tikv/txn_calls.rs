@@ -126,6 +126,13 @@ impl TikvService {
         let mut outcome = Outcome::Failed;
         let output = refused.into_response(|refusal| {
             let refusal = match refusal {
+                // A key error would claim that no earlier attempt has succeeded either.
+                TxnRefusal::Store(error) if matches!(*error, Error::Unreadable(_)) => {
+                    return Ok(errorpb::Error {
+                        message: error.to_string(),
+                        ..errorpb::Error::default()
+                    });
+                }
                 TxnRefusal::Store(error) if in_stream => {
                     TxnRefusal::Store(Box::new(deadline_as_busy(*error)))
                 }

@@ -277,6 +277,29 @@ fn halted_replica_installs_a_snapshot() {
 }
 
 #[test]
+fn log_of_a_halted_replica_grows_only_until_its_disk_reaches_the_floor() {
+    scenario(3, |cluster| {
+        move_leader(cluster, "a", 2);
+        let region_id = cluster.region_of(b"a").id;
+        cluster.corrupt_keys(1, b"a", b"b");
+        assert_served(cluster, append("a"));
+        wait(cluster, RECOVERY, |cluster| {
+            is_halted(cluster, 1, region_id)
+        });
+        let growth = |cluster: &mut Cluster| {
+            cluster.run_for(2 * SECOND);
+            let before = cluster.last_index(1, region_id);
+            (0..10).for_each(|_| assert_served(cluster, append("b")));
+            cluster.run_for(SECOND);
+            cluster.last_index(1, region_id) - before
+        };
+        assert!(growth(cluster) >= 10);
+        cluster.set_free_space(1, cluster.options.reserve_bytes / 4);
+        assert_eq!(growth(cluster), 0);
+    });
+}
+
+#[test]
 fn leader_that_cannot_generate_a_snapshot_hands_over() {
     scenario_with(with_short_logs, |cluster| {
         move_leader(cluster, "a", 1);

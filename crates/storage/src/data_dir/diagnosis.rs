@@ -4,11 +4,38 @@
 //! file that is missing among others. An engine that is missing as a whole may be on an unmounted
 //! disk, and an I/O error says nothing about the data.
 
+use std::path::Path;
+
 use super::DataDirError;
-use crate::engine::EngineError;
+use crate::damage::Damage;
+use crate::disk::DiskEngine;
+use crate::engine::{EngineError, EngineKind};
 use crate::error::{Error, RecordFault};
 use crate::raft_log::LogFault;
-use crate::rocks::{OpenError, reports_corruption};
+use crate::rocks::{OpenError, VerifyError, reports_corruption};
+
+/// The directory in the Raft engine's that holds the scratch files while a table is verified.
+const SCRATCH_DIR: &str = "verify.tmp";
+
+/// Verifies the tables of the Raft engine in `dir`, if an earlier process has met damage in one.
+/// Opening the engine reads too little to find it again.
+pub(super) fn check_recorded_damage(raft: &DiskEngine, dir: &Path) -> Result<(), Error> {
+    if Damage::load(dir).get().is_none() {
+        return Ok(());
+    }
+    let verify = |table| raft.verify_table(table, &dir.join(SCRATCH_DIR));
+    let tables = raft.tables();
+    let verified = tables.as_ref().map_err(Clone::clone);
+    match verified.and_then(|tables| tables.iter().try_for_each(verify)) {
+        Ok(()) => Damage::delete(dir),
+        Err(VerifyError::Failed(_)) => {}
+        Err(VerifyError::Damaged(detail)) => {
+            let engine = EngineKind::Raft;
+            return Err(EngineError::Corruption { engine, detail }.into());
+        }
+    }
+    Ok(())
+}
 
 impl DataDirError {
     /// Returns a line that names the corrupt or missing data and says what to do, or `None` if the
@@ -85,11 +112,11 @@ fn without_blame(error: &str) -> String {
 #[cfg(test)]
 mod tests {
     use std::fs;
-    use std::path::{Path, PathBuf};
+    use std::path::PathBuf;
 
     use super::*;
     use crate::bootstrap::ClusterSpec;
-    use crate::{DataDir, EngineKind, EngineOptions, ExpectedIdentity};
+    use crate::{DataDir, EngineOptions, ExpectedIdentity};
 
     /// Creates a store, changes the first file in `kv` whose name contains `part`, and returns that
     /// file and the error of the next startup.

@@ -268,6 +268,8 @@ fn open_engines(
     };
     // Open the Raft engine first, because any damage to it must stop the node.
     let raft = open(EngineKind::Raft)?;
+    let raft_dir = files::engine_dir(path, EngineKind::Raft, options.raft_engine);
+    diagnosis::check_recorded_damage(&raft, &raft_dir)?;
     let kv = open(EngineKind::Kv)?;
     Ok(Engines::new(kv, raft))
 }

@@ -1,5 +1,6 @@
 //! Tests of opening data directories, including that a refused directory is not modified.
 
+mod damage;
 mod fuzz;
 
 use std::collections::BTreeMap;

@@ -1,4 +1,4 @@
-//! Detects corrupt and missing tables of the data engine, and keeps the engine writable.
+//! Detects corrupt and missing tables, and keeps the data engine writable.
 //!
 //! A read returns its error, but a compaction has no caller. By default, RocksDB refuses all later
 //! writes once a compaction has failed, and the same compaction would fail after every restart. An
@@ -7,6 +7,9 @@
 //!
 //! RocksDB would then retry the compaction every second, and stall writes when level 0 is full, so
 //! the compactions of the table's column family are suspended until the next restart.
+//!
+//! Damage to the Raft engine still ends the process. It is recorded first, so that the next startup
+//! finds it, instead of running into the same block again.
 
 use std::ffi::{CStr, c_void};
 use std::sync::Arc;
@@ -32,18 +35,19 @@ pub(super) fn is_damage(error: &str) -> bool {
 }
 
 /// What an engine knows about its damage. RocksDB's background threads share it.
-#[derive(Default)]
 pub(super) struct Detector {
+    kind: EngineKind,
     pub(super) damage: Damage,
     /// The error of a failed compaction whose column family is not suspended yet.
     failed_compaction: Mutex<Option<String>>,
 }
 
 impl Detector {
-    pub(super) fn new(damage: Damage) -> Arc<Self> {
+    pub(super) fn new(kind: EngineKind, damage: Damage) -> Arc<Self> {
         Arc::new(Detector {
+            kind,
             damage,
-            ..Detector::default()
+            failed_compaction: Mutex::default(),
         })
     }
 
@@ -108,8 +112,10 @@ unsafe extern "C" fn on_background_error(
         if reason == REASON_COMPACTION && is_damage(&error) {
             let detector = &*state.cast::<Detector>();
             detector.damage.record(&error);
-            *detector.failed_compaction.lock() = Some(error);
-            ffi::rocksdb_reset_status(status);
+            if detector.kind == EngineKind::Kv {
+                *detector.failed_compaction.lock() = Some(error);
+                ffi::rocksdb_reset_status(status);
+            }
         }
     }
 }
@@ -118,7 +124,7 @@ impl Inner {
     /// Converts a read error, and records it if it means damage.
     pub(super) fn read_error(&self, error: rocksdb::Error) -> EngineError {
         let engine = self.kind;
-        let is_damage = engine == EngineKind::Kv && is_damage(error.as_ref());
+        let is_damage = is_damage(error.as_ref());
         if is_damage {
             self.detector.damage.record(&error);
         }

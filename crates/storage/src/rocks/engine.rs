@@ -141,11 +141,13 @@ impl RocksEngine {
         if kind == EngineKind::Kv {
             check_logs(dir)?;
         }
-        let is_watched = kind == EngineKind::Kv && purpose == Purpose::Node;
-        let detector = Detector::new(match is_watched {
-            true => Damage::load(dir),
-            false => Damage::default(),
-        });
+        let is_watched = purpose == Purpose::Node;
+        let damage = match kind {
+            _ if !is_watched => Damage::default(),
+            EngineKind::Kv => Damage::load(dir),
+            EngineKind::Raft => Damage::replacing(dir),
+        };
+        let detector = Detector::new(kind, damage);
         let clocks = ExpiryClocks::new();
         let families = to_open(kind, dir).map(|cf| {
             let mut settings = options.column_family(cf, with.cache, &clocks);
@@ -334,7 +336,7 @@ impl Inner {
             clocks,
             flush_number: FlushNumber::default(),
             failure: Mutex::new(None),
-            detector: Arc::default(),
+            detector: Detector::new(kind, Damage::default()),
             holds: AtomicUsize::new(0),
             skipped_groups: SkippedGroups::default(),
             surveys: Surveys::default(),

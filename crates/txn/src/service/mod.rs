@@ -125,8 +125,8 @@ impl TxnService {
                     Ok(respond(None, errors))
                 }
                 Err(other) => {
-                    let is_final = || is_read && self.host.serves_damaged();
-                    Err(refuse(other.into_refusal().for_damage(is_final)))
+                    let is_final = || self.host.serves_damaged();
+                    Err(refuse(other.into_refusal().for_damage(is_read, is_final)))
                 }
             }
         })

@@ -1,0 +1,106 @@
+//! Damage that ends a running process. The next startup must report it as damage, because only
+//! then does the node repair itself.
+
+use rand::{RngCore, SeedableRng};
+
+use super::*;
+use crate::{Damage, MemEngine};
+
+const ENTRIES: u64 = 50;
+
+fn open_with_rocksdb(path: &Path) -> Result<DataDir, DataDirError> {
+    let options = EngineOptions {
+        raft_engine: RaftEngineKind::RocksDb,
+        ..options()
+    };
+    DataDir::open(path, &options, &expected())
+}
+
+fn write_entries(dir: &DataDir) {
+    let (mut batch, mut random) = (WriteBatch::new(), rand_chacha::ChaCha8Rng::seed_from_u64(1));
+    for index in 0..ENTRIES {
+        let mut value = vec![0; 4000];
+        random.fill_bytes(&mut value);
+        batch.put(Cf::RaftLog, keys::raft_log(2, index), value);
+    }
+    (dir.engines().raft.write(&batch, Durability::Synced)).unwrap();
+}
+
+/// Creates a store with log entries in one table, and flips a bit among them. Returns that table
+/// and its intact contents.
+fn corrupt_entries(path: &Path) -> (PathBuf, Vec<u8>) {
+    let mut dir = open_with_rocksdb(path).unwrap();
+    let spec = ClusterSpec::new(&[1, 2, 3], "strata", 6, 3).unwrap();
+    dir.bootstrap(&spec.ident(1, 42), &spec.layout()).unwrap();
+    write_entries(&dir);
+    drop(dir);
+    // Opening the engine moves its log into a table.
+    let tables = open_with_rocksdb(path).unwrap().engines().raft.tables();
+    let table = tables.unwrap().into_iter().max_by_key(|table| table.bytes);
+    let table = table.unwrap().path;
+    let intact = fs::read(&table).unwrap();
+    let mut bytes = intact.clone();
+    bytes[intact.len() / 2] ^= 1;
+    fs::write(&table, bytes).unwrap();
+    (table, intact)
+}
+
+#[track_caller]
+fn assert_refused_as_damaged(path: &Path, table: &Path) {
+    let error = open_with_rocksdb(path).unwrap_err();
+    let line = error.damage().unwrap_or_else(|| panic!("{error}"));
+    assert!(line.contains(table.to_str().unwrap()), "{line}");
+}
+
+#[test]
+fn failed_read_of_the_raft_engine_refuses_startup_until_the_file_is_restored() {
+    let temporary = tempfile::tempdir().unwrap();
+    let path = temporary.path();
+    let (table, intact) = corrupt_entries(path);
+    let dir = open_with_rocksdb(path).unwrap();
+    let read = |index| (dir.engines().raft).get(Cf::RaftLog, &keys::raft_log(2, index));
+    assert!((0..ENTRIES).any(|index| read(index).is_err()));
+    drop(dir);
+    for _ in 0..2 {
+        assert_refused_as_damaged(path, &table);
+    }
+    fs::write(&table, intact).unwrap();
+    open_with_rocksdb(path).unwrap();
+    assert_eq!(Damage::load(&path.join("raftdb")).get(), None);
+}
+
+#[test]
+#[allow(clippy::disallowed_methods)]
+fn failed_compaction_of_the_raft_engine_refuses_startup() {
+    let temporary = tempfile::tempdir().unwrap();
+    let path = temporary.path();
+    let (table, _) = corrupt_entries(path);
+    // Each startup adds a table that overlaps the corrupt one, until they are compacted.
+    let is_recorded = |_| {
+        let Ok(dir) = open_with_rocksdb(path) else {
+            return true;
+        };
+        let mut batch = WriteBatch::new();
+        batch.put(Cf::RaftLog, keys::raft_log(2, 1), "entry");
+        // The write fails if the compaction already has.
+        let _ = dir.engines().raft.write(&batch, Durability::Synced);
+        std::thread::sleep(std::time::Duration::from_millis(20));
+        while dir.engines().raft.pressure().compactions > 0 {
+            std::thread::sleep(std::time::Duration::from_millis(10));
+        }
+        Damage::load(&path.join("raftdb")).get().is_some()
+    };
+    assert!((0..200).any(is_recorded));
+    assert_refused_as_damaged(path, &table);
+}
+
+#[test]
+fn unreadable_apply_state_is_damage_at_startup() {
+    let engines = MemEngine::new_pair();
+    let spec = ClusterSpec::new(&[1], "strata", 6, 1).unwrap();
+    bootstrap::write_bootstrap(&engines, &spec.ident(1, 42), &spec.layout()).unwrap();
+    let key = keys::apply_state(2);
+    (engines.kv).corrupt(Cf::Raft, &key, &[&key[..], &[0]].concat());
+    let loaded = PeerStorage::load(&engines, 2, 1, &PeerStorageOptions::default());
+    assert!(loaded.is_err_and(|error| error.is_damage()));
+}
