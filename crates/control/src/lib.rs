@@ -35,4 +35,6 @@ pub use host::{Clock, DiskUsage, Host, LogSyncs, Observation, StoreInput, within
 pub use leader::{Leader, Lookup, SPLIT_KEYS_MAX, query_response, response};
 pub use locator::LeaderAt;
 pub use membership::Cluster;
-pub use store::{DamagedStore, LAG_ENTRIES, PeerCondition, SLOW_SYNC, StoreReports, space_floor};
+pub use store::{
+    DamagedStore, HANGING_SYNC, LAG_ENTRIES, PeerCondition, SLOW_SYNC, StoreReports, space_floor,
+};

@@ -175,6 +175,7 @@ fn pause_after(bytes: u64, total_bytes: u64) -> Duration {
 
 #[cfg(test)]
 mod tests {
+    use futures::TryStreamExt as _;
     use strata_storage::{
         Cf, DataDir, Durability, Engine, EngineOptions, ExpectedIdentity, WriteBatch,
     };
@@ -201,12 +202,11 @@ mod tests {
         assert_eq!(pause_after(64 << 20, 1 << 30), PAUSE_MAX);
     }
 
-    #[tokio::test]
-    async fn scrub_continues_after_restarts_and_records_damage_in_the_oldest_table() {
-        let path = tempfile::tempdir().unwrap();
+    /// Creates a data engine whose oldest table has a flipped bit, and lists its tables by age.
+    fn corrupt_engine(path: &Path) -> (DiskEngine, Vec<Table>) {
         let (options, anyone) = (EngineOptions::default(), ExpectedIdentity::default());
-        let dir = DataDir::open(path.path(), &options, &anyone).unwrap();
-        let kv = &dir.engines().kv;
+        let dir = DataDir::open(path, &options, &anyone).unwrap();
+        let kv = dir.engines().kv.clone();
         for key in ["a", "b"] {
             let mut batch = WriteBatch::new();
             batch.put(Cf::Default, key, key);
@@ -218,6 +218,40 @@ mod tests {
         let mut bytes = std::fs::read(&tables[0].path).unwrap();
         bytes[3] ^= 1;
         std::fs::write(&tables[0].path, bytes).unwrap();
+        (kv, tables)
+    }
+
+    #[tokio::test]
+    async fn io_error_is_reported_but_is_no_damage_and_does_not_stop_the_round() {
+        let path = tempfile::tempdir().unwrap();
+        let (kv, tables) = corrupt_engine(path.path());
+        // Unlike missing permissions, a link to itself also stops root.
+        for table in &tables {
+            std::fs::rename(&table.path, table.path.with_extension("moved")).unwrap();
+            std::os::unix::fs::symlink(&table.path, &table.path).unwrap();
+        }
+        let scrubber = Scrubber::new(vec![kv.clone()], kv.damage(), path.path());
+        let progress = scrubber.clone().verify_all().await.unwrap();
+        let verified: Result<Vec<_>, _> = progress.try_collect().await;
+        assert!(
+            matches!(verified, Err(VerifyError::Failed(_))),
+            "{verified:?}"
+        );
+        for table in tables[1..].iter().rev() {
+            let (result, name) = (scrubber.scrub_next().await, table.path.to_str().unwrap());
+            let is_named = matches!(&result, Err(VerifyError::Failed(text)) if text.contains(name));
+            assert!(is_named, "{result:?}");
+        }
+        assert_eq!(kv.damage().get(), None);
+        std::fs::rename(tables[0].path.with_extension("moved"), &tables[0].path).unwrap();
+        scrubber.scrub_next().await.unwrap();
+        assert!(kv.damage().get().is_some());
+    }
+
+    #[tokio::test]
+    async fn scrub_continues_after_restarts_and_records_damage_in_the_oldest_table() {
+        let path = tempfile::tempdir().unwrap();
+        let (kv, tables) = corrupt_engine(path.path());
         let damage = kv.damage();
         for _ in &tables {
             assert_eq!(damage.get(), None);

@@ -5,7 +5,20 @@ use strata_tests::nemesis::{Nemesis, NemesisOptions, run_nemesis};
 use strata_tests::network::between;
 use strata_tests::{eventually_sync, strata};
 
-/// Runs a command with the given nodes as endpoints, until it succeeds and `is_expected` holds.
+/// Returns whether an output recommends salvage, or blames node 2 or 3, which keep serving. That is
+/// justified only if the machine has stalled so long that the command itself got no response.
+fn is_harmful(nemesis: &Nemesis, text: &str) -> bool {
+    let blames = |reason: &str| {
+        [2, 3].into_iter().any(|id| {
+            let address = nemesis.cluster.address(id);
+            text.contains(&format!("{address} is not responding ({reason}"))
+        })
+    };
+    (text.contains("salvage") || blames("")) && !blames("no response within")
+}
+
+/// Runs a command with the given nodes as endpoints, until it succeeds and `is_expected` holds. No
+/// attempt may give harmful advice.
 async fn run(
     nemesis: &Nemesis,
     nodes: &[u64],
@@ -16,6 +29,8 @@ async fn run(
     let args = [&["--endpoints", &endpoints], args].concat();
     eventually_sync(&args.join(" "), || {
         let finished = strata(&args, b"");
+        let output = format!("{}{}", finished.stdout, finished.stderr);
+        assert!(!is_harmful(nemesis, &output), "{args:?}: {output}");
         match finished.code == 0 && is_expected(&finished.stdout) {
             true => Ok(finished.stdout),
             false => Err(finished),
@@ -58,18 +73,19 @@ fn nemesis_commands_work_and_name_an_isolated_first_endpoint() {
     run_nemesis(NemesisOptions::light(), async |nemesis| {
         lead_from_first_node(nemesis).await;
         nemesis.cut("the first endpoint off", &between(&[1], &[2, 3]));
-        use_cluster(nemesis).await;
-        nemesis.cluster.wait_finding(1, "cut-off").await;
         let address = nemesis.cluster.address(1);
         let cause = format!("node 1 at {address} is cut off from the majority");
         let names_only_node_1 = |text: &str| {
             let wrong = ["salvage", "drain", "not responding", "healthy"];
             text.contains(&cause) && !wrong.iter().any(|word| text.contains(word))
         };
+        // Ask at once, because the advice must also be harmless before the nodes agree.
         for endpoints in [&[1, 2, 3][..], &[1], &[3]] {
             run(nemesis, endpoints, &["why"], names_only_node_1).await;
             run(nemesis, endpoints, &["status"], names_only_node_1).await;
         }
+        use_cluster(nemesis).await;
+        nemesis.cluster.wait_finding(1, "cut-off").await;
         let is_shown = |status: &str| health(status) == ["cut off", "up", "up"];
         run(nemesis, &[1], &["status", "--format", "json"], is_shown).await;
         let page = nemesis.cluster.page(1, "/").unwrap().body;

@@ -36,7 +36,7 @@ const SYNCS_MIN: u64 = 5;
 /// of this.
 pub const SLOW_SYNC: Duration = Duration::from_millis(100);
 /// A sync that takes this long counts as hanging.
-const HANGING_SYNC: Duration = Duration::from_secs(3);
+pub const HANGING_SYNC: Duration = Duration::from_secs(3);
 /// Number of slow samples, with no fast one between them, after which the disk impairs the store.
 const IMPAIRING_SAMPLES: usize = 6;
 /// The impairment ends after [`SAMPLES`] fast samples, or after this many without a sync, because

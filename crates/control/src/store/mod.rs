@@ -20,7 +20,7 @@ pub use disk::space_floor;
 pub(crate) use disk::{DiskCondition, watch_space};
 pub(crate) use evacuation::evacuate;
 pub(crate) use hand_over::{hand_over_leaders, send_pulses};
-pub use log_sync::SLOW_SYNC;
+pub use log_sync::{HANGING_SYNC, SLOW_SYNC};
 pub(crate) use log_sync::{PendingSync, probe_idle_disk, watch_log_syncs};
 pub(crate) use peers::PeerConditions;
 pub use peers::{LAG_ENTRIES, PeerCondition};

@@ -37,6 +37,8 @@ pub(crate) struct Sensors {
     /// How close the engines are to a write stall, in percent.
     pub write_pressure: u64,
     pub log_syncs: LogSyncs,
+    /// The sync latency from which a node derives the findings `disk-slow` and `disk-hangs`.
+    pub reported_sync_time: Duration,
 }
 
 impl Default for Sensors {
@@ -45,6 +47,7 @@ impl Default for Sensors {
             free_bytes: DISK_BYTES,
             write_pressure: 0,
             log_syncs: LogSyncs::default(),
+            reported_sync_time: Duration::ZERO,
         }
     }
 }
@@ -131,6 +134,7 @@ impl Host for SimHost {
                 let (txn, gc) = (state.txn_safe_point, state.gc_safe_point);
                 (self.port).submit(move |cluster| cluster.on_safe_points(txn, gc));
             }
+            Observation::LogSyncLatency(time) => self.sensors.lock().reported_sync_time = time,
             _ => {}
         }
     }

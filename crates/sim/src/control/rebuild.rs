@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use strata_control::{CallError, DamagedStore, DiskUsage};
+use strata_proto::stratapb::StoreIdent;
 use strata_storage::bootstrap::read_ident;
 use strata_storage::{Direction, Engine, EngineKind, ReadView};
 
@@ -43,8 +44,17 @@ impl Cluster {
     /// # Panics
     /// If the store has no identity.
     pub fn rebuild_unopened(&mut self, id: u64) {
+        self.rebuild_unopened_as(id, |_| ());
+    }
+
+    /// Like [`Cluster::rebuild_unopened`], but `forge` changes the identity that the node sends.
+    ///
+    /// # Panics
+    /// If the store has no identity.
+    pub fn rebuild_unopened_as(&mut self, id: u64, forge: fn(&mut StoreIdent)) {
         let ident = read_ident(&self.store(id).engines).ok().flatten();
-        let ident = ident.expect("an identity");
+        let mut ident = ident.expect("an identity");
+        forge(&mut ident);
         let others = self.store_ids().into_iter().filter(|other| *other != id);
         let others = Vec::from_iter(others.map(address));
         let usage = DiskUsage {

@@ -15,6 +15,7 @@ mod probes;
 
 use std::time::Duration;
 
+use strata_control::{HANGING_SYNC, SLOW_SYNC};
 use strata_proto::metapb::{NodeState, PeerRole};
 use strata_proto::stratapb::{Connectivity, CutLink, StoreHealth};
 use strata_raftstore::{SYSTEM_REGION_ID, WALL_AHEAD_MAX};
@@ -115,6 +116,7 @@ impl Cluster {
             if !is_replaced || self.members().contains(&fault.store) {
                 let explains = |id: &u64| self.check_diagnosis(*id, Some(fault));
                 self.members().iter().try_for_each(explains).map_err(late)?;
+                self.check_disk_finding(fault).map_err(late)?;
             }
             match self.check_redundancy(Some(fault)) {
                 Err(_) if age < REDUNDANCY_MAX => {}
@@ -183,6 +185,21 @@ impl Cluster {
                 "store {id} believes its clock is {ahead_ms} ms ahead"
             )),
         }
+    }
+
+    /// Checks the figures from which every node derives the finding about a faulty disk.
+    fn check_disk_finding(&self, fault: Injected) -> Result<(), String> {
+        let sync_time = self.store(fault.store).sensors.lock().reported_sync_time;
+        let is_short = (self.control_of(fault.store)).is_some_and(|own| own.is_disk_short());
+        let is_reported = match fault.kind {
+            LastingKind::HungDisk => sync_time >= HANGING_SYNC,
+            LastingKind::SlowDisk => sync_time >= SLOW_SYNC,
+            LastingKind::FullDisk => is_short,
+            _ => true,
+        };
+        (is_reported.then_some(())).ok_or(format!(
+            "the store reports syncs of {sync_time:?}, and a full disk: {is_short}"
+        ))
     }
 
     /// Checks that each region has as many up-to-date voters as the usable stores allow.

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use strata_proto::metapb::NodeState;
+use strata_proto::stratapb::StoreIdent;
 use strata_proto::stratapb::change_cluster_request::Change;
 use strata_sim::{Cluster, ClusterOptions, Crash, Workload};
 use strata_storage::Engine;
@@ -162,6 +163,25 @@ fn store_that_cannot_be_opened_is_replaced_unless_its_original_is_running() {
         wait(cluster, Cluster::requests_have_ended);
         assert!(!is_removed(cluster, 3));
         cluster.crash_store(3, Crash::Power);
+        cluster.rebuild_unopened(3);
+        wait_rebuilt(cluster, 3);
+    });
+}
+
+#[test]
+fn request_with_a_wrong_token_cluster_or_incarnation_removes_no_store() {
+    let forgeries: [fn(&mut StoreIdent); 3] = [
+        |ident| ident.cluster_token_hash ^= 1,
+        |ident| ident.cluster_id ^= 1,
+        |ident| ident.incarnation ^= 1,
+    ];
+    scenario(3, |cluster| {
+        cluster.crash_store(3, Crash::Power);
+        for forge in forgeries {
+            cluster.rebuild_unopened_as(3, forge);
+            wait(cluster, Cluster::requests_have_ended);
+            assert!(!is_removed(cluster, 3));
+        }
         cluster.rebuild_unopened(3);
         wait_rebuilt(cluster, 3);
     });

@@ -1,6 +1,9 @@
 //! Stores that join, fall silent or are removed.
 
+use strata_proto::stratapb::ReplaceStoreRequest;
+
 use super::*;
+use crate::{Integrity, Replacement};
 
 #[test]
 fn store_down_time_accumulates_across_scheduler_terms() {
@@ -57,6 +60,37 @@ fn join_at_an_existing_stores_address_starts_repair_at_once() {
         .insert(4, (Store { id: 4, ..wiped }, store(4).1));
     model.run(30);
     assert_eq!(model.count(PeerRole::Voter), [12, 12, 0, 12]);
+}
+
+#[test]
+fn store_at_one_address_is_replaced_at_most_eight_times() {
+    let mut model = Model::balanced(3);
+    let mut join_and_replace = |id: u64, address: &str| {
+        let joining = Store {
+            address: address.to_owned(),
+            ..store(id).0
+        };
+        let joined = model.leader_state.join(model.now, &joining, id).unwrap();
+        model.replicate(joined);
+        let request = ReplaceStoreRequest {
+            store_id: id,
+            incarnation: id,
+            spare_bytes: 1 << 30,
+            ..ReplaceStoreRequest::default()
+        };
+        match (model.leader_state).replace_store(model.now, &request, |_| Integrity::Damaged) {
+            Ok(Replacement::Remove(update)) => model.replicate([update]),
+            Ok(other) => panic!("store {id}: {other:?}"),
+            Err(refusal) => return Err(refusal.to_string()),
+        }
+        Ok(())
+    };
+    for id in 101..=108 {
+        assert_eq!(join_and_replace(id, "failing:1"), Ok(()));
+    }
+    let refusal = join_and_replace(109, "failing:1").unwrap_err();
+    assert!(refusal.contains("rebuilt 8 times"), "{refusal}");
+    assert_eq!(join_and_replace(110, "other:1"), Ok(()));
 }
 
 #[test]
