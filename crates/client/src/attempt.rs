@@ -13,7 +13,7 @@
 
 use crate::budget::Budget;
 use crate::cache::{Cache, Route, contains, reaches_up_to};
-use crate::scheduler::{Leader, RegionInfo, first_line, is_final};
+use crate::scheduler::{Leader, Place, RegionInfo, first_line, is_final};
 use crate::verdict::{self, Verdict};
 use crate::{Connection, Error, Result, Scheduler, channels};
 use std::future::Future;
@@ -176,7 +176,7 @@ impl Core {
             }
             let info = self
                 .scheduler
-                .region_within(key, Leader::Presumed, budget)
+                .region_within(Place::At(key), Leader::Presumed, budget)
                 .await;
             let info = info.map_err(|error| budget.final_error(error))?;
             if let Some(route) = self.cache_region(info, |region| contains(region, key), budget) {
@@ -214,7 +214,7 @@ impl Core {
             }
             let info = self
                 .scheduler
-                .previous_region_within(upper, Leader::Presumed, budget)
+                .region_within(Place::Before(upper), Leader::Presumed, budget)
                 .await;
             let info = info.map_err(|error| budget.final_error(error))?;
             let fits = |region: &metapb::Region| reaches_up_to(region, upper);

@@ -35,6 +35,15 @@ pub struct RegionInfo {
     pub leader: Option<metapb::Peer>,
 }
 
+/// Which region a lookup by key asks for.
+#[derive(Clone, Copy)]
+pub(crate) enum Place<'a> {
+    /// The region that contains the key.
+    At(&'a [u8]),
+    /// The region before that one.
+    Before(&'a [u8]),
+}
+
 /// Which peer a lookup may return as a region's leader.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Leader {
@@ -204,23 +213,30 @@ impl Scheduler {
     /// [`Error::Exhausted`] if no node responds in time, and [`Error::Scheduler`] if the scheduler
     /// refuses the call.
     pub async fn region(&self, key: &[u8]) -> Result<RegionInfo> {
-        self.region_within(key, Leader::Known, &mut self.budget())
+        self.region_within(Place::At(key), Leader::Known, &mut self.budget())
             .await
     }
 
     pub(crate) async fn region_within(
         &self,
-        key: &[u8],
+        place: Place<'_>,
         leader: Leader,
         budget: &mut Budget,
     ) -> Result<RegionInfo> {
+        let (key, relation) = match place {
+            Place::At(key) => (key, "for"),
+            Place::Before(key) => (key, "before"),
+        };
         let response = self
-            .unary(budget, |mut client, header, time| {
-                let request = region_request(header, key);
-                async move { client.get_region(lookup(request, leader, time)).await }
+            .unary(budget, |mut client, header, time| async move {
+                let request = lookup(region_request(header, key), leader, time);
+                match place {
+                    Place::At(_) => client.get_region(request).await,
+                    Place::Before(_) => client.get_prev_region(request).await,
+                }
             })
             .await?;
-        region_info(response, || format!("a region for key {key:02x?}"))
+        region_info(response, || format!("a region {relation} key {key:02x?}"))
     }
 
     /// Returns the region that precedes the one containing `key`.
@@ -228,23 +244,8 @@ impl Scheduler {
     /// # Errors
     /// [`Error::NotFound`] if `key` is in the first region; otherwise the same as [`Self::region`].
     pub async fn previous_region(&self, key: &[u8]) -> Result<RegionInfo> {
-        self.previous_region_within(key, Leader::Known, &mut self.budget())
+        self.region_within(Place::Before(key), Leader::Known, &mut self.budget())
             .await
-    }
-
-    pub(crate) async fn previous_region_within(
-        &self,
-        key: &[u8],
-        leader: Leader,
-        budget: &mut Budget,
-    ) -> Result<RegionInfo> {
-        let response = self
-            .unary(budget, |mut client, header, time| {
-                let request = region_request(header, key);
-                async move { client.get_prev_region(lookup(request, leader, time)).await }
-            })
-            .await?;
-        region_info(response, || format!("a region before key {key:02x?}"))
     }
 
     /// Returns the region with the given ID.

@@ -10,6 +10,7 @@ mod pressure;
 mod queues;
 mod reclaim;
 mod same_results;
+mod without_wal;
 mod work;
 
 use std::ops::ControlFlow;

@@ -25,7 +25,9 @@
 
 mod backlog;
 mod framing;
+mod late;
 mod responses;
+mod timeouts;
 
 use std::collections::hash_map::Entry;
 use std::collections::{HashMap, VecDeque};
@@ -59,8 +61,7 @@ use framing::Received;
 pub(crate) use framing::serve;
 use late::LateWrites;
 use responses::{CommandResponse, Responses};
-
-mod late;
+use timeouts::{Start, requested_timeout};
 
 /// Maximum size of a message. Clients limit the number of commands per message, to 128 by default,
 /// but not their size.
@@ -84,10 +85,6 @@ pub(crate) const MEMORY_WAIT_MAX: Duration = Duration::from_secs(10);
 /// A stream is closed if a message may have been queued for this long, which is safely below the
 /// 30-second timeout of Go clients.
 pub(crate) const BACKLOG_AGE_MAX: Duration = Duration::from_secs(20);
-/// Timeout of a command that specifies none. It is below the 30-second timeout of Go clients.
-const DEFAULT_TIMEOUT: Duration = Duration::from_secs(25);
-/// Longest timeout that a client can request.
-const TIMEOUT_MAX: Duration = Duration::from_secs(60);
 
 const _: () = assert!(MESSAGE_BYTES_MAX <= BYTES_MAX);
 
@@ -146,25 +143,6 @@ enum Work {
     Task {
         _task: Task,
     },
-}
-
-/// When a command arrived, and when it is started.
-#[derive(Clone, Copy)]
-struct Start {
-    begun: Instant,
-    now: Instant,
-}
-
-impl Start {
-    /// Returns the remainder of the command's timeout.
-    fn time_left(self, context: Option<&kvrpcpb::Context>) -> Duration {
-        match self.now - self.begun {
-            waited if waited >= MEMORY_WAIT_MAX => Duration::ZERO,
-            waited => requested_timeout(context)
-                .unwrap_or(DEFAULT_TIMEOUT)
-                .saturating_sub(waited),
-        }
-    }
 }
 
 /// Aborts the task when it is dropped.
@@ -535,14 +513,6 @@ fn region_of(context: Option<&kvrpcpb::Context>) -> u64 {
     context.map_or(0, |context| context.region_id)
 }
 
-/// Returns the timeout that the client specified for its command, if any.
-fn requested_timeout(context: Option<&kvrpcpb::Context>) -> Option<Duration> {
-    match context.map_or(0, |context| context.max_execution_duration_ms) {
-        0 => None,
-        requested => Some(Duration::from_millis(requested).min(TIMEOUT_MAX)),
-    }
-}
-
 impl<M> Stream for CommandStream<M>
 where
     M: Stream<Item = Result<Received, Status>> + Unpin,
@@ -588,28 +558,5 @@ where
                 _ => return Poll::Pending,
             }
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn waiting_for_memory_reduces_the_remaining_timeout() {
-        let seconds_left = |waited, timeout: u64| {
-            let begun = Instant::now();
-            let context = kvrpcpb::Context {
-                max_execution_duration_ms: timeout * 1000,
-                ..Default::default()
-            };
-            let now = begun + Duration::from_secs(waited);
-            Start { begun, now }.time_left(Some(&context)).as_secs()
-        };
-        assert_eq!(
-            [seconds_left(0, 0), seconds_left(9, 0), seconds_left(10, 0)],
-            [25, 16, 0]
-        );
-        assert_eq!([seconds_left(3, 20), seconds_left(3, 2)], [17, 0]);
     }
 }
