@@ -7,20 +7,20 @@
 
 use std::collections::{BTreeSet, VecDeque};
 use std::ops::Bound;
-use std::time::Duration;
 
 use strata_proto::metapb::{self, Region};
 use strata_storage::Engine;
 
 use crate::liveness::Liveness;
+use crate::peer::Peer;
 use crate::peer::sleep::{Need, wake_up};
 use crate::shard::Shard;
 use crate::time::Now;
 
 /// Maximum number of peers of a store that have their turn.
 const TURNS_MAX: usize = 512;
-/// A follower that has heard from its leader this recently counts as in use.
-const IN_USE_TIME: Duration = Duration::from_secs(10);
+/// Peers without a majority get a turn only while fewer than this many peers have one.
+const STRANDED_TURNS_MAX: usize = 128;
 
 /// The peers that need ticks, by region ID. An ID may outlive its peer.
 #[derive(Debug, Default)]
@@ -28,6 +28,9 @@ pub(crate) struct Ticks {
     pub awake: BTreeSet<u64>,
     /// The peers that wait for a turn, each at most once.
     queue: VecDeque<u64>,
+    /// More such peers, which are unlikely to find a leader because they lack a majority. They go back
+    /// to `queue` when a store fails or returns.
+    stranded: VecDeque<u64>,
     /// The last region that the sweep has visited.
     swept: u64,
     /// Number of peers that the sweep is due to visit, times the number of ticks in a sweep.
@@ -49,6 +52,7 @@ impl<E: Engine> Shard<E> {
             }
         }
         let metrics = &self.metrics;
+        metrics.last_ticks.note(self.index, now.monotonic);
         metrics.peer_ticks.add(self.ticks.awake.len() as u64);
         // A changed commit index does not trigger a log write of its own. If no other write is in
         // flight, write it now, once per tick.
@@ -86,9 +90,19 @@ impl<E: Engine> Shard<E> {
     }
 
     fn start_turns(&mut self, now: Now, mut turns: usize) {
-        while turns < TURNS_MAX.div_ceil(self.options.raft_shards)
-            && let Some(region_id) = self.ticks.queue.pop_front()
-        {
+        let shards = self.options.raft_shards;
+        while turns < TURNS_MAX.div_ceil(shards) {
+            let region_id = match self.ticks.queue.pop_front() {
+                Some(region_id) if self.is_stranded(region_id) => {
+                    self.ticks.stranded.push_back(region_id);
+                    continue;
+                }
+                None if turns >= STRANDED_TURNS_MAX.div_ceil(shards) => None,
+                next => next.or_else(|| self.ticks.stranded.pop_front()),
+            };
+            let Some(region_id) = region_id else {
+                return;
+            };
             let Some((peer, mut context)) = self.peer_of(now, region_id) else {
                 continue;
             };
@@ -106,6 +120,16 @@ impl<E: Engine> Shard<E> {
         {
             self.ticks.queue.push_back(region_id);
         }
+    }
+
+    fn is_stranded(&self, region_id: u64) -> bool {
+        let lacks_majority =
+            |peer: &Peer<E>| !peer.leads() && !peer.reaches_majority(&self.liveness);
+        self.liveness.own_boot != 0
+            && self
+                .peers
+                .get(&region_id)
+                .is_some_and(|peer| lacks_majority(peer))
     }
 
     /// Visits as many peers as it takes to visit each once per `sweep_interval`.
@@ -142,9 +166,9 @@ impl<E: Engine> Shard<E> {
         };
         let (mut checks, mut reports) = (Vec::new(), Vec::new());
         for (&region_id, peer) in &mut self.peers {
-            if peer.depends_on_change(&before, &self.liveness) {
+            if peer.depends_on_change(now.monotonic, &before, &self.liveness) {
                 peer.sleep.needs_check = true;
-                let is_idle = peer.sleep.follower.timer_at + IN_USE_TIME <= now.monotonic;
+                let is_idle = !peer.is_in_use(now.monotonic);
                 let is_second = !peer.is_first_candidate(&self.liveness);
                 checks.push((peer.leads(), is_idle, is_second, region_id));
             }
@@ -156,6 +180,9 @@ impl<E: Engine> Shard<E> {
         checks.sort_unstable();
         for (.., region_id) in checks {
             self.enqueue(region_id);
+        }
+        if before.boots != self.liveness.boots {
+            self.ticks.queue.append(&mut self.ticks.stranded);
         }
         for region_id in reports {
             self.peer_of(now, region_id);
