@@ -6,15 +6,20 @@
 //! scheduler may be on the far side of the fault.
 //!
 //! A transfer always goes to a store with a lesser impairment, so leaders cannot move in a cycle.
-//! They return by ordinary balancing once the store has recovered.
+//! The exception is a paused store, which also hands regions to a majority of slow disks. Leaders
+//! return by ordinary balancing once the store has recovered.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use slog::{info, warn};
 use strata_planted::planted;
-use strata_raftstore::{Liveness, LocalRegion, PULSE_LEVEL, RegionsStamp, SLEEP_LEVEL};
+use strata_proto::stratapb::StoreHealth;
+use strata_raftstore::{
+    Liveness, LocalRegion, PULSE_LEVEL, RegionsStamp, SLEEP_LEVEL, SYSTEM_REGION_ID,
+};
 
+use super::disk::DiskCondition;
 use super::evacuation::{transfer_leaders, voters};
 use crate::context::Context;
 use crate::host::StoreInput;
@@ -59,7 +64,7 @@ pub(crate) async fn send_pulses(context: &Context) {
 }
 
 /// Transfers this store's leaders whenever it is impaired.
-pub(crate) async fn hand_over_leaders(context: &Context) {
+pub(crate) async fn hand_over_leaders(context: &Context, disk: &DiskCondition) {
     let (host, logger) = (&context.host, &context.logger);
     let (mut last, mut due, mut pause) = (Impairment::None, Duration::ZERO, RETRY_PAUSE_MIN);
     let mut settled = None;
@@ -84,7 +89,7 @@ pub(crate) async fn hand_over_leaders(context: &Context) {
         if own == Impairment::CutLink && planted!(LeadersStayAtCutLink) {
             continue;
         }
-        pause = match transfer_to_healthier(context, own, &mut settled).await {
+        pause = match transfer_to_healthier(context, own, disk.is_paused(), &mut settled).await {
             true => RETRY_PAUSE_MIN,
             false => (pause * 2).min(RETRY_PAUSE_MAX),
         };
@@ -110,6 +115,8 @@ struct Situation {
     healthier: BTreeMap<Impairment, BTreeSet<u64>>,
     /// The reachable stores whose disks work, which may include this one.
     working: BTreeSet<u64>,
+    /// The health of the reachable stores, if this store is paused.
+    while_paused: Option<BTreeMap<u64, StoreHealth>>,
 }
 
 /// Transfers each leader to the least impaired store that can take it. Returns false if a transfer
@@ -117,6 +124,7 @@ struct Situation {
 async fn transfer_to_healthier(
     context: &Context,
     own: Impairment,
+    is_paused: bool,
     settled: &mut Option<Situation>,
 ) -> bool {
     let (pulses, end) = (&context.pulses, context.now() + TRANSFER_TIME);
@@ -132,6 +140,7 @@ async fn transfer_to_healthier(
         .into_iter()
         .chain([(context.cluster.store_id, pulses.health())]);
     let situation = Situation {
+        while_paused: is_paused.then(|| reachable.clone()),
         regions: context.host.local_regions().leaders_stamp(),
         healthier,
         working: stores
@@ -152,13 +161,42 @@ async fn transfer_to_healthier(
         let can_move = |local: &LocalRegion| {
             voters(local).any(|id| targets.contains(&id)) && has_majority(local)
         };
-        let pass = transfer_leaders(context, targets, can_move, end).await;
-        if pass.is_cut_short {
+        let Some(has_left) = transfer_all(context, targets, can_move, end).await else {
             return true;
-        }
-        let regions = context.host.local_regions();
-        is_complete &= !regions.iter().any(|local| local.leads() && can_move(local));
+        };
+        is_complete &= has_left;
+    }
+    if is_paused {
+        // A paused leader accepts no values, so even slow disks serve its regions better. They do
+        // not hand these regions back, because that too needs a majority of working disks.
+        let with_space = reachable.iter().filter(|(id, health)| {
+            !health.disk_short && pulses.impairment(**id, **health) <= Impairment::DiskSlow
+        });
+        let targets = BTreeSet::from_iter(with_space.map(|(id, _)| *id));
+        let can_move = |local: &LocalRegion| {
+            local.region.id != SYSTEM_REGION_ID
+                && !has_majority(local)
+                && voters(local).filter(|id| targets.contains(id)).count()
+                    > voters(local).count() / 2
+        };
+        let Some(has_left) = transfer_all(context, &targets, can_move, end).await else {
+            return true;
+        };
+        is_complete &= has_left;
     }
     *settled = is_complete.then_some(situation);
     is_complete
+}
+
+/// Transfers the leaders of the `selected` regions. Returns whether none of them is left, or
+/// `None` if the time ran out first.
+async fn transfer_all(
+    context: &Context,
+    targets: &BTreeSet<u64>,
+    selected: impl Fn(&LocalRegion) -> bool,
+    end: Duration,
+) -> Option<bool> {
+    let pass = transfer_leaders(context, targets, &selected, end).await;
+    let regions = context.host.local_regions();
+    (!pass.is_cut_short).then(|| !regions.iter().any(|local| local.leads() && selected(local)))
 }
