@@ -42,6 +42,14 @@ pub enum Change {
 }
 
 impl Change {
+    /// Returns whether the change deletes user data other than locks.
+    #[must_use]
+    pub fn deletes_data(&self) -> bool {
+        !matches!(self, Change::Put { .. })
+            && self.cf().holds_user_data()
+            && !matches!(self.cf(), Cf::Lock | Cf::Lock2)
+    }
+
     /// Returns the column family that is changed.
     #[must_use]
     pub fn cf(&self) -> Cf {

@@ -27,6 +27,7 @@ use bytes::Bytes;
 use crate::batch::WriteBatch;
 use crate::damage::Damage;
 use crate::expiry::{ExpiredRange, ExpiryLookup};
+use crate::key_range::KeyRange;
 
 /// One of a node's two engines.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -521,13 +522,16 @@ pub trait Engine: ReadView + Clone + Send + Sync + 'static {
 
     /// Compacts the tables in which `find_garbage` found much deleted or expired data, one table at
     /// a time while `proceed` returns true. Expiry is judged by the published region clocks.
-    /// Returns the number of compactions.
+    /// Returns the range of each compaction.
     ///
     /// # Errors
     /// The errors of [`ReadView::scan`].
-    fn compact_garbage(&self, proceed: &mut dyn FnMut() -> bool) -> Result<u64, EngineError> {
+    fn compact_garbage(
+        &self,
+        proceed: &mut dyn FnMut() -> bool,
+    ) -> Result<Vec<KeyRange>, EngineError> {
         let _ = proceed;
-        Ok(0)
+        Ok(Vec::new())
     }
 
     /// Returns the engine's damage record. Only a data engine records damage.

@@ -45,7 +45,9 @@ use strata_proto::metapb::Region;
 use strata_proto::raft_serverpb::{PeerState, RegionLocalState};
 use strata_proto::stratapb::{DataCommand, EntryCommand, RaftApplyState};
 use strata_raft::EntryId;
-use strata_storage::{Cf, Durability, Engine, WriteBatch, keys, record, write_region_state};
+use strata_storage::{
+    Cf, Change, Durability, Engine, WriteBatch, keys, record, write_region_state,
+};
 
 use crate::apply::budget::BatchBudget;
 use crate::apply::command::{CommandContext, execute};
@@ -65,6 +67,7 @@ use crate::system::SystemStateMachine;
 struct RegionProgress {
     state: RaftApplyState,
     entry_bytes: usize,
+    has_deleted: bool,
     changes: Vec<RegionChange>,
     /// The region was destroyed, so no apply state is written.
     destroyed: bool,
@@ -211,6 +214,7 @@ impl ApplyShard {
                 region_id,
                 state: progress.state,
                 entry_bytes: progress.entry_bytes,
+                has_deleted: progress.has_deleted,
                 changes: progress.changes,
             });
         }
@@ -247,7 +251,7 @@ impl ApplyShard {
                     batch.abandon(region_id, task.proposals.into_iter().map(|one| one.waiting));
                     return Ok(None);
                 }
-                let entries = task.entries.len();
+                let (entries, written) = (task.entries.len(), batch.overlay.batch_mut().len());
                 let remaining = batch.apply_task(peer, task)?;
                 let remaining_entries = remaining.as_ref().map_or(0, |task| task.entries.len());
                 let remaining = remaining.map(ApplyTask::Entries);
@@ -259,6 +263,8 @@ impl ApplyShard {
                 self.metrics.applied_entries.add(done as u64);
                 let progress = progress.entry(region_id).or_default();
                 progress.entry_bytes += bytes - remaining_bytes;
+                let changes = batch.overlay.batch_mut().changes();
+                progress.has_deleted |= changes.iter().skip(written).any(Change::deletes_data);
                 progress.state = peer.state;
                 progress.changes.append(&mut batch.changes);
                 return Ok(remaining);

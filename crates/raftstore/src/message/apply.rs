@@ -226,6 +226,8 @@ pub struct Applied {
     pub state: RaftApplyState,
     /// Encoded size of the applied entries.
     pub entry_bytes: usize,
+    /// Whether the entries have deleted data other than locks.
+    pub has_deleted: bool,
     /// Changes to the region, in log order.
     pub changes: Vec<RegionChange>,
 }

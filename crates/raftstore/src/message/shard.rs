@@ -54,6 +54,11 @@ pub enum ShardEvent {
         /// The region.
         region_id: u64,
     },
+    /// A compaction has removed garbage from a region, so its leader should measure it again.
+    Compacted {
+        /// The region.
+        region_id: u64,
+    },
     /// Response to [`ShardAction::FetchLog`].
     LogFetched(Box<FetchedLog>),
     /// Messages to a store could not be delivered.

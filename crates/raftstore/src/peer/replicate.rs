@@ -385,7 +385,8 @@ impl<E: Engine> Peer<E> {
             self.apply_backlog_bytes
         );
         self.apply_backlog_bytes -= applied.entry_bytes;
-        self.size.on_written(applied.entry_bytes);
+        self.size
+            .on_written(applied.entry_bytes, applied.has_deleted);
         let now = context.now.monotonic;
         self.window.on_applied(applied.state.applied_index, now);
         let begun = applied.changes.contains(&RegionChange::InstallBegun);

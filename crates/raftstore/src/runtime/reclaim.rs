@@ -6,12 +6,13 @@
 //! effect in the next round. The decisions are made in [`expiry`](crate::store::expiry) and in the
 //! engine.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use crossbeam::channel::{Receiver, RecvTimeoutError};
 use slog::{Logger, warn};
-use strata_storage::{Engine, Error};
+use strata_storage::{Engine, Error, KeyRange, keys};
 
 use super::clock::{self, Clock};
 use super::inbox::Inbox;
@@ -34,6 +35,8 @@ pub(super) struct ReclaimThread<E> {
     pub inboxes: Vec<Inbox>,
     pub clock: Clock,
     pub interval: Duration,
+    /// A region under this size is small enough to be merged, whatever a compaction removes.
+    pub small_bytes: u64,
     /// Closes when the store stops.
     pub stop: Receiver<()>,
     pub metrics: Arc<StoreMetrics>,
@@ -66,11 +69,29 @@ impl<E: Engine> ReclaimThread<E> {
             let shard = shard_of(region_id, self.inboxes.len());
             self.inboxes[shard].event(ShardEvent::AdvanceClock { region_id });
         }
-        let compactions = self
+        let compacted = self
             .kv
             .compact_garbage(&mut self.proceed_for(COMPACTION_TIME))?;
-        self.metrics.reclaim_compactions_total.add(compactions);
+        (self.metrics.reclaim_compactions_total).add(compacted.len() as u64);
+        self.report_compacted(&compacted);
         Ok(())
+    }
+
+    /// Has the leaders of the large regions in these ranges measure them again.
+    fn report_compacted(&self, ranges: &[KeyRange]) {
+        let (regions, mut shrunk) = (self.local_regions.load(), BTreeSet::new());
+        let bound = |key| keys::parse_data_key(key).unwrap_or_default();
+        for range in ranges {
+            for entry in regions.between(bound(&range.start), bound(&range.end)) {
+                if entry.leads() && entry.view.numbers().size_bytes >= self.small_bytes {
+                    shrunk.insert(entry.region.id);
+                }
+            }
+        }
+        for region_id in shrunk {
+            let shard = shard_of(region_id, self.inboxes.len());
+            self.inboxes[shard].event(ShardEvent::Compacted { region_id });
+        }
     }
 
     /// Returns a closure that returns true until `time` after its first call, or until the store

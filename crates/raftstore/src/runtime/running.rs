@@ -299,6 +299,7 @@ impl<E: SnapshotEngine> Running<E> {
             inboxes: self.inboxes.clone(),
             clock: self.clock.clone(),
             interval: self.options.expiry_interval,
+            small_bytes: self.options.region_split_bytes / 16,
             stop: stopped,
             metrics: self.metrics.clone(),
             logger: self.logger.clone(),

@@ -180,6 +180,9 @@ impl<E: Engine> Shard<E> {
             ShardEvent::AdvanceClock { region_id } => {
                 self.step(now, region_id, |peer, _| peer.advance_clock = true);
             }
+            ShardEvent::Compacted { region_id } => {
+                self.step(now, region_id, |peer, _| peer.size.has_shrunk = true);
+            }
             ShardEvent::LogFetched(log) => {
                 self.step(now, log.fetch.region_id, |peer, context| {
                     peer.on_log_fetched(context, *log)

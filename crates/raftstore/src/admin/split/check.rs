@@ -1,7 +1,9 @@
 //! Splits by size: when a leader measures its region, and what it does with the result.
 //!
 //! A leader measures its region after being elected, and whenever a sixteenth of the size limit has
-//! been written since the last measurement. The region worker measures one region at a time.
+//! been written since the last measurement. It also measures after deletions and after compactions
+//! of garbage, because a region that has shrunk may be merged. The region worker measures one region
+//! at a time.
 //!
 //! If the region is too large, the result contains split keys, and the leader requests a split from
 //! the driver, which allocates the new IDs from region 1. The region is measured again if it has
@@ -26,17 +28,23 @@ const PARTS: u64 = 16;
 const SPLIT_TIME: Duration = Duration::from_secs(10);
 /// Delay before a region is measured again after the search for split keys was abandoned.
 const ABANDONED_SEARCH_DELAY: Duration = Duration::from_secs(60);
+/// Minimum interval between the measurements that deletions cause.
+const SHRINK_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 impl<E: Engine> Peer<E> {
     /// Returns whether a measurement is due or scheduled, in which case the peer must not
     /// hibernate.
     pub(crate) fn awaits_measure(&self, options: &StoreOptions) -> bool {
         let size = &self.size;
-        let is_outdated =
-            size.bytes.is_none() || size.written >= options.region_split_bytes / PARTS;
         self.splits_by_size(options)
             && !size.is_measuring
-            && (is_outdated || size.measures_again_at.is_some())
+            && (self.has_outdated_size(options) || size.has_shrunk)
+    }
+
+    fn has_outdated_size(&self, options: &StoreOptions) -> bool {
+        self.size.bytes.is_none()
+            || self.size.written >= options.region_split_bytes / PARTS
+            || self.size.measures_again_at.is_some()
     }
 
     fn splits_by_size(&self, options: &StoreOptions) -> bool {
@@ -53,8 +61,14 @@ impl<E: Engine> Peer<E> {
         if !self.awaits_measure(context.options) || waits {
             return;
         }
+        if !self.has_outdated_size(context.options) {
+            if now < self.size.shrink_check_at {
+                return;
+            }
+            self.size.shrink_check_at = now + SHRINK_CHECK_INTERVAL;
+        }
         self.size.is_measuring = true;
-        self.size.written = 0;
+        (self.size.written, self.size.has_shrunk) = (0, false);
         context.out.jobs.push(RegionJob::Measure {
             region_id: self.region.id,
             bytes_max: context.options.region_split_bytes,

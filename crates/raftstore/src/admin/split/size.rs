@@ -3,7 +3,8 @@
 //! Sizes are engine estimates, which require no data reads but include deleted data until it is
 //! compacted. A region that looks too large is therefore measured again, counting only the key
 //! ranges that still hold data ([`live_spans`]). That second measurement determines whether and
-//! where the region is split.
+//! where the region is split. A region without any live key has size 0, so that it can be merged
+//! before it is compacted.
 //!
 //! Split keys are memcomparable-encoded where possible, because transactional clients decode region
 //! boundaries. If two adjacent raw keys share their first eight bytes, no encoded key lies between
@@ -12,7 +13,7 @@
 
 use bytes::Bytes;
 use strata_proto::metapb::Region;
-use strata_storage::{Cf, Engine, EngineError, LiveSpan, keys, live_spans};
+use strata_storage::{Cf, Direction, Engine, EngineError, LiveSpan, keys, live_spans};
 
 use super::region::MAX_SPLIT_KEYS;
 use crate::message::split::Measured;
@@ -20,11 +21,13 @@ use crate::message::split::Measured;
 /// Target size of the parts as a percentage of the limit, so that they do not need another split
 /// soon.
 const PART_PERCENT: u64 = 75;
-/// No part is smaller than the target size divided by this number. Tiny regions must be avoided,
-/// because regions are never merged.
+/// No part is smaller than the target size divided by this number. A tiny region would only be
+/// merged again.
 const SMALLEST_PART: u64 = 4;
 /// Number of key spans that are measured for each part. More spans make the parts more even.
 const SPANS_PER_PART: u64 = 16;
+/// Maximum number of tombstones per column family that the search for any live key skips.
+const DELETED_MAX: u64 = 65_536;
 
 /// Measures a region, and finds split keys if it is larger than `bytes_max`.
 pub(crate) fn measure<E: Engine>(
@@ -33,7 +36,10 @@ pub(crate) fn measure<E: Engine>(
     bytes_max: u64,
 ) -> Result<Measured, EngineError> {
     let (start, end) = keys::data_range(&region.start_key, &region.end_key);
-    let bytes = bytes_between(kv, &start, &end)?;
+    let bytes = match bytes_between(kv, &start, &end)? {
+        bytes if bytes > 0 && !is_empty(kv, &start, &end) => bytes,
+        _ => 0,
+    };
     let mut measured = Measured {
         bytes,
         ..Measured::default()
@@ -78,6 +84,12 @@ fn find_split_keys(spans: &[LiveSpan], bytes_max: u64) -> Vec<Bytes> {
         }
     }
     split_keys
+}
+
+/// Returns whether a range certainly has no live key.
+fn is_empty<E: Engine>(kv: &E, start: &[u8], end: &[u8]) -> bool {
+    let first = |cf| kv.nearest_key(cf, (start, end), Direction::Forward, DELETED_MAX);
+    (Cf::DATA.into_iter()).all(|cf| matches!(first(cf), Ok(None)))
 }
 
 fn bytes_between<E: Engine>(kv: &E, start: &[u8], end: &[u8]) -> Result<u64, EngineError> {

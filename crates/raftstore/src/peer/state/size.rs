@@ -9,6 +9,10 @@ pub(crate) struct RegionSize {
     pub bytes: Option<u64>,
     /// Size of the entries applied since the last measurement.
     pub written: u64,
+    /// Whether data has been deleted since the last measurement.
+    pub has_shrunk: bool,
+    /// The earliest time at which a deletion causes another measurement.
+    pub shrink_check_at: Duration,
     /// Whether a measurement is in progress on the region worker.
     pub is_measuring: bool,
     /// The earliest time of the next measurement, set after a split was requested or the search for
@@ -25,7 +29,8 @@ impl RegionSize {
         };
     }
 
-    pub(crate) fn on_written(&mut self, bytes: usize) {
+    pub(crate) fn on_written(&mut self, bytes: usize, has_deleted: bool) {
         self.written += bytes as u64;
+        self.has_shrunk |= has_deleted;
     }
 }

@@ -188,7 +188,7 @@ impl RocksEngine {
     pub(in crate::rocks) fn compact_surveyed(
         &self,
         proceed: &mut dyn FnMut() -> bool,
-    ) -> Result<u64, EngineError> {
+    ) -> Result<Vec<KeyRange>, EngineError> {
         let clocks = self.inner.clocks.usable();
         let garbage = |survey: &Survey| survey.garbage(|key| clocks.as_ref()?(survey.cf, key));
         let mut known = self.inner.surveys.by_table.lock();
@@ -200,7 +200,7 @@ impl RocksEngine {
         // Compact the smallest ranges first: they need little free space, and often make compacting
         // a wider range unnecessary.
         due.sort_by_key(|(_, survey)| survey.bytes);
-        let mut compactions = 0;
+        let mut compacted = Vec::new();
         for (name, survey) in due.into_iter().take_while(|_| proceed()) {
             let tables = self.tables(survey.cf)?;
             let Some(table) = tables.iter().find(|table| table.name == *name) else {
@@ -224,10 +224,10 @@ impl RocksEngine {
                 let handle = self.inner.handle(survey.cf)?;
                 let (first, last) = (Some(&table.start), Some(&table.end));
                 self.inner.db.compact_range_cf(handle, first, last);
-                compactions += 1;
+                compacted.push(table.range());
             }
         }
-        Ok(compactions)
+        Ok(compacted)
     }
 
     fn survey(&self, cf: Cf, table: &Table, depth: Depth) -> Result<Survey, EngineError> {

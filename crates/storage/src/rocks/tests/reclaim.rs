@@ -24,7 +24,7 @@ fn write_table(
 fn reclaim(engine: &RocksEngine, now_ms: u64) -> u64 {
     engine.find_garbage(now_ms, &mut || true).unwrap();
     engine.publish_expiry_clocks(Arc::new(move |_, _| Some(now_ms)));
-    engine.compact_garbage(&mut || true).unwrap()
+    engine.compact_garbage(&mut || true).unwrap().len() as u64
 }
 
 fn megabytes(engine: &RocksEngine) -> u64 {
@@ -48,7 +48,7 @@ fn tables_of_ascending_keys_are_reclaimed_as_they_expire() {
         assert_eq!(found, [(100, true), (101, true)]);
         assert_eq!(
             engine.compact_garbage(&mut || true),
-            Ok(0),
+            Ok(Vec::new()),
             "the region clock is at 99"
         );
         assert_eq!((reclaim(&engine, 101), megabytes(&engine)), (2, 1));
