@@ -216,6 +216,7 @@ fuzz_messages! {
             OpenSessionRequest, OpenSessionResponse, ExecuteRequest, ExecuteResponse,
             RegionReports, WatchRegionsRequest, WatchRegionsResponse, TransferLeaderRequest,
             TransferLeaderResponse, StatusRequest, StatusResponse, MovePeerRequest,
+            MergeRegionRequest, MergeRegionResponse,
             VerifyStoreRequest, VerifyStoreResponse, ReplaceStoreRequest, ReplaceStoreResponse,
             DumpRequest, DumpResponse, LoadRequest, UpdateRestore, ArchiveHeader, ArchiveTrailer,
         };

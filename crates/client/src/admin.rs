@@ -1,6 +1,8 @@
 //! Administrative calls: status, leader transfer, splits, draining stores, watching regions and
 //! inspecting locks.
 
+mod merge;
+
 use crate::channels;
 use crate::scheduler::{first_line, is_final, timed};
 use crate::timestamps::leader_address;
@@ -152,7 +154,7 @@ impl Admin {
 
     /// Splits a region so that each of `keys` starts a new region. The keys must be encoded like
     /// region boundaries. Returns the resulting regions in key order; the last region keeps the
-    /// original ID.
+    /// original ID. No automatic merge removes these boundaries.
     ///
     /// # Errors
     /// [`Error::NotFound`] if the region is unknown, [`Error::Refused`] if it cannot be split at
@@ -161,6 +163,27 @@ impl Admin {
         &self,
         region_id: u64,
         keys: &[Bytes],
+    ) -> Result<Vec<metapb::Region>> {
+        self.split(region_id, keys, false).await
+    }
+
+    /// Like [`Self::split_region`], but the new regions merge again if they stay small and cold.
+    ///
+    /// # Errors
+    /// Same as [`Self::split_region`].
+    pub async fn split_region_temporarily(
+        &self,
+        region_id: u64,
+        keys: &[Bytes],
+    ) -> Result<Vec<metapb::Region>> {
+        self.split(region_id, keys, true).await
+    }
+
+    async fn split(
+        &self,
+        region_id: u64,
+        keys: &[Bytes],
+        is_temporary: bool,
     ) -> Result<Vec<metapb::Region>> {
         let mut budget = self.scheduler.budget();
         let mut was_lost = false;
@@ -171,6 +194,7 @@ impl Admin {
                 let request = stratapb::SplitRegionRequest {
                     region_id,
                     split_keys: keys.to_vec(),
+                    is_temporary,
                 };
                 let splitting = client.split_region(timed(request, time));
                 match tokio::time::timeout(time, splitting).await {
@@ -236,7 +260,7 @@ impl Admin {
         self.call_any_node(call).await.map(drop)
     }
 
-    /// Starts or cancels a drain, sets the number of replicas, or pauses scheduling. Returns when the
+    /// Starts or cancels a drain, changes a cluster setting, or pauses scheduling. Returns when the
     /// request is replicated; [`Self::scheduling`] shows the progress.
     ///
     /// # Errors

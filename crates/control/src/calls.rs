@@ -80,6 +80,8 @@ calls! {
     Scheduling(SchedulingRequest) -> SchedulingResponse;
     /// Moves one replica.
     MovePeer(MovePeerRequest) -> MovePeerResponse;
+    /// Merges a region into its right neighbour.
+    MergeRegion(MergeRegionRequest) -> MergeRegionResponse;
     /// Updates the marker of an incomplete restore.
     Restore(UpdateRestore) -> UpdateRestoreResponse;
     /// Allocates unused IDs.

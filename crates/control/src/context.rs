@@ -1,6 +1,7 @@
 //! The host, membership and settings that all parts of a node's control plane share.
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use slog::Logger;
@@ -48,6 +49,8 @@ pub(crate) struct Context {
     pub(crate) options: Options,
     pub(crate) logger: Logger,
     pub(crate) pulses: Pulses,
+    /// Whether the store limits its write rate.
+    pub(crate) is_throttled: AtomicBool,
 }
 
 impl Context {

@@ -64,6 +64,7 @@ impl Control {
         let election_timeout = cluster.process.election_timeout;
         let context = Arc::new(Context {
             pulses: Pulses::new(cluster.store_id, options.boot, election_timeout),
+            is_throttled: false.into(),
             host,
             cluster,
             options,
@@ -368,6 +369,19 @@ impl Control {
         limit: usize,
     ) -> Result<Vec<Region>, Error> {
         self.splitter.split(header, keys, limit).await
+    }
+
+    /// Like [`Control::split`], but automatic merges may remove the new boundaries after
+    /// `scheduler.merge-delay`.
+    ///
+    /// # Errors
+    /// As for [`Control::split`].
+    pub async fn split_temporarily(
+        &self,
+        header: RequestHeader,
+        keys: Vec<Bytes>,
+    ) -> Result<Vec<Region>, Error> {
+        self.splitter.split_temporarily(header, keys).await
     }
 
     /// Returns whether a split is in progress.

@@ -122,6 +122,24 @@ impl RegionDirectory {
         ends_after(region, key).then_some(region)
     }
 
+    /// Returns the region that contains the last key before `end`, which must not be empty.
+    pub(crate) fn find_before(&self, end: &[u8]) -> Option<&Region> {
+        let before = (Bound::Unbounded, Bound::Excluded(end));
+        let (_, region) = self.ranges.range::<[u8], _>(before).next_back()?;
+        (region.end_key.is_empty() || end <= &region.end_key[..]).then_some(region)
+    }
+
+    /// Returns whether another region has absorbed this one. A region's end key never changes, so
+    /// that is the case exactly if its last key belongs to another ID with a higher version. The
+    /// last region is never absorbed, and a peer that does not know its range looks the same.
+    pub(crate) fn is_dead(&self, region: &Region) -> bool {
+        let version = |region: &Region| region.region_epoch.unwrap_or_default().version;
+        !region.end_key.is_empty()
+            && version(region) > 0
+            && (self.find_before(&region.end_key))
+                .is_some_and(|owner| owner.id != region.id && version(owner) > version(region))
+    }
+
     /// Returns the left neighbour of the region that contains a key.
     pub fn previous(&self, key: &[u8]) -> Option<&Region> {
         let holder = self.find(key)?;

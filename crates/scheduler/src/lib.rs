@@ -13,10 +13,11 @@
 //!   [`Agent`] receives their steps in the responses to its reports.
 //! * Splits: each store decides when to split the regions that it leads ([`AutoSplits`]), and runs
 //!   the splits itself ([`Split`]).
+//! * Merges: `schedule` merges small neighbours, unless their `boundary` is protected.
 //!
 //! Layers, from the bottom up. A module imports only from lower layers.
-//! 1. `command`, `directory`, `level`, `loads`, `lookup`, `cluster_id` and `split`.
-//! 2. `records`, `update`, `oracle` and `agent`.
+//! 1. `boundary`, `command`, `directory`, `level`, `loads`, `lookup` and `cluster_id`.
+//! 2. `records`, `update`, `oracle`, `agent` and `split`.
 //! 3. `gc`, `restore`, `reports` and `stores`.
 //! 4. `machine` and `cluster_state`.
 //! 5. `schedule`.
@@ -30,6 +31,7 @@
 //! The client-facing RPCs, and forwarding them to the leader, are in the `server` crate.
 
 mod agent;
+mod boundary;
 mod cluster_id;
 mod cluster_state;
 mod command;
@@ -50,6 +52,7 @@ mod stores;
 mod update;
 
 pub use agent::{Action, Agent};
+pub use boundary::keep_until_ms;
 pub use cluster_id::client_cluster_id;
 pub use command::{
     CommandError, Response, allocate_ids, decide_v1_mode, put_store, read_response, report_region,

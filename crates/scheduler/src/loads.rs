@@ -77,6 +77,11 @@ impl Loads {
         self.0.retain(|_, reported| now < reported.at + LIFETIME);
     }
 
+    /// Iterates over the IDs of the hot regions.
+    pub(crate) fn regions(&self) -> impl Iterator<Item = u64> {
+        self.0.keys().copied()
+    }
+
     pub(crate) fn of(&self, region_id: u64) -> u64 {
         self.0.get(&region_id).map_or(0, |reported| reported.load)
     }

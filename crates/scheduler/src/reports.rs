@@ -172,6 +172,11 @@ impl Reports {
         region.id != SYSTEM_REGION_ID
     }
 
+    /// Discards the report of a region that another region has absorbed.
+    pub(crate) fn forget(&mut self, region_id: u64) {
+        self.regions.remove(&region_id);
+    }
+
     /// Records that a store's machine refused a connection, which means that no process is
     /// listening.
     pub fn on_refused(&mut self, now: Duration, store_id: u64) {

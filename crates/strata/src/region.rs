@@ -1,5 +1,6 @@
 //! `strata region`: inspects and manages regions.
 
+mod merge;
 mod move_peer;
 mod replica;
 
@@ -54,6 +55,7 @@ pub async fn run(global: &Global, command: RegionCommand) -> Outcome {
             let json = json!(parts.iter().map(to_json).collect::<Vec<_>>());
             output::print(global.format, &json, || table(&parts))
         }
+        RegionCommand::Merge { id } => merge::run(global, client.admin(), id).await,
         RegionCommand::AddPeer { id, to } => {
             move_peer::run(global, client.admin(), id, None, Some(to)).await
         }

@@ -6,11 +6,18 @@ use crate::exit::Outcome;
 use crate::output;
 use serde_json::{Value, json};
 use strata_proto::stratapb::change_cluster_request::Change;
-use strata_proto::stratapb::{OperatorStatus, SchedulingResponse, Version1Use};
+use strata_proto::stratapb::{OperatorStatus, SchedulingResponse, StatusResponse, Version1Use};
 
 pub async fn cluster(global: &Global, command: ClusterCommand) -> Outcome {
     match command {
         ClusterCommand::Set(Setting::Replicas { count }) => set_replicas(global, count).await,
+        ClusterCommand::Set(Setting::Merge { state }) => {
+            let (admin, is_on) = (connect(global).await?.admin(), state == "on");
+            admin.change_cluster(Change::Merges(is_on)).await?;
+            output::print(global.format, &json!({ "merge": is_on }), || {
+                format!("automatic merging is {state}")
+            })
+        }
         ClusterCommand::Set(Setting::ApiV1 { mode }) => {
             connect(global).await?.admin().set_api_v1(mode).await?;
             let name = api_v1_name(mode);
@@ -104,6 +111,7 @@ pub fn summary_json(scheduling: &SchedulingResponse) -> Value {
     json!({
         "paused": is_paused(scheduling),
         "replicas": scheduling.stores.as_ref().map(|list| list.replicas),
+        "merge": scheduling.stores.as_ref().is_some_and(|list| list.merges),
         "running": scheduling.operators.len(),
         "regions_left": scheduling.regions_left,
         "stuck": Some(&scheduling.stuck).filter(|stuck| !stuck.is_empty()),
@@ -124,6 +132,17 @@ pub fn summary(scheduling: &SchedulingResponse) -> Option<String> {
             stuck(scheduling)
         )
     })
+}
+
+/// Returns a paragraph that recommends merging if it would help, or an empty string.
+pub fn merge_advice(status: &StatusResponse) -> String {
+    match status.regions.map_or(0, |counts| counts.mergeable) {
+        0 => String::new(),
+        regions => format!(
+            "\n\n{} could be merged: run `strata cluster set merge on`",
+            output::count(regions, "small region")
+        ),
+    }
 }
 
 /// Returns a clause that describes what is stuck, or an empty string.

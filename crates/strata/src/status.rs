@@ -155,6 +155,7 @@ pub async fn run(global: &Global) -> Outcome {
         });
         let moving =
             scheduling::summary(&moves).map_or(String::new(), |line| format!("\n\n{line}"));
+        let moving = moving + &scheduling::merge_advice(&status);
         let restoring = restore.as_ref().map_or(String::new(), |id| {
             format!(
                 "\n\nthe restore of archive {id} is incomplete: keep clients away. If it is no longer running, \

@@ -75,7 +75,11 @@ pub(super) async fn split(client: &RawClient, mut boundaries: Vec<Bytes>) -> Res
         }
         let inside = rest.partition_point(|key| region.end_key.is_empty() || *key < region.end_key);
         let group = &rest[..inside.clamp(1, MAX_SPLIT_KEYS)];
-        match client.admin().split_region(region.id, group).await {
+        match client
+            .admin()
+            .split_region_temporarily(region.id, group)
+            .await
+        {
             Ok(parts) => {
                 let ids = Vec::from_iter(parts.iter().map(|part| part.id));
                 scatter(client, &ids).await;

@@ -20,6 +20,7 @@ impl Leader {
         let written = self.write(update_restore(update)).await;
         let marker = written.map_err(CallError::Unavailable)?.restore;
         *self.restore.lock() = marker;
+        self.state.lock().on_restore(marker.is_some());
         Ok(UpdateRestoreResponse { marker })
     }
 }

@@ -57,6 +57,7 @@ impl Leader {
         };
         let (system, known) = ((*system.region).clone(), context.cluster.decisions());
         let mut state = self.state.lock();
+        state.on_wall_clock(context.host.wall_ms());
         let updates = state.tick(context.now(), &context.options.scheduling, system, &known);
         let ended = state.take_ended();
         drop(state);

@@ -40,6 +40,7 @@ impl Leader {
             }
             Call::Scheduling(_) => Reply::Scheduling(self.scheduling()?),
             Call::MovePeer(call) => Reply::MovePeer(self.move_peer(call, deadline).await?),
+            Call::MergeRegion(call) => Reply::MergeRegion(self.merge_region(call, deadline).await?),
             Call::Restore(update) => Reply::Restore(self.update_restore(update).await?),
             Call::AllocId(call) => Reply::AllocId(self.allocate_ids(call.count, deadline).await?),
             Call::GetStore(call) => Reply::GetStore(self.get_store(call.store_id)),

@@ -155,6 +155,7 @@ impl Leader {
         let request = SplitRegionRequest {
             region_id,
             split_keys: keys.to_vec(),
+            is_temporary: false,
         };
         let host = &*self.context.host;
         let sent = host.split_at(leader.store_id, request, host.time_until(deadline));

@@ -172,6 +172,20 @@ impl Leader {
         Ok(MovePeerResponse { waits_for })
     }
 
+    pub(super) async fn merge_region(
+        self: &Arc<Self>,
+        request: MergeRegionRequest,
+        deadline: Duration,
+    ) -> Result<MergeRegionResponse, CallError> {
+        let mut response = MergeRegionResponse::default();
+        self.change(deadline, |state, now| {
+            response = state.merge_region(now, &self.context.options.scheduling, &request)?;
+            Ok(None)
+        })
+        .await?;
+        Ok(response)
+    }
+
     pub(super) async fn forget(
         self: &Arc<Self>,
         ForgetStoreRequest { store_id }: ForgetStoreRequest,

@@ -1,6 +1,7 @@
 //! Runs the store's [`Agent`](strata_scheduler::Agent): sends its reports to the leader of region
 //! 1, adopts the decisions in the responses, and executes their steps.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures::channel::oneshot;
@@ -93,6 +94,7 @@ impl Reporter<'_> {
         let condition = StoreCondition {
             incarnation: cluster.incarnation,
             stopping: context.is_leaving(),
+            throttled: context.is_throttled.load(Ordering::Relaxed),
             disk_slow: self.disk.is_slow(),
             refuses_leaders: context.pulses.own_impairment() != Impairment::None,
             spare_bytes: match self.disk.is_short() {

@@ -10,8 +10,8 @@ use slog::{debug, info};
 use strata_proto::metapb::Region;
 use strata_proto::pdpb::AllocIdRequest;
 use strata_proto::stratapb::Version1Use;
-use strata_raftstore::{Error, RequestHeader, SAMPLED_EVERY};
-use strata_scheduler::{IdBlock, Split, SplitStep};
+use strata_raftstore::{Error, MAX_SPLIT_KEYS, RequestHeader, SAMPLED_EVERY, SplitCause};
+use strata_scheduler::{IdBlock, Split, SplitStep, keep_until_ms};
 
 use super::reports::StoreReports;
 use crate::calls;
@@ -51,6 +51,25 @@ impl Splitter {
         limit: usize,
     ) -> Result<Vec<Region>, Error> {
         self.drive(Split::new(header, keys, limit)).await
+    }
+
+    /// Like [`Splitter::split`], but protects the boundaries only as long as a split by size does.
+    pub(crate) async fn split_temporarily(
+        &self,
+        header: RequestHeader,
+        keys: Vec<Bytes>,
+    ) -> Result<Vec<Region>, Error> {
+        let split = Split::new(header, keys, MAX_SPLIT_KEYS);
+        self.drive(self.for_cause(split, SplitCause::Size)).await
+    }
+
+    fn for_cause(&self, split: Split, cause: SplitCause) -> Split {
+        let Context { host, options, .. } = &*self.locator.context;
+        split.kept_until(keep_until_ms(
+            cause,
+            host.wall_ms(),
+            options.scheduling.merge_delay,
+        ))
     }
 
     async fn drive(&self, mut split: Split) -> Result<Vec<Region>, Error> {
@@ -103,7 +122,7 @@ impl Splitter {
                 continue;
             };
             let region_id = split.header().region_id;
-            match self.drive(split).await {
+            match self.drive(self.for_cause(split, cause)).await {
                 Ok(parts) => {
                     info!(context.logger, "a region was split";
                         "region" => region_id, "parts" => parts.len(), "cause" => %cause);

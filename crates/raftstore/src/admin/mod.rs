@@ -106,10 +106,19 @@ impl<E: Engine> Peer<E> {
                 self.check_proposed_changes(context, changes)?;
                 AdminCommand::ChangePeers(changes.clone())
             }
-            RequestBody::Split { keys, ids } => AdminCommand::Split(
-                split::region::prepare_split(&self.region, keys, ids.clone())
-                    .map_err(|fault| InvalidRequest::Split { region_id, fault })?,
-            ),
+            RequestBody::Split {
+                keys,
+                ids,
+                keep_until_ms,
+            } => {
+                let mut split = split::region::prepare_split(&self.region, keys, ids.clone())
+                    .map_err(|fault| InvalidRequest::Split { region_id, fault })?;
+                // Older versions would drop the field, so the replicas' regions would differ.
+                if context.options.cluster_level.get() >= crate::level::MERGE_LEVEL {
+                    split.strata_keep_until_ms = *keep_until_ms;
+                }
+                AdminCommand::Split(split)
+            }
             _ => unreachable!("not an admin request: {body:?}"),
         })
     }

@@ -91,6 +91,9 @@ pub enum RequestBody {
         /// Cluster-wide unique IDs for the new regions and their peers.
         /// [`split_ids`](crate::split_ids) returns how many are needed.
         ids: std::ops::Range<u64>,
+        /// No automatic merge removes the new boundaries before this time, in milliseconds since
+        /// 1970. It is ignored below [`MERGE_LEVEL`](crate::MERGE_LEVEL).
+        keep_until_ms: u64,
     },
     /// Reads the system region, linearizably. Response: [`RegionResponse::System`].
     SystemRead,

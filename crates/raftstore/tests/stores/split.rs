@@ -38,6 +38,7 @@ fn at(keys: &[&str], ids: Range<u64>) -> RequestBody {
     RequestBody::Split {
         keys: keys.iter().map(|key| bytes(key)).collect(),
         ids,
+        keep_until_ms: 0,
     }
 }
 
@@ -138,6 +139,7 @@ fn bad_input_invalid_split_requests_are_refused() {
         let body = RequestBody::Split {
             keys: vec![key.clone()],
             ids: IDS,
+            keep_until_ms: 0,
         };
         assert_eq!(fault(region_id, body), SplitFault::NotInside { key });
     }
@@ -532,6 +534,7 @@ fn growing_region_is_split_until_every_part_is_small_enough() {
             let body = RequestBody::Split {
                 keys: split.keys,
                 ids: ids.start..ids.start + count,
+                keep_until_ms: 0,
             };
             ids.start += count;
             let leader = cluster.leader(split.region_id).unwrap();

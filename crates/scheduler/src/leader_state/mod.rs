@@ -16,6 +16,7 @@
 //!   split are in one update, provided that all stores support that command.
 
 mod forget_store;
+mod merges;
 mod replace_store;
 mod scheduling;
 mod store_requests;
@@ -29,7 +30,7 @@ use strata_proto::pdpb::RegionHeartbeatRequest;
 use strata_proto::stratapb::{
     ClusterDecisions, RegionReports, RegionReportsReply, StalePeer, Version1Use,
 };
-use strata_raftstore::{MEMBERSHIP_LEVEL, SPLIT_LEVEL};
+use strata_raftstore::{MEMBERSHIP_LEVEL, MERGE_LEVEL, SPLIT_LEVEL};
 
 use crate::cluster_state::ClusterState;
 use crate::command::Response;
@@ -102,6 +103,8 @@ impl LeaderState {
     /// for longer than `down_time` counts as down.
     #[must_use]
     pub fn new(own_store: u64, now: Duration, down_time: Duration, system: SystemState) -> Self {
+        let mut schedule = Schedule::default();
+        schedule.merges.is_restoring = system.restore.is_some();
         LeaderState {
             own_store,
             cluster: ClusterState {
@@ -111,7 +114,7 @@ impl LeaderState {
                 reports: Reports::new(now, down_time),
                 loads: Loads::default(),
             },
-            schedule: Schedule::default(),
+            schedule,
             followed: BTreeMap::new(),
             has_old_store: false,
             v1: system.v1,
@@ -128,7 +131,7 @@ impl LeaderState {
     pub fn on_reports(
         &mut self,
         now: Duration,
-        message: RegionReports,
+        mut message: RegionReports,
         members: impl IntoIterator<Item = u64>,
         known: &ClusterDecisions,
     ) -> ReportOutcome {
@@ -136,7 +139,7 @@ impl LeaderState {
         let inquiries = message.regions.iter();
         let mut reply = RegionReportsReply {
             stale_peers: inquiries
-                .filter_map(|report| self.stale_peer(report))
+                .filter_map(|report| self.merged_peer(report).or_else(|| self.stale_peer(report)))
                 .collect(),
             ..RegionReportsReply::default()
         };
@@ -163,6 +166,7 @@ impl LeaderState {
         }
         self.followed.insert(store_id, message.followed_level);
         self.has_old_store |= !message.is_new_cluster;
+        message.regions.retain(|report| !self.is_late(report));
         let (store, stats) = (message.store, message.store_stats);
         let fresh = self
             .cluster
@@ -171,6 +175,9 @@ impl LeaderState {
         self.cluster
             .reports
             .on_condition(store_id, message.condition);
+        for report in &fresh {
+            self.schedule.merges.on_report(now, report);
+        }
         for (region_id, load) in message.region_loads {
             let leader = self
                 .cluster
@@ -256,6 +263,7 @@ impl LeaderState {
         known: &ClusterDecisions,
     ) -> Vec<Update> {
         self.cluster.system = Some(system);
+        self.schedule.merges.is_supported = known.in_use >= MERGE_LEVEL;
         let may_list = known.in_use >= MEMBERSHIP_LEVEL
             && self.writing_stores.is_empty()
             && self.leaving.is_empty();
@@ -287,7 +295,7 @@ impl LeaderState {
                     let was_written = self.writing_regions.remove(&id);
                     assert!(was_written, "region {id} was not being written");
                     if let Err(reason) = match is_done {
-                        true => self.cluster.directory.take(region).map(drop),
+                        true => self.record_region(region),
                         false => Ok(()),
                     } {
                         written.refused = Some((id, reason));

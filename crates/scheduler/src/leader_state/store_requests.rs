@@ -167,7 +167,12 @@ impl LeaderState {
                 list.replicas = replicas;
             }
             Change::Paused(paused) => list.paused = paused,
-            Change::Merges(merges) => list.merges = merges,
+            Change::Merges(merges) => {
+                if merges {
+                    self.check_merge_level(now)?;
+                }
+                list.merges = merges;
+            }
         }
         Ok(self.cluster.stores.propose(list))
     }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use strata_proto::metapb::{NodeState, Store};
 use strata_proto::stratapb::{ClusterDecisions, StoreList, StoreRecord};
-use strata_raftstore::{CLIENT_CLUSTER_ID_LEVEL, MEMBERSHIP_LEVEL};
+use strata_raftstore::{CLIENT_CLUSTER_ID_LEVEL, MEMBERSHIP_LEVEL, MERGE_LEVEL};
 
 use super::LeaderState;
 use crate::level::{is_removed_store, record_of};
@@ -64,6 +64,8 @@ impl LeaderState {
                 true => settings.random_cluster_id,
                 false => 0,
             },
+            // An upgraded cluster cannot tell which of its boundaries were requested.
+            merges: known.in_use >= MERGE_LEVEL && self.may_generate_cluster_id(known),
             ..StoreList::default()
         }
     }

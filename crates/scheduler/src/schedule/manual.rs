@@ -48,6 +48,9 @@ impl super::Schedule {
                 status.step, status.reason
             )));
         }
+        if self.merges.involves(request.region_id) {
+            return Ok(MoveProgress::waiting("a merge to finish"));
+        }
         if !cluster.is_informed(now) {
             return Ok(MoveProgress::waiting("the reports of all stores"));
         }

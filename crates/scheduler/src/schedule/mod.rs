@@ -9,6 +9,7 @@
 //! Operators are kept only in memory, for one term. Invariant: a region has at most one operator.
 
 mod manual;
+mod merge;
 mod operator;
 mod policy;
 mod scatter;
@@ -27,6 +28,7 @@ use strata_raftstore::is_joint;
 use crate::agent::PIN_TIME;
 use crate::cluster_state::ClusterState;
 use crate::update::Update;
+use merge::Merges;
 use operator::{Operator, Plan, Progress, Reason};
 use policy::{leaders, repair, replicas};
 use scatter::Scatter;
@@ -63,6 +65,11 @@ pub struct Settings {
     pub max_store_down_time: Duration,
     /// How long a store must be healthy before balancing moves anything to it.
     pub balance_delay: Duration,
+    /// How long the regions of a split by size are not merged. It also scales the periods for
+    /// which merging leaves other regions alone.
+    pub merge_delay: Duration,
+    /// The size at which regions split, which limits the size of those that merge.
+    pub region_split_bytes: u64,
     /// The number of replicas per region, until a user changes it.
     pub bootstrap_replicas: u32,
     /// A random number, which becomes the ID that clients see if this leader bootstraps a new cluster.
@@ -114,6 +121,7 @@ pub(crate) struct Schedule {
     cooldowns: BTreeMap<u64, Cooldown>,
     scatter: Scatter,
     arrivals: Arrivals,
+    pub(crate) merges: Merges,
     next_round: Duration,
     /// Index of the region at which a round starts searching. It rotates, so that all regions get
     /// examined.
@@ -130,11 +138,12 @@ impl Schedule {
             .operators
             .values_mut()
             .filter(|operator| operator.leader == store_id);
+        let mut steps = Vec::from_iter(led.filter_map(|operator| operator.take_step(now)));
+        let is_merging = self.merges.take_steps(now, store_id, &mut steps);
+        let mut operators = self.operators.values();
         (
-            led.filter_map(|operator| operator.take_step(now)).collect(),
-            self.operators
-                .values()
-                .any(|operator| operator.leader == store_id),
+            steps,
+            is_merging || operators.any(|operator| operator.leader == store_id),
         )
     }
 
@@ -262,6 +271,7 @@ impl Schedule {
             && view.store(region.leader).executes_steps
             && !is_joint(region.region)
             && !self.operators.contains_key(&region.region.id)
+            && !self.merges.involves(region.region.id)
     }
 
     /// Like [`repair::need`], but ignores an extra peer that a user has requested.
@@ -421,7 +431,8 @@ impl Schedule {
             self.plan_scatter(now, &mut view, &regions);
             self.plan_balance(now, &mut view, after.iter().chain(before));
         }
-        let idle = IDLE_PAUSE * u32::from(self.operators.is_empty());
+        self.run_merges(now, settings, &mut view, cluster);
+        let idle = IDLE_PAUSE * u32::from(self.operators.is_empty() && self.merges.is_empty());
         self.next_round = now + idle + PAUSE_PER_REGION * regions.len() as u32;
         self.ids_since(earlier)
     }
@@ -439,6 +450,7 @@ impl Schedule {
             stores: cluster.stores.list().cloned(),
             operators: operators
                 .map(|(id, operator)| operator.status(now, *id))
+                .chain(self.merges.statuses(now))
                 .collect(),
             badly_placed: zones::badly_placed(cluster, &view, RegionView::all(cluster, now)),
             ..SchedulingResponse::default()

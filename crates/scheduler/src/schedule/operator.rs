@@ -41,6 +41,7 @@ pub(super) enum Reason {
     LowSpace,
     Scatter,
     Placement,
+    Merge,
     BalanceReplicas,
     BalanceLoad,
     BalanceLeaders,
@@ -57,6 +58,7 @@ impl Reason {
             // TiKV's clients match on this name.
             Reason::Scatter => "scatter-region",
             Reason::Placement => "placement",
+            Reason::Merge => "merge",
             Reason::BalanceReplicas => "balance-replicas",
             Reason::BalanceLoad => "balance-load",
             Reason::BalanceLeaders => "balance-leaders",

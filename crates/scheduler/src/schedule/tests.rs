@@ -101,6 +101,8 @@ impl Model {
             settings: Settings {
                 max_store_down_time: 600 * SECOND,
                 balance_delay: 10 * SECOND,
+                merge_delay: 3600 * SECOND,
+                region_split_bytes: 256 << 20,
                 bootstrap_replicas: place(2).len() as u32,
                 random_cluster_id: 4711,
             },

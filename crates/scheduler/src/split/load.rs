@@ -10,8 +10,7 @@
 //! Splitting does not help if the load is on a single key, or on a moving range such as ascending
 //! keys. A split key therefore qualifies only if both of its sides were busy in both halves of the
 //! observation window. The load may also move more slowly, so that each split helps only for a
-//! while. Because regions are never merged, the pause between splits doubles as long as one split
-//! follows another.
+//! while. The pause between splits therefore doubles as long as one split follows another.
 
 use std::collections::{BTreeMap, VecDeque};
 

@@ -20,6 +20,8 @@ use strata_raftstore::{
 };
 use strata_storage::memcomparable::is_encoding;
 
+use crate::boundary::FOREVER;
+
 /// Number of IDs allocated from region 1 at a time, so that a split rarely waits for an allocation.
 const ID_BLOCK: u32 = 4096;
 /// Interval between checks of whether region 1 has set the API v1 mode.
@@ -51,6 +53,7 @@ pub enum SplitStep {
 pub struct Split {
     header: RequestHeader,
     keys: Vec<Bytes>,
+    keep_until_ms: u64,
     /// The number of keys that the store has validated. `done` counts the keys at which it has
     /// split.
     checked: usize,
@@ -73,12 +76,23 @@ impl Split {
         Split {
             header,
             keys,
+            keep_until_ms: FOREVER,
             checked: 0,
             done: 0,
             attempt: 1,
             allocating: 0,
             parts: Vec::new(),
             failure: fault.map(|fault| InvalidRequest::Split { region_id, fault }.into()),
+        }
+    }
+
+    /// Lets automatic merges remove the new boundaries from this time on, in milliseconds since
+    /// 1970. Otherwise, they stay.
+    #[must_use]
+    pub fn kept_until(self, keep_until_ms: u64) -> Self {
+        Split {
+            keep_until_ms,
+            ..self
         }
     }
 
@@ -158,7 +172,11 @@ impl Split {
         let keys = self.group(first).to_vec();
         SplitStep::Request(Request {
             header: self.header.clone(),
-            body: RequestBody::Split { keys, ids },
+            body: RequestBody::Split {
+                keys,
+                ids,
+                keep_until_ms: self.keep_until_ms,
+            },
         })
     }
 
@@ -240,7 +258,7 @@ mod tests {
         loop {
             match split.step(now, &region, v1, &mut block) {
                 SplitStep::Request(request) => {
-                    let RequestBody::Split { keys, ids } = request.body else {
+                    let RequestBody::Split { keys, ids, .. } = request.body else {
                         panic!("{request:?}");
                     };
                     steps.push(format!("{} keys {ids:?}", keys.len()));

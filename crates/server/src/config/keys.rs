@@ -102,6 +102,7 @@ pub const LATER_KEYS: &[&str] = &[
     "store.region-split-load",
     "scheduler.max-store-down-time",
     "scheduler.balance-delay",
+    "scheduler.merge-delay",
     "store.region-split-size",
 ];
 
@@ -353,6 +354,9 @@ settings! {
         max_store_down_time: Duration = "scheduler.max-store-down-time", "10m", "1s" ..= "720h";
         /// How long a store must be healthy before balancing moves leaders or replicas to it.
         balance_delay: Duration = "scheduler.balance-delay", "10s", "100ms" ..= "720h";
+        /// How long regions are not merged after a split by size or a restore. After a split by
+        /// load they stay 36 times as long, and a busy region stays a sixth as long.
+        merge_delay: Duration = "scheduler.merge-delay", "1h", "100ms" ..= "720h";
         /// How long a request waits for the scheduler's leader, and a lookup for a region's
         /// leader.
         forward_time: Duration = "scheduler.forward-time", "500ms", "10ms" ..= "10s";

@@ -230,7 +230,7 @@ impl Config {
         }
         if (1..REGION_SPLIT_MIN).contains(&self.store.region_split_size.0) {
             return refuse(format!(
-                "store.region-split-size ({}) must be 0B or at least {}: regions are never merged",
+                "store.region-split-size ({}) must be 0B or at least {}",
                 self.store.region_split_size.render(),
                 Size(REGION_SPLIT_MIN).render()
             ));

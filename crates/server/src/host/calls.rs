@@ -12,6 +12,7 @@ use strata_proto::stratapb::VerifyStoreRequest;
 use strata_proto::stratapb::store_transport_client::StoreTransportClient;
 use strata_proto::stratapb::strata_client::StrataClient;
 use strata_raftstore::MEMBERSHIP_LEVEL;
+use strata_raftstore::MERGE_LEVEL;
 use tokio::time::timeout;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
@@ -42,7 +43,11 @@ pub(super) async fn send(
             | Call::MovePeer(_)
             | Call::Restore(_)
     );
+    let is_merge = matches!(call, Call::MergeRegion(_));
     let failed = |status: Status| match status.code() {
+        Code::Unimplemented if is_merge => CallError::Invalid(format!(
+            "merges need cluster level {MERGE_LEVEL}: upgrade store {store_id}"
+        )),
         Code::Unimplemented if needs_membership => CallError::Invalid(format!(
             "this needs cluster level {MEMBERSHIP_LEVEL}: upgrade store {store_id}"
         )),
@@ -80,6 +85,7 @@ pub(super) async fn send(
         ChangeCluster => tools.change_cluster,
         Scheduling => tools.scheduling,
         MovePeer => tools.move_peer,
+        MergeRegion => tools.merge_region,
         Restore => tools.restore,
         AllocId => pd.alloc_id,
         GetStore => pd.get_store,

@@ -438,6 +438,8 @@ fn control_options(options: &NodeOptions, layout: Vec<Region>) -> Result<Options
         scheduling: Settings {
             max_store_down_time: scheduler.max_store_down_time,
             balance_delay: scheduler.balance_delay,
+            merge_delay: scheduler.merge_delay,
+            region_split_bytes: store.region_split_size.0,
             bootstrap_replicas: layout.last().map_or(1, |region| region.peers.len() as u32),
             random_cluster_id: open::random_number()?,
         },

@@ -185,10 +185,12 @@ impl Strata for ToolService {
             deadline: self.store.now() + time,
             ..RequestHeader::default()
         };
-        let split = self
-            .control
-            .split(header, message.split_keys, MAX_SPLIT_KEYS);
-        let regions = split.await.map_err(refuse)?;
+        let keys = message.split_keys;
+        let regions = match message.is_temporary {
+            true => self.control.split_temporarily(header, keys).await,
+            false => self.control.split(header, keys, MAX_SPLIT_KEYS).await,
+        };
+        let regions = regions.map_err(refuse)?;
         Ok(Response::new(SplitRegionResponse { regions }))
     }
 
@@ -228,6 +230,14 @@ impl Strata for ToolService {
     ) -> Result<Response<MovePeerResponse>, Status> {
         let time = election_time(request.metadata());
         serve(&self.control, request, calls::MovePeer, time).await
+    }
+
+    async fn merge_region(
+        &self,
+        request: Request<MergeRegionRequest>,
+    ) -> Result<Response<MergeRegionResponse>, Status> {
+        let time = election_time(request.metadata());
+        serve(&self.control, request, calls::MergeRegion, time).await
     }
 
     async fn restore(

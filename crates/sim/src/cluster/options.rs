@@ -11,6 +11,9 @@ use strata_txn::GcOptions;
 use crate::world::disk::Disk;
 use crate::world::network::NetworkConditions;
 
+/// The setting `scheduler.merge-delay`, unless a run shortens it. It outlasts every run.
+pub(crate) const MERGE_DELAY: Duration = Duration::from_secs(3600);
+
 /// Options of a simulated cluster.
 #[derive(Clone, Debug)]
 pub struct ClusterOptions {
@@ -106,8 +109,19 @@ impl ClusterOptions {
             random_cluster_id: self.seed | 1,
             max_store_down_time: Duration::from_secs(4),
             balance_delay: Duration::from_secs(1),
+            merge_delay: MERGE_DELAY,
+            region_split_bytes: self.store.region_split_bytes,
             bootstrap_replicas: self.replicas,
         });
+        self
+    }
+
+    /// Sets `scheduler.merge-delay`, if scheduling is enabled.
+    #[must_use]
+    pub fn with_merge_delay(mut self, delay: Duration) -> Self {
+        if let Some(settings) = &mut self.scheduling {
+            settings.merge_delay = delay;
+        }
         self
     }
 

@@ -4,7 +4,7 @@
 //! |---|---|
 //! | `host` | the [`strata_control::Host`] of a simulated store |
 //! | `links` | carries handshakes, pings and pulses, as the server's transport does |
-//! | `operator` | what users do: joins, drains, settings, moves and splits |
+//! | `operator` | what users do: joins, drains, settings, moves, splits and merges |
 //! | `rebuild` | what a node does to replace its damaged store |
 //! | `checks`, `timestamps` | check membership, levels, evacuation, the directory and timestamps |
 
@@ -30,6 +30,7 @@ use strata_scheduler::{Settings, set_level};
 use strata_storage::bootstrap::read_ident;
 
 use crate::cluster::Cluster;
+use crate::cluster::options::MERGE_DELAY;
 use crate::tasks::rpc::Endpoint;
 use crate::tasks::{Port, Process};
 use host::{SimHost, SimRecords};
@@ -179,6 +180,8 @@ impl Cluster {
             scheduling: self.options.scheduling.unwrap_or(Settings {
                 max_store_down_time: Duration::from_secs(600),
                 balance_delay: Duration::from_secs(10),
+                merge_delay: MERGE_DELAY,
+                region_split_bytes: self.options.store.region_split_bytes,
                 bootstrap_replicas: self.options.replicas,
                 random_cluster_id: self.options.seed | 1,
             }),

@@ -62,6 +62,17 @@ const FIXED_BOUNDARIES: [[u8; 4]; 5] = [
     [0xff; 4],
 ];
 
+/// Returns whether a region boundary must never be removed: it is one that every cluster starts
+/// with, or the bound of any API v2 keyspace.
+#[must_use]
+pub fn is_fixed_boundary(boundary: &[u8]) -> bool {
+    let Some(prefix) = boundary.first_chunk::<4>() else {
+        return false;
+    };
+    (matches!(prefix[0], b'r' | b'x') || FIXED_BOUNDARIES.contains(prefix))
+        && memcomparable::encode(prefix) == boundary
+}
+
 /// Why a command line cannot be used to bootstrap a cluster.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SpecError {

@@ -89,6 +89,17 @@ pub enum Setting {
         #[arg(value_parser = replicas)]
         count: u64,
     },
+    /// Set whether small, cold regions merge automatically.
+    ///
+    /// Merging is on in new clusters. In an upgraded cluster it is off, because it may also remove
+    /// boundaries that were requested before the upgrade.
+    #[command(after_help = "Examples:
+  strata cluster set merge on")]
+    Merge {
+        /// Whether regions merge.
+        #[arg(value_parser = ["on", "off"])]
+        state: String,
+    },
     /// Decide permanently whether API v1 serves transactions.
     ///
     /// With `transactional`, raw API v1 keys remain available, but regions cannot be split between those that

@@ -42,7 +42,7 @@ pub enum RegionCommand {
     /// Split a region at one or more keys.
     ///
     /// The last resulting region keeps the original ID. Clients continue to work and discover the new
-    /// regions automatically.
+    /// regions automatically. Only `strata region merge` removes these boundaries.
     #[command(after_help = "Examples:
   strata region split 2 --key m
   strata region split 2 --key user3 --key user6
@@ -62,6 +62,16 @@ pub enum RegionCommand {
         /// Interpret the keys as hexadecimal.
         #[arg(long)]
         hex: bool,
+    },
+    /// Merge a region into its right neighbour, and wait until it has merged.
+    ///
+    /// Sizes and load do not matter, and the boundary may be one that was requested. Replicas are
+    /// moved first if the two regions are on different stores.
+    #[command(after_help = "Examples:
+  strata region merge 1000000")]
+    Merge {
+        /// Region ID.
+        id: u64,
     },
     /// Transfer a region's leadership to another replica.
     #[command(after_help = "Examples:

@@ -161,6 +161,7 @@ pub(crate) fn split_region(
             end_key,
             region_epoch: Some(epoch),
             peers: new_peers(region, request)?,
+            strata_keep_until_ms: split.strata_keep_until_ms,
             ..region.clone()
         });
     }

@@ -194,6 +194,7 @@ fn changes_computed_before_a_split_are_refused() {
         RequestBody::Split {
             keys: vec![bytes("b")],
             ids: 5_000_000..5_000_100,
+            keep_until_ms: 0,
         },
     );
     // The key "c" is in the half that keeps the region's ID, so only the epoch check can refuse it.

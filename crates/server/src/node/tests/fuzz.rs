@@ -239,7 +239,13 @@ fn services(context: &Context, cluster_id: u64) -> Vec<Service> {
         Service {
             name: "stratapb.Strata",
             streams: &["WatchRegions"],
-            calls: &["TransferLeader", "Status", "Restore", "VerifyStore"],
+            calls: &[
+                "TransferLeader",
+                "Status",
+                "MergeRegion",
+                "Restore",
+                "VerifyStore",
+            ],
             corpus: vec![transfer.encode_to_vec()],
         },
     ]

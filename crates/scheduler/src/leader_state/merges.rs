@@ -1,0 +1,131 @@
+//! Handles requests to merge regions, and forgets the regions that have been absorbed.
+
+use std::time::Duration;
+
+use strata_proto::metapb::Region;
+use strata_proto::pdpb::RegionHeartbeatRequest;
+use strata_proto::stratapb::{MergeRegionRequest, MergeRegionResponse, StalePeer};
+use strata_raftstore::MERGE_LEVEL;
+use strata_storage::bootstrap::is_fixed_boundary;
+
+use super::{ChangeRefused, LeaderState};
+use crate::directory::{ReportRefused, ReportVerdict};
+use crate::level::{is_removed_store, level_of};
+use crate::records::SYSTEM_REGION_ID;
+use crate::schedule::Settings;
+
+impl LeaderState {
+    /// Sets the wall clock, in milliseconds since 1970, by which boundaries lose their protection.
+    pub fn on_wall_clock(&mut self, wall_ms: u64) {
+        self.schedule.merges.wall_ms = wall_ms;
+    }
+
+    /// Records whether a restore is incomplete. No merge starts meanwhile.
+    pub fn on_restore(&mut self, is_incomplete: bool) {
+        self.schedule.merges.is_restoring = is_incomplete;
+    }
+
+    /// Returns the number of regions that would merge if merging were on, or 0 if it is on.
+    #[must_use]
+    pub fn mergeable_regions(&self) -> u64 {
+        let is_on = self.cluster.stores.list().is_some_and(|list| list.merges);
+        self.schedule.merges.mergeable() * u64::from(!is_on)
+    }
+
+    /// Starts merging a region into its right neighbour, even while scheduling is paused or merging
+    /// is off. A request without the end key only returns that key. The caller therefore always has
+    /// it by the time that the region no longer exists.
+    ///
+    /// # Errors
+    /// Returns [`ChangeRefused`] if the merge is impossible, or the request must be retried.
+    pub fn merge_region(
+        &mut self,
+        now: Duration,
+        settings: &Settings,
+        request: &MergeRegionRequest,
+    ) -> Result<MergeRegionResponse, ChangeRefused> {
+        let (id, directory) = (request.region_id, &self.cluster.directory);
+        let refused = |why: &str| ChangeRefused::Invalid(format!("region {id} {why}"));
+        if id == SYSTEM_REGION_ID {
+            return Err(refused("holds the scheduler and no keys"));
+        }
+        let known = directory.by_id(id).map(|region| &region.end_key);
+        let end_key = (known.or(request.end_key.as_ref()).cloned())
+            .ok_or_else(|| refused("does not exist: see `strata region list`"))?;
+        if end_key.is_empty() {
+            return Err(refused("is the last region, and has no right neighbour"));
+        }
+        if is_fixed_boundary(&end_key) {
+            return Err(refused(
+                "ends at a boundary between key spaces or keyspaces, which must stay",
+            ));
+        }
+        let owner = (directory.find_before(&end_key)).filter(|owner| owner.id != id);
+        let region = owner.cloned();
+        let waits_for = match (&region, &request.end_key) {
+            (Some(_), _) => String::new(),
+            (None, None) => "the merge to start".to_owned(),
+            (None, Some(_)) => {
+                self.list_to_change(now)?;
+                self.check_merge_level(now)?;
+                (self.schedule.start_merge(now, settings, &self.cluster, id))
+                    .map_err(|why| refused(&why))?
+            }
+        };
+        Ok(MergeRegionResponse {
+            waits_for,
+            end_key,
+            region,
+        })
+    }
+
+    pub(super) fn check_merge_level(&self, now: Duration) -> Result<(), ChangeRefused> {
+        if self.schedule.merges.is_supported {
+            return Ok(());
+        }
+        let mut members = self
+            .stores()
+            .values()
+            .filter(|store| !is_removed_store(store));
+        let blocking = members.find(|store| {
+            level_of(store) < MERGE_LEVEL || self.cluster.reports.is_silent(now, store.id)
+        });
+        Err(blocking.map_or(ChangeRefused::Busy, |store| {
+            ChangeRefused::Invalid(format!(
+                "merges need cluster level {MERGE_LEVEL}: run this version on store {} at {}",
+                store.id, store.address
+            ))
+        }))
+    }
+
+    /// Adds a replicated region to the directory, and forgets the regions that it has absorbed.
+    pub(super) fn record_region(&mut self, region: Region) -> Result<(), ReportRefused> {
+        if let ReportVerdict::Changed { replaced } = self.cluster.directory.take(region)? {
+            for id in replaced {
+                if self.cluster.directory.by_id(id).is_none() {
+                    self.cluster.reports.forget(id);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns whether a report comes from a region that has left the directory.
+    pub(super) fn is_late(&self, report: &RegionHeartbeatRequest) -> bool {
+        let directory = &self.cluster.directory;
+        (report.region.as_ref())
+            .is_some_and(|region| directory.by_id(region.id).is_none() && directory.is_dead(region))
+    }
+
+    /// Handles a peer's inquiry. Returns the peer as stale if another region has absorbed its region.
+    pub(super) fn merged_peer(&self, inquiry: &RegionHeartbeatRequest) -> Option<StalePeer> {
+        let asked = (inquiry.region.as_ref()).filter(|_| inquiry.leader.is_none())?;
+        let peer = inquiry.down_peers.first()?.peer?;
+        self.cluster.directory.is_dead(asked).then_some(StalePeer {
+            region_id: asked.id,
+            epoch: asked.region_epoch,
+            peer: Some(peer),
+            is_merged: true,
+        })
+    }
+}

@@ -1,0 +1,178 @@
+//! One attempt to merge two regions that are on the same stores.
+//!
+//! The next step follows from the regions' last reports and the directory alone. Steps may
+//! therefore be lost, late or repeated, and a new leader of region 1 can end any attempt.
+//!
+//! | the target | the source | step |
+//! |---|---|---|
+//! | does not expect the source | is unchanged | `Expect` |
+//! | expects it | serves | `Freeze`, or `Thaw` once the attempt is abandoned |
+//! | expects it | is frozen | none, or `Thaw` once the attempt is abandoned |
+//! | expects it | is sealed | `Absorb` |
+//! | expects it | has a newer epoch, or has been absorbed | `Release` |
+//!
+//! Invariant: a target is released only after the directory proves that the source can no longer be
+//! sealed for this attempt.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use strata_proto::metapb::Region;
+use strata_proto::pdpb::RegionHeartbeatRequest;
+use strata_proto::stratapb::merge_command::Step;
+use strata_proto::stratapb::{MergeAttempt, MergeCommand, MergeStatus, RegionStep};
+
+use crate::cluster_state::ClusterState;
+use crate::schedule::operator::Progress;
+
+/// An attempt is abandoned after this time, unless its source is sealed.
+const ATTEMPT_TIME: Duration = Duration::from_secs(10);
+const RESEND_INTERVAL: Duration = Duration::from_millis(500);
+
+#[derive(Debug)]
+pub(super) struct Attempt {
+    pub id: MergeAttempt,
+    /// The key between the two regions.
+    boundary: Bytes,
+    abandoned_at: Duration,
+    /// The step that the attempt waits for.
+    step: Step,
+    /// The store that receives the step, or 0.
+    pub leader: u64,
+    due: Option<RegionStep>,
+    resend_at: Duration,
+}
+
+fn status(report: Option<&RegionHeartbeatRequest>) -> MergeStatus {
+    let status = report.and_then(|report| report.strata_merge.as_deref());
+    status.copied().unwrap_or_default()
+}
+
+impl Attempt {
+    pub fn new(now: Duration, source: &Region, target: &Region) -> Self {
+        let id = MergeAttempt {
+            source_id: source.id,
+            source_epoch: source.region_epoch,
+            target_id: target.id,
+            target_version: target.region_epoch.unwrap_or_default().version,
+        };
+        Attempt {
+            abandoned_at: now + ATTEMPT_TIME,
+            ..Attempt::abandoned(id, target)
+        }
+    }
+
+    /// Takes over an attempt that has lost its operator, in order to end it.
+    pub fn abandoned(id: MergeAttempt, target: &Region) -> Self {
+        Attempt {
+            id,
+            boundary: target.start_key.clone(),
+            abandoned_at: Duration::ZERO,
+            step: Step::Expect,
+            leader: 0,
+            due: None,
+            resend_at: Duration::ZERO,
+        }
+    }
+
+    /// Decides on the next step.
+    pub fn advance(&mut self, now: Duration, cluster: &ClusterState) -> Progress {
+        let [source, target] =
+            [self.id.source_id, self.id.target_id].map(|id| cluster.reports.region(id));
+        self.due = None;
+        let step = match self.next_step(now, cluster, source, target) {
+            Ok(step) => step,
+            Err(progress) => return progress,
+        };
+        let mut command = MergeCommand {
+            step: step.into(),
+            attempt: Some(self.id),
+            ..MergeCommand::default()
+        };
+        if let (Step::Absorb, Some(region)) = (step, source.and_then(|of| of.region.as_ref())) {
+            command.source_start_key = region.start_key.clone();
+            command.source_clock_ms = status(source).clock_ms;
+        }
+        let (report, region_id, epoch) = match step {
+            Step::Freeze | Step::Seal | Step::Thaw => {
+                (source, self.id.source_id, self.id.source_epoch)
+            }
+            _ => {
+                let epoch = target.and_then(|report| report.region.as_ref()?.region_epoch);
+                (target, self.id.target_id, epoch)
+            }
+        };
+        let leader = (report.and_then(|report| report.leader)).map_or(0, |peer| peer.store_id);
+        if (self.step, self.leader) != (step, leader) {
+            (self.step, self.leader, self.resend_at) = (step, leader, now);
+        }
+        // The source's leader seals it without being asked.
+        self.due = (step != Step::Seal).then(|| RegionStep {
+            region_id,
+            epoch,
+            merge: Some(command),
+            ..RegionStep::default()
+        });
+        Progress::Running
+    }
+
+    /// Returns the step that must take effect next, or else the attempt's progress.
+    fn next_step(
+        &self,
+        now: Duration,
+        cluster: &ClusterState,
+        source: Option<&RegionHeartbeatRequest>,
+        target: Option<&RegionHeartbeatRequest>,
+    ) -> Result<Step, Progress> {
+        let epoch = self.id.source_epoch.unwrap_or_default();
+        // A different epoch is not enough, because a deposed leader has an older directory.
+        let newer = cluster
+            .directory
+            .find_before(&self.boundary)
+            .filter(|owner| {
+                let known = owner.region_epoch.unwrap_or_default();
+                known.version > epoch.version
+                    || (owner.id == self.id.source_id && known.conf_ver > epoch.conf_ver)
+            });
+        let is_abandoned = now >= self.abandoned_at;
+        if status(target).expects == Some(self.id) {
+            let is_frozen = status(source).frozen == Some(self.id);
+            return Ok(match newer {
+                Some(_) => Step::Release,
+                None if is_frozen && status(source).is_sealed => Step::Absorb,
+                None if is_abandoned => Step::Thaw,
+                None if is_frozen => Step::Seal,
+                None => Step::Freeze,
+            });
+        }
+        let target = target.and_then(|report| report.region.as_ref());
+        let version = |region: &Region| region.region_epoch.unwrap_or_default().version;
+        match (newer, target) {
+            (Some(owner), _) if owner.id != self.id.source_id => Err(Progress::Done),
+            // The target has grown, but the directory does not show that yet.
+            (None, Some(target)) if target.start_key < self.boundary => Err(Progress::Running),
+            (None, Some(target)) if version(target) == self.id.target_version && !is_abandoned => {
+                Ok(Step::Expect)
+            }
+            // If a delayed `Expect` takes effect after all, the target's report revives the attempt.
+            _ => Err(Progress::Cancelled),
+        }
+    }
+
+    pub fn take_step(&mut self, now: Duration) -> Option<RegionStep> {
+        let step = self.due.take_if(|_| now >= self.resend_at)?;
+        self.resend_at = now + RESEND_INTERVAL;
+        Some(step)
+    }
+
+    pub fn step_name(&self) -> &'static str {
+        match self.step {
+            Step::Unspecified | Step::Expect => "expect",
+            Step::Freeze => "freeze",
+            Step::Seal => "seal",
+            Step::Thaw => "thaw",
+            Step::Absorb => "absorb",
+            Step::Release => "release",
+        }
+    }
+}

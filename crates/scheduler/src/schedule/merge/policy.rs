@@ -1,0 +1,183 @@
+//! Chooses small, cold neighbours to merge.
+//!
+//! A cursor passes over the regions in key order. A region merges into its right neighbour if:
+//! * the boundary between them is no longer protected (`boundary`);
+//! * the smaller one is under an eighth of the split size, and both together are under half of it,
+//!   so that the merged region has to double before it is split again;
+//! * neither has been hot recently, and both are healthy.
+//!
+//! A split by load protects its boundaries for more than a day, and each return of the load renews
+//! that. Renewals are kept only in memory, so a new leader of region 1 may merge such regions once.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use bytes::Bytes;
+use strata_proto::metapb::Region;
+
+use super::{MERGES_MAX, Pair};
+use crate::boundary::{LOAD_DELAYS, kept_until_ms};
+use crate::cluster_state::ClusterState;
+use crate::schedule::view::View;
+use crate::schedule::{SEARCHES_MAX, Schedule, Settings};
+
+/// Interval between searches. Merges that start together share the stores' flushes.
+const SEARCH_INTERVAL: Duration = Duration::from_secs(2);
+/// The smaller region must be under the split size divided by this number.
+const SMALLER_DIVISOR: u64 = 8;
+/// Both regions together must be under the split size divided by this number.
+const SUM_DIVISOR: u64 = 2;
+/// A region that was hot, or whose merge has failed, rests for the merge delay divided by this
+/// number.
+const REST_DIVISOR: u32 = 6;
+/// Pause before a user's failed merge is repeated, in which the source serves its clients.
+const RETRY_PAUSE: Duration = Duration::from_secs(2);
+
+/// The times until which a region is not merged.
+#[derive(Debug, Default)]
+struct Rest {
+    /// With either neighbour, by the policy.
+    hot: Duration,
+    /// Into its right neighbour, by the policy, after a failure.
+    failed: Duration,
+    /// Into its right neighbour, by the policy, because the load needs that boundary.
+    boundary: Duration,
+    /// Into its right neighbour, on request.
+    retry: Duration,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Search {
+    /// The time of the first search in this term.
+    began: Option<Duration>,
+    next_at: Duration,
+    /// The key at which the next search starts.
+    cursor: Bytes,
+    rests: BTreeMap<u64, Rest>,
+    /// While merging is off: the candidates in the current pass of the cursor, and in the last one.
+    counted: u64,
+    pub mergeable: u64,
+}
+
+impl Search {
+    pub fn on_failure(&mut self, now: Duration, settings: &Settings, source_id: u64) {
+        let rest = self.rests.entry(source_id).or_default();
+        rest.failed = now + settings.merge_delay / REST_DIVISOR;
+        rest.retry = now + RETRY_PAUSE;
+    }
+
+    pub fn may_retry(&self, now: Duration, source_id: u64) -> bool {
+        (self.rests.get(&source_id)).is_none_or(|rest| now >= rest.retry)
+    }
+
+    fn note_load(&mut self, now: Duration, wall_ms: u64, delay: Duration, cluster: &ClusterState) {
+        (self.rests)
+            .retain(|_, rest| now < rest.hot.max(rest.failed).max(rest.boundary).max(rest.retry));
+        let hot = cluster.loads.regions();
+        for region in hot.filter_map(|id| cluster.directory.by_id(id)) {
+            let rest = self.rests.entry(region.id).or_default();
+            rest.hot = now + (delay / REST_DIVISOR).max(SEARCH_INTERVAL);
+            // A split by size protects its boundaries for only one delay.
+            let left = Duration::from_millis(kept_until_ms(region).saturating_sub(wall_ms));
+            if left > 2 * delay || now < rest.boundary {
+                rest.boundary = now + delay * LOAD_DELAYS;
+            }
+        }
+    }
+
+    fn is_resting(&self, now: Duration, source: &Region, target: &Region) -> bool {
+        let [source, target] = [source, target].map(|region| self.rests.get(&region.id));
+        source.is_some_and(|rest| now < rest.hot.max(rest.failed).max(rest.boundary))
+            || target.is_some_and(|rest| now < rest.hot)
+    }
+}
+
+/// Returns whether both regions have been measured, and are small enough.
+fn are_small(settings: &Settings, cluster: &ClusterState, regions: [&Region; 2]) -> bool {
+    let reports = regions.map(|region| cluster.reports.region(region.id));
+    let [one, other] = reports.map(|report| report.map_or(0, |report| report.approximate_size));
+    (1..settings.region_split_bytes / SMALLER_DIVISOR).contains(&one.min(other))
+        && one.saturating_add(other) < settings.region_split_bytes / SUM_DIVISOR
+}
+
+impl Schedule {
+    /// Examines the next regions if a search is due. While merging is off, it only counts them.
+    pub(super) fn search_merges(
+        &mut self,
+        now: Duration,
+        settings: &Settings,
+        view: &View,
+        cluster: &ClusterState,
+    ) {
+        let (wall_ms, search) = (self.merges.wall_ms, &mut self.merges.search);
+        if now < search.next_at || !self.merges.is_supported {
+            return;
+        }
+        search.next_at = now + SEARCH_INTERVAL;
+        search.note_load(now, wall_ms, settings.merge_delay, cluster);
+        // A new leader does not know which regions were hot, or failed to merge, before its term.
+        let knows_rests =
+            now >= *search.began.get_or_insert(now) + settings.merge_delay / REST_DIVISOR;
+        let is_off = cluster.stores.list().is_some_and(|list| !list.merges);
+        let may_start =
+            knows_rests && self.merges.is_automatic(cluster) && cluster.is_informed(now);
+        if !is_off && !may_start {
+            self.merges.search.mergeable = 0;
+            return;
+        }
+        let start = self.merges.search.cursor.clone();
+        let targets = cluster.directory.scan(&start, &[]).skip(1);
+        let pairs = cluster.directory.scan(&start, &[]).zip(targets);
+        for (examined, (source, target)) in pairs.enumerate() {
+            if examined == SEARCHES_MAX || (may_start && self.merges.by_target.len() >= MERGES_MAX)
+            {
+                self.merges.search.cursor = source.start_key.clone();
+                return;
+            }
+            if wall_ms < kept_until_ms(source)
+                || !are_small(settings, cluster, [source, target])
+                || self.merges.search.is_resting(now, source, target)
+            {
+                continue;
+            }
+            if is_off {
+                self.merges.search.counted += 1;
+            } else if let Some(pair) = Pair::of(cluster, now, source.id)
+                && self.may_merge(now, view, cluster, &pair)
+            {
+                self.merges.start(now, &pair, false);
+            }
+        }
+        let search = &mut self.merges.search;
+        search.cursor = Bytes::new();
+        search.mergeable = std::mem::take(&mut search.counted) * u64::from(is_off);
+    }
+
+    /// Returns whether the regions and their stores are ready for a merge that is not urgent.
+    fn may_merge(&self, now: Duration, view: &View, cluster: &ClusterState, pair: &Pair) -> bool {
+        let is_throttled = |id| {
+            let condition = cluster.reports.store(id).and_then(|store| store.condition);
+            condition.is_some_and(|condition| condition.throttled)
+        };
+        let is_ready = (pair.both().into_iter())
+            .all(|region| self.is_free(view, region) && !self.scatter.is_waiting(region.region.id))
+            && pair.is_healthy(view)
+            && !pair.needs_repair(view)
+            && (pair.stores()).all(|id| view.store(id).is_fit && !is_throttled(id));
+        if !is_ready || pair.is_gathered() {
+            return is_ready;
+        }
+        // Replicas move under the same conditions as for balancing, so that neither a user's move
+        // nor the shedding of a full store is undone.
+        let cooldown = self.cooldowns.get(&pair.smaller());
+        cooldown.is_none_or(|cooldown| now >= cooldown.placement)
+            && pair
+                .next_move(view, pair.smaller())
+                .is_some_and(|(mover, _)| {
+                    let mut gaining = pair.stores().filter(|id| mover.peer_on(*id).is_none());
+                    gaining.all(|id| {
+                        view.store(id).is_settled && view.store(id).has_headroom_for(mover)
+                    })
+                })
+    }
+}
