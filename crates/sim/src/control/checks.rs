@@ -91,7 +91,7 @@ impl Cluster {
             let have_ended = self.run_until(SETTLE_MAX, Cluster::requests_have_ended);
             (!have_ended).then(|| "a user's request or a split does not end".to_owned())
         });
-        problem.map(Violation::NoProgress)
+        (problem.or_else(|| self.finish_merges())).map(Violation::NoProgress)
     }
 
     /// Describes a member that is not admitted, does not use the newest level or has no store list.

@@ -61,6 +61,24 @@ impl Cluster {
         });
     }
 
+    /// Runs `strata region merge`, unless the region no longer exists.
+    pub fn merge_region(&mut self, region_id: u64) {
+        let Some(region) = self.regions.iter().find(|region| region.id == region_id) else {
+            return;
+        };
+        let end_key = Some(region.end_key.clone());
+        let call = Call::MergeRegion(MergeRegionRequest { region_id, end_key });
+        self.request(call, |result| match result {
+            Ok(Reply::MergeRegion(progress)) => progress.waits_for.is_empty(),
+            _ => is_refusal(result),
+        });
+    }
+
+    /// Repeats a call until it has succeeded once.
+    pub fn call_scheduler(&mut self, call: Call) {
+        self.request(call, Result::is_ok);
+    }
+
     /// Runs `strata store forget` until the store has been silent for long enough.
     pub fn forget_store(&mut self, store_id: u64) {
         let call = Call::ForgetStore(ForgetStoreRequest { store_id });
@@ -79,11 +97,26 @@ impl Cluster {
     /// # Panics
     /// If the cluster runs no control plane.
     pub fn split_region(&mut self, region_id: u64, keys: Vec<Bytes>) {
+        self.split(region_id, &keys, false);
+    }
+
+    /// Like [`Cluster::split_region`], but the new regions may merge automatically.
+    pub fn split_temporarily(&mut self, region_id: u64, keys: Vec<Bytes>) {
+        self.split(region_id, &keys, true);
+    }
+
+    /// Splits a region for a fault. If regions merge automatically, half of such splits allow that.
+    pub(crate) fn split_for_fault(&mut self, region_id: u64, keys: &[Bytes]) {
+        let is_temporary = self.merges_early() && self.rng.random();
+        self.split(region_id, keys, is_temporary);
+    }
+
+    fn split(&mut self, region_id: u64, keys: &[Bytes], is_temporary: bool) {
         assert!(self.options.scheduler, "splits need IDs from the scheduler");
         let space = self.options.space;
         let boundary = |key: &Bytes| Bytes::from(keys::compared_form(space, key).into_owned());
         let split_keys: Vec<Bytes> = keys.iter().map(boundary).collect();
-        if self.rng.random_bool(SPLITS_BY_SCHEDULER) {
+        if !is_temporary && self.rng.random_bool(SPLITS_BY_SCHEDULER) {
             let call = Call::SplitRegions(SplitRegionsRequest {
                 split_keys,
                 ..SplitRegionsRequest::default()
@@ -102,7 +135,10 @@ impl Cluster {
                 deadline: node.port.now() + ATTEMPT_TIME,
                 ..RequestHeader::default()
             };
-            let _ = node.control.split(header, split_keys, MAX_SPLIT_KEYS).await;
+            let _ = match is_temporary {
+                true => node.control.split_temporarily(header, split_keys).await,
+                false => node.control.split(header, split_keys, MAX_SPLIT_KEYS).await,
+            };
         });
     }
 

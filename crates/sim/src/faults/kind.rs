@@ -89,6 +89,8 @@ pub enum FaultKind {
     WritePressure,
     /// A part of a store's data becomes unreadable, until the cluster is healed.
     Corrupt,
+    /// A region is merged into its right neighbour.
+    Merge,
 }
 
 impl FaultKind {

@@ -16,6 +16,7 @@ pub(crate) mod corruption;
 pub(crate) mod kind;
 mod maintenance;
 pub(crate) mod membership_churn;
+mod merge_requests;
 pub(crate) mod restarts;
 pub(crate) mod splits;
 pub(crate) mod store_changes;
@@ -241,6 +242,7 @@ impl Cluster {
             FaultKind::Transfer
             | FaultKind::MovePeers
             | FaultKind::Split
+            | FaultKind::Merge
             | FaultKind::Join
             | FaultKind::Drain
             | FaultKind::GracefulStop
@@ -332,6 +334,7 @@ impl Cluster {
             FaultKind::MovePeers => self.draw_membership_change(rng),
             FaultKind::Split if self.txn.is_some() => self.draw_txn_split(rng),
             FaultKind::Split => self.draw_split(rng),
+            FaultKind::Merge => self.draw_merge(rng),
             FaultKind::RegionTrouble => return self.begin_region_faults(rng),
             FaultKind::CrashLoop => self.begin_crash_loop(one, rng),
         }

@@ -46,7 +46,7 @@ impl Cluster {
         cuts.sort();
         cuts.dedup();
         let region_id = self.region_of(&end).id;
-        self.split_region(region_id, cuts);
+        self.split_for_fault(region_id, &cuts);
     }
 
     /// Learns the ranges of new and changed regions from a batch that was written to a data engine.

@@ -67,6 +67,7 @@ impl Plan {
             initial_level.map(|level| if moves_peers { LATEST_LEVEL } else { level });
         strikes.extend(node_faults);
         strikes.extend(draw_corruptions(seed));
+        strikes.extend(draw_merges(seed, &strikes, LENGTH_MS));
         strikes.sort_by_key(|strike| strike.at_ms);
         Plan {
             version: PLAN_VERSION,
@@ -224,6 +225,42 @@ fn draw_splits(seed: u64) -> Vec<Strike> {
         at_ms += rng.random_range(50..pause);
     }
     strikes
+}
+
+/// Draws merges for most seeds with splits. A merge follows a split within seconds, and is often
+/// hit by a fault of its own, because it is too short to meet many of the others.
+pub(super) fn draw_merges(seed: u64, strikes: &[Strike], length_ms: u64) -> Vec<Strike> {
+    use FaultKind::{IsolateLeader, Kill, Merge, Partition, Pause, PowerCut, Split, Transfer};
+    let mut rng = ChaCha8Rng::seed_from_u64(seed ^ 0x004d_4552_4745);
+    let (has_merges, has_faults) = (rng.random_bool(0.75), rng.random_bool(0.6));
+    let mut drawn = Vec::new();
+    for split in strikes
+        .iter()
+        .filter(|strike| has_merges && strike.kind == Split)
+    {
+        let at_ms = split.at_ms + rng.random_range(100..length_ms / 4);
+        drawn.push((at_ms, Merge));
+        if has_faults && rng.random() {
+            let kinds = [
+                PowerCut,
+                PowerCut,
+                Kill,
+                Pause,
+                Partition,
+                IsolateLeader,
+                Transfer,
+            ];
+            let kind = *kinds.choose(&mut rng).expect("kinds to choose from");
+            drawn.push((at_ms + rng.random_range(50..1_000), kind));
+        }
+    }
+    drawn.retain(|(at_ms, _)| *at_ms < length_ms);
+    let strike = |(at_ms, kind)| Strike {
+        at_ms,
+        kind,
+        salt: rng.random(),
+    };
+    drawn.into_iter().map(strike).collect()
 }
 
 /// Draws corruption for some seeds, independently of all other faults.

@@ -22,10 +22,14 @@ impl Plan {
             false => Plan::draw(seed),
         };
         // A wiped store would be a second lasting fault, and the scheduler would undo random
-        // membership changes.
+        // membership changes. A requested merge would be repeated during the lasting fault, and each
+        // attempt stops its region for a moment.
         plan.strikes.retain(|strike| {
             strike.at_ms < LENGTH_MS
-                && !matches!(strike.kind, FaultKind::Wipe | FaultKind::MovePeers)
+                && !matches!(
+                    strike.kind,
+                    FaultKind::Wipe | FaultKind::MovePeers | FaultKind::Merge
+                )
         });
         Plan {
             length_ms: LENGTH_MS,

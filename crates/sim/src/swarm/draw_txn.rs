@@ -8,7 +8,7 @@ use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
-use super::draw::LATEST_LEVEL;
+use super::draw::{LATEST_LEVEL, draw_merges};
 use super::{Clients, LARGE, Plan};
 use crate::faults::kind::{FaultKind, Strike};
 use crate::txn::{TikvBehaviors, TxnSettings, TxnWorkload};
@@ -36,7 +36,8 @@ impl Plan {
                 strike.at_ms = strike.at_ms * LENGTH_MS / plan.length_ms;
             }
         }
-        plan.strikes.retain(|strike| strike.at_ms < LENGTH_MS);
+        plan.strikes
+            .retain(|strike| strike.at_ms < LENGTH_MS && strike.kind != FaultKind::Merge);
         let mut txn = draw_settings(&mut rng);
         let splits = rng.random_range(1..=6);
         let transfers = one_of(&mut rng, &[0, 3, 10, 25]);
@@ -73,6 +74,8 @@ impl Plan {
                 salt: rng.random(),
             }));
         }
+        plan.strikes
+            .extend(draw_merges(seed, &plan.strikes, LENGTH_MS));
         plan.strikes.sort_by_key(|strike| strike.at_ms);
         let plain = rng.random_range(3..=8);
         Plan {

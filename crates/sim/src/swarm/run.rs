@@ -21,6 +21,8 @@ use crate::world::trace::Trace;
 
 /// Timeout of each client attempt.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
+/// The setting `scheduler.merge-delay` in plans with merges.
+const MERGE_DELAY: Duration = Duration::from_secs(1);
 /// How long a read waits for a slow reader.
 const SLOW_READ: (Duration, Duration) = (Duration::ZERO, Duration::from_millis(300));
 
@@ -132,8 +134,12 @@ impl Plan {
             ..defaults
         };
         let changes_stores = |kind: &FaultKind| matches!(kind, FaultKind::Join | FaultKind::Drain);
-        match self.lasting.is_some() || self.kinds().iter().any(changes_stores) {
+        let options = match self.lasting.is_some() || self.kinds().iter().any(changes_stores) {
             true => options.with_scheduling(),
+            false => options,
+        };
+        match self.kinds().contains(&FaultKind::Merge) {
+            true => options.with_merge_delay(MERGE_DELAY),
             false => options,
         }
     }

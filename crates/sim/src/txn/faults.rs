@@ -54,7 +54,7 @@ impl Cluster {
         let boundary = self.draw_boundary(rng);
         let region = self.region_of(&boundary);
         if region.start_key != boundary {
-            self.split_region(region.id, vec![boundary]);
+            self.split_for_fault(region.id, &[boundary]);
         }
     }
 

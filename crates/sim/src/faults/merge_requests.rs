@@ -1,0 +1,60 @@
+//! Merges regions while the clients are running, on request and automatically.
+
+use std::time::Duration;
+
+use rand::Rng;
+use rand::seq::IndexedRandom;
+use rand_chacha::ChaCha8Rng;
+use strata_proto::metapb::Region;
+use strata_proto::stratapb::change_cluster_request::Change;
+use strata_storage::bootstrap::{FIRST_ALLOCATED_ID, is_fixed_boundary};
+
+use crate::cluster::Cluster;
+use crate::cluster::options::MERGE_DELAY;
+
+/// Fraction of merges that may remove a bootstrap boundary. Most of those are far from the clients'
+/// keys.
+const BOOTSTRAP_MERGES: f64 = 0.25;
+/// Time limit for the last merges of a healed cluster.
+const FINISH_MAX: Duration = Duration::from_secs(60);
+
+impl Cluster {
+    /// Requests a merge of a random region. In an upgraded cluster, also turns merging on.
+    pub(crate) fn draw_merge(&mut self, rng: &mut ChaCha8Rng) {
+        if self.merges_early() && self.options.initial_level < strata_raftstore::KNOWN_LEVEL {
+            self.change_cluster(Change::Merges(true));
+        }
+        let takes_any = rng.random_bool(BOOTSTRAP_MERGES);
+        let may_merge = |region: &&Region| {
+            (takes_any || region.id >= FIRST_ALLOCATED_ID)
+                && !region.end_key.is_empty()
+                && !is_fixed_boundary(&region.end_key)
+        };
+        let regions = Vec::from_iter(self.regions.iter().filter(may_merge));
+        if let Some(region_id) = regions.choose(rng).map(|region| region.id) {
+            self.merge_region(region_id);
+        }
+    }
+
+    /// Returns whether regions may merge automatically within a run.
+    pub(crate) fn merges_early(&self) -> bool {
+        (self.options.scheduling).is_some_and(|settings| settings.merge_delay < MERGE_DELAY)
+    }
+
+    /// Turns merging off and waits for the last merges, because the final checks require that
+    /// regions no longer change. Describes the problem if they do not end.
+    pub(crate) fn finish_merges(&mut self) -> Option<String> {
+        if self.merges_early() {
+            self.change_cluster(Change::Merges(false));
+        }
+        let running = |cluster: &Cluster| {
+            let (leader, _) = cluster.scheduler_leader()?;
+            let mut operators = leader.scheduling().ok()?.operators.into_iter();
+            operators.find(|operator| operator.reason == "merge")
+        };
+        let has_ended =
+            |cluster: &Cluster| cluster.requests_have_ended() && running(cluster).is_none();
+        let is_done = has_ended(self) || self.run_until(FINISH_MAX, has_ended);
+        (!is_done).then(|| format!("a merge does not end: {:?}", running(self)))
+    }
+}
