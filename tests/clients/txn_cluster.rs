@@ -36,8 +36,9 @@ pub async fn for_bank() -> Cluster {
     cluster
 }
 
-/// Splits the regions that hold the accounts, and kills and restarts the leader of the first
-/// account. After each step, calls `progress`, which must wait until the bank has made progress.
+/// Splits and merges the regions that hold the accounts, and kills and restarts the leader of the
+/// first account. After each step, calls `progress`, which must wait until the bank has made
+/// progress.
 pub async fn disturb(cluster: &mut Cluster, mut progress: impl AsyncFnMut()) {
     let rounds = if is_soak() { 9 } else { 1 };
     for round in 1..=rounds {
@@ -45,6 +46,8 @@ pub async fn disturb(cluster: &mut Cluster, mut progress: impl AsyncFnMut()) {
             split(cluster, &format!("account-{account}")).await;
             progress().await;
         }
+        merge(cluster, &format!("account-{}", 10 + round)).await;
+        progress().await;
         let client = cluster.client().await;
         let first = memcomparable::encode(b"account-00");
         let region = cluster.region_of(&client, &first).await;
@@ -68,6 +71,22 @@ pub async fn split(cluster: &Cluster, key: &str) {
             if region.start_key != boundary {
                 let keys = [boundary.clone().into()];
                 client.admin().split_region(region.id, &keys).await?;
+            }
+            anyhow::Ok(())
+        })
+        .await;
+    }
+}
+
+/// Removes the boundaries that [`split`] has created at `key`.
+pub async fn merge(cluster: &Cluster, key: &str) {
+    let client = cluster.client().await;
+    for prefix in PREFIXES {
+        let boundary = memcomparable::encode(&[prefix, key.as_bytes()].concat());
+        eventually("a merge", || async {
+            let regions = client.scheduler().all_regions().await?;
+            if let Some(left) = regions.iter().find(|info| info.region.end_key == boundary) {
+                client.admin().merge_region(left.region.id, |_| {}).await?;
             }
             anyhow::Ok(())
         })

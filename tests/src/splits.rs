@@ -1,4 +1,5 @@
-//! Splits regions in the background during a test, as happens in a growing cluster.
+//! Splits regions in the background during a test, as happens in a growing cluster, and
+//! optionally merges them.
 
 use crate::{DEADLINE, eventually};
 use bytes::Bytes;
@@ -28,19 +29,40 @@ impl Splits {
     /// Starts splitting, with `pause` between splits. Waits for the first split, because a new
     /// cluster cannot split regions until all nodes have reported that they support it.
     pub async fn start(endpoints: Vec<String>, pause: Duration, seed: u64) -> Self {
+        Self::begin(endpoints, pause, seed, false).await
+    }
+
+    /// Like [`Splits::start`], but also merges a region that clients have had time to cache. Only
+    /// then does the split count.
+    pub async fn with_merges(endpoints: Vec<String>, pause: Duration, seed: u64) -> Self {
+        Self::begin(endpoints, pause, seed, true).await
+    }
+
+    async fn begin(endpoints: Vec<String>, pause: Duration, seed: u64, merges: bool) -> Self {
         // Use the default timeout, which is short enough for several attempts before the deadline.
         // A split that times out counts as failed, and is retried without waiting for `pause`.
         let connect = || RawClient::connect(&endpoints, Options::default());
         let client = eventually("a client that splits", connect).await;
         let mut random = ChaCha8Rng::seed_from_u64(seed);
         let until = Instant::now() + DEADLINE;
-        while let Err(error) = split_one(&client, &mut random).await {
+        let first = loop {
+            let error = match split_one(&client, &mut random).await {
+                Ok(region_id) => break region_id,
+                Err(error) => error,
+            };
             assert!(Instant::now() < until, "no region could be split: {error}");
             tokio::time::sleep(RETRY_PAUSE).await;
-        }
+        };
         let stop = Arc::new(AtomicBool::new(false));
         let done = Arc::new(AtomicUsize::new(0));
-        let task = tokio::spawn(run(client, random, pause, stop.clone(), done.clone()));
+        let task = tokio::spawn(run(
+            client,
+            random,
+            pause,
+            merges.then_some(first),
+            stop.clone(),
+            done.clone(),
+        ));
         Self { stop, task, done }
     }
 
@@ -81,10 +103,12 @@ impl Drop for Splits {
     }
 }
 
+/// `to_merge` is the region to merge next, or `None` if regions only split.
 async fn run(
     client: RawClient,
     mut random: ChaCha8Rng,
     pause: Duration,
+    mut to_merge: Option<u64>,
     stop: Arc<AtomicBool>,
     done: Arc<AtomicUsize>,
 ) {
@@ -92,7 +116,7 @@ async fn run(
     while !stop.load(Ordering::Relaxed) {
         // A split may fail because a node is down or the region has changed. The next attempt picks
         // a region again.
-        match split_one(&client, &mut random).await {
+        match change_regions(&client, &mut random, &mut to_merge).await {
             Ok(()) => {
                 // Pause longer as splits accumulate, because each new region slows the test down
                 // further on a slow machine.
@@ -107,11 +131,30 @@ async fn run(
     }
 }
 
-async fn split_one(client: &RawClient, random: &mut ChaCha8Rng) -> Result<(), String> {
+/// Returns the ID of the new region.
+async fn split_one(client: &RawClient, random: &mut ChaCha8Rng) -> Result<u64, String> {
     let chosen = choose(client, random).await;
     let (region_id, key) = chosen.ok_or("no region has keys")?;
-    let split = client.admin().split_region(region_id, &[key]).await;
-    split.map(drop).map_err(|error| error.to_string())
+    let parts = client.admin().split_region(region_id, &[key]).await;
+    Ok(parts.map_err(|error| error.to_string())?[0].id)
+}
+
+/// Splits a region. If `to_merge` names a region, first merges that one, and splits off another to
+/// merge next time.
+async fn change_regions(
+    client: &RawClient,
+    random: &mut ChaCha8Rng,
+    to_merge: &mut Option<u64>,
+) -> Result<(), String> {
+    if let Some(region_id) = to_merge {
+        match client.admin().merge_region(*region_id, |_| {}).await {
+            // An earlier attempt has merged the region.
+            Err(error) if error.to_string().contains("does not exist") => {}
+            merged => drop(merged.map_err(|error| error.to_string())?),
+        }
+        *region_id = split_one(client, random).await?;
+    }
+    split_one(client, random).await.map(drop)
 }
 
 /// Chooses a random region and a split key: either an existing key, or a key in the API v2 range.

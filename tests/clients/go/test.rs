@@ -93,7 +93,7 @@ async fn cluster_with(options: ClusterOptions, pause: Duration) -> (Cluster, Spl
         ..options
     };
     let cluster = Cluster::start_with(options).await;
-    let splits = Splits::start(cluster.endpoints(), pause, 1).await;
+    let splits = Splits::with_merges(cluster.endpoints(), pause, 1).await;
     (cluster, splits)
 }
 

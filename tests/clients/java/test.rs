@@ -100,7 +100,7 @@ async fn cluster_of_many_regions(options: ClusterOptions) -> (Cluster, Splits) {
         ..options
     };
     let cluster = Cluster::start_with(options).await;
-    let splits = Splits::start(cluster.endpoints(), Duration::from_secs(1), 1).await;
+    let splits = Splits::with_merges(cluster.endpoints(), Duration::from_secs(1), 1).await;
     (cluster, splits)
 }
 

@@ -61,7 +61,7 @@ async fn python_raw_calls_and_example_return_correct_results() {
     // `tikv-client` would use up its retries while a new region elects its leader.
     let options = options.with("STRATA_SERVER_PARK_TIME", "10s");
     let cluster = Cluster::start_with(options).await;
-    let splits = Splits::start(cluster.endpoints(), Duration::from_secs(1), 1).await;
+    let splits = Splits::with_merges(cluster.endpoints(), Duration::from_secs(1), 1).await;
     let start = |name: &str, program: &str, args: &[&str]| {
         let mut command = Command::new(&python);
         command

@@ -176,6 +176,8 @@ async fn bank_keeps_its_total_in_every_mode_while_regions_split() {
         txn_cluster::split(&cluster, account).await;
         bank.progress().await;
     }
+    txn_cluster::merge(&cluster, "account-20").await;
+    bank.progress().await;
     bank.close().await;
 }
 
