@@ -16,7 +16,7 @@
 //! * Merges: `schedule` merges small neighbours, unless their `boundary` is protected.
 //!
 //! Layers, from the bottom up. A module imports only from lower layers.
-//! 1. `boundary`, `command`, `directory`, `level`, `loads`, `lookup` and `cluster_id`.
+//! 1. `boundary`, `census`, `command`, `directory`, `level`, `loads`, `lookup` and `cluster_id`.
 //! 2. `records`, `update`, `oracle`, `agent` and `split`.
 //! 3. `gc`, `restore`, `reports` and `stores`.
 //! 4. `machine` and `cluster_state`.
@@ -32,6 +32,7 @@
 
 mod agent;
 mod boundary;
+mod census;
 mod cluster_id;
 mod cluster_state;
 mod command;

@@ -78,7 +78,7 @@ impl Loads {
     }
 
     /// Iterates over the IDs of the hot regions.
-    pub(crate) fn regions(&self) -> impl Iterator<Item = u64> {
+    pub(crate) fn hot(&self) -> impl Iterator<Item = u64> {
         self.0.keys().copied()
     }
 

@@ -1,15 +1,13 @@
-//! Handles requests to merge regions, and forgets the regions that have been absorbed.
+//! Handles requests to merge regions, and the reports of regions that have been absorbed.
 
 use std::time::Duration;
 
-use strata_proto::metapb::Region;
 use strata_proto::pdpb::RegionHeartbeatRequest;
 use strata_proto::stratapb::{MergeRegionRequest, MergeRegionResponse, StalePeer};
 use strata_raftstore::MERGE_LEVEL;
 use strata_storage::bootstrap::is_fixed_boundary;
 
 use super::{ChangeRefused, LeaderState};
-use crate::directory::{ReportRefused, ReportVerdict};
 use crate::level::{is_removed_store, level_of};
 use crate::records::SYSTEM_REGION_ID;
 use crate::schedule::Settings;
@@ -96,18 +94,6 @@ impl LeaderState {
                 store.id, store.address
             ))
         }))
-    }
-
-    /// Adds a replicated region to the directory, and forgets the regions that it has absorbed.
-    pub(super) fn record_region(&mut self, region: Region) -> Result<(), ReportRefused> {
-        if let ReportVerdict::Changed { replaced } = self.cluster.directory.take(region)? {
-            for id in replaced {
-                if self.cluster.directory.by_id(id).is_none() {
-                    self.cluster.reports.forget(id);
-                }
-            }
-        }
-        Ok(())
     }
 
     /// Returns whether a report comes from a region that has left the directory.

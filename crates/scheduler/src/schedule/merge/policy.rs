@@ -73,7 +73,7 @@ impl Search {
     fn note_load(&mut self, now: Duration, wall_ms: u64, delay: Duration, cluster: &ClusterState) {
         (self.rests)
             .retain(|_, rest| now < rest.hot.max(rest.failed).max(rest.boundary).max(rest.retry));
-        let hot = cluster.loads.regions();
+        let hot = cluster.loads.hot();
         for region in hot.filter_map(|id| cluster.directory.by_id(id)) {
             let rest = self.rests.entry(region.id).or_default();
             rest.hot = now + (delay / REST_DIVISOR).max(SEARCH_INTERVAL);
