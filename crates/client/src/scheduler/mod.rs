@@ -319,6 +319,9 @@ impl Scheduler {
                 return Ok(all);
             };
             let next = last.region.end_key.clone();
+            // The first region may have absorbed the last ones of the previous page.
+            let first = &page[0].region.start_key;
+            all.truncate(all.partition_point(|known| known.region.start_key < *first));
             all.extend(page);
             if next.is_empty() {
                 return Ok(all);
