@@ -66,7 +66,7 @@ pub use level::{
 };
 pub use local_regions::{
     HeldFor, LaggingPeer, LocalRegion, LocalRegions, LocalRegionsCell, LogHold, PeerNumbers,
-    PeerView, SYSTEM_REGION_ID, find_peer, find_peer_on, is_joint,
+    PeerView, RegionsStamp, SYSTEM_REGION_ID, find_peer, find_peer_on, is_joint,
 };
 pub use message::apply::{
     Applied, ApplyOutput, ApplyTask, EntriesTask, Proposal, RegionChange, SplitApplied, Waiting,
@@ -93,8 +93,8 @@ pub use request::{
     ReplyFn, Request, RequestBody, RequestHeader, RequestToken, RequestWatch,
 };
 pub use runtime::{
-    Dependencies, ReadJob, RegionState, RegionSummary, ReportSink, StartError, Store, StoreApi,
-    StoreHandle, Transport, stop_process,
+    Dependencies, ReadJob, RegionState, ReportSink, StartError, Store, StoreApi, StoreHandle,
+    Transport, stop_process,
 };
 pub use shard::Shard;
 pub use snapshot_transfer::{
