@@ -171,6 +171,38 @@ faults! {
     /// Balancing fills a store regardless of its headroom and of moves that it has not reported,
     /// and a full store keeps its replicas.
     DiskSpaceIgnored = "disk space ignored by moves",
+    /// The source of a merge is sealed once a majority of its replicas has confirmed.
+    SealedByMajority = "source sealed by a majority",
+    /// A read that was admitted before its region froze is served afterwards.
+    FrozenCheckedTooEarly = "freeze checked before the engine snapshot",
+    /// A replica confirms a merge without flushing the data engine.
+    ConfirmedBeforeFlush = "merge confirmed before the flush",
+    /// A replica confirms a merge although the target on its store does not expect it.
+    ConfirmedWithoutTarget = "merge confirmed without the target",
+    /// A sealed source thaws.
+    ThawedAfterSeal = "thaw after the seal",
+    /// A target stops expecting a source that has not ended the attempt.
+    ReleasedTooEarly = "target released too early",
+    /// The source is destroyed when the target's snapshot is reserved, before it is installed.
+    SourceRemovedBeforeInstall = "source removed before the install",
+    /// A snapshot omits the merge that its region expects.
+    SnapshotWithoutExpectation = "snapshot without the expected merge",
+    /// Applying the seal rewrites the source's record.
+    SealWritesRecord = "seal writes the region record",
+    /// A target absorbs a source that was sealed for another version of the target.
+    TargetVersionIgnored = "target version not compared",
+    /// A merged source is destroyed although the target on its store has yet to absorb it.
+    SourceRemovedWhileExpected = "source removed while it is expected",
+    /// Any newer region that overlaps a replica is taken as proof that it was merged away.
+    MergedByAnyOverlap = "any overlap proves a merge",
+    /// A frozen peer that has a leader never asks the scheduler whether it was merged away.
+    OnlyLeaderlessPeersAsk = "only leaderless peers ask",
+    /// The target keeps its client sessions when it absorbs the source.
+    SessionsSurviveMerge = "sessions survive a merge",
+    /// The merged region keeps the target's clock, although the source's is later.
+    TargetClockKept = "source's clock lost by a merge",
+    /// The clock of a frozen region advances.
+    ClockRunsWhileFrozen = "clock runs while frozen",
     ;
     /// A transactional command's writes are proposed even if the region's version has changed since
     /// it took its snapshot.

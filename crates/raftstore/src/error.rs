@@ -239,6 +239,14 @@ pub enum InvalidRequest {
         /// The reason.
         fault: SplitFault,
     },
+    /// The step of a merge is invalid.
+    #[error("region {region_id} cannot merge: {reason}")]
+    Merge {
+        /// The requested region.
+        region_id: u64,
+        /// The reason.
+        reason: &'static str,
+    },
     /// The membership change is invalid.
     #[error("region {region_id}: {fault}")]
     PeerChange {

@@ -65,6 +65,14 @@ pub enum ApplyFault {
         /// Index of the entry.
         index: u64,
     },
+    /// The store has no frozen replica of the region that an entry absorbs.
+    #[error("region {region_id}: cannot absorb region {source_id}, which is not frozen here")]
+    SourceMissing {
+        /// The region.
+        region_id: u64,
+        /// The region to absorb.
+        source_id: u64,
+    },
     /// An entry contains an unknown command, so a newer version must have written it.
     #[error("region {region_id}: entry {index} needs a newer version of StrataKV")]
     UnknownEntry {

@@ -52,6 +52,7 @@ mod throttle;
 mod time;
 mod worker;
 
+pub use admin::merge::leftover::merged_message;
 pub use admin::split::{MAX_SPLIT_KEYS, split_ids};
 pub use apply::ApplyShard;
 pub use containment::Containment;
@@ -69,7 +70,8 @@ pub use local_regions::{
     PeerView, SYSTEM_REGION_ID, find_peer, find_peer_on, is_joint,
 };
 pub use message::apply::{
-    Applied, ApplyOutput, ApplyTask, EntriesTask, Proposal, RegionChange, SplitApplied, Waiting,
+    Applied, ApplyOutput, ApplyTask, EntriesTask, MergeApplied, Proposal, RegionChange,
+    SplitApplied, Waiting,
 };
 pub use message::job::{JobDone, RegionJob};
 pub use message::shard::{

@@ -24,6 +24,7 @@ use bytes::Bytes;
 use imbl::OrdMap;
 use parking_lot::{Mutex, RwLock};
 use strata_proto::metapb::{Peer, PeerRole, Region};
+use strata_proto::stratapb::MergeStatus;
 pub use strata_storage::bootstrap::SYSTEM_REGION_ID;
 use strata_storage::keys;
 use strata_storage::snapshot::overlaps;
@@ -40,6 +41,10 @@ pub struct PeerView {
     data_epoch: AtomicU64,
     /// A snapshot is being installed.
     installing: AtomicBool,
+    /// The region is the frozen source of a merge.
+    frozen: AtomicBool,
+    /// ID of the source that the region expects to absorb, or 0.
+    expected_source: AtomicU64,
     /// Version of the region's range.
     range_version: AtomicU64,
     term: AtomicU64,
@@ -165,6 +170,22 @@ impl PeerView {
 
     pub(crate) fn set_installing(&self, installing: bool) {
         self.installing.store(installing, Ordering::SeqCst);
+    }
+
+    /// Returns whether the region is frozen for a merge. A read must check this after taking its
+    /// engine snapshot, because the target may write the same keys at any time after the freeze.
+    pub fn is_frozen(&self) -> bool {
+        self.frozen.load(Ordering::SeqCst)
+    }
+
+    pub(crate) fn expected_source(&self) -> u64 {
+        self.expected_source.load(Ordering::SeqCst)
+    }
+
+    pub(crate) fn set_merge(&self, status: &MergeStatus) {
+        let source_id = status.expects.map_or(0, |attempt| attempt.source_id);
+        self.expected_source.store(source_id, Ordering::SeqCst);
+        self.frozen.store(status.frozen.is_some(), Ordering::SeqCst);
     }
 
     /// Increments the data epoch and the generation, and ends the lease. Must be called before the

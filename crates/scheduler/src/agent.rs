@@ -15,7 +15,7 @@ use strata_proto::stratapb::{
     ClusterDecisions, PinnedLeader, RegionReports, RegionReportsReply, RegionStep, StalePeer,
     StoreCondition,
 };
-use strata_raftstore::{KNOWN_LEVEL, PeerChange, PeerChangeKind, RequestBody};
+use strata_raftstore::{KNOWN_LEVEL, PeerChange, PeerChangeKind, RequestBody, merged_message};
 
 use crate::loads::LoadMeter;
 
@@ -40,7 +40,7 @@ pub enum Action {
         region_id: u64,
         /// The region epoch that the request requires.
         epoch: RegionEpoch,
-        /// The leader transfer or membership change.
+        /// The leader transfer, membership change or step of a merge.
         body: RequestBody,
     },
     /// Deliver a Raft message as if another store had sent it.
@@ -50,7 +50,7 @@ pub enum Action {
 /// Batches a store's reports to the scheduler, and turns the responses into actions.
 #[derive(Debug, Default)]
 pub struct Agent {
-    waiting: BTreeMap<u64, RegionHeartbeatRequest>,
+    waiting: BTreeMap<(u64, bool), RegionHeartbeatRequest>,
     /// The leader of region 1 to which all regions were reported, and its term if known.
     reported_to: Option<(u64, u64)>,
     /// The term of region 1 in the scheduler's last response, or 0 if unknown.
@@ -74,11 +74,8 @@ pub struct Agent {
 impl Agent {
     /// Queues reports of the store's regions.
     pub fn on_reports(&mut self, reports: Vec<RegionHeartbeatRequest>) {
-        self.waiting.extend(
-            reports
-                .into_iter()
-                .map(|report| (region_id(&report), report)),
-        );
+        self.waiting
+            .extend(reports.into_iter().map(|report| (key_of(&report), report)));
     }
 
     /// Records the current leader and term of region 1. Requests a full report if they have
@@ -166,7 +163,7 @@ impl Agent {
     /// Requeues the reports of a message that did not reach the leader.
     pub fn on_failure(&mut self, message: RegionReports) {
         for report in message.regions {
-            self.waiting.entry(region_id(&report)).or_insert(report);
+            self.waiting.entry(key_of(&report)).or_insert(report);
         }
         (self.next_at, self.has_sent_pins) = (Duration::ZERO, false);
     }
@@ -222,11 +219,12 @@ fn request(step: RegionStep) -> Option<Action> {
             peer: change.peer?,
         })
     });
-    let body = match step.changes.is_empty() {
-        true => RequestBody::TransferLeader {
+    let body = match (step.merge, step.changes.is_empty()) {
+        (Some(command), _) => RequestBody::Merge(command),
+        (None, true) => RequestBody::TransferLeader {
             to_store_id: step.to_store_id,
         },
-        false => RequestBody::ChangePeers {
+        (None, false) => RequestBody::ChangePeers {
             changes: changes.collect::<Option<_>>()?,
         },
     };
@@ -237,11 +235,17 @@ fn request(step: RegionStep) -> Option<Action> {
     })
 }
 
-fn region_id(report: &RegionHeartbeatRequest) -> u64 {
-    report.region.as_ref().map_or(0, |region| region.id)
+/// Returns a report's region, and whether it has a leader. A frozen leader also sends inquiries,
+/// which have none, and must not replace its reports.
+fn key_of(report: &RegionHeartbeatRequest) -> (u64, bool) {
+    let region_id = report.region.as_ref().map_or(0, |region| region.id);
+    (region_id, report.leader.is_some())
 }
 
 fn tombstone(stale: StalePeer) -> Action {
+    if stale.is_merged {
+        return Action::Deliver(Box::new(merged_message(stale.region_id, stale.peer)));
+    }
     Action::Deliver(Box::new(RaftMessage {
         region_id: stale.region_id,
         from_peer: stale.peer,

@@ -34,6 +34,7 @@ pub mod keys;
 mod live_spans;
 mod mem;
 pub mod memcomparable;
+mod merge_records;
 mod peer_storage;
 mod priority;
 mod raft_db;
@@ -67,6 +68,7 @@ pub use expiry::{ExpiredRange, ExpiryClocks, ExpiryLookup, SnapshotGuard, may_dr
 pub use key_range::KeyRange;
 pub use live_spans::{LiveSpan, live_spans};
 pub use mem::{Fault, MemDurable, MemEngine, MemSnapshot};
+pub use merge_records::{live_region_state, merge_status, read_live_region, supersedes};
 pub use peer_storage::{FetchedLog, LogFetch, PeerStorage, PeerStorageOptions};
 pub use priority::lower_thread_priority;
 pub use raft_db::RaftDbEngine;

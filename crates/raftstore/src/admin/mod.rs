@@ -12,6 +12,7 @@
 
 mod change_peers;
 mod compact_log;
+pub(crate) mod merge;
 mod queue;
 pub(crate) mod split;
 
@@ -19,7 +20,8 @@ use bytes::Bytes;
 use prost::Message as _;
 use strata_proto::eraftpb::{ConfChangeV2, Entry};
 use strata_proto::raft_cmdpb::{AdminCmdType, AdminRequest, BatchSplitRequest, CompactLogRequest};
-use strata_proto::stratapb::EntryCommand;
+use strata_proto::stratapb::merge_command::Step;
+use strata_proto::stratapb::{EntryCommand, MergeCommand};
 use strata_raft::conf_change_of;
 use strata_storage::Engine;
 
@@ -40,6 +42,7 @@ enum AdminCommand {
     /// An empty list makes the region leave its joint membership.
     ChangePeers(Vec<PeerChange>),
     Split(BatchSplitRequest),
+    Merge(MergeCommand),
 }
 
 impl AdminCommand {
@@ -58,6 +61,10 @@ impl AdminCommand {
                 admin.set_cmd_type(AdminCmdType::BatchSplit);
                 admin.splits = Some(split.clone());
             }
+            Self::Merge(command) => {
+                admin.set_cmd_type(AdminCmdType::StrataMerge);
+                admin.strata_merge = Some(Box::new(command.clone()));
+            }
         }
         admin
     }
@@ -71,6 +78,10 @@ impl AdminCommand {
             }
             (AdminCmdType::BatchSplit, false) => {
                 Self::Split(admin.splits.filter(|split| split.right_derive)?)
+            }
+            (AdminCmdType::StrataMerge, false) => {
+                let command = admin.strata_merge;
+                Self::Merge(*command.filter(|command| command.step() != Step::Unspecified)?)
             }
             _ => return None,
         })
@@ -89,19 +100,29 @@ pub(crate) fn check_admin_form(
         RequestBody::Split { keys, .. } => {
             split::region::check_split_form(options, region_id, keys)
         }
+        RequestBody::Merge(command) => {
+            merge::propose::check_merge_form(options, region_id, command)
+        }
         _ => unreachable!("not an admin request: {body:?}"),
     }
 }
 
 impl<E: Engine> Peer<E> {
-    /// Returns the command for a request, if it is valid for the region as it is now.
+    /// Returns the command for a request, if it is valid for the region as it is now, or `None`
+    /// if the request must wait.
     fn prepare_admin(
         &self,
         context: &StepContext<'_>,
         body: &RequestBody,
-    ) -> Result<AdminCommand, Error> {
+    ) -> Result<Option<AdminCommand>, Error> {
         let region_id = self.region.id;
-        Ok(match body {
+        Ok(Some(match body {
+            RequestBody::Merge(request) => {
+                return Ok(self
+                    .prepare_merge(context, request)?
+                    .map(AdminCommand::Merge));
+            }
+            _ if self.is_merging() => return Err(queue::busy(context)),
             RequestBody::ChangePeers { changes } => {
                 self.check_proposed_changes(context, changes)?;
                 AdminCommand::ChangePeers(changes.clone())
@@ -111,7 +132,7 @@ impl<E: Engine> Peer<E> {
                     .map_err(|fault| InvalidRequest::Split { region_id, fault })?,
             ),
             _ => unreachable!("not an admin request: {body:?}"),
-        })
+        }))
     }
 
     /// Proposes a command and returns its index. Returns `None` if leadership is being transferred
@@ -146,7 +167,13 @@ impl<E: Engine> Peer<E> {
                 // its commit index (rule `change-committed-for-good`).
                 index = self.raft.propose_change("split".into(), data).ok()?;
                 metrics.split_proposals.increment();
-                self.admin.begin_split(index);
+                self.admin.hold_writes(index);
+            }
+            AdminCommand::Merge(command) => {
+                index = self.raft.propose_change("merge".into(), data).ok()?;
+                if matches!(command.step(), Step::Freeze | Step::Absorb) {
+                    self.admin.hold_writes(index);
+                }
             }
         }
         Some(index)
@@ -162,6 +189,7 @@ impl<E: Engine> Peer<E> {
                 region,
             } => self.on_conf_changed(context, index, &change, region),
             RegionChange::Split(split) => self.on_split(context, split),
+            RegionChange::Merge(step) => self.on_merge_applied(context, *step),
             RegionChange::Removed { .. } => self.schedule_destroy(context),
             RegionChange::Halted(damage) => self.on_halted(damage),
             RegionChange::Destroyed => {
@@ -182,6 +210,7 @@ impl<E: Engine> Shard<E> {
         for change in applied.changes {
             match change {
                 RegionChange::Split(split) => self.on_split_of_destroyed(split),
+                RegionChange::Merge(step) => self.on_merge_of_destroyed(*step),
                 RegionChange::Destroyed => self.on_tombstone_synced(region_id),
                 RegionChange::Conf { .. }
                 | RegionChange::Removed { .. }
@@ -223,15 +252,18 @@ impl<E: Engine> ApplyBatch<'_, E> {
                 return Err(corrupt());
             }
         }
-        peer.state.region_clock_ms = peer.state.region_clock_ms.max(command.leader_clock_ms);
+        peer.advance_clock(command.leader_clock_ms);
         let result = match &admin {
             _ if command.region_epoch != peer.region.region_epoch => {
                 let current = vec![(*peer.region).clone()];
                 Err(Error::EpochNotMatch { region_id, current })
             }
+            AdminCommand::Merge(command) => self.apply_merge(peer, command)?,
+            _ if peer.is_frozen() => Err(Error::StaleCommand { region_id }),
             AdminCommand::CompactLog(request) => compact_log::compact_log(&mut peer.state, request)
                 .then_some(RegionResponse::Done)
                 .ok_or(Error::StaleCommand { region_id }),
+            _ if peer.merge.is_some() => Err(Error::StaleCommand { region_id }),
             AdminCommand::ChangePeers(changes) => self.apply_change_peers(peer, changes),
             AdminCommand::Split(split) => self.apply_split(peer, split)?,
         };

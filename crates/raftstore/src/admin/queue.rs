@@ -55,7 +55,7 @@ impl<E: Engine> Peer<E> {
         }
     }
 
-    /// Proposes leaving a joint membership, or proposes the waiting request.
+    /// Proposes leaving a joint membership, the next step of a merge, or the waiting request.
     pub(crate) fn propose_queued_admin(&mut self, context: &mut StepContext<'_>) {
         if !self.leads() {
             return;
@@ -64,6 +64,7 @@ impl<E: Engine> Peer<E> {
             // This fails while the last change is unapplied. The next tick retries.
             self.propose_admin(context, &AdminCommand::ChangePeers(Vec::new()));
         }
+        self.propose_merge_step(context);
         // The request must wait until the region has left any joint membership.
         let ready = !is_joint(&self.region);
         let Some(pending) = self.admin.waiting.take_if(|_| ready) else {
@@ -79,7 +80,7 @@ impl<E: Engine> Peer<E> {
         let Request { header, body } = &pending.request;
         let fits = check_epoch(header, body, (&self.region, &self.split_off));
         let command = fits.and_then(|()| self.prepare_admin(context, body));
-        match command.map(|command| self.propose_admin(context, &command)) {
+        match command.map(|command| self.propose_admin(context, &command?)) {
             Ok(Some(index)) => {
                 let deadline = pending.request.header.deadline;
                 let reply = Some(pending.reply.proposed(self.region.id));
@@ -94,7 +95,7 @@ impl<E: Engine> Peer<E> {
 
     /// Proposes a compaction if one is due. If proposing fails, the next check retries.
     pub(crate) fn maybe_compact_log(&mut self, context: &mut StepContext<'_>) {
-        let Some(request) = self.due_compaction(context) else {
+        let Some(request) = self.due_compaction(context).filter(|_| !self.is_frozen()) else {
             return;
         };
         let proposed = self.propose_admin(context, &AdminCommand::CompactLog(request));
@@ -109,7 +110,7 @@ impl<E: Engine> Peer<E> {
     }
 }
 
-fn busy(context: &StepContext<'_>) -> Error {
+pub(super) fn busy(context: &StepContext<'_>) -> Error {
     Error::ServerIsBusy {
         reason: "another change to the region is in progress",
         backoff_ms: context.options.park_time.as_millis() as u64,

@@ -30,6 +30,7 @@
 pub(crate) mod budget;
 pub(crate) mod command;
 pub(crate) mod overlay;
+mod peer;
 pub(crate) mod prefetch;
 pub(crate) mod sessions;
 
@@ -43,14 +44,14 @@ use prost::Message as _;
 use strata_proto::eraftpb::{Entry, EntryType};
 use strata_proto::metapb::Region;
 use strata_proto::raft_serverpb::{PeerState, RegionLocalState};
-use strata_proto::stratapb::{DataCommand, EntryCommand, RaftApplyState};
+use strata_proto::stratapb::{DataCommand, EntryCommand, MergeStatus, RaftApplyState};
 use strata_raft::EntryId;
 use strata_storage::{Cf, Durability, Engine, WriteBatch, keys, record, write_region_state};
 
 use crate::apply::budget::BatchBudget;
 use crate::apply::command::{CommandContext, execute};
 use crate::apply::overlay::Overlay;
-use crate::apply::sessions::SessionTable;
+pub(crate) use crate::apply::peer::ApplyPeer;
 use crate::error::Error;
 use crate::fault::ApplyFault;
 use crate::local_regions::range_version;
@@ -68,18 +69,6 @@ struct RegionProgress {
     changes: Vec<RegionChange>,
     /// The region was destroyed, so no apply state is written.
     destroyed: bool,
-}
-
-/// The state that the apply shard keeps for a region.
-#[derive(Debug)]
-pub(crate) struct ApplyPeer {
-    pub region: Arc<Region>,
-    pub state: RaftApplyState,
-    pub sessions: SessionTable,
-    /// Whether an entry has removed this store's peer. Later entries are not applied on this store.
-    pub removed: bool,
-    /// Whether the next entry needs a damaged file. Later entries are dropped.
-    is_halted: bool,
 }
 
 /// Applies the committed entries of the regions assigned to it.
@@ -113,14 +102,15 @@ impl ApplyShard {
 
     /// Adds a region with the apply state that is stored on disk.
     pub fn add_region(&mut self, region: Arc<Region>, state: RaftApplyState) {
-        let peer = ApplyPeer {
-            region,
-            state,
-            sessions: SessionTable::default(),
-            removed: false,
-            is_halted: false,
-        };
-        self.peers.insert(peer.region.id, Box::new(peer));
+        let peer = Box::new(ApplyPeer::new(region, state));
+        self.peers.insert(peer.region.id, peer);
+    }
+
+    /// Sets the part in a merge that is stored on disk for a region that was just added.
+    pub fn set_merge(&mut self, region_id: u64, status: MergeStatus) {
+        if let Some(peer) = self.peers.get_mut(&region_id) {
+            peer.set_merge(status);
+        }
     }
 
     /// Executes tasks into one batch until the batch is full. Always executes at least one entry.
@@ -271,9 +261,11 @@ impl ApplyShard {
             ApplyTask::BeginInstall {
                 region,
                 state,
+                merge,
                 batch: install,
             } => {
                 self.add_region(region, state);
+                self.set_merge(region_id, *merge);
                 batch.overlay.batch_mut().append(install);
                 let progress = progress.entry(region_id).or_default();
                 progress.state = state;
@@ -414,7 +406,12 @@ impl<E: Engine> ApplyBatch<'_, E> {
             );
             return Ok(());
         };
-        peer.state.region_clock_ms = peer.state.region_clock_ms.max(command.leader_clock_ms);
+        peer.advance_clock(command.leader_clock_ms);
+        if peer.is_frozen() {
+            let leader = None;
+            self.refuse(take(waiting), &Error::NotLeader { region_id, leader });
+            return Ok(());
+        }
         if !command.commands.is_empty() && range_version(&peer.region) != entry_version(&command) {
             let current = vec![(*peer.region).clone()];
             self.refuse(take(waiting), &Error::EpochNotMatch { region_id, current });

@@ -11,6 +11,7 @@
 //!   session is told that the outcome is unknown.
 //! * Splits: each new region receives a copy of the table, because a client sends its retry to
 //!   whichever region holds the key at that time.
+//! * Merges: the merged region starts without sessions.
 //! * Expiry: a session expires after being idle for its TTL, as measured by the region clock. If a
 //!   region has too many sessions, opening another evicts those closest to expiry. The command that
 //!   opens a session carries both limits, so all replicas enforce the same ones.
@@ -306,6 +307,13 @@ impl SessionTable {
         longest
             .map(|(_, id)| Ok((*id, read_record(at, id)?)))
             .collect()
+    }
+
+    /// Deletes all sessions. The table counts as loaded, because loading would bypass the batch.
+    pub(crate) fn clear(&mut self, region_id: u64, overlay: &mut Overlay) {
+        let (start, end) = keys::session_range(region_id);
+        overlay.batch_mut().delete_range(Cf::Raft, start, end);
+        self.loaded = Some(Sessions::default());
     }
 
     /// Returns the table, after loading it if necessary and removing expired sessions.

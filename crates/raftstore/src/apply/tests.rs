@@ -526,6 +526,7 @@ fn crash_rule_install_and_tombstone_are_never_written_without_a_sync() {
     let begin = ApplyTask::BeginInstall {
         region,
         state: RaftApplyState::default(),
+        merge: Box::default(),
         batch: batch.clone(),
     };
     let destroy = ApplyTask::Destroy {

@@ -262,7 +262,7 @@ impl<E: Engine> Gate<E> {
         // Planted fault: skips the check that the peer's state did not change during the read.
         let is_unchanged = || {
             let view = &entry.view;
-            view.generation() == generation && view.range_version() == version
+            view.generation() == generation && view.range_version() == version && !view.is_frozen()
                 || planted!(ReadWithoutSecondCheck)
         };
         let is_cache_miss = match self.get_plain(&entry.region, body) {

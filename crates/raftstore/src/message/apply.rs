@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use strata_proto::eraftpb::{ConfChangeV2, Entry};
 use strata_proto::metapb::{Peer, Region};
-use strata_proto::stratapb::RaftApplyState;
+use strata_proto::stratapb::{MergeStatus, RaftApplyState};
 use strata_raft::EntryId;
 use strata_storage::{Durability, Engine, EngineError, WriteBatch};
 
@@ -38,6 +38,8 @@ pub enum ApplyTask {
         region: Arc<Region>,
         /// The apply state that the batch writes.
         state: RaftApplyState,
+        /// The region's part in a merge according to the snapshot.
+        merge: Box<MergeStatus>,
         /// The batch, which must be written with a sync.
         batch: WriteBatch,
     },
@@ -182,6 +184,8 @@ pub enum RegionChange {
     },
     /// The region was split.
     Split(SplitApplied),
+    /// A step of a merge was applied.
+    Merge(Box<MergeApplied>),
     /// This store's peer was removed. Its tombstone is in the same batch.
     Removed {
         /// The region without the removed peer.
@@ -202,7 +206,11 @@ impl RegionChange {
     /// `change-committed-for-good`).
     pub(crate) fn needs_sync(&self) -> bool {
         match self {
-            Self::Conf { .. } | Self::Split(_) | Self::Removed { .. } | Self::Halted(_) => false,
+            Self::Conf { .. }
+            | Self::Split(_)
+            | Self::Merge(_)
+            | Self::Removed { .. }
+            | Self::Halted(_) => false,
             Self::InstallBegun | Self::Destroyed => true,
         }
     }
@@ -215,6 +223,17 @@ pub struct SplitApplied {
     pub region: Arc<Region>,
     /// The new regions with this store's peers, in key order.
     pub created: Vec<(Arc<Region>, Peer)>,
+}
+
+/// Result of a step of a merge on this store.
+#[derive(Clone, Debug, PartialEq)]
+pub struct MergeApplied {
+    /// The region after the step.
+    pub region: Arc<Region>,
+    /// Its part in a merge after the step.
+    pub status: MergeStatus,
+    /// The source that the step has absorbed, if any. Its tombstone is in the same batch.
+    pub absorbed: Option<u64>,
 }
 
 /// A region's apply progress, which is reported to its shard once the batch is written.

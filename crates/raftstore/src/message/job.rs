@@ -1,15 +1,15 @@
 //! Jobs that shards send to the two background workers, and their responses.
 //!
 //! The region worker generates and installs snapshots and clears region data. The log GC worker
-//! deletes compacted entries. Both work in discrete steps ([`RegionWorker`](crate::RegionWorker),
-//! [`LogGcWorker`](crate::LogGcWorker)): the runtime gives each a thread, and the simulator runs
-//! their steps with delays in between.
+//! deletes compacted entries and confirms merges. Both work in discrete steps
+//! ([`RegionWorker`](crate::RegionWorker), [`LogGcWorker`](crate::LogGcWorker)): the runtime gives
+//! each a thread, and the simulator runs their steps with delays in between.
 //!
 //! Invariant: a shard has at most one outstanding job of each kind per region, so the number of
 //! regions bounds both queues.
 
 use strata_proto::metapb::Region;
-use strata_proto::stratapb::SnapshotMeta;
+use strata_proto::stratapb::{MergeAttempt, SnapshotMeta};
 use strata_storage::snapshot::SnapshotError;
 
 use crate::message::split::Measured;
@@ -63,9 +63,20 @@ pub enum RegionJob {
         /// The truncated index according to the shard.
         to_index: u64,
     },
+    /// Checks that the source of a merge is frozen and that its target expects it, and makes both
+    /// facts durable (rule `frozen-before-confirm`).
+    ConfirmMerge {
+        /// The merge.
+        attempt: MergeAttempt,
+    },
 }
 
 impl RegionJob {
+    /// Returns whether the job belongs to the log GC worker, rather than to the region worker.
+    pub fn is_for_log_gc(&self) -> bool {
+        matches!(self, Self::GcLog { .. } | Self::ConfirmMerge { .. })
+    }
+
     /// Returns the ID of the job's region.
     pub fn region_id(&self) -> u64 {
         match self {
@@ -75,6 +86,7 @@ impl RegionJob {
             | RegionJob::Install { region_id, .. }
             | RegionJob::GcLog { region_id, .. } => *region_id,
             RegionJob::Clear { region } => region.id,
+            RegionJob::ConfirmMerge { attempt } => attempt.source_id,
         }
     }
 }
@@ -134,6 +146,13 @@ pub enum JobDone {
         /// Entries up to this index have been deleted from the Raft engine.
         index: u64,
     },
+    /// Response to [`RegionJob::ConfirmMerge`].
+    MergeChecked {
+        /// The merge.
+        attempt: MergeAttempt,
+        /// Whether the check has passed, and its result is durable.
+        is_confirmed: bool,
+    },
 }
 
 impl JobDone {
@@ -147,6 +166,7 @@ impl JobDone {
             | JobDone::Installed { region_id, .. }
             | JobDone::Cleared { region_id }
             | JobDone::LogDeleted { region_id, .. } => *region_id,
+            JobDone::MergeChecked { attempt, .. } => attempt.source_id,
         }
     }
 }

@@ -110,6 +110,11 @@ pub enum ShardEvent {
     },
     /// Creates the peer of a region that was split off.
     New(NewPeer),
+    /// Destroys the peer of a region that another region on this store has absorbed.
+    Absorbed {
+        /// The absorbed region.
+        region_id: u64,
+    },
     /// Drops a peer that is waiting for its first snapshot. Another region's snapshot is about to
     /// cover the peer's range, and a later split of that region creates the peer again. The
     /// response is [`StoreRequest::Withdrawn`], unless the peer cannot be dropped.

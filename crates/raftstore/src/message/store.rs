@@ -42,6 +42,14 @@ pub enum StoreRequest {
         /// Whether this store led the region, in which case the new peers campaign immediately.
         campaign: bool,
     },
+    /// Widens a region and removes the source that it has absorbed, in one change of
+    /// `LocalRegions`. Response: `ShardEvent::Absorbed` for the source.
+    Absorbed {
+        /// The region with its new range.
+        region: Arc<Region>,
+        /// The source.
+        source_id: u64,
+    },
     /// A peer that was waiting for its first snapshot has been dropped (see
     /// `ShardEvent::Withdraw`). There is no response.
     Withdrawn {

@@ -136,11 +136,15 @@ store_metrics! {
     split_proposals,
     /// Splits applied.
     splits,
+    /// Merges applied.
+    merges_total,
+    /// Merges that were abandoned after their source had frozen, on all replicas of this store.
+    merges_abandoned_total,
     /// Peers created by a message.
     peers_created,
     /// Peers that this store has started to destroy.
     peers_destroyed,
-    /// Times a peer without a leader asked whether it is still a member.
+    /// Times a leaderless or frozen peer asked whether it is still a member.
     stale_checks,
     /// Reads served under a lease.
     reads_lease,

@@ -43,6 +43,14 @@ impl<E: Engine> Peer<E> {
             Err(error) => context.out.replies.push((pending.reply, Err(error))),
             Ok(Route::NoLeader) => self.park(context, pending),
             Ok(Route::Here) => match &pending.request.body {
+                RequestBody::Read(_)
+                | RequestBody::Snapshot
+                | RequestBody::Write(_)
+                | RequestBody::Changes(_)
+                    if self.is_frozen() =>
+                {
+                    self.park(context, pending);
+                }
                 RequestBody::Read(_) | RequestBody::SystemRead | RequestBody::Snapshot => {
                     self.on_read(context, pending)
                 }
@@ -61,9 +69,16 @@ impl<E: Engine> Peer<E> {
     fn park(&mut self, context: &mut StepContext<'_>, pending: PendingRequest) {
         if self.parked.len() >= context.options.max_parked_requests {
             context.metrics.requests_busy.increment();
-            let error = Error::ServerIsBusy {
-                reason: "too many requests are waiting for a leader",
-                backoff_ms: context.options.park_time.as_millis() as u64,
+            let error = match self.is_frozen() {
+                // Some clients show `ServerIsBusy` to the user, who must not notice a merge.
+                true => Error::NotLeader {
+                    region_id: self.region.id,
+                    leader: None,
+                },
+                false => Error::ServerIsBusy {
+                    reason: "too many requests are waiting for a leader",
+                    backoff_ms: context.options.park_time.as_millis() as u64,
+                },
             };
             context.out.replies.push((pending.reply, Err(error)));
             return;
@@ -95,6 +110,7 @@ impl<E: Engine> Peer<E> {
         self.tick_admin(context);
         if admitted {
             self.tick_stale(context);
+            self.tick_merge(context);
         }
         self.expire_snapshots(context);
         self.maybe_compact_log(context);
@@ -106,6 +122,7 @@ impl<E: Engine> Peer<E> {
             || !self.writes.is_empty()
             || self.reads.needs_round()
             || self.admin.is_due()
+            || self.is_merging()
     }
 
     fn expire_parked(&mut self, context: &mut StepContext<'_>) {
@@ -161,7 +178,10 @@ impl<E: Engine> Peer<E> {
         }
         // Stop counting the writes in flight, because they were proposed in an earlier term.
         self.window.clear();
-        self.admin.end_split(None);
+        self.admin.release_writes(None);
+        if let Some(merge) = &mut self.merge {
+            merge.thaw_at = None;
+        }
         if self.leads() {
             self.lost_leadership_at = None;
             // Clear the list of lagging followers, because none has responded to this leader yet.

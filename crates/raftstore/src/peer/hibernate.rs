@@ -69,6 +69,7 @@ impl<E: Engine> Peer<E> {
             || self.campaigns_first()
             || self.is_installing()
             || self.is_halted()
+            || self.is_merging()
             || self.admin.is_due()
             || self.snapshots.has_timers()
             || self.raft.storage().has_snapshot_request()

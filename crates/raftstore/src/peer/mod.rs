@@ -35,6 +35,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use strata_proto::eraftpb::HardState;
 use strata_proto::metapb::{self, Region};
 use strata_proto::stratapb::RaftApplyState;
@@ -53,6 +54,7 @@ use crate::peer::state::admin::{AdminQueue, Transfer};
 use crate::peer::state::hibernation::Hibernation;
 use crate::peer::state::install::Install;
 use crate::peer::state::log_gc::LogGc;
+use crate::peer::state::merge::Merging;
 use crate::peer::state::reads::Reads;
 use crate::peer::state::ready::{FreshProposal, UnsyncedReady};
 use crate::peer::state::size::RegionSize;
@@ -115,10 +117,14 @@ pub struct Peer<E: Engine> {
     pub(crate) reads: Reads,
     pub(crate) transfer: Option<Transfer>,
     pub(crate) admin: AdminQueue,
+    /// Set while the region expects a source or is frozen.
+    pub(crate) merge: Option<Box<Merging>>,
+    /// For a peer that waits for its first snapshot: the range in the message that created it.
+    pub(crate) expected_range: Option<Box<(Bytes, Bytes)>>,
     /// Store IDs of peers that are not in the region's peer list, so that this peer can still send
     /// them messages.
     pub(crate) addresses: Addresses,
-    /// Requests that wait for a leader.
+    /// Requests that wait for a leader, or for a frozen region to thaw.
     pub(crate) parked: VecDeque<PendingRequest>,
     /// When this peer lost leadership with proposals pending. Any proposals that are still pending
     /// `park_time` later fail with `Undetermined`.
@@ -212,6 +218,8 @@ impl<E: Engine> Peer<E> {
             reads: Reads::new(nonce),
             transfer: None,
             admin: AdminQueue::default(),
+            merge: None,
+            expected_range: None,
             addresses: Addresses::default(),
             parked: VecDeque::new(),
             lost_leadership_at: None,

@@ -121,9 +121,9 @@ impl<E: Engine> Peer<E> {
         self.propose_clock(context);
         while self.leads()
             && !self.writes.is_empty()
-            // Hold writes back during a split. They would be applied after it, and then refused
-            // because of their stale epoch.
-            && !self.admin.is_splitting()
+            // Hold writes back during a split or merge. They would be applied after it, and then
+            // refused.
+            && !self.admin.holds_writes()
             && self.apply_backlog_bytes <= context.options.max_apply_backlog_bytes
             && !self.has_deferred()
             && !self.window.is_full(context.now.monotonic)
@@ -254,7 +254,8 @@ impl<E: Engine> Peer<E> {
 
     fn propose_clock(&mut self, context: &mut StepContext<'_>) {
         let reads = std::mem::take(&mut self.needs_clock_entry);
-        let is_requested = std::mem::take(&mut self.advance_clock) && self.leads();
+        let is_requested =
+            std::mem::take(&mut self.advance_clock) && self.leads() && !self.is_frozen();
         if reads.is_empty() && !is_requested {
             return;
         }

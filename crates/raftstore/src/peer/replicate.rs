@@ -70,6 +70,7 @@ impl<E: Engine> Peer<E> {
         let now = context.now.monotonic;
         let sender = (message.from, message.msg_type());
         self.note_log_capacity(context, sender, &envelope.extra_ctx);
+        self.note_confirmation(message.from, &envelope.extra_ctx);
         self.note_leader_contact(now, &message);
         if self.drops_for_space(context, &message) {
             context.metrics.messages_dropped_refused.increment();
@@ -94,7 +95,7 @@ impl<E: Engine> Peer<E> {
 
     /// Returns whether a message is for this peer and its sender has not been removed from the
     /// region. Schedules this peer's destruction if the message is for a newer peer on this store,
-    /// or says that this peer was removed.
+    /// or says that this peer was removed or its region absorbed.
     fn is_for_this_peer(&mut self, context: &mut StepContext<'_>, envelope: &RaftMessage) -> bool {
         let Some(to) = envelope
             .to_peer
@@ -112,7 +113,10 @@ impl<E: Engine> Peer<E> {
                 context.metrics.messages_dropped_refused.increment();
                 return false;
             }
-            self.on_tombstone(context, conf_ver);
+            match envelope.merge_target.is_some() && !newer {
+                true => self.on_merged_away(context),
+                false => self.on_tombstone(context, conf_ver),
+            }
             return false;
         }
         if self.refuse_removed_sender(context, envelope) {
@@ -389,7 +393,7 @@ impl<E: Engine> Peer<E> {
         let now = context.now.monotonic;
         self.window.on_applied(applied.state.applied_index, now);
         let begun = applied.changes.contains(&RegionChange::InstallBegun);
-        self.admin.end_split(Some(applied.state.applied_index));
+        self.admin.release_writes(Some(applied.state.applied_index));
         for change in applied.changes {
             self.on_region_change(context, change);
         }

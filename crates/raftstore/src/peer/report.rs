@@ -38,6 +38,7 @@ impl<E: Engine> Peer<E> {
             // region.
             approximate_size: self.size.bytes.map_or(0, |bytes| bytes.max(1)),
             pending_peers,
+            strata_merge: self.merge.as_ref().map(|merge| Box::new(merge.status)),
             ..RegionHeartbeatRequest::default()
         });
     }

@@ -31,7 +31,8 @@ impl<E: Engine> Peer<E> {
             return;
         };
         let to_store_id = to_peer.store_id;
-        let extra_ctx = self.log_capacity_context(message.msg_type());
+        let mut extra_ctx = self.log_capacity_context(message.msg_type());
+        self.add_confirmation(message.msg_type(), &mut extra_ctx);
         let mut message = self.envelope(to_peer, message);
         message.extra_ctx = extra_ctx;
         if snapshot {

@@ -8,8 +8,8 @@
 //!    it must be for a peer that used to exist on this store and has lost its data.
 //! 3. While a live region covers part of the message's range, the message is held back (rule
 //!    `covered-range-waits`). Either that region has not applied its split yet, or its peer does
-//!    not know yet that it was removed. Held messages are re-evaluated whenever a region changes
-//!    its range or is removed. Their number and holding time are limited.
+//!    not know yet that it was removed or merged away. Held messages are re-evaluated whenever a
+//!    region changes its range or is removed. Their number and holding time are limited.
 //! 4. The shard opens the replica. The hard state and log are read from the Raft engine (rule
 //!    `vote-read-first`), so that an earlier vote is not forgotten. The peer then handles the
 //!    message. It can vote, but has no range, membership or data until its first snapshot.
@@ -38,6 +38,7 @@ use strata_proto::raft_serverpb::RaftMessage;
 use strata_storage::snapshot::overlaps;
 use strata_storage::{Durability, Engine, PeerStorage, PeerStorageOptions};
 
+use crate::admin::merge::leftover::superseded_by;
 use crate::local_regions::{LocalRegions, PeerView, find_peer, find_peer_on};
 use crate::message::shard::{ShardEvent, StoreResponse, shard_of};
 use crate::message::store::StoreRequest;
@@ -222,8 +223,9 @@ impl Creations {
                 Some(self.response(region_id, event))
             }
             Decision::Hold => {
+                let merged = superseded_by(covered.local_regions, &message).map(Box::new);
                 self.hold(message, since);
-                None
+                merged.map(|merged| self.response(merged.region_id, ShardEvent::Message(merged)))
             }
             Decision::Refuse { response } => {
                 self.metrics.messages_dropped_unknown.increment();
@@ -416,8 +418,10 @@ impl<E: Engine> Shard<E> {
         let storage_options = PeerStorageOptions::default();
         let storage = PeerStorage::open(&self.engines, region.clone(), peer.id, &storage_options)
             .unwrap_or_else(|error| stop(&error));
-        let created = Peer::new(&self.options, Arc::new(region), peer, storage, view, now)
+        let mut created = Peer::new(&self.options, Arc::new(region), peer, storage, view, now)
             .unwrap_or_else(|error| stop(&error));
+        let range = (message.start_key.clone(), message.end_key.clone());
+        created.expected_range = Some(Box::new(range));
         self.add_peer(created);
         self.handle(now, ShardEvent::Message(Box::new(message)));
     }

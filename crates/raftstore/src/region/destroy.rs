@@ -2,7 +2,8 @@
 //!
 //! Destruction is scheduled when the apply shard has removed the peer and written its tombstone,
 //! when another member reports a later membership without the peer ([`Peer::on_tombstone`]), or
-//! when a message arrives for a newer peer on this store. It has five steps:
+//! when a message arrives for a newer peer on this store. A merge destroys its source in the same
+//! way. There are five steps:
 //!
 //! 1. Close: the shard sends the peer's pending messages. Those in a log batch are sent after its
 //!    sync, as usual. The peer is then removed from its shard. Reads in progress see that the data

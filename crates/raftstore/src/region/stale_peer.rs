@@ -98,6 +98,22 @@ impl<E: Engine> Peer<E> {
         }
     }
 
+    /// Asks the scheduler whether this peer is still a member of an existing region.
+    pub(crate) fn ask_scheduler(&self, context: &mut StepContext<'_>, waited: Duration) {
+        let mut region = (*self.region).clone();
+        if let Some(range) = &self.expected_range {
+            (region.start_key, region.end_key) = (**range).clone();
+        }
+        context.out.reports.push(RegionHeartbeatRequest {
+            region: Some(region),
+            down_peers: vec![PeerStats {
+                peer: Some(self.peer),
+                down_seconds: waited.as_secs(),
+            }],
+            ..RegionHeartbeatRequest::default()
+        });
+    }
+
     /// Checks on every tick whether this peer may have been removed. If it has not heard from a
     /// leader for a while, it asks the scheduler, and less often the other members.
     pub(crate) fn tick_stale(&mut self, context: &mut StepContext<'_>) {
@@ -111,14 +127,7 @@ impl<E: Engine> Peer<E> {
             return;
         }
         self.leader_contact_at = Some(now);
-        context.out.reports.push(RegionHeartbeatRequest {
-            region: Some((*self.region).clone()),
-            down_peers: vec![PeerStats {
-                peer: Some(self.peer),
-                down_seconds: (now - since).as_secs(),
-            }],
-            ..RegionHeartbeatRequest::default()
-        });
+        self.ask_scheduler(context, now - since);
         self.leaderless_for += now - since;
         if self.leaderless_for < context.options.peer_stale_time {
             return;

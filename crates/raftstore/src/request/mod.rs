@@ -19,7 +19,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use strata_proto::metapb;
-use strata_proto::stratapb::{DataCommand, DumpPage, RawSpace};
+use strata_proto::stratapb::{DataCommand, DumpPage, MergeCommand, RawSpace};
 
 use crate::error::Error;
 use crate::request::changes::{Changes, RegionSnapshot};
@@ -92,6 +92,9 @@ pub enum RequestBody {
         /// [`split_ids`](crate::split_ids) returns how many are needed.
         ids: std::ops::Range<u64>,
     },
+    /// Takes a step of a merge, in the log of its source or target. Response:
+    /// [`RegionResponse::Done`] once the step is applied.
+    Merge(MergeCommand),
     /// Reads the system region, linearizably. Response: [`RegionResponse::System`].
     SystemRead,
     /// Executes one command of the system region's state machine. Response:
@@ -103,7 +106,7 @@ pub enum RequestBody {
 /// exhaustive without listing these requests.
 macro_rules! admin_request {
     () => {
-        RequestBody::ChangePeers { .. } | RequestBody::Split { .. }
+        RequestBody::ChangePeers { .. } | RequestBody::Split { .. } | RequestBody::Merge(_)
     };
 }
 pub(crate) use admin_request;

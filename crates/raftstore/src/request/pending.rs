@@ -135,8 +135,8 @@ pub struct ReadTask {
 
 impl ReadTask {
     /// Returns an error if the read's engine snapshot may not hold the region's data, because the
-    /// data was cleared or the region's range has changed. Must be called after the snapshot was
-    /// taken.
+    /// data was cleared, or the region is frozen or has another range. Must be called after the
+    /// snapshot was taken.
     pub(crate) fn superseded(&self) -> Option<Error> {
         let region_id = self.region.id;
         if self.view.range_version() != range_version(&self.region) {
@@ -150,7 +150,8 @@ impl ReadTask {
         // leader's writes, which the caller would not expect.
         let is_deposed =
             matches!(self.body, ReadBody::Snapshot { term } if term != self.view.term());
-        (moved || is_deposed).then_some(Error::NotLeader {
+        let is_frozen = self.view.is_frozen() && !planted!(FrozenCheckedTooEarly);
+        (moved || is_deposed || is_frozen).then_some(Error::NotLeader {
             region_id,
             leader: None,
         })

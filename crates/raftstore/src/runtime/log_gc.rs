@@ -64,6 +64,10 @@ pub(super) fn run_log_gc_worker<E: Engine>(
             Err(RecvTimeoutError::Disconnected) => return,
         }
         jobs.try_iter().for_each(|job| worker.push(&job));
+        match worker.step_merges() {
+            Ok(done) => (done.into_iter()).for_each(|done| send_job_response(inboxes, done)),
+            Err(fault) => stop_process(logger, &fault.to_string()),
+        }
         is_reclaiming |= pace.check_log_size();
         match pace.round(&mut worker, limits) {
             Ok(done) => {

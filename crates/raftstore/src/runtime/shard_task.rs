@@ -255,7 +255,7 @@ impl<E: Engine> ShardTask<E> {
             ShardAction::Reply { reply, result } => reply.deliver(result),
             ShardAction::Report(reports) => self.reports.report(reports),
             ShardAction::ProposeSplit(split) => self.reports.request_split(split),
-            ShardAction::Job(job @ RegionJob::GcLog { .. }) => drop(self.log_gc.send(job)),
+            ShardAction::Job(job) if job.is_for_log_gc() => drop(self.log_gc.send(job)),
             ShardAction::Job(job) => drop(self.region_jobs.send(job)),
             ShardAction::SendSnapshot {
                 to_store_id,

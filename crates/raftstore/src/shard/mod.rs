@@ -207,6 +207,9 @@ impl<E: Engine> Shard<E> {
                 message,
             } => self.on_create(now, *region, peer, view, *message),
             ShardEvent::New(new) => self.on_new_peer(now, new),
+            ShardEvent::Absorbed { region_id } => {
+                self.step(now, region_id, Peer::schedule_destroy);
+            }
             ShardEvent::Withdraw { region_id } => self.on_withdraw(region_id),
             ShardEvent::SendMessage(message) => self.on_send_message(*message),
             ShardEvent::JobDone(JobDone::Cleared { region_id }) => self.on_cleared(region_id),

@@ -38,9 +38,9 @@ const INLINE_BATCH_BYTES: usize = 128 << 10;
 
 /// The workers of a store. The driver passes jobs to them and steps them.
 pub struct Workers<E: SnapshotEngine> {
-    /// Handles all jobs except `GcLog`.
+    /// Handles all jobs except those of `log_gc`.
     pub region: RegionWorker<E>,
-    /// Handles `GcLog` jobs.
+    /// Handles `GcLog` and `ConfirmMerge` jobs.
     pub log_gc: LogGcWorker<E>,
 }
 

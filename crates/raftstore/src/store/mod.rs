@@ -10,7 +10,8 @@
 //!
 //! Invariants:
 //! * No two regions in `LocalRegions` overlap.
-//! * A region is in `LocalRegions` if and only if a shard owns its peer.
+//! * A region is in `LocalRegions` if and only if a shard owns its peer. An absorbed source
+//!   leaves just before its peer is destroyed.
 //!
 //! See `strata_storage` for what bootstrapping writes to an empty store.
 
@@ -18,22 +19,26 @@ pub(crate) mod core;
 pub(crate) mod events;
 pub(crate) mod expiry;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use strata_planted::planted;
 use strata_proto::metapb::{Peer as PeerRecord, Region};
 use strata_proto::raft_serverpb::PeerState;
+use strata_proto::stratapb::MergeStatus;
 use strata_storage::snapshot::{
     SnapshotEngine, SnapshotError, SnapshotManager, overlaps, recover_install,
 };
 use strata_storage::{
-    Durability, Engine, Engines, PeerStorage, PeerStorageOptions, read_all_region_states,
-    read_apply_state, read_region_state,
+    Durability, Engine, Engines, PeerStorage, PeerStorageOptions, merge_status,
+    read_all_region_states, read_apply_state, read_region_state,
 };
 
 use crate::apply::ApplyShard;
 use crate::held_logs::HeldLogs;
 use crate::local_regions::{
-    LocalRegion, LocalRegions, LocalRegionsCell, PeerView, SYSTEM_REGION_ID, find_peer_on,
+    LocalRegion, LocalRegions, LocalRegionsCell, PeerView, SYSTEM_REGION_ID, find_peer,
+    find_peer_on,
 };
 use crate::message::shard::{ShardEvent, StoreResponse, apply_shard_of, shard_of};
 use crate::message::split::NewPeer;
@@ -147,9 +152,29 @@ impl<E: SnapshotEngine> StoreFsm<E> {
                     let event = ShardEvent::Withdraw { region_id };
                     self.creations.response(region_id, event)
                 };
+                // Planted fault: destroys the source before the target's batch is written (rule
+                // `source-goes-with-target`).
+                let early = (planted!(SourceRemovedBeforeInstall) && result.is_ok())
+                    .then(|| {
+                        self.local_regions
+                            .load()
+                            .overlapping(&region)
+                            .next()
+                            .map(|one| one.id)
+                    })
+                    .flatten()
+                    .map(|region_id| {
+                        self.creations
+                            .response(region_id, ShardEvent::Absorbed { region_id })
+                    });
                 let reserved = ShardEvent::Reserved { message, result };
                 let reserved = self.creations.response(region_id, reserved);
-                within.into_iter().map(withdraw).chain([reserved]).collect()
+                within
+                    .into_iter()
+                    .map(withdraw)
+                    .chain(early)
+                    .chain([reserved])
+                    .collect()
             }
             StoreRequest::EndReservation { region_id } => {
                 self.reservations.release(region_id);
@@ -161,6 +186,11 @@ impl<E: SnapshotEngine> StoreFsm<E> {
                 campaign,
             } => {
                 let mut responses = self.split(region, created, campaign);
+                responses.extend(self.retry_held(now));
+                responses
+            }
+            StoreRequest::Absorbed { region, source_id } => {
+                let mut responses = vec![self.absorb(region, source_id)];
                 responses.extend(self.retry_held(now));
                 responses
             }
@@ -262,6 +292,27 @@ impl<E: SnapshotEngine> StoreFsm<E> {
         responses
     }
 
+    /// Widens a region and removes its source in one change of `LocalRegions`. Returns the event
+    /// that destroys the source, whose clear now spares the keys that the region covers.
+    fn absorb(&mut self, region: Arc<Region>, source_id: u64) -> StoreResponse {
+        let local_regions = self.local_regions.load();
+        let old = local_regions.get(region.id);
+        let old = old.unwrap_or_else(|| panic!("region {}: merged, but not found", region.id));
+        let entry = LocalRegion {
+            peer: find_peer(&region, old.peer.id).unwrap_or(old.peer),
+            region,
+            shard: old.shard,
+            view: old.view.clone(),
+            split_off: Arc::default(),
+        };
+        self.reservations.release(source_id);
+        let generation = local_regions.generation + 1;
+        let next = local_regions.without(generation, source_id);
+        self.local_regions.swap(next.with(generation, [entry]));
+        let region_id = source_id;
+        (self.creations).response(region_id, ShardEvent::Absorbed { region_id })
+    }
+
     /// Publishes the set of peers that are waiting for their first snapshot, if it has changed.
     fn publish_creating(&self, local_regions: &LocalRegions) {
         let creating = self.creations.creating();
@@ -355,7 +406,11 @@ impl<E: SnapshotEngine> StoreFsm<E> {
         let mut entries = Vec::new();
         let tombstone_of = tombstones_in(engines.kv.clone());
         self.creations = Creations::new(self.store_id, options, metrics.clone(), tombstone_of);
-        let (live, tombstones) = regions_on_disk(engines)?;
+        let StoredRegions {
+            live,
+            tombstones,
+            merges,
+        } = regions_on_disk(engines)?;
         for region in tombstones {
             if read_apply_state(&engines.kv, region.id)?.is_some() {
                 finish_destroy(engines, &region, &live).map_err(strata_storage::Error::from)?;
@@ -363,9 +418,14 @@ impl<E: SnapshotEngine> StoreFsm<E> {
         }
         for region in live {
             let region = Arc::new(region);
-            let (peer, entry) = self.load_peer(options, engines, &region, now)?;
+            let (mut peer, entry) = self.load_peer(options, engines, &region, now)?;
             let apply_shard = &mut apply_shards[apply_shard_of(region.id, options.apply_shards)];
-            apply_shard.add_region(region, *peer.apply_state());
+            apply_shard.add_region(region.clone(), *peer.apply_state());
+            if let Some(recorded) = merges.get(&region.id) {
+                let status = merge_status(Some(*recorded), peer.apply_state());
+                apply_shard.set_merge(region.id, status);
+                peer.set_merge(status);
+            }
             shards[entry.shard].add_peer(peer);
             entries.push(entry);
         }
@@ -439,18 +499,26 @@ fn tombstones_in<E: Engine>(kv: E) -> TombstoneOf {
     })
 }
 
-/// Returns the regions of live peers, and the regions of tombstones.
-fn regions_on_disk<E: Engine>(
-    engines: &Engines<E>,
-) -> Result<(Vec<Region>, Vec<Region>), LoadError> {
-    let (mut regions, mut tombstones) = (Vec::new(), Vec::new());
+/// The region records of a store.
+#[derive(Default)]
+struct StoredRegions {
+    live: Vec<Region>,
+    tombstones: Vec<Region>,
+    /// The parts that live regions take in merges, by region ID.
+    merges: BTreeMap<u64, MergeStatus>,
+}
+
+fn regions_on_disk<E: Engine>(engines: &Engines<E>) -> Result<StoredRegions, LoadError> {
+    let mut stored = StoredRegions::default();
     for record in read_all_region_states(&engines.kv)? {
         let Some(region) = record.region.clone() else {
             continue;
         };
+        (stored.merges).extend(record.strata_merge.map(|merge| (region.id, merge)));
         match record.state() {
-            PeerState::Normal | PeerState::Applying => regions.push(region),
-            PeerState::Tombstone => tombstones.push(region),
+            PeerState::Normal | PeerState::Applying => stored.live.push(region),
+            PeerState::Merging if record.strata_merge.is_some() => stored.live.push(region),
+            PeerState::Tombstone => stored.tombstones.push(region),
             PeerState::Merging | PeerState::Unavailable => {
                 return Err(LoadError::UnknownState {
                     region_id: region.id,
@@ -459,7 +527,7 @@ fn regions_on_disk<E: Engine>(
             }
         }
     }
-    Ok((regions, tombstones))
+    Ok(stored)
 }
 
 fn check_overlap(entries: &[LocalRegion]) -> Result<(), LoadError> {

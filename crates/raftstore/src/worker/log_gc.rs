@@ -14,16 +14,20 @@
 //! truncated index, so they are ignored, and the next compaction deletes them again.
 //!
 //! A job whose truncated index is in a damaged file is dropped, so the region keeps its log.
+//!
+//! The worker also confirms merges (`admin::merge::confirm`), because they need a flush too.
 
 use std::collections::VecDeque;
 
 use strata_planted::planted;
+use strata_proto::stratapb::MergeAttempt;
 use strata_storage::snapshot::SnapshotError;
 use strata_storage::{
     Cf, Durability, Engine, Engines, Error, WriteBatch, keys, read_apply_state,
     read_durable_apply_state,
 };
 
+use crate::admin::merge::confirm::may_confirm;
 use crate::message::job::{JobDone, RegionJob};
 use crate::worker::region::WorkerFault;
 
@@ -35,6 +39,8 @@ pub struct LogGcWorker<E: Engine> {
     engines: Engines<E>,
     /// Queued jobs: the region ID, and the truncated index according to the region's shard.
     queue: VecDeque<(u64, u64)>,
+    /// Merges that wait for this store's confirmation.
+    merges: Vec<MergeAttempt>,
 }
 
 impl<E: Engine> LogGcWorker<E> {
@@ -43,25 +49,54 @@ impl<E: Engine> LogGcWorker<E> {
         LogGcWorker {
             engines,
             queue: VecDeque::new(),
+            merges: Vec::new(),
         }
     }
 
     /// Queues a job.
     ///
     /// # Panics
-    /// If the job is not a `GcLog`.
+    /// If the job belongs to the region worker.
     pub fn push(&mut self, job: &RegionJob) {
-        let RegionJob::GcLog {
-            region_id,
-            to_index,
-        } = job
-        else {
-            panic!("region {}: the log gc worker got {job:?}", job.region_id());
-        };
-        self.queue.push_back((*region_id, *to_index));
+        match job {
+            RegionJob::GcLog {
+                region_id,
+                to_index,
+            } => self.queue.push_back((*region_id, *to_index)),
+            RegionJob::ConfirmMerge { attempt } => self.merges.push(*attempt),
+            _ => panic!("region {}: the log gc worker got {job:?}", job.region_id()),
+        }
     }
 
-    /// Returns whether a job is queued.
+    /// Checks all waiting merges, and then makes the data engine durable once for those that have
+    /// passed. Their sources are frozen, so the driver must call this without delay.
+    ///
+    /// # Errors
+    /// An engine failed, and the process must stop.
+    pub fn step_merges(&mut self) -> Result<Vec<JobDone>, WorkerFault> {
+        let fault = |region_id, error| WorkerFault {
+            job: "confirming a merge",
+            ..fault(region_id, error)
+        };
+        let (kv, mut done, mut confirmed) = (&self.engines.kv, Vec::new(), None);
+        for attempt in std::mem::take(&mut self.merges) {
+            let is_confirmed = match may_confirm(&kv.snapshot(), &attempt) {
+                Err(error) if error.damage().is_some() => false,
+                result => result.map_err(|error| fault(attempt.source_id, error))?,
+            };
+            confirmed = confirmed.or(is_confirmed.then_some(attempt.source_id));
+            done.push(JobDone::MergeChecked {
+                attempt,
+                is_confirmed,
+            });
+        }
+        if let Some(region_id) = confirmed.filter(|_| !planted!(ConfirmedBeforeFlush)) {
+            (kv.make_durable()).map_err(|error| fault(region_id, error.into()))?;
+        }
+        Ok(done)
+    }
+
+    /// Returns whether a deletion is queued.
     pub fn has_work(&self) -> bool {
         !self.queue.is_empty()
     }

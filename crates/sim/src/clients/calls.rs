@@ -296,7 +296,8 @@ impl Cluster {
             RequestBody::Write(_) | RequestBody::SystemWrite(_) | RequestBody::Changes(_) => true,
             RequestBody::TransferLeader { .. }
             | RequestBody::ChangePeers { .. }
-            | RequestBody::Split { .. } => false,
+            | RequestBody::Split { .. }
+            | RequestBody::Merge(_) => false,
         };
         let mailbox = self.mailbox.clone();
         let reply = Reply::new(move |result| lock(&mailbox).push((id, result)));

@@ -300,7 +300,7 @@ impl Cluster {
         }
         let store = self.store_mut(id);
         let workers = store.workers.as_mut().expect("the store is live");
-        if matches!(job, RegionJob::GcLog { .. }) {
+        if job.is_for_log_gc() {
             workers.log_gc.push(&job);
             self.schedule_log_gc(id);
         } else {
@@ -358,6 +358,14 @@ impl Cluster {
     }
 
     pub(crate) fn on_log_gc_work(&mut self, id: u64, may_wait: bool) {
+        let workers = self.store_mut(id).workers.as_mut();
+        match guarded(|| workers.expect("the store is live").log_gc.step_merges()) {
+            Ok(Ok(done)) => {
+                (done.into_iter()).for_each(|done| self.enqueue(id, StoreEvent::JobDone(done)));
+            }
+            Ok(Err(fault)) => return self.worker_failed(id, &fault),
+            Err(panic) => return self.store_failed(id, panic),
+        }
         // Sometimes simulate a background flush of the data engine, which persists some or all of
         // its oldest batches.
         let unsynced = self.store(id).engines.kv.unsynced_len();

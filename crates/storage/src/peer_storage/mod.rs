@@ -107,6 +107,11 @@ impl<E: Engine> PeerStorage<E> {
         }
     }
 
+    /// Returns the data engine, which also holds the records of the store's other replicas.
+    pub fn data_engine(&self) -> &E {
+        &self.engines.kv
+    }
+
     /// Opens a replica of `region` at startup, after a split, or when a message creates it (the
     /// region then has no range or peers). Existing Raft engine records for the region are loaded,
     /// never reset.

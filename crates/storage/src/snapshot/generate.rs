@@ -85,8 +85,8 @@ impl<E: SnapshotEngine> Generator<E> {
     /// Starts generating a snapshot of a region from `view`.
     ///
     /// # Errors
-    /// `NoSuchRegion`; `NotServing` if the replica is destroyed, is installing a snapshot itself or
-    /// has applied nothing; or an engine error.
+    /// `NoSuchRegion`; `NotServing` if the replica is destroyed or frozen, is installing a snapshot
+    /// itself or has applied nothing; or an engine error.
     pub fn begin(
         manager: &SnapshotManager<E::Files>,
         view: E::Snapshot,
@@ -96,8 +96,11 @@ impl<E: SnapshotEngine> Generator<E> {
         let state = read_region_state(&view, region_id)?.ok_or(absent.clone())?;
         let (peer_state, region) = (state.state(), state.region.ok_or(absent)?);
         let apply = read_apply_state(&view, region_id)?.unwrap_or_default();
-        let serving = matches!(peer_state, PeerState::Normal | PeerState::Merging);
-        if !serving || apply.applied_index == 0 || region.peers.is_empty() {
+        // Planted fault: the snapshot omits the merge that the region expects.
+        let merge = state
+            .strata_merge
+            .filter(|_| !planted!(SnapshotWithoutExpectation));
+        if peer_state != PeerState::Normal || apply.applied_index == 0 || region.peers.is_empty() {
             return Err(SnapshotError::NotServing {
                 region_id,
                 state: peer_state,
@@ -122,7 +125,7 @@ impl<E: SnapshotEngine> Generator<E> {
                 region_clock_ms: apply.region_clock_ms,
                 form: E::Files::FORM.into(),
                 files: Vec::new(),
-                expects: None,
+                expects: merge.and_then(|merge| merge.expects),
             },
             phase: Phase::Idle,
             finished_bytes: 0,

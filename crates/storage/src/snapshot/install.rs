@@ -26,7 +26,7 @@ use strata_planted::planted;
 use strata_proto::eraftpb::HardState;
 use strata_proto::metapb::Region;
 use strata_proto::raft_serverpb::{PeerState, RaftLocalState, RegionLocalState};
-use strata_proto::stratapb::{RaftApplyState, SnapshotMeta};
+use strata_proto::stratapb::{MergeStatus, RaftApplyState, SnapshotMeta};
 
 use super::clear::{clear_data, clear_region, overlaps, uncovered};
 use super::error::{MetaFault, SnapshotError};
@@ -35,6 +35,7 @@ use super::table::SnapshotEngine;
 use crate::batch::WriteBatch;
 use crate::engine::{Cf, Durability, Engine, Engines};
 use crate::keys;
+use crate::merge_records::live_region_state;
 use crate::record::{self, RecordKind};
 use crate::region_records::{
     read_apply_state, read_raft_state, read_region_state, write_apply_state, write_raft_state,
@@ -155,8 +156,7 @@ pub fn begin_install<'a>(
     }
     let state = RegionLocalState {
         state: PeerState::Applying.into(),
-        region: Some(region.clone()),
-        ..RegionLocalState::default()
+        ..installed_state(region, meta)
     };
     write_region_state(&mut kv, &state);
     write_apply_state(&mut kv, region_id, &apply_state);
@@ -179,16 +179,20 @@ fn empty_log(region_id: u64, state: &RaftLocalState) -> WriteBatch {
 
 /// Returns the batch that completes an installation. It must be written with a sync.
 #[must_use]
-pub fn finish_install(region: &Region) -> WriteBatch {
+pub fn finish_install(region: &Region, meta: &SnapshotMeta) -> WriteBatch {
     let mut kv = WriteBatch::new();
-    let state = RegionLocalState {
-        state: PeerState::Normal.into(),
-        region: Some(region.clone()),
-        ..RegionLocalState::default()
-    };
-    write_region_state(&mut kv, &state);
+    write_region_state(&mut kv, &installed_state(region, meta));
     kv.delete(Cf::Raft, keys::raft_state_copy(region.id));
     kv
+}
+
+/// Returns the record of a region that has installed a snapshot.
+fn installed_state(region: &Region, meta: &SnapshotMeta) -> RegionLocalState {
+    let merge = MergeStatus {
+        expects: meta.expects,
+        ..MergeStatus::default()
+    };
+    live_region_state(region, &merge)
 }
 
 /// An installation that a crash interrupted.
@@ -376,7 +380,9 @@ impl<E: SnapshotEngine> Installer<E> {
             }
             Phase::Normal => {
                 let mut batch = WriteBatch::new();
-                regions.for_each(|region| batch.append(finish_install(region)));
+                for snapshot in &self.snapshots {
+                    batch.append(finish_install(snapshot.region(), snapshot.meta()));
+                }
                 self.kv.write(&batch, Durability::Synced)?;
                 Phase::Done
             }

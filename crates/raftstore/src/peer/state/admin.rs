@@ -10,16 +10,16 @@ pub(crate) struct Transfer {
     pub pending: PendingRequest,
 }
 
-/// The admin commands that a leader has yet to propose, and the split that holds back its writes.
+/// The admin commands that a leader has yet to propose, and the change that holds back its writes.
 #[derive(Debug, Default)]
 pub(crate) struct AdminQueue {
     /// An admin request that has not been proposed yet.
     pub waiting: Option<PendingRequest>,
     /// Whether the leader should propose the conf change that leaves the joint membership.
     pub leave_due: bool,
-    /// Index of a split that this leader has proposed but not applied. Writes wait until it is
-    /// applied.
-    splits_at: Option<u64>,
+    /// Index of a split, freeze or merge that this leader has proposed but not applied. Writes wait
+    /// until it is applied.
+    holds_until: Option<u64>,
 }
 
 impl AdminQueue {
@@ -28,21 +28,21 @@ impl AdminQueue {
         self.leave_due || self.waiting.is_some()
     }
 
-    /// Records that a split was proposed at `index`.
-    pub(crate) fn begin_split(&mut self, index: u64) {
-        self.splits_at = Some(index);
+    /// Holds writes back until the entry at `index` is applied.
+    pub(crate) fn hold_writes(&mut self, index: u64) {
+        self.holds_until = Some(index);
     }
 
-    /// Ends the wait for a proposed split once `applied` has reached the split's index. `None`
+    /// Ends the wait for a proposed change once `applied` has reached its index. `None`
     /// means that the leader has changed, and always ends the wait.
-    pub(crate) fn end_split(&mut self, applied: Option<u64>) {
-        self.splits_at = self
-            .splits_at
+    pub(crate) fn release_writes(&mut self, applied: Option<u64>) {
+        self.holds_until = self
+            .holds_until
             .filter(|index| applied.is_some_and(|applied| applied < *index));
     }
 
-    /// Returns whether writes are waiting for a split.
-    pub(crate) fn is_splitting(&self) -> bool {
-        self.splits_at.is_some()
+    /// Returns whether writes are waiting for a change.
+    pub(crate) fn holds_writes(&self) -> bool {
+        self.holds_until.is_some()
     }
 }

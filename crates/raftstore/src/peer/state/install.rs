@@ -12,6 +12,8 @@ pub(crate) enum Phase {
     /// held back until then.
     Beginning {
         raft: WriteBatch,
+        /// The source whose tombstone is in the data engine batch, if any.
+        absorbed: Option<u64>,
         ready: UnsyncedReady,
     },
     /// Waiting for this Ready's Raft batch, which empties the log, to be synced.

@@ -5,6 +5,7 @@ pub(crate) mod admin;
 pub(crate) mod hibernation;
 pub(crate) mod install;
 pub(crate) mod log_gc;
+pub(crate) mod merge;
 pub(crate) mod reads;
 pub(crate) mod ready;
 pub(crate) mod recovery;

@@ -29,12 +29,14 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use strata_planted::planted;
+use strata_proto::metapb::Region;
 use strata_proto::raft_serverpb::RaftMessage;
-use strata_proto::stratapb::SnapshotMeta;
+use strata_proto::stratapb::{MergeStatus, SnapshotMeta};
 use strata_raft::Ready;
-use strata_storage::Engine;
 use strata_storage::snapshot::{MetaFault, SnapshotError, begin_install, check_install};
+use strata_storage::{Engine, write_region_state};
 
+use crate::admin::merge::leftover::tombstone_of_source;
 use crate::error::Error;
 use crate::local_regions::{find_peer, find_peer_on, range_version};
 use crate::message::apply::{ApplyTask, Proposal};
@@ -103,7 +105,8 @@ impl<E: Engine> Peer<E> {
             "region {}: response to a reservation that this peer did not request",
             self.region.id
         );
-        let fits = result.is_ok() && self.check_snapshot(&message).is_ok();
+        let fits = result.is_ok()
+            && (self.check_snapshot(&message)).is_ok_and(|region| self.accepts_for_merge(&region));
         if result.is_ok() && (!fits || !self.step_snapshot(context, message)) {
             let region_id = self.region.id;
             context
@@ -116,7 +119,8 @@ impl<E: Engine> Peer<E> {
         }
     }
 
-    fn check_snapshot(&self, message: &RaftMessage) -> Result<(), SnapshotError> {
+    /// Checks that a snapshot is for this peer and newer than its state, and returns its region.
+    fn check_snapshot(&self, message: &RaftMessage) -> Result<Region, SnapshotError> {
         let meta = meta_of(message)?;
         let region = meta.region.as_ref().ok_or(MetaFault::Region)?;
         // The snapshot must list this peer on this store, because startup finds the peer by its
@@ -129,7 +133,8 @@ impl<E: Engine> Peer<E> {
             });
         }
         let applied = self.raft.storage().applied_index();
-        check_install(&meta, Some((&self.region, applied)), [])
+        check_install(&meta, Some((&self.region, applied)), [])?;
+        Ok(region.clone())
     }
 
     /// Steps the snapshot into the Raft core, and returns whether the core accepted it.
@@ -166,9 +171,19 @@ impl<E: Engine> Peer<E> {
         let own = Some(&*self.region).filter(|own| !own.peers.is_empty());
         // Pass no live regions: none overlaps this region, so any part of its old range that the
         // snapshot does not cover can safely be cleared.
-        let begun = begin_install(own, [], &meta, &hard_state)
+        let mut begun = begin_install(own, [], &meta, &hard_state)
             .unwrap_or_else(|error| panic!("region {region_id}: cannot start an install: {error}"));
         let region = Arc::new(meta.region.clone().unwrap_or_default());
+        let source = self.take_absorbed_source(&region);
+        if let Some(source) = &source {
+            // Rule `source-goes-with-target`. The tombstone cannot be written earlier, because the
+            // Raft core may prefer the log, and `Absorb` needs the source.
+            write_region_state(&mut begun.kv, &tombstone_of_source(source));
+        }
+        let merge = MergeStatus {
+            expects: meta.expects,
+            ..MergeStatus::default()
+        };
         let mut raft = begun.raft;
         self.raft.storage_mut().restore(
             ready.number,
@@ -183,9 +198,12 @@ impl<E: Engine> Peer<E> {
         self.halt = None;
         self.view.set_installing(true);
         self.view.bump_data_epoch();
+        self.set_merge(merge);
+        self.expected_range = None;
         context.out.apply.push(ApplyTask::BeginInstall {
             region: region.clone(),
             state: begun.apply_state,
+            merge: Box::new(merge),
             batch: begun.kv,
         });
         let own_peer = find_peer(&region, self.peer.id);
@@ -198,6 +216,7 @@ impl<E: Engine> Peer<E> {
         self.install = Some(Install {
             phase: Phase::Beginning {
                 raft,
+                absorbed: source.map(|source| source.id),
                 ready: UnsyncedReady {
                     number: ready.number,
                     must_sync: true,
@@ -233,10 +252,15 @@ impl<E: Engine> Peer<E> {
             .install
             .as_mut()
             .unwrap_or_else(|| panic!("region {region_id}: no install is in progress"));
-        let Phase::Beginning { raft, ready } = &mut install.phase else {
+        let Phase::Beginning {
+            raft,
+            absorbed,
+            ready,
+        } = &mut install.phase
+        else {
             panic!("region {region_id}: begun twice, in {:?}", install.phase);
         };
-        let number = ready.number;
+        let (number, absorbed) = (ready.number, *absorbed);
         // Planted fault: skips the Raft batch, which must reset the log to the snapshot (rule
         // `install-repeated`).
         if !planted!(SnapshotMetaInOneEngine) {
@@ -252,10 +276,7 @@ impl<E: Engine> Peer<E> {
             messages,
         });
         // Add the region before ending the reservation, so that the range is never unprotected.
-        context.out.store.push(StoreRequest::SetRegion {
-            region: self.region.clone(),
-            peer: self.peer,
-        });
+        self.announce_region(context, absorbed);
         context
             .out
             .store

@@ -12,7 +12,7 @@
 //!
 //! Invariants:
 //! * No two reservations overlap, and no reservation overlaps a region in `LocalRegions` other than
-//!   its own.
+//!   its own, or the source that its snapshot has absorbed.
 //! * A snapshot's files are kept for as long as its reservation lasts.
 
 use std::collections::BTreeMap;
@@ -24,6 +24,7 @@ use strata_storage::snapshot::{
     FileStore, MetaFault, SnapshotError, SnapshotManager, SnapshotRef, check_install, from_raft,
     overlaps,
 };
+use strata_storage::supersedes;
 
 use crate::local_regions::{LocalRegions, find_peer_on};
 
@@ -62,7 +63,7 @@ impl<F: FileStore> Reservations<F> {
             });
         }
         let region = meta.region.clone().unwrap_or_default();
-        let live = local_regions.overlapping(&region);
+        let live = obstacles(local_regions, &region);
         let reserved = self.by_region.values().map(SnapshotRef::region);
         check_install(&meta, None, live.chain(reserved))?;
         // Match by snapshot ID, because the store may also have another leader's snapshot with the
@@ -100,6 +101,18 @@ impl<F: FileStore> Reservations<F> {
     }
 }
 
+/// Returns the other regions that overlap a snapshot, except for the source that the snapshot's
+/// peer expects, if the snapshot has absorbed it.
+fn obstacles<'a>(
+    local_regions: &'a LocalRegions,
+    snapshot: &'a Region,
+) -> impl Iterator<Item = &'a Region> {
+    let own = local_regions.get(snapshot.id);
+    let source_id = own.map_or(0, |own| own.view.expected_source());
+    let overlapping = local_regions.overlapping(snapshot);
+    overlapping.filter(move |other| other.id != source_id || !supersedes(snapshot, other))
+}
+
 /// Checks against `LocalRegions` whether a peer on this store can use an offered snapshot.
 ///
 /// # Errors
@@ -115,7 +128,7 @@ pub(crate) fn check_offer(
     if find_peer_on(region, to_peer.store_id).is_none_or(|own| own.id != to_peer.id) {
         return Err(absent);
     }
-    let others = local_regions.overlapping(region);
+    let others = obstacles(local_regions, region);
     match (
         local_regions.get(region_id),
         local_regions.creating.get(&region_id),

@@ -64,6 +64,10 @@ impl<E: Engine> Peer<E> {
             } => self.on_measured(context, version, measured),
             JobDone::Installed { index, .. } => self.on_installed(context, index),
             JobDone::LogDeleted { index, .. } => self.on_log_deleted(context, index),
+            JobDone::MergeChecked {
+                attempt,
+                is_confirmed,
+            } => self.on_merge_checked(attempt, is_confirmed),
             JobDone::Cleared { region_id } => {
                 panic!("region {region_id}: cleared while its peer is running")
             }

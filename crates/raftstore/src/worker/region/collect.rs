@@ -111,7 +111,9 @@ fn use_of(view: &impl ReadView, key: &SnapshotKey) -> Result<Use, Error> {
     let same = (apply.applied_index, apply.applied_term) == (key.index, key.term);
     Ok(match state.state() {
         PeerState::Applying if same => Use::Installed,
-        PeerState::Applying | PeerState::Normal if apply.applied_index >= key.index => {
+        PeerState::Applying | PeerState::Normal | PeerState::Merging
+            if apply.applied_index >= key.index =>
+        {
             Use::Superseded
         }
         _ => Use::Possible,

@@ -122,11 +122,11 @@ impl<E: SnapshotEngine> RegionWorker<E> {
     /// Queues a job.
     ///
     /// # Panics
-    /// If the job is a `GcLog`, which belongs to the log GC worker.
+    /// If the job belongs to the log GC worker.
     pub fn push(&mut self, job: RegionJob) {
         let region_id = job.region_id();
         let error = match job {
-            RegionJob::GcLog { .. } => {
+            RegionJob::GcLog { .. } | RegionJob::ConfirmMerge { .. } => {
                 panic!("region {region_id}: the region worker received a log GC job")
             }
             RegionJob::CheckGenerated { .. } | RegionJob::Measure { .. } => {

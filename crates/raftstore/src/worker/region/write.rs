@@ -23,11 +23,12 @@ use std::time::Duration;
 use strata_planted::planted;
 use strata_proto::metapb::Region;
 use strata_storage::snapshot::{
-    Installed, Installer, SnapshotEngine, SnapshotError, clear_region, total_bytes,
+    Installed, Installer, SnapshotEngine, SnapshotError, clear_region, overlaps, total_bytes,
 };
-use strata_storage::{Cf, Durability, Error, WriteBatch, keys};
+use strata_storage::{Cf, Durability, Error, WriteBatch, keys, supersedes};
 
 use super::{Shared, WorkerFault, fault, is_damage};
+use crate::local_regions::{LocalRegion, range_version};
 use crate::message::job::{JobDone, RegionJob};
 
 /// Delay before an install is retried.
@@ -141,7 +142,11 @@ impl<E: SnapshotEngine> Writer<E> {
                 break;
             }
             self.queue.pop_front();
-            self.installed.insert(region_id, files.region().clone());
+            // A source that was merged away stays in this map until its clear.
+            let region = files.region();
+            let is_older = |other: &Region| range_version(other) < range_version(region);
+            (self.installed).retain(|_, other| !(is_older(other) && overlaps(other, region)));
+            self.installed.insert(region_id, region.clone());
             match &mut self.installer {
                 Some(installer) => installer.add(files),
                 None => self.installer = Some(Installer::new(shared.kv.clone(), files)),
@@ -215,7 +220,13 @@ impl<E: SnapshotEngine> Writer<E> {
                 shown.version < own.version || shown.conf_ver < own.conf_ver
             })
         });
-        let shown = local_regions.iter().map(|entry| (*entry.region).clone());
+        // The store FSM may not have removed a source yet that an installed snapshot has absorbed.
+        let is_absorbed = |entry: &LocalRegion| {
+            entry.view.is_frozen()
+                && (self.installed.values()).any(|region| supersedes(region, &entry.region))
+        };
+        let shown = local_regions.iter().filter(|entry| !is_absorbed(entry));
+        let shown = shown.map(|entry| (*entry.region).clone());
         shown.chain(self.installed.values().cloned()).collect()
     }
 }

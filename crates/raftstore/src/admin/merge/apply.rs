@@ -1,0 +1,134 @@
+//! Applies the steps of a merge. No batch is synced, because a lost step is replayed from the log
+//! (rule `change-committed-for-good`).
+
+use std::sync::Arc;
+
+use strata_planted::planted;
+use strata_proto::metapb::{Region, RegionEpoch};
+use strata_proto::raft_serverpb::RegionLocalState;
+use strata_proto::stratapb::merge_command::Step;
+use strata_proto::stratapb::{MergeAttempt, MergeCommand, MergeStatus};
+use strata_storage::{Cf, Engine, RecordKind, keys, live_region_state, record, write_region_state};
+
+use super::leftover::tombstone_of_source;
+use crate::apply::{ApplyBatch, ApplyPeer};
+use crate::error::Error;
+use crate::fault::{ApplyFault, ReadFault};
+use crate::local_regions::range_version;
+use crate::message::apply::{MergeApplied, RegionChange};
+use crate::request::RegionResponse;
+
+impl<E: Engine> ApplyBatch<'_, E> {
+    /// Applies a step of a merge. The inner error refuses it.
+    pub(crate) fn apply_merge(
+        &mut self,
+        peer: &mut ApplyPeer,
+        command: &MergeCommand,
+    ) -> Result<Result<RegionResponse, Error>, ApplyFault> {
+        let (region_id, step) = (peer.region.id, command.step());
+        let attempt = command.attempt.unwrap_or_default();
+        let status = peer.merge.as_deref().copied().unwrap_or_default();
+        if !is_allowed(step, &attempt, &peer.region, &status) {
+            return Ok(Err(Error::StaleCommand { region_id }));
+        }
+        let mut next = MergeStatus::default();
+        match step {
+            Step::Expect => next.expects = Some(attempt),
+            Step::Freeze | Step::Seal => {
+                peer.state.is_sealed = step == Step::Seal;
+                next.frozen = Some(attempt);
+                (next.is_sealed, next.clock_ms) =
+                    (peer.state.is_sealed, peer.state.region_clock_ms);
+            }
+            Step::Thaw => {
+                let epoch = Arc::make_mut(&mut peer.region).region_epoch.as_mut();
+                epoch.into_iter().for_each(|epoch| epoch.conf_ver += 1);
+            }
+            Step::Absorb => self.absorb(peer, &attempt, command)?,
+            Step::Release | Step::Unspecified => {}
+        }
+        // The target may already have replaced a sealed source's record with a tombstone.
+        if step != Step::Seal || planted!(SealWritesRecord) {
+            let state = live_region_state(&peer.region, &next);
+            write_region_state(self.overlay.batch_mut(), &state);
+        }
+        peer.set_merge(next);
+        self.changes
+            .push(RegionChange::Merge(Box::new(MergeApplied {
+                region: peer.region.clone(),
+                status: next,
+                absorbed: (step == Step::Absorb).then_some(attempt.source_id),
+            })));
+        Ok(Ok(RegionResponse::Done))
+    }
+
+    /// Widens the target, and adds the source's tombstone to the same batch (rule
+    /// `source-goes-with-target`).
+    fn absorb(
+        &mut self,
+        peer: &mut ApplyPeer,
+        attempt: &MergeAttempt,
+        command: &MergeCommand,
+    ) -> Result<(), ApplyFault> {
+        let source = self.frozen_source(attempt)?;
+        let source = source.filter(|source| source.start_key == command.source_start_key);
+        let source = source.ok_or(ApplyFault::SourceMissing {
+            region_id: peer.region.id,
+            source_id: attempt.source_id,
+        })?;
+        write_region_state(self.overlay.batch_mut(), &tombstone_of_source(&source));
+        let epoch = peer.region.region_epoch.unwrap_or_default();
+        peer.region = Arc::new(Region {
+            region_epoch: Some(RegionEpoch {
+                version: epoch.version.max(range_version(&source)) + 1,
+                ..epoch
+            }),
+            start_key: source.start_key,
+            ..(*peer.region).clone()
+        });
+        if !planted!(TargetClockKept) {
+            // Values that have expired in the source must not reappear.
+            peer.state.region_clock_ms = peer.state.region_clock_ms.max(command.source_clock_ms);
+        }
+        if !planted!(SessionsSurviveMerge) {
+            // The target may hold an outdated copy of a session that the source has used since they
+            // were split. The source's sessions are deleted when it is destroyed.
+            peer.sessions.clear(peer.region.id, &mut self.overlay);
+        }
+        Ok(())
+    }
+
+    /// Reads this store's replica of the source, if it is frozen for the attempt.
+    fn frozen_source(&mut self, attempt: &MergeAttempt) -> Result<Option<Region>, ReadFault> {
+        let key = keys::region_state(attempt.source_id);
+        let Some(stored) = self.overlay.get(self.kv, Cf::Raft, &key)? else {
+            return Ok(None);
+        };
+        let state: RegionLocalState = record::decode(RecordKind::RegionLocalState, &key, &stored)?;
+        let frozen = state.strata_merge.and_then(|merge| merge.frozen);
+        Ok(state.region.filter(|_| frozen == Some(*attempt)))
+    }
+}
+
+/// Returns whether a region with the given part in a merge may take a step.
+pub(super) fn is_allowed(
+    step: Step,
+    attempt: &MergeAttempt,
+    region: &Region,
+    status: &MergeStatus,
+) -> bool {
+    let is_source = (region.id, region.region_epoch) == (attempt.source_id, attempt.source_epoch);
+    let is_target =
+        (region.id, range_version(region)) == (attempt.target_id, attempt.target_version);
+    let is_free = status.expects.is_none() && status.frozen.is_none();
+    let may_thaw = !status.is_sealed || planted!(ThawedAfterSeal);
+    match step {
+        Step::Expect => is_target && is_free,
+        Step::Freeze => is_source && is_free,
+        Step::Seal => status.frozen == Some(*attempt) && !status.is_sealed,
+        // A source that is not frozen thaws too, so that a late `Freeze` is refused.
+        Step::Thaw => is_source && status.expects.is_none() && may_thaw,
+        Step::Absorb | Step::Release => status.expects == Some(*attempt),
+        Step::Unspecified => false,
+    }
+}

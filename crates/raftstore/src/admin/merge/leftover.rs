@@ -1,0 +1,80 @@
+//! Removes a leftover replica of a source, which no target on its store absorbs. The target has
+//! left the store, or its snapshot follows a split and no longer covers the source.
+//!
+//! Any region that supersedes the source proves the merge. The scheduler finds one in its directory
+//! when the peer asks, and the store FSM finds one in a message that it must hold back.
+
+use strata_planted::planted;
+use strata_proto::metapb::{Peer as PeerMeta, Region};
+use strata_proto::raft_serverpb::{PeerState, RaftMessage, RegionLocalState};
+use strata_storage::{Engine, supersedes};
+
+use crate::local_regions::LocalRegions;
+use crate::peer::Peer;
+use crate::peer::context::StepContext;
+
+/// Returns a message that notifies a peer that another region has absorbed its region.
+#[must_use]
+pub fn merged_message(region_id: u64, peer: Option<PeerMeta>) -> RaftMessage {
+    RaftMessage {
+        region_id,
+        from_peer: peer,
+        to_peer: peer,
+        is_tombstone: true,
+        merge_target: Some(Box::default()),
+        ..RaftMessage::default()
+    }
+}
+
+/// Returns the tombstone of an absorbed source. It has the source's final epoch, so no message can
+/// create another peer.
+pub(crate) fn tombstone_of_source(source: &Region) -> RegionLocalState {
+    RegionLocalState {
+        state: PeerState::Tombstone.into(),
+        region: Some(source.clone()),
+        ..RegionLocalState::default()
+    }
+}
+
+/// Returns the notification for a frozen replica that the sender of a held message supersedes.
+pub(crate) fn superseded_by(
+    local_regions: &LocalRegions,
+    held: &RaftMessage,
+) -> Option<RaftMessage> {
+    let sender = Region {
+        id: held.region_id,
+        start_key: held.start_key.clone(),
+        end_key: held.end_key.clone(),
+        region_epoch: held.region_epoch,
+        peers: Vec::from_iter(held.from_peer),
+        ..Region::default()
+    };
+    let mut overlapping = local_regions.between(&sender.start_key, &sender.end_key);
+    let leftover = overlapping.find(|entry| {
+        entry.view.is_frozen()
+            && (supersedes(&sender, &entry.region) || planted!(MergedByAnyOverlap))
+    })?;
+    Some(merged_message(leftover.region.id, Some(leftover.peer)))
+}
+
+impl<E: Engine> Peer<E> {
+    /// Destroys this peer because its region was absorbed, unless the target on this store is
+    /// responsible for that (rule `source-goes-with-target`).
+    pub(crate) fn on_merged_away(&mut self, context: &mut StepContext<'_>) {
+        if let Some(attempt) = self.merge_status().frozen {
+            // Read the data engine, because the target's peer may be ahead of it or behind it. Read
+            // the target first: if it absorbs the source in between, the tombstone is found.
+            let is_expected = match self.read_neighbour(attempt.target_id) {
+                Ok(target) => target.is_some_and(|(_, status)| status.expects == Some(attempt)),
+                Err(_) => true,
+            };
+            // If the tombstone is written, the store FSM starts the destruction once it has widened
+            // the target. Starting earlier would clear the target's data.
+            let is_live = matches!(self.read_neighbour(self.region.id), Ok(Some(_)));
+            if !is_live || is_expected && !planted!(SourceRemovedWhileExpected) {
+                return;
+            }
+        }
+        self.schedule_destroy(context);
+    }
+}

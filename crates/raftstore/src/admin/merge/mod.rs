@@ -1,0 +1,55 @@
+//! Merges a region, the *source*, into its right neighbour, the *target*. Both must have only
+//! voters, on the same stores, so no data moves. The target keeps serving throughout.
+//!
+//! The source's epoch and the target's version identify an attempt. Each step is an entry that the
+//! Raft core treats like a conf change. The leader validates it against its store's replica of the
+//! other region (`propose`), and every replica checks it again against its own log (`apply`).
+//!
+//! | step | log | effect |
+//! |---|---|---|
+//! | `Expect` | target | refuses splits and membership changes |
+//! | `Freeze` | source | stops serving, stops its clock, and refuses all but the next two steps |
+//! | `Seal` | source | the point of no return, once every replica has confirmed (`confirm`) |
+//! | `Thaw` | source | unless sealed, raises `conf_ver`, which ends the attempt permanently |
+//! | `Absorb` | target | takes over the range of the sealed source, and writes its tombstone |
+//! | `Release` | target | stops expecting a source that has ended the attempt |
+//!
+//! The scheduler requests all steps but `Seal`, possibly late or twice. The source's leader
+//! proposes `Seal`, or `Thaw` if confirmations are late or it is new. The target's leader proposes
+//! `Absorb` when the source on its store is sealed. A store that misses `Absorb` receives a
+//! snapshot of the target instead, or finds out that the source is gone (`leftover`).
+//!
+//! Invariants:
+//! * If the source is sealed, each of its replicas is durably frozen or destroyed, and the target
+//!   on the same store durably expects it or has absorbed it (rule `frozen-before-confirm`).
+//! * While a store's target can still apply `Absorb`, the store keeps the source. Its tombstone is
+//!   in the batch that widens the target (rule `source-goes-with-target`). So `Absorb` never waits
+//!   for another region, not even in a replay.
+//! * A region's end key never changes, and the version of a key's owner only rises.
+
+mod apply;
+pub(crate) mod confirm;
+pub(crate) mod leftover;
+mod peer;
+pub(super) mod propose;
+
+use std::collections::BTreeSet;
+
+use strata_proto::metapb::{PeerRole, Region};
+use strata_proto::stratapb::MergeAttempt;
+
+use crate::local_regions::range_version;
+
+/// Returns whether two regions are those of an attempt, and can be merged.
+fn is_pair(source: &Region, target: &Region, attempt: &MergeAttempt) -> bool {
+    let stores = |region: &Region| -> Option<BTreeSet<u64>> {
+        let peers = region.peers.iter();
+        let voters = peers.map(|peer| (peer.role() == PeerRole::Voter).then_some(peer.store_id));
+        voters.collect()
+    };
+    (source.id, source.region_epoch) == (attempt.source_id, attempt.source_epoch)
+        && (target.id, range_version(target)) == (attempt.target_id, attempt.target_version)
+        && !source.end_key.is_empty()
+        && source.end_key == target.start_key
+        && stores(source).is_some_and(|own| Some(own) == stores(target))
+}

@@ -1,0 +1,140 @@
+//! How a peer behaves during a merge, and how it handles the applied steps.
+
+use std::sync::Arc;
+
+use strata_planted::planted;
+use strata_proto::metapb::Region;
+use strata_proto::stratapb::MergeStatus;
+use strata_storage::Engine;
+
+use super::propose::FREEZE_TIME;
+use crate::message::apply::MergeApplied;
+use crate::message::store::StoreRequest;
+use crate::peer::Peer;
+use crate::peer::context::StepContext;
+use crate::peer::state::merge::Merging;
+use crate::shard::Shard;
+
+impl<E: Engine> Peer<E> {
+    /// Returns whether this peer expects a source or is frozen.
+    pub fn is_merging(&self) -> bool {
+        self.merge.is_some()
+    }
+
+    /// Returns whether this peer is the frozen source of a merge.
+    pub(crate) fn is_frozen(&self) -> bool {
+        (self.merge.as_ref()).is_some_and(|merge| merge.status.frozen.is_some())
+    }
+
+    /// Returns this peer's part in a merge as of its applied index.
+    pub fn merge_status(&self) -> MergeStatus {
+        (self.merge.as_ref()).map_or_else(MergeStatus::default, |merge| merge.status)
+    }
+
+    /// Sets and publishes this peer's part in a merge, and forgets any earlier confirmations.
+    pub(crate) fn set_merge(&mut self, status: MergeStatus) {
+        self.view.set_merge(&status);
+        let is_merging = status.expects.or(status.frozen).is_some();
+        self.merge = is_merging.then(|| Box::new(Merging::new(status)));
+    }
+
+    /// Handles an applied step.
+    pub(crate) fn on_merge_applied(&mut self, context: &mut StepContext<'_>, step: MergeApplied) {
+        let (leads, was_frozen) = (self.leads(), self.is_frozen());
+        self.set_merge(step.status);
+        if let Some(merge) = self.merge.as_mut().filter(|_| leads) {
+            let wait = FREEZE_TIME.max(context.options.election_timeout() * 2);
+            merge.thaw_at = Some(context.now.monotonic + wait);
+        }
+        if was_frozen && !self.is_frozen() {
+            context.metrics.merges_abandoned_total.increment();
+        }
+        if step.region.region_epoch != self.region.region_epoch {
+            self.set_region(step.region);
+            self.announce_region(context, step.absorbed);
+        }
+        if step.absorbed.is_some() {
+            self.size.forget();
+            self.raft.storage_mut().drop_generated();
+        }
+        self.maybe_confirm(context);
+        self.report_if_leader(context);
+        let mut waiting = Vec::from_iter(self.parked.drain(..));
+        waiting.extend(self.writes.take());
+        waiting.extend(self.reads.take_unconfirmed());
+        for pending in waiting {
+            self.on_request(context, pending);
+        }
+    }
+
+    /// Passes this peer's region to the store FSM, with the source that it has absorbed, if any.
+    pub(crate) fn announce_region(&mut self, context: &mut StepContext<'_>, absorbed: Option<u64>) {
+        let (region, peer) = (self.region.clone(), self.peer);
+        context.out.store.push(match absorbed {
+            None => StoreRequest::SetRegion { region, peer },
+            Some(source_id) => {
+                context.metrics.merges_total.increment();
+                // The list may name the source.
+                self.split_off = Arc::default();
+                StoreRequest::Absorbed { region, source_id }
+            }
+        });
+    }
+
+    /// Runs on every tick.
+    pub(crate) fn tick_merge(&mut self, context: &mut StepContext<'_>) {
+        let Some(merge) = &mut self.merge else {
+            return;
+        };
+        let (now, interval) = (context.now.monotonic, context.options.stale_time());
+        merge.checks_source = true;
+        // Ask even if there is a leader, because leftover replicas can keep one forever.
+        let asks = merge.status.frozen.is_some() && !planted!(OnlyLeaderlessPeersAsk);
+        if asks && *merge.asked_at.get_or_insert(now) + interval <= now {
+            merge.asked_at = Some(now);
+            context.metrics.stale_checks.increment();
+            self.ask_scheduler(context, interval);
+        }
+        self.maybe_confirm(context);
+    }
+
+    /// Returns the source that a snapshot absorbs, as noted when its range was reserved.
+    pub(crate) fn take_absorbed_source(&mut self, snapshot: &Region) -> Option<Region> {
+        let source = self.merge.as_mut()?.reserved_source.take();
+        source.filter(|_| snapshot.start_key < self.region.start_key)
+    }
+
+    /// Returns whether a snapshot fits this peer's part in a merge. A snapshot with a wider range
+    /// follows `Absorb`, so the source is noted for its tombstone.
+    pub(crate) fn accepts_for_merge(&mut self, snapshot: &Region) -> bool {
+        if self.is_frozen() && snapshot.region_epoch == self.region.region_epoch {
+            return false;
+        }
+        if !self.is_initialized() || snapshot.start_key >= self.region.start_key {
+            return true;
+        }
+        let source = self.merge_status().expects.and_then(|attempt| {
+            let (source, status) = self.read_neighbour(attempt.source_id).ok()??;
+            (status.frozen == Some(attempt)).then_some(source)
+        });
+        let Some(merge) = self.merge.as_mut().filter(|_| source.is_some()) else {
+            return false;
+        };
+        merge.reserved_source = source;
+        true
+    }
+}
+
+impl<E: Engine> Shard<E> {
+    /// Handles a step that was applied just before its peer's tombstone.
+    pub(crate) fn on_merge_of_destroyed(&mut self, step: MergeApplied) {
+        let (region, Some(source_id)) = (step.region, step.absorbed) else {
+            return;
+        };
+        let destroying = self.destroying.get_mut(&region.id);
+        let destroying =
+            destroying.unwrap_or_else(|| panic!("region {}: merged, but not found", region.id));
+        destroying.region.start_key = region.start_key.clone();
+        (self.out.store).push(StoreRequest::Absorbed { region, source_id });
+    }
+}

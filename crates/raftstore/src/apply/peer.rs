@@ -1,0 +1,52 @@
+//! The state that an apply shard keeps for a region.
+
+use std::sync::Arc;
+
+use strata_planted::planted;
+use strata_proto::metapb::Region;
+use strata_proto::stratapb::{MergeStatus, RaftApplyState};
+
+use crate::apply::sessions::SessionTable;
+
+/// A region as of its last executed entry.
+#[derive(Debug)]
+pub(crate) struct ApplyPeer {
+    pub region: Arc<Region>,
+    pub state: RaftApplyState,
+    pub sessions: SessionTable,
+    /// Set while the region expects a source or is frozen.
+    pub merge: Option<Box<MergeStatus>>,
+    /// Whether an entry has removed this store's peer. Later entries are not applied on this store.
+    pub removed: bool,
+    /// Whether the next entry needs a damaged file. Later entries are dropped.
+    pub(super) is_halted: bool,
+}
+
+impl ApplyPeer {
+    pub(super) fn new(region: Arc<Region>, state: RaftApplyState) -> Self {
+        ApplyPeer {
+            region,
+            state,
+            sessions: SessionTable::default(),
+            merge: None,
+            removed: false,
+            is_halted: false,
+        }
+    }
+
+    pub(crate) fn set_merge(&mut self, status: MergeStatus) {
+        self.merge = status.expects.or(status.frozen).map(|_| Box::new(status));
+    }
+
+    pub(crate) fn is_frozen(&self) -> bool {
+        (self.merge.as_ref()).is_some_and(|merge| merge.frozen.is_some())
+    }
+
+    /// Advances the region clock to an entry's time. A frozen region's clock stands still, or a
+    /// replica could drop values that the merged region still shows.
+    pub(crate) fn advance_clock(&mut self, leader_clock_ms: u64) {
+        if !self.is_frozen() || planted!(ClockRunsWhileFrozen) {
+            self.state.region_clock_ms = self.state.region_clock_ms.max(leader_clock_ms);
+        }
+    }
+}

@@ -1,0 +1,34 @@
+//! The state of a peer that takes part in a merge (`admin::merge`).
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use strata_proto::metapb::Region;
+use strata_proto::stratapb::MergeStatus;
+
+/// The state of a frozen source, or of a target that expects one.
+#[derive(Debug, Default)]
+pub(crate) struct Merging {
+    pub status: MergeStatus,
+    /// IDs of the source's peers that have confirmed, including this one.
+    pub confirmed: BTreeSet<u64>,
+    /// Whether the log GC worker is checking this peer's confirmation.
+    pub is_confirming: bool,
+    /// When the source's leader stops waiting for confirmations. A new leader does not wait.
+    pub thaw_at: Option<Duration>,
+    /// When the source last asked the scheduler whether it was merged away.
+    pub asked_at: Option<Duration>,
+    /// Whether the target's leader is due to check if the source is sealed.
+    pub checks_source: bool,
+    /// The source, if the target has reserved a snapshot that covers its last key.
+    pub reserved_source: Option<Region>,
+}
+
+impl Merging {
+    pub(crate) fn new(status: MergeStatus) -> Self {
+        Merging {
+            status,
+            ..Merging::default()
+        }
+    }
+}

@@ -1,0 +1,74 @@
+//! The records of regions that take part in a merge.
+//!
+//! A region's record names the attempt that it expects or is frozen for, and a frozen region has
+//! the state `Merging`. The seal is in the apply state instead, because a replica may apply it
+//! after the target has replaced the source's record with a tombstone.
+
+use strata_proto::metapb::Region;
+use strata_proto::raft_serverpb::{PeerState, RegionLocalState};
+use strata_proto::stratapb::{MergeStatus, RaftApplyState};
+
+use crate::engine::ReadView;
+use crate::error::Error;
+use crate::region_records::{read_apply_state, read_region_state};
+use crate::snapshot::overlaps;
+
+/// Returns the record of a live replica with the given part in a merge.
+#[must_use]
+pub fn live_region_state(region: &Region, merge: &MergeStatus) -> RegionLocalState {
+    let recorded = MergeStatus {
+        expects: merge.expects,
+        frozen: merge.frozen,
+        ..MergeStatus::default()
+    };
+    let state = match merge.frozen {
+        Some(_) => PeerState::Merging,
+        None => PeerState::Normal,
+    };
+    RegionLocalState {
+        state: state.into(),
+        region: Some(region.clone()),
+        merge_state: None,
+        strata_merge: (recorded != MergeStatus::default()).then_some(recorded),
+    }
+}
+
+/// Combines a replica's record and apply state into its part in a merge.
+#[must_use]
+pub fn merge_status(recorded: Option<MergeStatus>, apply: &RaftApplyState) -> MergeStatus {
+    let recorded = recorded.unwrap_or_default();
+    MergeStatus {
+        is_sealed: apply.is_sealed,
+        clock_ms: recorded.frozen.map_or(0, |_| apply.region_clock_ms),
+        ..recorded
+    }
+}
+
+/// Reads a replica's region and its part in a merge from a consistent view. Returns `None` if the
+/// replica is absent or has a tombstone.
+///
+/// # Errors
+/// Engine errors and `CorruptRecord`.
+pub fn read_live_region(
+    kv: &impl ReadView,
+    region_id: u64,
+) -> Result<Option<(Region, MergeStatus)>, Error> {
+    let record = read_region_state(kv, region_id)?;
+    let Some(record) = record.filter(|record| record.state() != PeerState::Tombstone) else {
+        return Ok(None);
+    };
+    let apply = read_apply_state(kv, region_id)?.unwrap_or_default();
+    let status = merge_status(record.strata_merge, &apply);
+    Ok(record.region.map(|region| (region, status)))
+}
+
+/// Returns whether `newer` proves that `older` was merged away: it is another region with a higher
+/// version that covers the last key of `older`. A region keeps that key for as long as it exists.
+/// Any other overlap proves nothing, because `newer` may have been split off from `older`.
+#[must_use]
+pub fn supersedes(newer: &Region, older: &Region) -> bool {
+    let version = |region: &Region| region.region_epoch.unwrap_or_default().version;
+    let reaches_end =
+        newer.end_key.is_empty() || !older.end_key.is_empty() && older.end_key <= newer.end_key;
+    newer.id != older.id && version(newer) > version(older) && reaches_end && overlaps(newer, older)
+}
