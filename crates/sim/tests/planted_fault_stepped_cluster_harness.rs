@@ -2,6 +2,8 @@
 
 mod common;
 
+use common::merge_steps::Checked;
+use common::merge_traps as traps;
 use common::peers::{change_peers, replace_for, settle};
 use common::{SECOND, leader_at, move_leader, ms, random_keys, short_logs, started, started_with};
 use strata_planted::{Fault, plant};
@@ -317,8 +319,73 @@ fn scenarios_have_no_violations_without_planted_faults() {
 /// takes directed scenarios.
 #[test]
 fn planted_fault_moves_that_ignore_disk_space_are_detected() {
-    assert_eq!(Fault::DIRECTED, [Fault::DiskSpaceIgnored]);
     let _planting = plant(Some(Fault::DiskSpaceIgnored));
     assert!(common::space::small_store_joins(0).is_err());
     assert!(common::space::one_of_four_disks_fills(0, common::space::RESERVE / 4).is_err());
+}
+
+/// A directed scenario, which takes a seed.
+type Trap = fn(u64) -> Checked;
+
+/// The faults of merges, each with the scenario that must detect it.
+const MERGE_FAULTS: &[(Fault, Trap)] = &[
+    (Fault::SealedByMajority, traps::replica_is_cut_off),
+    (Fault::FrozenCheckedTooEarly, traps::read_is_delayed),
+    (Fault::ConfirmedBeforeFlush, |seed| {
+        traps::power_is_cut_after_confirming(seed).map(drop)
+    }),
+    (Fault::ConfirmedWithoutTarget, traps::target_is_not_ready),
+    (
+        Fault::ThawedAfterSeal,
+        traps::leader_changes_during_the_seal,
+    ),
+    (
+        Fault::ReleasedTooEarly,
+        traps::leader_changes_during_the_seal,
+    ),
+    (Fault::SourceRemovedBeforeInstall, |seed| {
+        traps::store_misses_absorb(seed, None, true)
+    }),
+    (
+        Fault::SnapshotWithoutExpectation,
+        traps::store_misses_expect,
+    ),
+    (Fault::SealWritesRecord, traps::seal_is_applied_late),
+    (Fault::TargetVersionIgnored, traps::merge_is_repeated),
+    (
+        Fault::SourceRemovedWhileExpected,
+        traps::leftovers_have_a_leader,
+    ),
+    (
+        Fault::MergedByAnyOverlap,
+        traps::source_lags_behind_its_split,
+    ),
+    (
+        Fault::OnlyLeaderlessPeersAsk,
+        traps::leftovers_have_a_leader,
+    ),
+    (Fault::SessionsSurviveMerge, traps::operation_is_retried),
+    (Fault::TargetClockKept, traps::clocks_differ),
+    (Fault::ClockRunsWhileFrozen, traps::clocks_differ),
+];
+
+#[test]
+fn planted_faults_of_merges_are_detected() {
+    for (fault, scenario) in MERGE_FAULTS {
+        let planting = plant(Some(*fault));
+        let found = (0..10).find_map(|seed| Some((seed, scenario(seed).err()?)));
+        drop(planting);
+        let (seed, violation) = found.unwrap_or_else(|| panic!("{fault:?} is not detected"));
+        println!("{fault:?} {seed}: {violation:.150}");
+        assert_eq!(scenario(seed), Ok(()), "without {fault:?}");
+    }
+}
+
+#[test]
+fn every_directed_fault_has_a_test() {
+    let tested = MERGE_FAULTS.iter().map(|(fault, _)| *fault);
+    assert_eq!(
+        Vec::from_iter([Fault::DiskSpaceIgnored].into_iter().chain(tested)),
+        Fault::DIRECTED
+    );
 }

@@ -23,20 +23,18 @@ impl Freshness {
     /// Records the applied indexes in a batch that a store has written, and returns them by region.
     pub(crate) fn on_write(&mut self, store: u64, batch: &WriteBatch) -> Vec<(u64, u64)> {
         let mut named = Vec::new();
-        for change in batch.changes() {
-            if let Change::Put { cf, key, value } = change
-                && *cf == Cf::Raft
-                && let Some(region) = parse_apply_state(key)
-                && let Ok(state) =
-                    record::decode::<RaftApplyState>(RecordKind::RaftApplyState, key, value)
-            {
-                self.by_store.insert((store, region), state.applied_index);
-                let highest = self.highest.entry(region).or_default();
-                *highest = (*highest).max(state.applied_index);
-                named.push((region, state.applied_index));
-            }
+        for (region, state) in apply_states(batch) {
+            self.by_store.insert((store, region), state.applied_index);
+            let highest = self.highest.entry(region).or_default();
+            *highest = (*highest).max(state.applied_index);
+            named.push((region, state.applied_index));
         }
         named
+    }
+
+    /// Records that a region was merged away, so that no replica may serve a later read.
+    pub(crate) fn on_absorbed(&mut self, region: u64) {
+        self.highest.insert(region, u64::MAX);
     }
 
     /// Records the applied index that a store has recovered for a region at startup.
@@ -54,6 +52,20 @@ impl Freshness {
     pub(crate) fn applied(&self, store: u64, region: u64) -> u64 {
         self.by_store.get(&(store, region)).copied().unwrap_or(0)
     }
+}
+
+/// Returns the apply states that a batch writes, by region.
+pub(crate) fn apply_states(batch: &WriteBatch) -> impl Iterator<Item = (u64, RaftApplyState)> {
+    batch.changes().iter().filter_map(|change| match change {
+        Change::Put { cf, key, value } if *cf == Cf::Raft => {
+            let region = parse_apply_state(key)?;
+            Some((
+                region,
+                record::decode(RecordKind::RaftApplyState, key, value).ok()?,
+            ))
+        }
+        _ => None,
+    })
 }
 
 /// Parses the region ID from an apply state key.

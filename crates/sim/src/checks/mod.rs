@@ -12,6 +12,7 @@
 //! * Transactions: see `txn::finish`.
 //! * Control plane: see `control::checks`.
 //! * Placement: if scheduling is enabled, each region is fully replicated (`store_changes`).
+//! * Merges: with a scheduler, every merge ends, and no replica of an absorbed region remains.
 //! * Replicas: replicas with the same applied index hold the same data, byte for byte.
 //! * Logs: the logs of a region have no gaps, are equal on all replicas, and are within their
 //!   limits.
@@ -23,6 +24,7 @@ pub(crate) mod acknowledged;
 pub(crate) mod commits;
 pub(crate) mod freshness;
 pub(crate) mod leases;
+pub(crate) mod merges;
 pub(crate) mod observers;
 pub(crate) mod online;
 pub(crate) mod promises;
@@ -121,6 +123,10 @@ impl Cluster {
         found.extend(self.finish_scheduling().map(Violation::Scheduling));
         // The remaining checks require that regions no longer move.
         self.options.scheduling = None;
+        if self.options.scheduler {
+            let merging = self.run_until_none(CLIENTS_MAX, Cluster::why_merging);
+            found.extend(merging.map(Violation::NoProgress));
+        }
         let acknowledged = self.acknowledged();
         match self.read_everything() {
             Ok(values) => {

@@ -10,6 +10,7 @@
 //! | `commits` | commit indexes of leaders against the disks of their voters |
 //! | `leases` | the first message of each leader against the leases of all others |
 //! | `freshness` | reads against the applied indexes of all replicas |
+//! | `merges` | region records and seals |
 //! | here | writes after their deadline; memberships of the Raft cores |
 
 use strata_proto::eraftpb::ConfState;
@@ -73,7 +74,9 @@ impl Cluster {
         let mut found: Vec<Violation> = kept.err().into_iter().collect();
         found.extend(self.led_terms.check_transfer(message).err());
         found.extend(self.commits.check_order(message).err());
+        // The voters of a sealed region may be destroyed without a membership change.
         if let Some(entry) = store.entry(region_id)
+            && !self.merges.is_sealed(region_id)
             && let Some(commit) = self.commits.on_send(message, &entry.region)
         {
             let term = message.message.as_ref().map_or(0, |inner| inner.term);
@@ -101,6 +104,7 @@ impl Cluster {
     /// to the batch's applied indexes (rule `apply-after-sync`), because the batch may survive a
     /// crash.
     pub(crate) fn observe_apply(&mut self, id: u64, batch: &WriteBatch) {
+        self.observe_merges(id, batch);
         self.learn_regions(batch);
         self.observe_commits(batch);
         let named = self.freshness.on_write(id, batch);
@@ -210,7 +214,8 @@ pub(crate) fn regions_written(batch: &WriteBatch) -> Vec<Region> {
     normal.filter_map(|state| state.region).collect()
 }
 
-fn region_states(batch: &WriteBatch) -> impl Iterator<Item = (u64, RegionLocalState)> {
+/// Returns the region records that a batch writes, by region.
+pub(crate) fn region_states(batch: &WriteBatch) -> impl Iterator<Item = (u64, RegionLocalState)> {
     batch.changes().iter().filter_map(|change| match change {
         Change::Put { key, value, .. } => {
             let region_id = keys::parse_region_state(key)?;

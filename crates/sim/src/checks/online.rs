@@ -219,10 +219,10 @@ impl OnlineChecker {
         };
         for region_id in states
             .iter()
-            // Check only peers in the normal state. The data engine may be ahead of the log during
+            // Check only normal and frozen peers. The data engine may be ahead of the log during
             // a snapshot install (rule `install-repeated`), and for a destroyed peer, whose log is
             // deleted before its data (rule `tombstone-before-log`).
-            .filter(|state| state.state() == PeerState::Normal)
+            .filter(|state| matches!(state.state(), PeerState::Normal | PeerState::Merging))
             .filter_map(|state| state.region.as_ref())
             .map(|r| r.id)
         {

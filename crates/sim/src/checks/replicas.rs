@@ -82,7 +82,7 @@ pub(crate) fn replica_checksum(
     engines: &Engines<MemEngine>,
 ) -> Result<Option<(u64, u32)>, String> {
     let state = read_region_state(&engines.kv, region.id).map_err(|error| error.to_string())?;
-    if state.is_none_or(|state| state.state() != PeerState::Normal) {
+    if state.is_none_or(|state| !matches!(state.state(), PeerState::Normal | PeerState::Merging)) {
         return Ok(None);
     }
     let mut sum = crc32fast::Hasher::new();

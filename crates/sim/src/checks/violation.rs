@@ -337,6 +337,9 @@ pub enum Violation {
         /// ID of the second region.
         second: u64,
     },
+    /// An invariant of merges is broken.
+    #[error("merge: {0}")]
+    Merge(String),
     /// The scheduler's region directory has a gap, or differs from the actual regions.
     #[error("the scheduler's directory: {0}")]
     Directory(String),

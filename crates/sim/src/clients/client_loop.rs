@@ -384,7 +384,8 @@ impl Cluster {
         let is_full = matches!(error, Error::DiskFull { .. }) && self.has_filled_disk;
         let is_damaged =
             matches!(error, Error::Damaged(_) | Error::Unreadable(_)) && self.has_corrupted;
-        let is_explained = moved || is_full || is_damaged || (splits && self.counters.splits > 0);
+        let have_ranges_changed = self.counters.splits > 0 || self.merged_regions() > 0;
+        let is_explained = moved || is_full || is_damaged || (splits && have_ranges_changed);
         is_unexpected(error) && !is_explained
     }
 }

@@ -37,6 +37,7 @@ use strata_storage::{Cf, EngineError, Fault, ReadView};
 use crate::checks::commits::Commits;
 use crate::checks::freshness::Freshness;
 use crate::checks::leases::LedTerms;
+use crate::checks::merges::Merges;
 use crate::checks::online::OnlineChecker;
 use crate::checks::promises::Promises;
 use crate::checks::replicas::replica_checksum;
@@ -175,6 +176,7 @@ pub struct Cluster {
     pub(crate) pending_writes: BTreeMap<u64, PendingWrite>,
     pub(crate) led_terms: LedTerms,
     pub(crate) freshness: Freshness,
+    pub(crate) merges: Merges,
     /// Regions whose data the currently stepping store discarded before the step. It must not serve
     /// reads from them.
     pub(crate) discarded_regions: BTreeSet<u64>,
@@ -261,6 +263,7 @@ impl Cluster {
             pending_writes: BTreeMap::new(),
             led_terms: LedTerms::default(),
             freshness: Freshness::default(),
+            merges: Merges::default(),
             discarded_regions: BTreeSet::new(),
             trace: Trace::new(),
             queue: EventQueue::new(),
@@ -354,6 +357,7 @@ impl Cluster {
             Some(entry) => entry.region.clone(),
             None => {
                 let region = self.regions.iter().find(|region| region.id == region_id);
+                let region = region.or(self.merges.absorbed.get(&region_id));
                 Arc::new(region.expect("a known region").clone())
             }
         }

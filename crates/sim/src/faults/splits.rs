@@ -25,7 +25,7 @@ use crate::cluster::Cluster;
 /// Suffix that is appended to a group's last key to form a split key between that group and the
 /// next.
 const AFTER_GROUP: u8 = 0xff;
-/// How long ranges are checked after a split.
+/// How long ranges are checked after a split or merge.
 const RANGE_CHECK_TIME: Duration = Duration::from_secs(10);
 
 impl Cluster {
@@ -57,16 +57,18 @@ impl Cluster {
             match known {
                 Some(known) if version(known) >= version(&region) => {}
                 Some(known) => {
-                    *known = region;
-                    self.counters.splits += 1;
+                    let before = std::mem::replace(known, region.clone());
+                    self.counters.splits += u64::from(region.start_key > before.start_key);
                     self.check_ranges_until = self.queue.now() + RANGE_CHECK_TIME;
+                    self.on_range_changed(&before, &region);
                 }
+                None if self.merges.absorbed.contains_key(&region.id) => {}
                 None => self.regions.push(region),
             }
         }
     }
 
-    /// Checks that regions do not overlap after a store's step. Runs only shortly after a split.
+    /// Checks that regions do not overlap after a store's step, shortly after a split or merge.
     pub(crate) fn check_ranges(&mut self, id: u64) {
         if self.queue.now() >= self.check_ranges_until {
             return;
@@ -103,7 +105,7 @@ impl Cluster {
                 let serves =
                     entry.leads() && view.holds_lease(local) && view.is_applied_to_commit();
                 let version = entry.region.region_epoch.unwrap_or_default().version;
-                if serves && view.range_version() == version {
+                if serves && !view.is_frozen() && view.range_version() == version {
                     serving.push((*id, entry.region.clone()));
                 }
             }
@@ -119,7 +121,7 @@ impl Cluster {
 }
 
 /// Returns the positions of two different regions that overlap, if any.
-fn first_overlap(regions: &[std::sync::Arc<Region>]) -> Option<(usize, usize)> {
+pub(crate) fn first_overlap(regions: &[std::sync::Arc<Region>]) -> Option<(usize, usize)> {
     let mut order: Vec<usize> = (0..regions.len())
         .filter(|at| regions[*at].id != SYSTEM_REGION_ID)
         .collect();

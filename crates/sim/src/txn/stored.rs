@@ -211,7 +211,7 @@ impl Cluster {
                 return None;
             }
             let state = read_region_state(kv, region_id).ok()??;
-            let is_normal = state.state() == PeerState::Normal;
+            let is_normal = matches!(state.state(), PeerState::Normal | PeerState::Merging);
             let region = state.region.filter(|_| is_normal)?;
             let range = keys::data_range(&region.start_key, &region.end_key);
             Some(Replica { kv, range })

@@ -11,6 +11,7 @@ mod damage;
 mod default_swarm;
 mod liveness;
 mod membership;
+mod merge_protocol;
 mod partitions;
 mod reads;
 mod rebuild;

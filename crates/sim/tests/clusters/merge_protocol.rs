@@ -1,0 +1,284 @@
+//! The stores' side of merges. The tests take the scheduler's part.
+
+use rand::{Rng, SeedableRng};
+use rand_chacha::ChaCha8Rng;
+use strata_proto::stratapb::MergeAttempt;
+use strata_proto::stratapb::merge_command::Step;
+use strata_raftstore::{Error, InvalidRequest, RequestBody};
+use strata_sim::{
+    AttemptResult, CallOptions, Cluster, Crash, FaultKind, Faults, NetworkConditions, Workload,
+};
+
+use crate::common::merge_steps::{
+    Pair, SOURCE_KEY, TARGET_KEY, attempt_of, report_merged, request_of, split_request, status,
+};
+use crate::common::merge_traps as traps;
+use crate::common::{SECOND, ms, random_keys, seeds_or};
+
+#[test]
+fn merged_region_serves_both_ranges() {
+    let mut pair = Pair::new(1);
+    let before = [pair.source, pair.target].map(|id| pair.cluster.current_region(id));
+    pair.expect_on(&[1, 2, 3]).unwrap();
+    let split = split_request(&mut pair.cluster, pair.target, b"k7");
+    assert!(matches!(
+        pair.call(pair.target, split),
+        AttemptResult::Refused(_)
+    ));
+    pair.cluster.put(TARGET_KEY, "locked");
+    let began = pair.cluster.now();
+    pair.step(Step::Freeze);
+    assert!(pair.cluster.run_until(SECOND, |c| c.merged_regions() == 1));
+    assert!(pair.cluster.now() - began < ms(300));
+    pair.wait_until_gone(&[1, 2, 3]).unwrap();
+    let merged = pair.cluster.current_region(pair.target);
+    assert_eq!(
+        (&merged.start_key, &merged.end_key),
+        (&before[0].start_key, &before[1].end_key)
+    );
+    assert_eq!(
+        merged.region_epoch.unwrap().version,
+        pair.attempt.target_version + 1
+    );
+    assert_eq!(pair.cluster.get(SOURCE_KEY), Some("old".into()));
+    assert_eq!(pair.cluster.get(TARGET_KEY), Some("locked".into()));
+    pair.finish().unwrap();
+}
+
+#[test]
+fn malformed_steps_and_requested_seals_are_refused() {
+    let mut pair = Pair::new(2);
+    pair.expect_on(&[1, 2, 3]).unwrap();
+    let (good, empty) = (pair.attempt, MergeAttempt::default());
+    let with_system = MergeAttempt {
+        target_id: 1,
+        ..good
+    };
+    for (step, attempt) in [
+        (Step::Seal, good),
+        (Step::Unspecified, good),
+        (Step::Absorb, good),
+        (Step::Freeze, empty),
+        (Step::Freeze, with_system),
+    ] {
+        for region_id in [pair.source, pair.target] {
+            let result = pair.call(region_id, request_of(step, attempt).1);
+            assert!(
+                matches!(
+                    result,
+                    AttemptResult::Refused(Error::Invalid(InvalidRequest::Merge { .. }))
+                ),
+                "{step:?}: {result:?}"
+            );
+        }
+    }
+    // A source that was never frozen thaws too, and then refuses the late freeze.
+    pair.step(Step::Thaw);
+    assert!(!pair.try_step(Step::Freeze));
+    pair.wait_until_abandoned().unwrap();
+    pair.finish().unwrap();
+}
+
+#[test]
+fn source_thaws_if_a_replica_or_the_leader_is_cut_off() {
+    traps::replica_is_cut_off(0).unwrap();
+    traps::leader_is_cut_off(0).unwrap();
+}
+
+#[test]
+fn read_that_is_delayed_past_the_freeze_is_refused() {
+    traps::read_is_delayed(0).unwrap();
+}
+
+#[test]
+fn crash_rule_frozen_before_confirm_lets_a_store_replay_absorb() {
+    assert!((0..20).any(|seed| traps::power_is_cut_after_confirming(seed).unwrap()));
+}
+
+#[test]
+fn source_is_not_sealed_unless_every_target_replica_expects_it() {
+    traps::target_is_not_ready(0).unwrap();
+}
+
+#[test]
+fn seal_survives_a_leader_change_and_late_steps() {
+    traps::leader_changes_during_the_seal(0).unwrap();
+}
+
+#[test]
+fn crash_rule_source_goes_with_target_holds_when_a_store_misses_absorb() {
+    for split_key in [None, Some("k3"), Some("k5"), Some("k7")] {
+        for by_snapshot in [false, true] {
+            traps::store_misses_absorb(0, split_key, by_snapshot).unwrap();
+        }
+    }
+}
+
+#[test]
+fn snapshot_carries_the_expected_merge() {
+    traps::store_misses_expect(0).unwrap();
+}
+
+#[test]
+fn late_seal_does_not_revive_the_source() {
+    traps::seal_is_applied_late(0).unwrap();
+}
+
+#[test]
+fn leftover_replica_is_not_absorbed_again() {
+    traps::merge_is_repeated(0).unwrap();
+}
+
+#[test]
+fn leftover_replicas_ask_the_scheduler_but_wait_for_their_target() {
+    traps::leftovers_have_a_leader(0).unwrap();
+}
+
+#[test]
+fn split_of_a_lagging_source_is_not_mistaken_for_a_merge() {
+    traps::source_lags_behind_its_split(0).unwrap();
+}
+
+#[test]
+fn retry_across_a_merge_is_not_executed_twice() {
+    traps::operation_is_retried(0).unwrap();
+}
+
+#[test]
+fn merged_region_takes_the_later_clock() {
+    traps::clocks_differ(0).unwrap();
+}
+
+fn send(cluster: &mut Cluster, (region_id, body): (u64, RequestBody)) {
+    if let Some(leader) = cluster.leader_of(region_id) {
+        cluster.call(leader, region_id, body, &CallOptions::default());
+    }
+}
+
+/// Returns the next step for a target. It begins a merge only if `begins` is set.
+fn next_step(cluster: &Cluster, target_id: u64, begins: bool) -> Option<(Step, MergeAttempt)> {
+    let target = cluster.current_region(target_id);
+    let Some(attempt) = status(cluster, cluster.leader_of(target_id)?, target_id).expects else {
+        let mut regions = cluster.regions()[1..].iter();
+        let source = regions.find(|region| region.end_key == target.start_key)?;
+        let attempt = attempt_of(&cluster.current_region(source.id), &target);
+        return (begins && target.start_key.starts_with(b"k")).then_some((Step::Expect, attempt));
+    };
+    let leader = cluster.leader_of(attempt.source_id)?;
+    let [now, then] = [
+        cluster.current_region(attempt.source_id).region_epoch,
+        attempt.source_epoch,
+    ]
+    .map(|epoch| epoch.map(|epoch| epoch.conf_ver + epoch.version));
+    let step = match status(cluster, leader, attempt.source_id).is_sealed {
+        true => Step::Absorb,
+        false if now > then => Step::Release,
+        false if begins => Step::Freeze,
+        false => Step::Thaw,
+    };
+    Some((step, attempt))
+}
+
+/// Cuts the power of one or all stores at every stage of a merge.
+#[test]
+fn merge_completes_after_a_power_cut_at_any_time() {
+    for (seed, delay_ms) in (0..).zip([0, 2, 4, 8, 30, 60, 90, 110, 130, 150, 170, 200]) {
+        for stores in [&[1][..], &[2], &[3], &[1, 2, 3]] {
+            let mut pair = Pair::new(seed);
+            pair.step(Step::Expect);
+            let cluster = &mut pair.cluster;
+            send(cluster, request_of(Step::Freeze, pair.attempt));
+            cluster.run_for(ms(delay_ms));
+            for store in stores {
+                cluster.crash_store(*store, Crash::Power);
+                cluster.start_store(*store);
+            }
+            while cluster.merged_regions() == 0 {
+                assert!(cluster.now() < 60 * SECOND, "{:?}", cluster.why_merging());
+                if let Some((step, attempt)) = next_step(cluster, pair.target, true) {
+                    send(cluster, request_of(step, attempt));
+                }
+                cluster.run_for(ms(50));
+            }
+            pair.finish().unwrap();
+        }
+    }
+}
+
+/// Regions split and merge under random faults while clerks use them. Old steps arrive again, and
+/// every merged region is reported as such immediately.
+#[test]
+fn random_splits_and_merges_lose_nothing() {
+    use FaultKind::*;
+    let mut merged = 0;
+    for seed in seeds_or(0..12) {
+        println!("seed {seed}");
+        let mut cluster = Pair::new(seed).cluster;
+        let mut rng = ChaCha8Rng::seed_from_u64(seed);
+        let groups = Vec::from_iter((0..10).map(|n| vec![format!("k{n}a").into()]));
+        (0..3).for_each(|_| {
+            _ = cluster.add_clerk(Some(Workload::new(groups.clone(), random_keys())))
+        });
+        if seed % 3 == 0 {
+            cluster
+                .network
+                .set_conditions(NetworkConditions::unreliable());
+        }
+        let kinds = [
+            PowerCut,
+            Kill,
+            Pause,
+            Transfer,
+            SlowLink,
+            LateWorkers,
+            RegionTrouble,
+            MovePeers,
+        ];
+        cluster.start_faults(Faults::new(
+            &kinds[..7 + seed as usize % 2],
+            (ms(300), 2 * SECOND),
+        ));
+        let (mut sent, mut rounds) = (Vec::<(Step, MergeAttempt)>::new(), 0);
+        while rounds < 400 || cluster.why_merging().is_some() {
+            rounds += 1;
+            assert!(
+                rounds < 2000,
+                "{:?} {:?}",
+                cluster.why_merging(),
+                cluster.checker.violations()
+            );
+            if rounds == 400 {
+                cluster.heal();
+            }
+            let ids = Vec::from_iter(cluster.regions()[1..].iter().map(|region| region.id));
+            for id in &ids {
+                if let Some((step, attempt)) = next_step(&cluster, *id, rounds < 400)
+                    && (step != Step::Expect || rng.random_bool(0.1))
+                {
+                    sent.push((step, attempt));
+                    send(&mut cluster, request_of(step, attempt));
+                }
+            }
+            let sources = sent.iter().map(|(_, attempt)| attempt.source_id);
+            for id in std::collections::BTreeSet::from_iter(sources.filter(|id| !ids.contains(id)))
+            {
+                report_merged(&mut cluster, id);
+            }
+            if rounds < 380 && rng.random_bool(0.15) {
+                let key = format!("k{}", rng.random_range(0..10));
+                let region_id = cluster.region_of(key.as_bytes()).id;
+                let split = split_request(&mut cluster, region_id, key.as_bytes());
+                send(&mut cluster, (region_id, split));
+            }
+            if rounds < 380 && !sent.is_empty() && rng.random_bool(0.3) {
+                let (step, attempt) = sent[rng.random_range(0..sent.len())];
+                send(&mut cluster, request_of(step, attempt));
+            }
+            cluster.run_for(ms(40));
+        }
+        merged += cluster.merged_regions();
+        cluster.finish_clean();
+    }
+    println!("{merged} merges");
+    assert!(merged >= 12, "only {merged} merges");
+}
