@@ -19,7 +19,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use strata_proto::metapb;
-use strata_proto::stratapb::{DataCommand, DumpPage, RawSpace};
+use strata_proto::stratapb::{DataCommand, DumpPage, MergeCommand, RawSpace};
 
 use crate::error::Error;
 use crate::request::changes::{Changes, RegionSnapshot};
@@ -95,6 +95,9 @@ pub enum RequestBody {
         /// 1970. It is ignored below [`MERGE_LEVEL`](crate::MERGE_LEVEL).
         keep_until_ms: u64,
     },
+    /// Takes a step of a merge, in the log of its source or target. Response:
+    /// [`RegionResponse::Done`] once the step is applied.
+    Merge(MergeCommand),
     /// Reads the system region, linearizably. Response: [`RegionResponse::System`].
     SystemRead,
     /// Executes one command of the system region's state machine. Response:
@@ -106,7 +109,7 @@ pub enum RequestBody {
 /// exhaustive without listing these requests.
 macro_rules! admin_request {
     () => {
-        RequestBody::ChangePeers { .. } | RequestBody::Split { .. }
+        RequestBody::ChangePeers { .. } | RequestBody::Split { .. } | RequestBody::Merge(_)
     };
 }
 pub(crate) use admin_request;

@@ -12,6 +12,7 @@ mod default_swarm;
 mod liveness;
 mod membership;
 mod merge_policy;
+mod merge_protocol;
 mod partitions;
 mod reads;
 mod rebuild;
