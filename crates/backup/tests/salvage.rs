@@ -1,7 +1,7 @@
-//! Salvages simulated clusters after all their stores have lost power at once, while faults, splits
-//! and replica moves were in progress.
+//! Salvages simulated clusters after all their stores have lost power at once, while faults, splits,
+//! merges and replica moves were in progress.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 use std::sync::Mutex;
 use std::time::Duration;
@@ -22,7 +22,7 @@ use strata_sim::{
 use strata_storage::snapshot::{MemFiles, SnapshotManager};
 use strata_storage::{
     Cf, Direction, Durability, Engine, MemEngine, ReadView, WriteBatch, keys,
-    read_all_region_states,
+    read_all_region_states, read_live_region,
 };
 
 struct Salvaged {
@@ -234,6 +234,65 @@ fn salvage_recovers_a_write_beyond_a_followers_commit_index() {
         unapplied += u32::from(followers.iter().all(lacks));
     }
     assert!(unapplied > 0);
+}
+
+/// The power fails at each change of a replica's part in a merge, and once the merged region has
+/// taken writes. A follower alone may lack the last writes, so the clients pause before that.
+#[test]
+fn salvage_of_any_store_keeps_both_regions_in_every_state_of_a_merge() {
+    let mut reached = BTreeSet::new();
+    for changes in 1..=16 {
+        let mut cluster = started(ClusterOptions::new(3, changes % 3).with_scheduling());
+        let limit = Duration::from_secs(20);
+        assert!(cluster.run_until(limit, |cluster| cluster.why_not_upgraded().is_none()));
+        let target = cluster.region_of(b"b").id;
+        cluster.split_region(target, vec!["b".into()]);
+        assert!(cluster.run_until(limit, |cluster| cluster.region_of(b"a").id != target));
+        let source = cluster.region_of(b"a").id;
+        let write = |cluster: &mut Cluster, value| {
+            ["a", "c"]
+                .into_iter()
+                .for_each(|key| cluster.put(key, value));
+            assert!(cluster.run_until(limit, |cluster| cluster.why_unconverged().is_none()));
+        };
+        write(&mut cluster, "before");
+        // For each store: whether the target expects, and the source exists, is frozen or is sealed.
+        let states = |cluster: &Cluster| {
+            [1, 2, 3].map(|id| {
+                let kv = &cluster.store(id).engines.kv;
+                let status = |id| read_live_region(kv, id).unwrap().map(|(_, status)| status);
+                let source = status(source).map(|of| (of.frozen.is_some(), of.is_sealed));
+                (status(target).unwrap().expects.is_some(), source)
+            })
+        };
+        let is_merged = |cluster: &Cluster| states(cluster) == [(false, None); 3];
+        cluster.merge_region(source);
+        for _ in 0..changes {
+            let before = states(&cluster);
+            assert!(cluster.run_until(limit, |now| states(now) != before || is_merged(now)));
+        }
+        reached.extend(states(&cluster));
+        let mut value = "before";
+        if is_merged(&cluster) {
+            value = "after";
+            write(&mut cluster, value);
+        }
+        for ids in [&[1, 2, 3][..], &[1], &[2], &[3]] {
+            let salvaged = salvage_stores(&mut cluster, ids);
+            assert_eq!(
+                (salvaged.header.missing, salvaged.warnings),
+                (vec![], vec![])
+            );
+            let values = Vec::from_iter(salvaged.pairs.into_values());
+            assert_eq!(values, [value; 2], "{changes} changes, stores {ids:?}");
+        }
+    }
+    let sources = [(false, false), (true, false), (true, true)];
+    let expected = sources.map(|source| (true, Some(source)));
+    assert!(
+        reached.contains(&(false, None)) && expected.iter().all(|state| reached.contains(state)),
+        "{reached:?}"
+    );
 }
 
 #[test]

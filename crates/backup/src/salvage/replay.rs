@@ -2,6 +2,9 @@
 //!
 //! A follower learns late that an entry is committed, and persists the commit index later still. So
 //! entries beyond the stored commit index may have been acknowledged, and are applied too.
+//!
+//! A target can absorb its source only while that is frozen on disk. Frozen regions are therefore
+//! replayed last, because their logs may end in a thaw that was never committed.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,7 +12,9 @@ use std::time::Duration;
 use prost::Message;
 use strata_proto::eraftpb::{Entry, EntryType};
 use strata_proto::metapb::Region;
+use strata_proto::raft_cmdpb::AdminRequest;
 use strata_proto::raft_serverpb::PeerState;
+use strata_proto::stratapb::merge_command::Step;
 use strata_proto::stratapb::{EntryCommand, RaftApplyState};
 use strata_raftstore::{
     ApplyShard, ApplyTask, EntriesTask, RegionChange, SYSTEM_REGION_ID, find_peer_on,
@@ -18,7 +23,7 @@ use strata_scheduler::SchedulerMachine;
 use strata_storage::snapshot::{Installed, Installer, SnapshotEngine, SnapshotError};
 use strata_storage::{
     Cf, Durability, EngineError, WriteBatch, keys, read_all_region_states, read_apply_state,
-    read_raft_state, write_apply_state,
+    read_live_region, read_raft_state, write_apply_state,
 };
 
 use super::choose::{Quality, Replica};
@@ -73,7 +78,7 @@ pub(super) fn replay<E: SnapshotEngine>(
             return Ok(vec![unreplayed(Region::default(), Quality::Unlisted)?]);
         }
     };
-    let mut waiting = Vec::new();
+    let (mut waiting, mut frozen) = (Vec::new(), Vec::new());
     for state in states {
         let peer_state = state.state();
         let region = state.region.filter(|region| region.id != SYSTEM_REGION_ID);
@@ -91,6 +96,7 @@ pub(super) fn replay<E: SnapshotEngine>(
             Ok(())
         };
         match installed {
+            Ok(()) if peer_state == PeerState::Merging => frozen.push(region),
             Ok(()) => waiting.push(region),
             Err(
                 error @ (SnapshotError::DiskFull { .. }
@@ -102,7 +108,11 @@ pub(super) fn replay<E: SnapshotEngine>(
         }
     }
     let mut replicas = Vec::new();
-    while let Some(region) = waiting.pop() {
+    while let Some(region) = waiting.pop().or_else(|| frozen.pop()) {
+        // Skip a source whose target has just absorbed it.
+        if matches!(read_live_region(&store.kv, region.id), Ok(None)) {
+            continue;
+        }
         let cut_short = format!("region {} lacks the end of its log", region.id);
         let state = read_apply_state(&store.kv, region.id).map_err(|error| error.to_string());
         let state =
@@ -188,6 +198,9 @@ fn replay_region<E: SnapshotEngine>(
     let system = Arc::new(SchedulerMachine::new(Vec::new()));
     let mut shard = ApplyShard::new(store.store_id, BATCH_BYTES, system, Arc::default());
     shard.add_region(Arc::new(replica.region.clone()), state);
+    if let Some((_, status)) = read_live_region(&store.kv, region_id)? {
+        shard.set_merge(region_id, status);
+    }
     let (mut next, mut is_removed) = (state.applied_index + 1, false);
     while next <= last_index && !is_removed {
         let mut entries = read_entries(store, region_id, next, last_index)?;
@@ -234,6 +247,7 @@ fn replay_region<E: SnapshotEngine>(
                             region: Some(changed),
                             ..
                         } => replica.region = (*changed).clone(),
+                        RegionChange::Merge(step) => replica.region = (*step.region).clone(),
                         // Stop replaying, but keep the removed replica: its data is intact, and may
                         // be the last copy.
                         RegionChange::Removed { .. } => is_removed = true,
@@ -303,7 +317,11 @@ fn last_term<E: SnapshotEngine>(store: &Survivor<'_, E>, region_id: u64) -> Resu
 }
 
 fn changes_epoch(entry: &Entry) -> bool {
-    let splits = |command: EntryCommand| command.admin.is_some_and(|admin| admin.splits.is_some());
+    let changes = |admin: AdminRequest| {
+        let step = admin.strata_merge.map(|command| command.step());
+        admin.splits.is_some() || matches!(step, Some(Step::Thaw | Step::Absorb))
+    };
     entry.entry_type() != EntryType::EntryNormal
-        || EntryCommand::decode(entry.data.clone()).is_ok_and(splits)
+        || EntryCommand::decode(entry.data.clone())
+            .is_ok_and(|command| command.admin.is_some_and(changes))
 }

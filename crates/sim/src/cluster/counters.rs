@@ -68,6 +68,10 @@ counters! {
     conf_changes_in_partition "conf changes during a partition",
     /// Region splits.
     splits "splits",
+    /// Regions that were absorbed, counted on each replica.
+    merges "merges",
+    /// Frozen regions that have thawed, counted on each replica.
+    merges_abandoned "merges abandoned",
     /// Finished scheduler operators that changed the replicas of a region.
     operators "replica operators finished",
     /// Stores that joined the cluster.
@@ -120,6 +124,8 @@ impl Counters {
                 "session_repeats" => &mut self.duplicates_suppressed,
                 "sessions_expired" => &mut self.sessions_expired,
                 "sessions_evicted" => &mut self.sessions_evicted,
+                "merges_total" => &mut self.merges,
+                "merges_abandoned_total" => &mut self.merges_abandoned,
                 "votes_withheld" => &mut self.votes_withheld,
                 "requests_disk_full" => &mut self.disk_full_refusals,
                 "writes_throttled_total" => &mut self.writes_throttled,

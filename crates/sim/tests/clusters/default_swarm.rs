@@ -15,7 +15,8 @@ const SEEDS: u64 = 200;
 /// How often the fixed seeds together must reach each rare situation in `Counters`.
 const REACHED_MIN: u64 = 100;
 /// The situations that occur at most a few times in a seed, and how often they must be reached.
-const RAREST: [&str; 3] = [
+const RAREST: [&str; 4] = [
+    "merges abandoned",
     "stores joined",
     "stores upgraded under faults",
     "data directories returned",

@@ -78,6 +78,7 @@ pub fn split_request(cluster: &mut Cluster, region_id: u64, key: &[u8]) -> Reque
     RequestBody::Split {
         keys: vec![key.to_vec().into()],
         ids: ids[0]..ids[0] + count,
+        keep_until_ms: 0,
     }
 }
 

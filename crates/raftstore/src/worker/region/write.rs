@@ -28,7 +28,7 @@ use strata_storage::snapshot::{
 use strata_storage::{Cf, Durability, Error, WriteBatch, keys, supersedes};
 
 use super::{Shared, WorkerFault, fault, is_damage};
-use crate::local_regions::{range_version};
+use crate::local_regions::range_version;
 use crate::message::job::{JobDone, RegionJob};
 
 /// Delay before an install is retried.
