@@ -26,7 +26,7 @@ use crate::cluster_state::ClusterState;
 use crate::schedule::operator::Progress;
 
 /// An attempt is abandoned after this time, unless its source is sealed.
-const ATTEMPT_TIME: Duration = Duration::from_secs(10);
+const ATTEMPT_TIME: Duration = Duration::from_secs(5);
 const RESEND_INTERVAL: Duration = Duration::from_millis(500);
 
 #[derive(Debug)]

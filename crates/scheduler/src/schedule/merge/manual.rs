@@ -29,6 +29,13 @@ impl Schedule {
                 "cannot be merged while a restore is incomplete: see `strata status`".into(),
             );
         }
+        match self.merges.search.may_retry(now, source_id) {
+            Some(true) => {}
+            Some(false) => return Ok("another attempt".into()),
+            None => {
+                return Err("has repeatedly failed to merge: a replica may lag, or a region's clock may be ahead after a wall clock was wrong; see `strata why`".into());
+            }
+        }
         let pair = Pair::of(cluster, now, source_id).filter(|_| cluster.is_informed(now));
         let Some(pair) = pair else {
             return Ok("the reports of all stores".into());
@@ -57,9 +64,6 @@ impl Schedule {
                 }
                 false => {}
             }
-        }
-        if !self.merges.search.may_retry(now, source_id) {
-            return Ok("another attempt".into());
         }
         self.merges.start(now, &pair, true);
         self.next_round = now;

@@ -32,6 +32,11 @@ const SUM_DIVISOR: u64 = 2;
 const REST_DIVISOR: u32 = 6;
 /// Pause before a user's failed merge is repeated, in which the source serves its clients.
 const RETRY_PAUSE: Duration = Duration::from_secs(2);
+/// A user's merge is refused after this many failures, until [`REFUSAL_TIME`] has passed.
+const FAILURES_MAX: u32 = 4;
+const REFUSAL_TIME: Duration = Duration::from_secs(10);
+/// How long failures are remembered, so that they outlast the moves before the next attempt.
+const FAILURE_MEMORY: Duration = Duration::from_secs(3600);
 
 /// The times until which a region is not merged.
 #[derive(Debug, Default)]
@@ -44,6 +49,8 @@ struct Rest {
     boundary: Duration,
     /// Into its right neighbour, on request.
     retry: Duration,
+    /// The number of recent failures.
+    failures: u32,
 }
 
 #[derive(Debug, Default)]
@@ -64,15 +71,25 @@ impl Search {
         let rest = self.rests.entry(source_id).or_default();
         rest.failed = now + settings.merge_delay / REST_DIVISOR;
         rest.retry = now + RETRY_PAUSE;
+        rest.failures = rest.failures.saturating_add(1);
     }
 
-    pub fn may_retry(&self, now: Duration, source_id: u64) -> bool {
-        (self.rests.get(&source_id)).is_none_or(|rest| now >= rest.retry)
+    /// Returns whether a user's merge may start now, or `None` if it has failed too often.
+    pub fn may_retry(&mut self, now: Duration, source_id: u64) -> Option<bool> {
+        let Some(rest) = self.rests.get_mut(&source_id) else {
+            return Some(true);
+        };
+        if rest.failures >= FAILURES_MAX && now >= rest.retry + REFUSAL_TIME {
+            rest.failures = 0;
+        }
+        (rest.failures < FAILURES_MAX).then_some(now >= rest.retry)
     }
 
     fn note_load(&mut self, now: Duration, wall_ms: u64, delay: Duration, cluster: &ClusterState) {
-        (self.rests)
-            .retain(|_, rest| now < rest.hot.max(rest.failed).max(rest.boundary).max(rest.retry));
+        self.rests.retain(|_, rest| {
+            now < rest.hot.max(rest.failed).max(rest.boundary)
+                || (rest.failures > 0 && now < rest.retry + FAILURE_MEMORY)
+        });
         let hot = cluster.loads.hot();
         for region in hot.filter_map(|id| cluster.directory.by_id(id)) {
             let rest = self.rests.entry(region.id).or_default();
