@@ -25,6 +25,9 @@ use crate::tasks::{Port, Process};
 /// Timeout of each attempt, and the pause before the next one.
 const ATTEMPT_TIME: Duration = Duration::from_secs(2);
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
+/// How long a user waits for a merge. Neighbours whose clocks are ahead fail to merge one after the
+/// other, which may take minutes.
+const MERGE_PATIENCE: Duration = Duration::from_secs(60);
 /// Fraction of joins that are interrupted before the node has persisted its identity.
 const INTERRUPTED_JOINS: f64 = 0.25;
 /// Fraction of splits that are requested from the scheduler instead of the region's leader.
@@ -68,7 +71,7 @@ impl Cluster {
         };
         let end_key = Some(region.end_key.clone());
         let call = Call::MergeRegion(MergeRegionRequest { region_id, end_key });
-        self.request(call, |result| match result {
+        self.request_for(MERGE_PATIENCE, call, |result| match result {
             Ok(Reply::MergeRegion(progress)) => progress.waits_for.is_empty(),
             _ => is_refusal(result),
         });
@@ -152,9 +155,20 @@ impl Cluster {
 
     /// Repeats a call until `is_final` accepts its result.
     fn request(&mut self, call: Call, is_final: fn(&Result<Reply, CallError>) -> bool) {
+        self.request_for(Duration::MAX, call, is_final);
+    }
+
+    /// Like [`Cluster::request`], but the user interrupts the command after `limit`.
+    fn request_for(
+        &mut self,
+        limit: Duration,
+        call: Call,
+        is_final: fn(&Result<Reply, CallError>) -> bool,
+    ) {
         let port = self.executor.port(Process::Operator);
         self.start_request(Process::Operator, async move {
-            loop {
+            let end = port.now().saturating_add(limit);
+            while port.now() < end {
                 let callee = Callee::Store(port.ask(Cluster::draw_endpoint).await);
                 let request = (call.clone(), Origin::Direct);
                 if is_final(&send_call(&port, callee, request, ATTEMPT_TIME).await) {

@@ -1,5 +1,6 @@
 //! Merges regions while the clients are running, on request and automatically.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use rand::Rng;
@@ -29,11 +30,32 @@ impl Cluster {
             (takes_any || region.id >= FIRST_ALLOCATED_ID)
                 && !region.end_key.is_empty()
                 && !is_fixed_boundary(&region.end_key)
+                && (self.options.scheduling.is_some()
+                    || !self.options.membership_changes
+                    || self.shares_stores_with_next(region))
         };
         let regions = Vec::from_iter(self.regions.iter().filter(may_merge));
         if let Some(region_id) = regions.choose(rng).map(|region| region.id) {
             self.merge_region(region_id);
         }
+    }
+
+    /// Returns whether a region can merge without a move. After random membership changes, a store
+    /// may refuse the scheduler's new peers, whose IDs are lower than those of its earlier ones.
+    fn shares_stores_with_next(&self, region: &Region) -> bool {
+        let stores = |id| {
+            BTreeSet::from_iter(
+                self.current_region(id)
+                    .peers
+                    .iter()
+                    .map(|peer| peer.store_id),
+            )
+        };
+        let mut next = self
+            .regions
+            .iter()
+            .filter(|next| next.start_key == region.end_key);
+        next.any(|next| stores(next.id) == stores(region.id))
     }
 
     /// Returns whether regions may merge automatically within a run.

@@ -301,6 +301,21 @@ fn smaller_region_moves_to_its_neighbour_to_merge() {
 }
 
 #[test]
+fn requested_merge_is_refused_if_it_keeps_failing() {
+    let mut cluster = start(ClusterOptions::new(3, 8));
+    let (source, _) = split(&mut cluster, "b", false);
+    // The source's clock stays an hour ahead.
+    for by_ms in [3_600_000, -3_600_000] {
+        (1..=3).for_each(|id| cluster.store_mut(id).clock.step_wall(by_ms));
+        cluster.put("a", "value");
+    }
+    cluster.merge_region(source);
+    assert!(cluster.run_until(45 * SECOND, Cluster::requests_have_ended));
+    assert_eq!(regions(&cluster), Some(INITIAL + 1));
+    cluster.finish_clean();
+}
+
+#[test]
 fn nothing_merges_during_a_restore() {
     let mut cluster = start(ClusterOptions::new(3, 6));
     let marker = |action: Action| {
