@@ -1,19 +1,24 @@
 //! How a peer behaves during a merge, and how it handles the applied steps.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use strata_planted::planted;
 use strata_proto::metapb::Region;
 use strata_proto::stratapb::MergeStatus;
 use strata_storage::Engine;
 
-use super::propose::FREEZE_TIME;
 use crate::message::apply::MergeApplied;
 use crate::message::store::StoreRequest;
 use crate::peer::Peer;
 use crate::peer::context::StepContext;
 use crate::peer::state::merge::Merging;
 use crate::shard::Shard;
+
+/// How long a frozen source waits for confirmations, unless two election timeouts are longer.
+const FREEZE_TIME: Duration = Duration::from_secs(1);
+/// Maximum interval at which a frozen peer asks the scheduler whether it was merged away.
+const ASK_INTERVAL: Duration = Duration::from_secs(5);
 
 impl<E: Engine> Peer<E> {
     /// Returns whether this peer expects a source or is frozen.
@@ -86,7 +91,10 @@ impl<E: Engine> Peer<E> {
         let Some(merge) = &mut self.merge else {
             return;
         };
-        let (now, interval) = (context.now.monotonic, context.options.stale_time());
+        let (now, interval) = (
+            context.now.monotonic,
+            context.options.stale_time().min(ASK_INTERVAL),
+        );
         merge.checks_source = true;
         // Ask even if there is a leader, because leftover replicas can keep one forever.
         let asks = merge.status.frozen.is_some() && !planted!(OnlyLeaderlessPeersAsk);

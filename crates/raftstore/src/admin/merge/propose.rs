@@ -1,7 +1,5 @@
 //! The leader's side of a merge: validates requested steps, and proposes its own.
 
-use std::time::Duration;
-
 use strata_planted::planted;
 use strata_proto::metapb::Region;
 use strata_proto::stratapb::merge_command::Step;
@@ -21,8 +19,6 @@ use crate::peer::context::StepContext;
 /// How far a region's clock may be ahead of the wall clock when a merge begins. The merged region
 /// takes the later clock, which would expire the other region's values early.
 const CLOCK_LEAD_MAX_MS: u64 = 1000;
-/// How long a frozen source waits for confirmations, unless two election timeouts are longer.
-pub(super) const FREEZE_TIME: Duration = Duration::from_secs(1);
 
 /// Validates a requested step as far as possible without knowing its region.
 pub(crate) fn check_merge_form(
