@@ -97,9 +97,9 @@ impl Cluster {
                 let (attempt, source) = self.merges.frozen[&region_id].clone();
                 for (store_id, store) in self.stores.iter().filter(|(_, store)| !store.wiped) {
                     let records = read_all_region_states(&store.engines.kv.durable());
-                    let problem = records
-                        .ok()
-                        .and_then(|records| check_sealed(*store_id, &records, &attempt, &source));
+                    let problem = records.ok().and_then(|records| {
+                        check_sealed(*store_id, &records, (&attempt, &source), false)
+                    });
                     problems.extend(problem.map(|problem| format!("at the seal, {problem}")));
                 }
                 self.merges.sealed.insert(region_id, (attempt, source));
@@ -111,7 +111,8 @@ impl Cluster {
             .flatten()
         {
             let sealed = self.merges.sealed.values();
-            problems.extend(sealed.filter_map(|(one, of)| check_sealed(id, &records, one, of)));
+            problems
+                .extend(sealed.filter_map(|(one, of)| check_sealed(id, &records, (one, of), true)));
             problems.extend(check_overlap(id, &records));
         }
         (self.checker).report_all(problems.into_iter().map(Violation::Merge));
@@ -148,8 +149,8 @@ fn live(state: &RegionLocalState) -> Option<&Region> {
 fn check_sealed(
     store_id: u64,
     records: &[RegionLocalState],
-    attempt: &MergeAttempt,
-    source: &Region,
+    (attempt, source): (&MergeAttempt, &Region),
+    may_be_absorbed: bool,
 ) -> Option<String> {
     source.peers.iter().find(|peer| peer.store_id == store_id)?;
     let find = |id| (records.iter()).find(|one| one.region.as_ref().is_some_and(|r| r.id == id));
@@ -158,9 +159,10 @@ fn check_sealed(
     let is_destroyed = source.is_some_and(|source| live(source).is_none());
     let is_expected = target.and_then(|target| target.strata_merge?.expects) == Some(*attempt);
     let version = |region: &Region| region.region_epoch.unwrap_or_default().version;
-    let is_absorbed = target.is_some_and(|target| {
-        live(target).is_none_or(|region| version(region) > attempt.target_version)
-    });
+    let is_absorbed = may_be_absorbed
+        && target.is_some_and(|target| {
+            live(target).is_none_or(|region| version(region) > attempt.target_version)
+        });
     let is_valid = is_frozen && is_expected || (is_frozen || is_destroyed) && is_absorbed;
     (!is_valid).then(|| format!("store {store_id} has {source:?} and {target:?} for {attempt:?}"))
 }

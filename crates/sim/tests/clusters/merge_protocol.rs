@@ -12,7 +12,7 @@ use strata_sim::{
 use crate::common::merge_steps::{
     Pair, SOURCE_KEY, TARGET_KEY, attempt_of, report_merged, request_of, split_request, status,
 };
-use crate::common::merge_traps as traps;
+use crate::common::merge_traps::{self as traps, CatchUp};
 use crate::common::{SECOND, ms, random_keys, seeds_or};
 
 #[test]
@@ -108,8 +108,10 @@ fn seal_survives_a_leader_change_and_late_steps() {
 #[test]
 fn crash_rule_source_goes_with_target_holds_when_a_store_misses_absorb() {
     for split_key in [None, Some("k3"), Some("k5"), Some("k7")] {
-        for by_snapshot in [false, true] {
-            traps::store_misses_absorb(0, split_key, by_snapshot).unwrap();
+        traps::store_misses_absorb(0, split_key, CatchUp::Log).unwrap();
+        traps::store_misses_absorb(0, split_key, CatchUp::Snapshot).unwrap();
+        for seed in 0..8 {
+            traps::store_misses_absorb(seed, split_key, CatchUp::Both).unwrap();
         }
     }
 }

@@ -1,6 +1,9 @@
 //! Directed scenarios for the situations in which a merge could go wrong. They run both unchanged
 //! and with a planted fault.
 
+use std::cell::RefCell;
+use std::rc::Rc;
+
 use strata_proto::eraftpb::MessageType;
 use strata_proto::raft_serverpb::PeerState;
 use strata_proto::stratapb::data_command::Body;
@@ -197,9 +200,18 @@ pub fn leader_changes_during_the_seal(seed: u64) -> Checked {
     pair.finish()
 }
 
-/// Store 3 misses `Absorb` and any later split at `split_key`. It then catches up from a snapshot
-/// or from the log.
-pub fn store_misses_absorb(seed: u64, split_key: Option<&str>, by_snapshot: bool) -> Checked {
+/// How a lagging replica catches up.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum CatchUp {
+    Log,
+    Snapshot,
+    /// The delayed entries arrive together with a snapshot.
+    Both,
+}
+
+/// Store 3 misses `Absorb` and any later split at `split_key`, and then catches up.
+pub fn store_misses_absorb(seed: u64, split_key: Option<&str>, catch_up: CatchUp) -> Checked {
+    let by_snapshot = catch_up != CatchUp::Log;
     let mut pair = Pair::new(seed);
     let (source, target) = (pair.source, pair.target);
     if !by_snapshot {
@@ -212,7 +224,15 @@ pub fn store_misses_absorb(seed: u64, split_key: Option<&str>, by_snapshot: bool
         move_leader(&mut pair.cluster, TARGET_KEY, 2);
     }
     pair.expect_on(ALL)?;
-    let lost = pair.lose(move |e| e.message.region_id == target && e.to == 3);
+    let delayed = Rc::new(RefCell::new(Vec::new()));
+    let kept = delayed.clone();
+    let lost = pair.lose(move |e| {
+        let is_lost = e.message.region_id == target && e.to == 3;
+        if is_lost && e.kind() == Some(MessageType::MsgAppend) {
+            kept.borrow_mut().push(e.message.clone());
+        }
+        is_lost
+    });
     pair.step(Step::Freeze);
     pair.wait_until_gone(&[1, 2])?;
     pair.cluster.put(SOURCE_KEY, "new");
@@ -228,15 +248,25 @@ pub fn store_misses_absorb(seed: u64, split_key: Option<&str>, by_snapshot: bool
         "the expected source is kept",
     )?;
     let installed = counter(&pair.cluster, 3, "snapshots_installed");
-    // The source's tombstone must not overtake the target's batch.
+    let sent = counter(&pair.cluster, 2, "snapshots_sent");
+    // Slow applying widens the windows between the steps of both regions.
     pair.cluster.store_mut(3).disk.apply = (ms(1), ms(20));
     pair.cluster.network.remove_filter(lost);
+    if catch_up == CatchUp::Both {
+        pair.wait("a snapshot is sent", |c| {
+            counter(c, 2, "snapshots_sent") > sent
+        })?;
+        pair.cluster.run_for(ms(seed));
+        // Without the last entries, the snapshot is still of use.
+        let count = [8, usize::MAX][seed as usize % 2];
+        for message in delayed.take().into_iter().take(count) {
+            pair.cluster.inject(3, message);
+        }
+    }
     pair.wait_until_gone(ALL)?;
     pair.wait("store 3 catches up", |c| c.why_unconverged().is_none())?;
-    assert_eq!(
-        counter(&pair.cluster, 3, "snapshots_installed") > installed,
-        by_snapshot
-    );
+    let has_installed = counter(&pair.cluster, 3, "snapshots_installed") > installed;
+    assert!(has_installed == by_snapshot || catch_up == CatchUp::Both);
     pair.cluster.crash_store(3, Crash::Power);
     pair.cluster.start_store(3);
     pair.finish()
@@ -295,8 +325,8 @@ pub fn seal_is_applied_late(seed: u64) -> Checked {
     pair.finish()
 }
 
-/// The target leaves store 3 before `Absorb` arrives, splits at the old boundary, and returns. It is
-/// then asked to expect the leftover replica of the source again.
+/// The target leaves store 3 before `Absorb` arrives, splits at the old boundary, and returns. It
+/// is then asked to expect the leftover replica of the source again.
 pub fn merge_is_repeated(seed: u64) -> Checked {
     let mut pair = Pair::new(seed);
     let (source, target) = (pair.source, pair.target);
