@@ -344,7 +344,7 @@ const MERGE_FAULTS: &[(Fault, Trap)] = &[
         traps::leader_changes_during_the_seal,
     ),
     (Fault::SourceRemovedBeforeInstall, |seed| {
-        traps::store_misses_absorb(seed, None, traps::CatchUp::Snapshot)
+        traps::store_misses_absorb(seed, None, traps::CatchUp::Both)
     }),
     (
         Fault::SnapshotWithoutExpectation,

@@ -249,7 +249,8 @@ pub fn store_misses_absorb(seed: u64, split_key: Option<&str>, catch_up: CatchUp
     )?;
     let installed = counter(&pair.cluster, 3, "snapshots_installed");
     let sent = counter(&pair.cluster, 2, "snapshots_sent");
-    // Slow applying widens the windows between the steps of both regions.
+    // A slow disk widens the windows between the steps of both regions.
+    pair.cluster.store_mut(3).disk.sync = (ms(20), ms(40));
     pair.cluster.store_mut(3).disk.apply = (ms(1), ms(20));
     pair.cluster.network.remove_filter(lost);
     if catch_up == CatchUp::Both {
