@@ -45,6 +45,7 @@ use crate::message::store::StoreRequest;
 use crate::metrics::StoreMetrics;
 use crate::options::StoreOptions;
 use crate::peer::Peer;
+use crate::peer::sleep::wake_up;
 use crate::region::stale_peer::{expects_reply, tombstone_response};
 use crate::shard::Shard;
 use crate::time::Now;
@@ -223,9 +224,14 @@ impl Creations {
                 Some(self.response(region_id, event))
             }
             Decision::Hold => {
-                let merged = superseded_by(covered.local_regions, &message).map(Box::new);
+                // The covering peer may have been removed, and would not notice while it sleeps.
+                let sleeping = (covered.local_regions)
+                    .between(&message.start_key, &message.end_key)
+                    .find(|one| one.view.has_quiet_leader());
+                let wake = sleeping.map(|one| wake_up(one.region.id, one.peer, one.peer));
+                let notice = superseded_by(covered.local_regions, &message).or(wake);
                 self.hold(message, since);
-                merged.map(|merged| self.response(merged.region_id, ShardEvent::Message(merged)))
+                notice.map(|one| self.response(one.region_id, ShardEvent::Message(Box::new(one))))
             }
             Decision::Refuse { response } => {
                 self.metrics.messages_dropped_unknown.increment();

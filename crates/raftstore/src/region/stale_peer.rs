@@ -26,7 +26,6 @@ use std::time::Duration;
 
 use strata_proto::eraftpb::{Message, MessageType};
 use strata_proto::metapb::{Peer as PeerMeta, RegionEpoch};
-use strata_proto::pdpb::{PeerStats, RegionHeartbeatRequest};
 use strata_proto::raft_serverpb::{ExtraMessage, ExtraMessageType, RaftMessage};
 use strata_storage::Engine;
 
@@ -81,8 +80,12 @@ impl<E: Engine> Peer<E> {
             && find_peer(&self.region, from.id).is_none();
         if removed {
             context.metrics.messages_dropped_removed.increment();
-            let response = tombstone_response(message, own).filter(|_| expects_reply(message));
-            context.out.send_to(from.store_id, response);
+            if expects_reply(message) {
+                (context.out).send_to(from.store_id, tombstone_response(message, own));
+            } else if message.message.is_some() {
+                // The sender has handled a delayed message, which may have put it to sleep.
+                self.send_wake_up(context, from);
+            }
         }
         removed
     }
@@ -98,22 +101,6 @@ impl<E: Engine> Peer<E> {
         }
     }
 
-    /// Asks the scheduler whether this peer is still a member of an existing region.
-    pub(crate) fn ask_scheduler(&self, context: &mut StepContext<'_>, waited: Duration) {
-        let mut region = (*self.region).clone();
-        if let Some(range) = &self.expected_range {
-            (region.start_key, region.end_key) = (**range).clone();
-        }
-        context.out.reports.push(RegionHeartbeatRequest {
-            region: Some(region),
-            down_peers: vec![PeerStats {
-                peer: Some(self.peer),
-                down_seconds: waited.as_secs(),
-            }],
-            ..RegionHeartbeatRequest::default()
-        });
-    }
-
     /// Checks on every tick whether this peer may have been removed. If it has not heard from a
     /// leader for a while, it asks the scheduler, and less often the other members.
     pub(crate) fn tick_stale(&mut self, context: &mut StepContext<'_>) {
@@ -122,12 +109,15 @@ impl<E: Engine> Peer<E> {
             self.leader_contact_at = Some(now);
             return;
         }
+        if self.trusts_leader(context.liveness) {
+            return;
+        }
         let since = *self.leader_contact_at.get_or_insert(now);
         if now < since + context.options.stale_time() {
             return;
         }
         self.leader_contact_at = Some(now);
-        self.ask_scheduler(context, now - since);
+        self.report_no_leader(context, now - since);
         self.leaderless_for += now - since;
         if self.leaderless_for < context.options.peer_stale_time {
             return;

@@ -101,7 +101,7 @@ impl<E: Engine> Peer<E> {
         if asks && *merge.asked_at.get_or_insert(now) + interval <= now {
             merge.asked_at = Some(now);
             context.metrics.stale_checks.increment();
-            self.ask_scheduler(context, interval);
+            self.ask_scheduler(context, 0, interval);
         }
         self.maybe_confirm(context);
     }
