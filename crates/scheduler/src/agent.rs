@@ -235,11 +235,11 @@ fn request(step: RegionStep) -> Option<Action> {
     })
 }
 
-/// Returns a report's region, and whether it has a leader. A frozen leader also sends inquiries,
+/// Returns a report's region, and whether it has a term. A frozen leader also sends inquiries,
 /// which have none, and must not replace its reports.
 fn key_of(report: &RegionHeartbeatRequest) -> (u64, bool) {
     let region_id = report.region.as_ref().map_or(0, |region| region.id);
-    (region_id, report.leader.is_some())
+    (region_id, report.term != 0)
 }
 
 fn tombstone(stale: StalePeer) -> Action {

@@ -324,6 +324,30 @@ fn planted_fault_moves_that_ignore_disk_space_are_detected() {
     assert!(common::space::one_of_four_disks_fills(0, common::space::RESERVE / 4).is_err());
 }
 
+/// Runs a scenario of sleeping regions with a fault, and returns whether some seed fails.
+fn breaks(fault: Fault, scenario: fn(u64) -> bool) -> bool {
+    let _planting = plant(Some(fault));
+    !(0..10).all(scenario)
+}
+
+#[test]
+fn planted_fault_lease_of_a_sleeping_leader_is_detected() {
+    let scenario = common::sleep::isolated_leader_serves_no_stale_read;
+    assert!(breaks(Fault::QuietLeaderKeepsLease, scenario));
+}
+
+#[test]
+fn planted_fault_sleep_without_a_leader_is_detected() {
+    let scenario = common::sleep::regions_elect_after_a_power_cut;
+    assert!(breaks(Fault::LeaderlessPeerSleeps, scenario));
+}
+
+#[test]
+fn planted_fault_vote_request_that_wakes_nobody_is_detected() {
+    let scenario = common::sleep::follower_finds_its_leader_after_a_short_cut;
+    assert!(breaks(Fault::VoteRequestDoesNotWake, scenario));
+}
+
 /// A directed scenario, which takes a seed.
 type Trap = fn(u64) -> Checked;
 
@@ -344,7 +368,7 @@ const MERGE_FAULTS: &[(Fault, Trap)] = &[
         traps::leader_changes_during_the_seal,
     ),
     (Fault::SourceRemovedBeforeInstall, |seed| {
-        traps::store_misses_absorb(seed, None, true)
+        traps::store_misses_absorb(seed, None, traps::CatchUp::Both)
     }),
     (
         Fault::SnapshotWithoutExpectation,
@@ -384,8 +408,14 @@ fn planted_faults_of_merges_are_detected() {
 #[test]
 fn every_directed_fault_has_a_test() {
     let tested = MERGE_FAULTS.iter().map(|(fault, _)| *fault);
+    let others = [
+        Fault::QuietLeaderKeepsLease,
+        Fault::LeaderlessPeerSleeps,
+        Fault::VoteRequestDoesNotWake,
+        Fault::DiskSpaceIgnored,
+    ];
     assert_eq!(
-        Vec::from_iter([Fault::DiskSpaceIgnored].into_iter().chain(tested)),
+        Vec::from_iter(others.into_iter().chain(tested)),
         Fault::DIRECTED
     );
 }

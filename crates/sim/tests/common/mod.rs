@@ -5,6 +5,7 @@
 pub mod merge_steps;
 pub mod merge_traps;
 pub mod peers;
+pub mod sleep;
 pub mod space;
 
 use std::ops::Range;

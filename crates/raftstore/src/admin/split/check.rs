@@ -32,8 +32,8 @@ const ABANDONED_SEARCH_DELAY: Duration = Duration::from_secs(60);
 const SHRINK_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 impl<E: Engine> Peer<E> {
-    /// Returns whether a measurement is due or scheduled, in which case the peer must not
-    /// hibernate.
+    /// Returns whether a measurement is due or scheduled, in which case the peer must stay
+    /// awake.
     pub(crate) fn awaits_measure(&self, options: &StoreOptions) -> bool {
         let size = &self.size;
         self.splits_by_size(options)

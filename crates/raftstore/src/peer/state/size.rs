@@ -29,8 +29,13 @@ impl RegionSize {
         };
     }
 
+    /// Makes a measurement due, and keeps the size until then.
+    pub(crate) fn expire(&mut self) {
+        self.written = u64::MAX;
+    }
+
     pub(crate) fn on_written(&mut self, bytes: usize, has_deleted: bool) {
-        self.written += bytes as u64;
+        self.written = self.written.saturating_add(bytes as u64);
         self.has_shrunk |= has_deleted;
     }
 }
