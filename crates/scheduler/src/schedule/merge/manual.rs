@@ -7,6 +7,8 @@ use std::time::Duration;
 
 use super::{MERGES_MAX, Pair};
 use crate::cluster_state::ClusterState;
+use crate::schedule::operator::Reason;
+use crate::schedule::policy::repair;
 use crate::schedule::view::View;
 use crate::schedule::{Schedule, Settings};
 
@@ -55,7 +57,7 @@ impl Schedule {
                 true if cluster.is_paused() => {
                     return Err("or its neighbour needs a repair first, but scheduling is paused: run `strata operator resume`".into());
                 }
-                true => return Ok("a repair: see `strata operator list`".into()),
+                true => return self.await_repair(now, &view, &pair),
                 false if pair.next_move(&view, pair.smaller()).is_none() => {
                     return Err(format!(
                         "and region {} cannot be moved to the same stores, which need free disk space: see `strata store list`",
@@ -68,5 +70,26 @@ impl Schedule {
         self.merges.start(now, &pair, true);
         self.next_round = now;
         Ok("the merge to start".into())
+    }
+
+    /// Returns that the merge waits for a repair, or why that repair is not coming.
+    fn await_repair(&self, now: Duration, view: &View, pair: &Pair) -> Result<String, String> {
+        for region in pair.both() {
+            let why = match (repair::need(view, region), self.need(now, view, region)) {
+                (Some(_), None) => Some("has an extra replica: run `strata region remove-peer`"),
+                // A surplus replica may have to wait for the others to catch up.
+                (_, Some(reason)) if reason != Reason::Surplus => {
+                    repair::plan(view, region, reason, &[]).err()
+                }
+                _ => None,
+            };
+            if let Some(why) = why {
+                return Err(format!(
+                    "cannot be merged yet: region {} {why}",
+                    region.region.id
+                ));
+            }
+        }
+        Ok("a repair: see `strata operator list`".into())
     }
 }
