@@ -271,8 +271,13 @@ impl Cluster {
     fn on_store_input(&mut self, id: u64, input: StoreInput) {
         let event = match input {
             // Without scheduling, the scheduler is paused. Drop the steps that it sends before that,
-            // because they would conflict with random membership changes.
-            StoreInput::Step(_) if self.options.scheduling.is_none() => return,
+            // because they would conflict with random membership changes. Requested merges run.
+            StoreInput::Step(step)
+                if self.options.scheduling.is_none()
+                    && !matches!(step.body, strata_raftstore::RequestBody::Merge(_)) =>
+            {
+                return;
+            }
             StoreInput::Step(request) => {
                 let Request { header, body } = *request;
                 self.check_step(header.region_id, header.epoch.unwrap_or_default(), &body);

@@ -30,9 +30,7 @@ impl Cluster {
             (takes_any || region.id >= FIRST_ALLOCATED_ID)
                 && !region.end_key.is_empty()
                 && !is_fixed_boundary(&region.end_key)
-                && (self.options.scheduling.is_some()
-                    || !self.options.membership_changes
-                    || self.shares_stores_with_next(region))
+                && (self.options.scheduling.is_some() || self.shares_stores_with_next(region))
         };
         let regions = Vec::from_iter(self.regions.iter().filter(may_merge));
         if let Some(region_id) = regions.choose(rng).map(|region| region.id) {
@@ -40,8 +38,7 @@ impl Cluster {
         }
     }
 
-    /// Returns whether a region can merge without a move. After random membership changes, a store
-    /// may refuse the scheduler's new peers, whose IDs are lower than those of its earlier ones.
+    /// Returns whether a region can merge without a move, which a run without scheduling would drop.
     fn shares_stores_with_next(&self, region: &Region) -> bool {
         let stores = |id| {
             BTreeSet::from_iter(
@@ -71,8 +68,14 @@ impl Cluster {
         }
         let running = |cluster: &Cluster| {
             let (leader, _) = cluster.scheduler_leader()?;
-            let mut operators = leader.scheduling().ok()?.operators.into_iter();
-            operators.find(|operator| operator.reason == "merge")
+            let mut operators = leader.scheduling().ok()?.operators;
+            operators.retain(|operator| operator.reason == "merge");
+            // A random membership change may have made a move necessary, whose steps are dropped.
+            let is_stuck = cluster.options.scheduling.is_none()
+                && operators.iter().any(|one| !one.to_stores.is_empty());
+            operators.into_iter().find(|operator| {
+                !is_stuck || operator.to_stores.is_empty() && operator.step != "gather-replicas"
+            })
         };
         let has_ended =
             |cluster: &Cluster| cluster.requests_have_ended() && running(cluster).is_none();

@@ -304,8 +304,8 @@ fn smaller_region_moves_to_its_neighbour_to_merge() {
 fn requested_merge_is_refused_if_it_keeps_failing() {
     let mut cluster = start(ClusterOptions::new(3, 8));
     let (source, _) = split(&mut cluster, "b", false);
-    // The source's clock stays an hour ahead.
-    for by_ms in [3_600_000, -3_600_000] {
+    // The source's clock stays half a minute ahead.
+    for by_ms in [30_000, -30_000] {
         (1..=3).for_each(|id| cluster.store_mut(id).clock.step_wall(by_ms));
         cluster.put("a", "value");
     }
