@@ -2,6 +2,8 @@
 
 mod common;
 
+use common::merge_steps::Checked;
+use common::merge_traps as traps;
 use common::peers::{change_peers, replace_for, settle};
 use common::{SECOND, leader_at, move_leader, ms, random_keys, short_logs, started, started_with};
 use strata_planted::{Fault, plant};
@@ -344,4 +346,76 @@ fn planted_fault_sleep_without_a_leader_is_detected() {
 fn planted_fault_vote_request_that_wakes_nobody_is_detected() {
     let scenario = common::sleep::follower_finds_its_leader_after_a_short_cut;
     assert!(breaks(Fault::VoteRequestDoesNotWake, scenario));
+}
+
+/// A directed scenario, which takes a seed.
+type Trap = fn(u64) -> Checked;
+
+/// The faults of merges, each with the scenario that must detect it.
+const MERGE_FAULTS: &[(Fault, Trap)] = &[
+    (Fault::SealedByMajority, traps::replica_is_cut_off),
+    (Fault::FrozenCheckedTooEarly, traps::read_is_delayed),
+    (Fault::ConfirmedBeforeFlush, |seed| {
+        traps::power_is_cut_after_confirming(seed).map(drop)
+    }),
+    (Fault::ConfirmedWithoutTarget, traps::target_is_not_ready),
+    (
+        Fault::ThawedAfterSeal,
+        traps::leader_changes_during_the_seal,
+    ),
+    (
+        Fault::ReleasedTooEarly,
+        traps::leader_changes_during_the_seal,
+    ),
+    (Fault::SourceRemovedBeforeInstall, |seed| {
+        traps::store_misses_absorb(seed, None, traps::CatchUp::Both)
+    }),
+    (
+        Fault::SnapshotWithoutExpectation,
+        traps::store_misses_expect,
+    ),
+    (Fault::SealWritesRecord, traps::seal_is_applied_late),
+    (Fault::TargetVersionIgnored, traps::merge_is_repeated),
+    (
+        Fault::SourceRemovedWhileExpected,
+        traps::leftovers_have_a_leader,
+    ),
+    (
+        Fault::MergedByAnyOverlap,
+        traps::source_lags_behind_its_split,
+    ),
+    (
+        Fault::OnlyLeaderlessPeersAsk,
+        traps::leftovers_have_a_leader,
+    ),
+    (Fault::SessionsSurviveMerge, traps::operation_is_retried),
+    (Fault::TargetClockKept, traps::clocks_differ),
+    (Fault::ClockRunsWhileFrozen, traps::clocks_differ),
+];
+
+#[test]
+fn planted_faults_of_merges_are_detected() {
+    for (fault, scenario) in MERGE_FAULTS {
+        let planting = plant(Some(*fault));
+        let found = (0..10).find_map(|seed| Some((seed, scenario(seed).err()?)));
+        drop(planting);
+        let (seed, violation) = found.unwrap_or_else(|| panic!("{fault:?} is not detected"));
+        println!("{fault:?} {seed}: {violation:.150}");
+        assert_eq!(scenario(seed), Ok(()), "without {fault:?}");
+    }
+}
+
+#[test]
+fn every_directed_fault_has_a_test() {
+    let tested = MERGE_FAULTS.iter().map(|(fault, _)| *fault);
+    let others = [
+        Fault::QuietLeaderKeepsLease,
+        Fault::LeaderlessPeerSleeps,
+        Fault::VoteRequestDoesNotWake,
+        Fault::DiskSpaceIgnored,
+    ];
+    assert_eq!(
+        Vec::from_iter(others.into_iter().chain(tested)),
+        Fault::DIRECTED
+    );
 }

@@ -137,6 +137,7 @@ async fn transfer_to_healthier(
         }
     }
     let stores = reachable
+        .clone()
         .into_iter()
         .chain([(context.cluster.store_id, pulses.health())]);
     let situation = Situation {

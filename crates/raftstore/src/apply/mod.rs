@@ -30,6 +30,7 @@
 pub(crate) mod budget;
 pub(crate) mod command;
 pub(crate) mod overlay;
+mod peer;
 pub(crate) mod prefetch;
 pub(crate) mod sessions;
 
@@ -43,14 +44,16 @@ use prost::Message as _;
 use strata_proto::eraftpb::{Entry, EntryType};
 use strata_proto::metapb::Region;
 use strata_proto::raft_serverpb::{PeerState, RegionLocalState};
-use strata_proto::stratapb::{DataCommand, EntryCommand, RaftApplyState};
+use strata_proto::stratapb::{DataCommand, EntryCommand, MergeStatus, RaftApplyState};
 use strata_raft::EntryId;
-use strata_storage::{Cf, Durability, Engine, WriteBatch, keys, record, write_region_state};
+use strata_storage::{
+    Cf, Change, Durability, Engine, WriteBatch, keys, record, write_region_state,
+};
 
 use crate::apply::budget::BatchBudget;
 use crate::apply::command::{CommandContext, execute};
 use crate::apply::overlay::Overlay;
-use crate::apply::sessions::SessionTable;
+pub(crate) use crate::apply::peer::ApplyPeer;
 use crate::error::Error;
 use crate::fault::ApplyFault;
 use crate::local_regions::range_version;
@@ -65,21 +68,10 @@ use crate::system::SystemStateMachine;
 struct RegionProgress {
     state: RaftApplyState,
     entry_bytes: usize,
+    has_deleted: bool,
     changes: Vec<RegionChange>,
     /// The region was destroyed, so no apply state is written.
     destroyed: bool,
-}
-
-/// The state that the apply shard keeps for a region.
-#[derive(Debug)]
-pub(crate) struct ApplyPeer {
-    pub region: Arc<Region>,
-    pub state: RaftApplyState,
-    pub sessions: SessionTable,
-    /// Whether an entry has removed this store's peer. Later entries are not applied on this store.
-    pub removed: bool,
-    /// Whether the next entry needs a damaged file. Later entries are dropped.
-    is_halted: bool,
 }
 
 /// Applies the committed entries of the regions assigned to it.
@@ -113,14 +105,15 @@ impl ApplyShard {
 
     /// Adds a region with the apply state that is stored on disk.
     pub fn add_region(&mut self, region: Arc<Region>, state: RaftApplyState) {
-        let peer = ApplyPeer {
-            region,
-            state,
-            sessions: SessionTable::default(),
-            removed: false,
-            is_halted: false,
-        };
-        self.peers.insert(peer.region.id, Box::new(peer));
+        let peer = Box::new(ApplyPeer::new(region, state));
+        self.peers.insert(peer.region.id, peer);
+    }
+
+    /// Sets the part in a merge that is stored on disk for a region that was just added.
+    pub fn set_merge(&mut self, region_id: u64, status: MergeStatus) {
+        if let Some(peer) = self.peers.get_mut(&region_id) {
+            peer.set_merge(status);
+        }
     }
 
     /// Executes tasks into one batch until the batch is full. Always executes at least one entry.
@@ -211,6 +204,7 @@ impl ApplyShard {
                 region_id,
                 state: progress.state,
                 entry_bytes: progress.entry_bytes,
+                has_deleted: progress.has_deleted,
                 changes: progress.changes,
             });
         }
@@ -247,7 +241,7 @@ impl ApplyShard {
                     batch.abandon(region_id, task.proposals.into_iter().map(|one| one.waiting));
                     return Ok(None);
                 }
-                let entries = task.entries.len();
+                let (entries, written) = (task.entries.len(), batch.overlay.batch_mut().len());
                 let remaining = batch.apply_task(peer, task)?;
                 let remaining_entries = remaining.as_ref().map_or(0, |task| task.entries.len());
                 let remaining = remaining.map(ApplyTask::Entries);
@@ -259,6 +253,8 @@ impl ApplyShard {
                 self.metrics.applied_entries.add(done as u64);
                 let progress = progress.entry(region_id).or_default();
                 progress.entry_bytes += bytes - remaining_bytes;
+                let changes = batch.overlay.batch_mut().changes();
+                progress.has_deleted |= changes.iter().skip(written).any(Change::deletes_data);
                 progress.state = peer.state;
                 progress.changes.append(&mut batch.changes);
                 return Ok(remaining);
@@ -271,9 +267,11 @@ impl ApplyShard {
             ApplyTask::BeginInstall {
                 region,
                 state,
+                merge,
                 batch: install,
             } => {
                 self.add_region(region, state);
+                self.set_merge(region_id, *merge);
                 batch.overlay.batch_mut().append(install);
                 let progress = progress.entry(region_id).or_default();
                 progress.state = state;
@@ -414,7 +412,12 @@ impl<E: Engine> ApplyBatch<'_, E> {
             );
             return Ok(());
         };
-        peer.state.region_clock_ms = peer.state.region_clock_ms.max(command.leader_clock_ms);
+        peer.advance_clock(command.leader_clock_ms);
+        if peer.is_frozen() {
+            let leader = None;
+            self.refuse(take(waiting), &Error::NotLeader { region_id, leader });
+            return Ok(());
+        }
         if !command.commands.is_empty() && range_version(&peer.region) != entry_version(&command) {
             let current = vec![(*peer.region).clone()];
             self.refuse(take(waiting), &Error::EpochNotMatch { region_id, current });

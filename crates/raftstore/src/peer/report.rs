@@ -39,6 +39,7 @@ impl<E: Engine> Peer<E> {
             // region.
             approximate_size: self.size.bytes.map_or(0, |bytes| bytes.max(1)),
             pending_peers,
+            strata_merge: self.merge.as_ref().map(|merge| Box::new(merge.status)),
             ..RegionHeartbeatRequest::default()
         });
     }
@@ -46,9 +47,19 @@ impl<E: Engine> Peer<E> {
     /// Tells the scheduler that this peer has no leader. If the peer has been removed, the scheduler
     /// responds with a tombstone message.
     pub(crate) fn report_no_leader(&self, context: &mut StepContext<'_>, since: Duration) {
+        self.ask_scheduler(context, self.term, since);
+    }
+
+    /// Asks the scheduler whether this peer is still a member of an existing region. If the peer
+    /// was the leader in `term`, the question also means that it has stepped down.
+    pub(crate) fn ask_scheduler(&self, context: &mut StepContext<'_>, term: u64, since: Duration) {
+        let mut region = (*self.region).clone();
+        if let Some(range) = &self.expected_range {
+            (region.start_key, region.end_key) = (**range).clone();
+        }
         context.out.reports.push(RegionHeartbeatRequest {
-            region: Some((*self.region).clone()),
-            term: self.term,
+            region: Some(region),
+            term,
             down_peers: vec![PeerStats {
                 peer: Some(self.peer),
                 down_seconds: since.as_secs(),

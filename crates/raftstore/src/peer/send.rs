@@ -35,7 +35,8 @@ impl<E: Engine> Peer<E> {
             return;
         };
         let to_store_id = to_peer.store_id;
-        let extra_ctx = self.log_capacity_context(message.msg_type());
+        let mut extra_ctx = self.log_capacity_context(message.msg_type());
+        self.add_confirmation(message.msg_type(), &mut extra_ctx);
         let boot = self.quiet_boot(context, message.msg_type());
         let mut message = self.envelope(to_peer, message);
         message.strata_leader_boot = boot;

@@ -99,6 +99,7 @@ impl<E: Engine> Peer<E> {
             || self.lost_leadership_at.is_some()
             || self.is_installing()
             || self.is_halted()
+            || self.is_merging()
             || self.admin.is_due()
             || !self.sleep.removed.is_empty()
             || self.snapshots.has_timers()
@@ -268,13 +269,14 @@ impl<E: Engine> Peer<E> {
     }
 
     /// Returns whether this leader may be quiet. During a change, it might leave the region without
-    /// its followers learning that. Region 1 always needs its lease.
+    /// its followers learning that. A merge needs heartbeats, and region 1 its lease.
     fn is_settled(&self, context: &StepContext<'_>) -> bool {
         context.liveness.own_boot != 0
             && self.region.id != SYSTEM_REGION_ID
             && self.apply_state.applied_term == self.term
             && !self.raft.has_pending_change()
             && !is_joint(&self.region)
+            && !self.is_merging()
     }
 
     fn tick_leader(&mut self, context: &StepContext<'_>) {

@@ -183,6 +183,9 @@ impl<E: Engine> Shard<E> {
             ShardEvent::AdvanceClock { region_id } => {
                 self.step(now, region_id, |peer, _| peer.advance_clock = true);
             }
+            ShardEvent::Compacted { region_id } => {
+                self.step(now, region_id, |peer, _| peer.size.has_shrunk = true);
+            }
             ShardEvent::LogFetched(log) => {
                 self.step(now, log.fetch.region_id, |peer, context| {
                     peer.on_log_fetched(context, *log)
@@ -207,6 +210,9 @@ impl<E: Engine> Shard<E> {
                 message,
             } => self.on_create(now, *region, peer, view, *message),
             ShardEvent::New(new) => self.on_new_peer(now, new),
+            ShardEvent::Absorbed { region_id } => {
+                self.step(now, region_id, Peer::schedule_destroy);
+            }
             ShardEvent::Withdraw { region_id } => self.on_withdraw(region_id),
             ShardEvent::SendMessage(message) => self.on_send_message(*message),
             ShardEvent::JobDone(JobDone::Cleared { region_id }) => self.on_cleared(region_id),

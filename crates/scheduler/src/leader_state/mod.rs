@@ -16,6 +16,7 @@
 //!   split are in one update, provided that all stores support that command.
 
 mod forget_store;
+mod merges;
 mod replace_store;
 mod scheduling;
 mod store_requests;
@@ -30,7 +31,7 @@ use strata_proto::pdpb::RegionHeartbeatRequest;
 use strata_proto::stratapb::{
     ClusterDecisions, RegionCounts, RegionReports, RegionReportsReply, StalePeer, Version1Use,
 };
-use strata_raftstore::{MEMBERSHIP_LEVEL, SPLIT_LEVEL};
+use strata_raftstore::{MEMBERSHIP_LEVEL, MERGE_LEVEL, SPLIT_LEVEL};
 
 use crate::census::Census;
 use crate::cluster_state::ClusterState;
@@ -110,6 +111,8 @@ impl LeaderState {
     /// for longer than `down_time` counts as down.
     #[must_use]
     pub fn new(own_store: u64, now: Duration, down_time: Duration, system: SystemState) -> Self {
+        let mut schedule = Schedule::default();
+        schedule.merges.is_restoring = system.restore.is_some();
         let mut census = Census::default();
         (system.directory.iter()).for_each(|region| census.add(region, None, None));
         LeaderState {
@@ -122,7 +125,7 @@ impl LeaderState {
                 loads: Loads::default(),
                 census,
             },
-            schedule: Schedule::default(),
+            schedule,
             followed: BTreeMap::new(),
             has_old_store: false,
             v1: system.v1,
@@ -149,7 +152,7 @@ impl LeaderState {
         let inquiries = message.regions.iter();
         let mut reply = RegionReportsReply {
             stale_peers: inquiries
-                .filter_map(|report| self.stale_peer(report))
+                .filter_map(|report| self.merged_peer(report).or_else(|| self.stale_peer(report)))
                 .collect(),
             ..RegionReportsReply::default()
         };
@@ -176,6 +179,7 @@ impl LeaderState {
         }
         self.followed.insert(store_id, message.followed_level);
         self.has_old_store |= !message.is_new_cluster;
+        message.regions.retain(|report| !self.is_late(report));
         let mut reported = Vec::new();
         for region in message
             .regions
@@ -193,6 +197,9 @@ impl LeaderState {
         self.cluster
             .reports
             .on_condition(store_id, message.condition);
+        for report in &fresh {
+            self.schedule.merges.on_report(now, report);
+        }
         for region_id in reported {
             self.cluster.recount(region_id);
         }
@@ -288,6 +295,7 @@ impl LeaderState {
         known: &ClusterDecisions,
     ) -> Vec<Update> {
         self.cluster.system = Some(system);
+        self.schedule.merges.is_supported = known.in_use >= MERGE_LEVEL;
         let may_list = known.in_use >= MEMBERSHIP_LEVEL
             && self.writing_stores.is_empty()
             && self.leaving.is_empty();
@@ -323,6 +331,10 @@ impl LeaderState {
         let id = region.id;
         if let ReportVerdict::Changed { replaced } = self.cluster.directory.take(region)? {
             for id in replaced.into_iter().chain([id]) {
+                // A region leaves the directory only once another one has absorbed it.
+                if self.cluster.directory.by_id(id).is_none() {
+                    self.cluster.reports.forget(id);
+                }
                 self.cluster.recount(id);
             }
         }
@@ -474,7 +486,7 @@ impl LeaderState {
             regions,
             leaderless: regions - led,
             bytes: self.cluster.census.bytes(),
-            mergeable: 0,
+            mergeable: self.mergeable_regions(),
         }
     }
 

@@ -25,6 +25,9 @@ use crate::tasks::{Port, Process};
 /// Timeout of each attempt, and the pause before the next one.
 const ATTEMPT_TIME: Duration = Duration::from_secs(2);
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
+/// How long a user waits for a merge. Neighbours whose clocks are ahead fail to merge one after the
+/// other, which may take minutes.
+const MERGE_PATIENCE: Duration = Duration::from_secs(60);
 /// Fraction of joins that are interrupted before the node has persisted its identity.
 const INTERRUPTED_JOINS: f64 = 0.25;
 /// Fraction of splits that are requested from the scheduler instead of the region's leader.
@@ -61,6 +64,24 @@ impl Cluster {
         });
     }
 
+    /// Runs `strata region merge`, unless the region no longer exists.
+    pub fn merge_region(&mut self, region_id: u64) {
+        let Some(region) = self.regions.iter().find(|region| region.id == region_id) else {
+            return;
+        };
+        let end_key = Some(region.end_key.clone());
+        let call = Call::MergeRegion(MergeRegionRequest { region_id, end_key });
+        self.request_for(MERGE_PATIENCE, call, |result| match result {
+            Ok(Reply::MergeRegion(progress)) => progress.waits_for.is_empty(),
+            _ => is_refusal(result),
+        });
+    }
+
+    /// Repeats a call until it has succeeded once.
+    pub fn call_scheduler(&mut self, call: Call) {
+        self.request(call, Result::is_ok);
+    }
+
     /// Runs `strata store forget` until the store has been silent for long enough.
     pub fn forget_store(&mut self, store_id: u64) {
         let call = Call::ForgetStore(ForgetStoreRequest { store_id });
@@ -79,11 +100,26 @@ impl Cluster {
     /// # Panics
     /// If the cluster runs no control plane.
     pub fn split_region(&mut self, region_id: u64, keys: Vec<Bytes>) {
+        self.split(region_id, &keys, false);
+    }
+
+    /// Like [`Cluster::split_region`], but the new regions may merge automatically.
+    pub fn split_temporarily(&mut self, region_id: u64, keys: Vec<Bytes>) {
+        self.split(region_id, &keys, true);
+    }
+
+    /// Splits a region for a fault. If regions merge automatically, half of such splits allow that.
+    pub(crate) fn split_for_fault(&mut self, region_id: u64, keys: &[Bytes]) {
+        let is_temporary = self.merges_early() && self.rng.random();
+        self.split(region_id, keys, is_temporary);
+    }
+
+    fn split(&mut self, region_id: u64, keys: &[Bytes], is_temporary: bool) {
         assert!(self.options.scheduler, "splits need IDs from the scheduler");
         let space = self.options.space;
         let boundary = |key: &Bytes| Bytes::from(keys::compared_form(space, key).into_owned());
         let split_keys: Vec<Bytes> = keys.iter().map(boundary).collect();
-        if self.rng.random_bool(SPLITS_BY_SCHEDULER) {
+        if !is_temporary && self.rng.random_bool(SPLITS_BY_SCHEDULER) {
             let call = Call::SplitRegions(SplitRegionsRequest {
                 split_keys,
                 ..SplitRegionsRequest::default()
@@ -102,7 +138,10 @@ impl Cluster {
                 deadline: node.port.now() + ATTEMPT_TIME,
                 ..RequestHeader::default()
             };
-            let _ = node.control.split(header, split_keys, MAX_SPLIT_KEYS).await;
+            let _ = match is_temporary {
+                true => node.control.split_temporarily(header, split_keys).await,
+                false => node.control.split(header, split_keys, MAX_SPLIT_KEYS).await,
+            };
         });
     }
 
@@ -116,9 +155,20 @@ impl Cluster {
 
     /// Repeats a call until `is_final` accepts its result.
     fn request(&mut self, call: Call, is_final: fn(&Result<Reply, CallError>) -> bool) {
+        self.request_for(Duration::MAX, call, is_final);
+    }
+
+    /// Like [`Cluster::request`], but the user interrupts the command after `limit`.
+    fn request_for(
+        &mut self,
+        limit: Duration,
+        call: Call,
+        is_final: fn(&Result<Reply, CallError>) -> bool,
+    ) {
         let port = self.executor.port(Process::Operator);
         self.start_request(Process::Operator, async move {
-            loop {
+            let end = port.now().saturating_add(limit);
+            while port.now() < end {
                 let callee = Callee::Store(port.ask(Cluster::draw_endpoint).await);
                 let request = (call.clone(), Origin::Direct);
                 if is_final(&send_call(&port, callee, request, ATTEMPT_TIME).await) {

@@ -4,6 +4,7 @@ pub(crate) mod addresses;
 pub(crate) mod admin;
 pub(crate) mod install;
 pub(crate) mod log_gc;
+pub(crate) mod merge;
 pub(crate) mod reads;
 pub(crate) mod ready;
 pub(crate) mod recovery;
