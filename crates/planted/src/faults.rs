@@ -209,6 +209,8 @@ faults! {
     TargetClockKept = "source's clock lost by a merge",
     /// The clock of a frozen region advances.
     ClockRunsWhileFrozen = "clock runs while frozen",
+    /// A write that follows the freeze in the log is executed.
+    WrittenWhileFrozen = "write executed while frozen",
     ;
     /// A transactional command's writes are proposed even if the region's version has changed since
     /// it took its snapshot.

@@ -368,7 +368,7 @@ const MERGE_FAULTS: &[(Fault, Trap)] = &[
         traps::leader_changes_during_the_seal,
     ),
     (Fault::SourceRemovedBeforeInstall, |seed| {
-        traps::store_misses_absorb(seed, None, traps::CatchUp::Both)
+        traps::store_misses_absorb(seed, None, traps::CatchUp::Both).map(drop)
     }),
     (
         Fault::SnapshotWithoutExpectation,
@@ -391,6 +391,7 @@ const MERGE_FAULTS: &[(Fault, Trap)] = &[
     (Fault::SessionsSurviveMerge, traps::operation_is_retried),
     (Fault::TargetClockKept, traps::clocks_differ),
     (Fault::ClockRunsWhileFrozen, traps::clocks_differ),
+    (Fault::WrittenWhileFrozen, traps::leader_is_cut_off),
 ];
 
 #[test]

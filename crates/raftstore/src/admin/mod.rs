@@ -122,7 +122,11 @@ impl<E: Engine> Peer<E> {
                     .prepare_merge(context, request)?
                     .map(AdminCommand::Merge));
             }
-            _ if self.is_merging() => return Err(queue::busy(context)),
+            // Callers retry this error, whereas they treat `ServerIsBusy` as final.
+            _ if self.is_merging() => {
+                let leader = None;
+                return Err(Error::NotLeader { region_id, leader });
+            }
             RequestBody::ChangePeers { changes } => {
                 self.check_proposed_changes(context, changes)?;
                 AdminCommand::ChangePeers(changes.clone())

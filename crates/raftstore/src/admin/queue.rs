@@ -18,9 +18,9 @@ use crate::message::job::RegionJob;
 use crate::peer::Peer;
 use crate::peer::context::StepContext;
 use crate::peer::state::ready::FreshProposal;
-use crate::request::Request;
 use crate::request::check::check_epoch;
 use crate::request::pending::PendingRequest;
+use crate::request::{Request, RequestBody};
 
 impl<E: Engine> Peer<E> {
     /// Queues an admin request, or refuses it if another is already waiting.
@@ -89,7 +89,13 @@ impl<E: Engine> Peer<E> {
             }
             // Retry later, for at most `park_time`.
             Ok(None) => self.admin.waiting = Some(pending),
-            Err(error) => context.out.replies.push((pending.reply, Err(error))),
+            Err(error) => {
+                if matches!(body, RequestBody::Merge(_)) {
+                    // The scheduler may have acted on a report that overtook a newer one.
+                    self.report_if_leader(context);
+                }
+                context.out.replies.push((pending.reply, Err(error)));
+            }
         }
     }
 
@@ -110,7 +116,7 @@ impl<E: Engine> Peer<E> {
     }
 }
 
-pub(super) fn busy(context: &StepContext<'_>) -> Error {
+fn busy(context: &StepContext<'_>) -> Error {
     Error::ServerIsBusy {
         reason: "another change to the region is in progress",
         backoff_ms: context.options.park_time.as_millis() as u64,

@@ -407,7 +407,7 @@ impl<E: Engine> ApplyBatch<'_, E> {
             return Ok(());
         };
         peer.advance_clock(command.leader_clock_ms);
-        if peer.is_frozen() {
+        if peer.is_frozen() && !strata_planted::planted!(WrittenWhileFrozen) {
             let leader = None;
             self.refuse(take(waiting), &Error::NotLeader { region_id, leader });
             return Ok(());

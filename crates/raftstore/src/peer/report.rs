@@ -130,6 +130,7 @@ impl<E: Engine> Peer<E> {
         self.view.set_lagging(self.lagging(context));
         let pending = self.pending_peers(context);
         let is_unchanged = self.reported_at.is_some()
+            && !self.is_merging()
             && self.reported_size == self.size.bytes
             && pending
                 .iter()

@@ -23,7 +23,7 @@ fn merged_region_serves_both_ranges() {
     let split = split_request(&mut pair.cluster, pair.target, b"k7");
     assert!(matches!(
         pair.call(pair.target, split),
-        AttemptResult::Refused(_)
+        AttemptResult::Refused(Error::NotLeader { .. })
     ));
     pair.cluster.put(TARGET_KEY, "locked");
     let began = pair.cluster.now();
@@ -108,12 +108,31 @@ fn seal_survives_a_leader_change_and_late_steps() {
 #[test]
 fn crash_rule_source_goes_with_target_holds_when_a_store_misses_absorb() {
     for split_key in [None, Some("k3"), Some("k5"), Some("k7")] {
-        traps::store_misses_absorb(0, split_key, CatchUp::Log).unwrap();
-        traps::store_misses_absorb(0, split_key, CatchUp::Snapshot).unwrap();
-        for seed in 0..8 {
-            traps::store_misses_absorb(seed, split_key, CatchUp::Both).unwrap();
-        }
+        let installs = |seed, how| traps::store_misses_absorb(seed, split_key, how).unwrap();
+        assert!(!installs(0, CatchUp::Log) && installs(0, CatchUp::Snapshot));
+        (0..8).for_each(|seed| _ = installs(seed, CatchUp::Both));
     }
+}
+
+#[test]
+fn crash_rule_source_goes_with_target_holds_when_the_install_is_interrupted() {
+    for (seed, split_key) in [(0, None), (2, None), (0, Some("k3")), (2, Some("k3"))] {
+        traps::store_misses_absorb(seed, split_key, CatchUp::InterruptedSnapshot).unwrap();
+    }
+}
+
+#[test]
+fn source_with_steady_writes_and_a_slow_follower_freezes() {
+    let mut pair = Pair::new(3);
+    pair.expect_on(&[1, 2, 3]).unwrap();
+    pair.cluster.network.slow_down(3, 1, (ms(50), ms(50)));
+    let mut workload = Workload::new(vec![vec!["k2".into()]], random_keys());
+    workload.pause = (ms(0), ms(1));
+    pair.cluster.add_client(workload);
+    pair.cluster.run_for(ms(200));
+    pair.step(Step::Freeze);
+    pair.wait_until_gone(&[1, 2, 3]).unwrap();
+    pair.finish().unwrap();
 }
 
 #[test]

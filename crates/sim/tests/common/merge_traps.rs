@@ -79,6 +79,21 @@ pub fn leader_is_cut_off(seed: u64) -> Checked {
         get_at(&mut pair.cluster, 1, SOURCE_KEY, false),
         Ok(Some("old".into()))
     );
+    // A write waits at the next leader, which proposes it before it has applied the freeze.
+    for (from, to) in [(2, 3), (3, 2)] {
+        pair.cluster.network.slow_down(from, to, (ms(20), ms(20)));
+    }
+    let candidate = move |c: &Cluster| {
+        let has_no_leader = |id: &u64| c.store(*id).entry(source).unwrap().view.leader() == 0;
+        [2, 3].into_iter().find(has_no_leader)
+    };
+    pair.wait("a follower campaigns", |c| candidate(c).is_some())?;
+    let (store, options) = (candidate(&pair.cluster).unwrap(), CallOptions::default());
+    let put = pair
+        .cluster
+        .call(store, source, put_body("k2", "x"), &options);
+    let is_refused = matches!(pair.cluster.wait_for(put), AttemptResult::Refused(_));
+    require(is_refused, "a write after the freeze is refused")?;
     pair.wait_until_abandoned()?;
     assert_eq!(counter(&pair.cluster, 2, "merges_abandoned_total"), 1);
     pair.finish()
@@ -207,10 +222,13 @@ pub enum CatchUp {
     Snapshot,
     /// The delayed entries arrive together with a snapshot.
     Both,
+    /// The store loses power while it installs a snapshot that has replaced the source.
+    InterruptedSnapshot,
 }
 
-/// Store 3 misses `Absorb` and any later split at `split_key`, and then catches up.
-pub fn store_misses_absorb(seed: u64, split_key: Option<&str>, catch_up: CatchUp) -> Checked {
+/// Store 3 misses `Absorb` and any later split at `split_key`, and then catches up. Returns
+/// whether it has installed a snapshot.
+pub fn store_misses_absorb(seed: u64, split_key: Option<&str>, catch_up: CatchUp) -> Checked<bool> {
     let by_snapshot = catch_up != CatchUp::Log;
     let mut pair = Pair::new(seed);
     let (source, target) = (pair.source, pair.target);
@@ -253,6 +271,14 @@ pub fn store_misses_absorb(seed: u64, split_key: Option<&str>, catch_up: CatchUp
     pair.cluster.store_mut(3).disk.sync = (ms(20), ms(40));
     pair.cluster.store_mut(3).disk.apply = (ms(1), ms(20));
     pair.cluster.network.remove_filter(lost);
+    if catch_up == CatchUp::InterruptedSnapshot {
+        let is_applying = |c: &Cluster| record(c, 3, target).state() == PeerState::Applying;
+        pair.wait("the install begins", is_applying)?;
+        pair.cluster.run_for(ms(10 * seed));
+        pair.cluster.crash_store(3, Crash::Power);
+        assert!(is_tombstone(&pair.cluster, 3, source) && is_applying(&pair.cluster));
+        pair.cluster.start_store(3);
+    }
     if catch_up == CatchUp::Both {
         pair.wait("a snapshot is sent", |c| {
             counter(c, 2, "snapshots_sent") > sent
@@ -267,10 +293,9 @@ pub fn store_misses_absorb(seed: u64, split_key: Option<&str>, catch_up: CatchUp
     pair.wait_until_gone(ALL)?;
     pair.wait("store 3 catches up", |c| c.why_unconverged().is_none())?;
     let has_installed = counter(&pair.cluster, 3, "snapshots_installed") > installed;
-    assert!(has_installed == by_snapshot || catch_up == CatchUp::Both);
     pair.cluster.crash_store(3, Crash::Power);
     pair.cluster.start_store(3);
-    pair.finish()
+    pair.finish().map(|()| has_installed)
 }
 
 /// Store 3 misses `Expect`, and receives it in a snapshot.

@@ -1,5 +1,8 @@
 //! A leader transfer in progress (`transfer_leader`), and queued admin commands (`admin::queue`).
 
+use strata_proto::stratapb::merge_command::Step;
+
+use crate::request::RequestBody;
 use crate::request::pending::PendingRequest;
 
 /// A leader transfer in progress.
@@ -41,8 +44,13 @@ impl AdminQueue {
             .filter(|index| applied.is_some_and(|applied| applied < *index));
     }
 
-    /// Returns whether writes are waiting for a change.
+    /// Returns whether writes are waiting for a change. They also wait while a freeze is queued, so
+    /// that the slowest follower can catch up.
     pub(crate) fn holds_writes(&self) -> bool {
-        self.holds_until.is_some()
+        let is_freeze = |pending: &PendingRequest| match &pending.request.body {
+            RequestBody::Merge(command) => command.step() == Step::Freeze,
+            _ => false,
+        };
+        self.holds_until.is_some() || self.waiting.as_ref().is_some_and(is_freeze)
     }
 }
