@@ -1,5 +1,7 @@
 //! Tests for lookups in `LocalRegions` and for the state that a `PeerView` publishes.
 
+use std::time::Duration;
+
 use super::*;
 use crate::error::Error;
 use crate::request::pending::{Expiry, ReadBody, ReadTask};

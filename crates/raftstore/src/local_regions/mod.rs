@@ -1,0 +1,270 @@
+//! The regions of this store, and the published state of their peers.
+//!
+//! Only the store FSM changes the [`LocalRegions`]. Everything else reads immutable copies, which
+//! are numbered by a generation counter. Frequently changing state (leader, lease, indexes) is in a
+//! [`PeerView`], which the peer's shard publishes and any thread may read.
+
+mod view;
+
+use std::ops::Bound;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use bytes::Bytes;
+use imbl::OrdMap;
+use parking_lot::RwLock;
+use strata_proto::metapb::{Peer, PeerRole, Region};
+pub use strata_storage::bootstrap::SYSTEM_REGION_ID;
+use strata_storage::keys;
+use strata_storage::snapshot::overlaps;
+
+use view::ViewChanges;
+pub use view::{HeldFor, LaggingPeer, LogHold, PeerNumbers, PeerView};
+
+/// Identifies a state of a store's regions. Take it before visiting them: the result then stays
+/// valid for as long as the stamp is unchanged.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct RegionsStamp(u64, u64);
+
+/// One region of this store.
+#[derive(Debug)]
+pub struct LocalRegion {
+    /// The region.
+    pub region: Arc<Region>,
+    /// Its peer on this store.
+    pub peer: Peer,
+    /// The Raft shard that owns the peer.
+    pub shard: usize,
+    /// Published state of the peer.
+    pub view: Arc<PeerView>,
+    /// The regions that the last split created, as they were at that time.
+    pub split_off: Arc<[Region]>,
+}
+
+impl LocalRegion {
+    /// Returns the region's leader according to this store's peer.
+    pub fn leader(&self) -> Option<Peer> {
+        find_peer(&self.region, self.view.leader())
+    }
+
+    /// Returns whether this store's peer is the leader, according to its view.
+    pub fn leads(&self) -> bool {
+        self.view.leader() == self.peer.id
+    }
+}
+
+/// Returns the `version` of a region's epoch.
+pub(crate) fn range_version(region: &Region) -> u64 {
+    region.region_epoch.map_or(0, |epoch| epoch.version)
+}
+
+/// Returns the region's peer with the given ID, or `None` if the ID is 0 or unknown.
+pub fn find_peer(region: &Region, peer_id: u64) -> Option<Peer> {
+    region.peers.iter().find(|peer| peer.id == peer_id).cloned()
+}
+
+/// Returns the region's peer on the given store.
+pub fn find_peer_on(region: &Region, store_id: u64) -> Option<&Peer> {
+    region.peers.iter().find(|peer| peer.store_id == store_id)
+}
+
+/// Returns whether a region has a joint membership.
+pub fn is_joint(region: &Region) -> bool {
+    region.peers.iter().any(|peer| {
+        matches!(
+            peer.role(),
+            PeerRole::IncomingVoter | PeerRole::DemotingVoter
+        )
+    })
+}
+
+/// An immutable copy of all regions on this store, indexed by ID and by key.
+#[derive(Clone, Debug, Default)]
+pub struct LocalRegions {
+    /// Version of this copy, which is incremented by every change.
+    pub generation: u64,
+    /// Peers that were created by a message, by region ID. They have no range until their first
+    /// snapshot.
+    pub creating: OrdMap<u64, Peer>,
+    // Persistent maps share unchanged parts with their copies, so a change stays cheap with 50,000 regions.
+    by_id: OrdMap<u64, Arc<LocalRegion>>,
+    /// Region IDs by start key. Excludes the system region, which has no range.
+    by_start: OrdMap<Bytes, u64>,
+    changes: Arc<ViewChanges>,
+}
+
+impl LocalRegions {
+    /// Creates a map of the given regions.
+    pub fn new(generation: u64, entries: Vec<LocalRegion>) -> Self {
+        let mut local_regions = LocalRegions {
+            generation,
+            ..LocalRegions::default()
+        };
+        for entry in entries {
+            local_regions.insert(entry);
+        }
+        local_regions
+    }
+
+    fn insert(&mut self, entry: LocalRegion) {
+        let id = entry.region.id;
+        self.remove(id);
+        entry.view.changes.get_or_init(|| self.changes.clone());
+        if id != SYSTEM_REGION_ID {
+            self.by_start.insert(entry.region.start_key.clone(), id);
+        }
+        self.by_id.insert(id, Arc::new(entry));
+    }
+
+    fn remove(&mut self, region_id: u64) {
+        let Some(gone) = self.by_id.remove(&region_id) else {
+            return;
+        };
+        let start = &gone.region.start_key;
+        if self.by_start.get(start) == Some(&region_id) {
+            self.by_start.remove(start);
+        }
+    }
+
+    /// Returns a copy with the given regions added, replacing any that have the same ID.
+    ///
+    /// # Panics
+    /// If two regions overlap afterwards.
+    #[must_use]
+    pub fn with(&self, generation: u64, entries: impl IntoIterator<Item = LocalRegion>) -> Self {
+        let mut next = self.clone();
+        next.generation = generation;
+        let mut changed = Vec::new();
+        for entry in entries {
+            next.creating.remove(&entry.region.id);
+            changed.push(entry.region.clone());
+            next.insert(entry);
+        }
+        // Check only after inserting all entries, because the old version of a split region
+        // overlaps its new parts.
+        for region in changed.iter().filter(|one| one.id != SYSTEM_REGION_ID) {
+            if let Some(other) = next.overlapping(region).next() {
+                panic!("two regions share keys: {region:?} and {other:?}");
+            }
+        }
+        next
+    }
+
+    /// Returns a copy with a different set of peers that are waiting for their first snapshot.
+    #[must_use]
+    pub fn with_creating(&self, generation: u64, creating: OrdMap<u64, Peer>) -> Self {
+        let mut next = self.clone();
+        next.generation = generation;
+        next.creating = creating;
+        next
+    }
+
+    /// Returns a copy without the given region.
+    #[must_use]
+    pub fn without(&self, generation: u64, region_id: u64) -> Self {
+        let mut next = self.clone();
+        next.generation = generation;
+        next.creating.remove(&region_id);
+        next.remove(region_id);
+        next
+    }
+
+    /// Returns the region with the given ID.
+    pub fn get(&self, region_id: u64) -> Option<&Arc<LocalRegion>> {
+        self.by_id.get(&region_id)
+    }
+
+    /// Returns this store's region that contains a key. The key must be encoded like a region
+    /// boundary (`keys::compared_form`).
+    pub fn covering(&self, compared: &[u8]) -> Option<&Arc<LocalRegion>> {
+        let (_, id) = self
+            .by_start
+            .range::<_, [u8]>((Bound::Unbounded, Bound::Included(compared)))
+            .next_back()?;
+        let entry = self.by_id.get(id)?;
+        keys::range_contains(&entry.region.start_key, &entry.region.end_key, compared)
+            .then_some(entry)
+    }
+
+    /// Returns the regions that overlap `[start, end)`. Both keys must be encoded like region
+    /// boundaries. An empty `end` is unbounded.
+    pub(crate) fn between<'a>(
+        &'a self,
+        start: &'a [u8],
+        end: &'a [u8],
+    ) -> impl Iterator<Item = &'a Arc<LocalRegion>> {
+        let later = self
+            .by_start
+            .range::<_, [u8]>((Bound::Excluded(start), Bound::Unbounded));
+        let later = later.take_while(move |(start, _)| end.is_empty() || &start[..] < end);
+        let later = later.filter_map(|(_, id)| self.by_id.get(id));
+        self.covering(start).into_iter().chain(later)
+    }
+
+    /// Returns the other regions that overlap `region`.
+    pub fn overlapping<'a>(&'a self, region: &'a Region) -> impl Iterator<Item = &'a Region> + 'a {
+        self.between(&region.start_key, &region.end_key)
+            .map(|entry| &*entry.region)
+            .filter(move |other| other.id != region.id && overlaps(region, other))
+    }
+
+    /// Returns the number of regions, not counting region 1.
+    pub fn user_regions(&self) -> usize {
+        self.by_start.len()
+    }
+
+    /// Returns a stamp that changes with the regions, their terms, leaders and lagging replicas.
+    pub fn leaders_stamp(&self) -> RegionsStamp {
+        RegionsStamp(self.generation, self.changes.leaders.load(Ordering::SeqCst))
+    }
+
+    /// Returns a stamp that changes with the regions and their clocks.
+    pub(crate) fn clocks_stamp(&self) -> RegionsStamp {
+        RegionsStamp(self.generation, self.changes.clocks.load(Ordering::SeqCst))
+    }
+
+    /// Returns all regions in ID order.
+    pub fn iter(&self) -> impl Iterator<Item = &Arc<LocalRegion>> {
+        self.by_id.values()
+    }
+}
+
+/// Holds the current `LocalRegions`, and is shared by all threads.
+#[derive(Debug, Default)]
+pub struct LocalRegionsCell {
+    current: RwLock<Arc<LocalRegions>>,
+}
+
+impl LocalRegionsCell {
+    /// Creates a cell with the given initial regions.
+    pub fn new(local_regions: LocalRegions) -> Self {
+        LocalRegionsCell {
+            current: RwLock::new(Arc::new(local_regions)),
+        }
+    }
+
+    /// Replaces the current regions. Only the store FSM calls this.
+    pub(crate) fn swap(&self, local_regions: LocalRegions) {
+        let mut current = self.current.write();
+        assert!(
+            local_regions.generation > current.generation,
+            "the local regions went from generation {} to {}",
+            current.generation,
+            local_regions.generation
+        );
+        *current = Arc::new(local_regions);
+    }
+
+    /// Returns the current regions.
+    pub fn load(&self) -> Arc<LocalRegions> {
+        self.current.read().clone()
+    }
+
+    /// Returns the current entry for a region.
+    pub fn entry(&self, region_id: u64) -> Option<Arc<LocalRegion>> {
+        self.current.read().get(region_id).cloned()
+    }
+}
+
+#[cfg(test)]
+mod tests;
