@@ -28,6 +28,7 @@ mod real_data;
 mod released_data;
 mod repair;
 mod scheduler;
+mod sleep;
 mod slow_disk;
 mod small_disk;
 mod snapshot;
