@@ -146,7 +146,8 @@ settings! {
         /// nodes' election timeout, so nodes with different timeouts reject each other. Change it
         /// only while all nodes are stopped.
         election_ticks: u64 = "raft.election-ticks", "8", "3" ..= "1000";
-        /// Ticks between leader heartbeats; at most a third of election-ticks.
+        /// Ticks between the heartbeats of a leader that awaits a response; at most a third of
+        /// election-ticks.
         heartbeat_ticks: u64 = "raft.heartbeat-ticks", "2", "1" ..= "300";
         /// Maximum size of a Raft log entry. Larger writes are rejected with RaftEntryTooLarge.
         max_entry_size: Size = "raft.max-entry-size", "8MiB", "64KiB" ..= "256MiB";
@@ -346,7 +347,7 @@ settings! {
     }
     /// The scheduler: region lookups, IDs and timestamps.
     scheduler SchedulerConfig {
-        /// How often a store reports the regions that it leads.
+        /// How often a store reports the changes to its active regions.
         report_interval: Duration = "scheduler.report-interval", "5s", "100ms" ..= "10m";
         /// A store that has not reported for this long is considered down, as are its leaders.
         store_down_time: Duration = "scheduler.store-down-time", "15s", "200ms" ..= "1h";
