@@ -91,7 +91,11 @@ fn long_transactions(pessimistic_percent: u32) -> TxnCounters {
 fn only_transactions_with_heartbeats_hold_back_the_safe_point() {
     let with_heartbeats = long_transactions(100);
     assert!(with_heartbeats.long_commits >= 6, "{with_heartbeats:?}");
-    assert_eq!(with_heartbeats.gc_resolved_locks, 0);
+    // GC may still resolve the secondary locks of a transaction that has just committed.
+    assert_eq!(
+        (with_heartbeats.too_old, with_heartbeats.expired_locks),
+        (0, 0)
+    );
     // An optimistic transaction sends no heartbeats before its commit.
     let without = long_transactions(0);
     assert_eq!(without.long_commits, 0, "{without:?}");

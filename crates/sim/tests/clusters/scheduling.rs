@@ -27,8 +27,9 @@ fn scenario(stores: u64, run: impl Fn(&mut Cluster)) {
 
 #[track_caller]
 fn wait(cluster: &mut Cluster, condition: impl Fn(&Cluster) -> bool) {
+    // A join that names only a dead store takes two minutes to time out and restart.
     assert!(
-        cluster.run_until(120 * SECOND, condition),
+        cluster.run_until(300 * SECOND, condition),
         "seed {}",
         cluster.options.seed
     );

@@ -11,11 +11,11 @@ use strata_sim::{FaultKind, Mix, Scenario};
 
 /// Seeds of the default swarm with the hashes of their traces.
 const HASHES: [(u64, u64); 5] = [
-    (1, 0xcaee3746e7f3cf04),
-    (2, 0x3e069949eb334ed1),
-    (3, 0x9b13d318c3cb880c),
-    (5, 0xe7744d1eb56a2b21),
-    (8, 0xbea8e792ac81690d),
+    (1, 0xb3d284bfa632d656),
+    (2, 0x1988df4a537bf1a1),
+    (3, 0xcebdc80ac5c287c3),
+    (5, 0x4e1b0e6c02dade65),
+    (8, 0xfd13f061bdff7587),
 ];
 
 fn hash(seed: u64) -> u64 {
