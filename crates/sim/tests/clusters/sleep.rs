@@ -217,6 +217,7 @@ fn sleeping_leader_steps_down_without_its_majority() {
     assert!((1..=128).contains(&awake(&cluster)), "{}", awake(&cluster));
     cluster.start_store(2);
     assert!(falls_asleep(&mut cluster));
+    cluster.finish_clean();
 }
 
 #[test]

@@ -101,7 +101,8 @@ pub fn follower_finds_its_leader_after_a_short_cut(seed: u64) -> bool {
     let (follower, term) = (leader % 3 + 1, view(&cluster, leader).term());
     assert!(puts_within(&mut cluster, leader, "a", SECOND));
     cluster.run_for(SECOND);
-    cluster.network.cut(leader, follower);
+    // The follower's own wake-up must be lost too, or the leader would already be awake.
+    cluster.network.cut_both(leader, follower);
     let is_lost = |cluster: &Cluster| view(cluster, follower).leader() == 0;
     assert!(cluster.run_until(ms(1500), is_lost), "seed {seed}");
     cluster.network.heal();
