@@ -48,6 +48,7 @@ async fn sleeping_regions_fail_over_and_fall_asleep_again() {
     .await;
     client.put(b"key", "after").await.unwrap();
     cluster.start_node(killed);
+    cluster.wait_ready().await;
     wait_until_asleep(&cluster, killed).await;
     cluster.assert_replicas_equal().await;
 }
