@@ -23,4 +23,9 @@ impl Liveness {
     pub(crate) fn is_alive(&self, store_id: u64) -> bool {
         self.boots.contains_key(&store_id)
     }
+
+    /// Returns whether another store is alive, and not late.
+    pub(crate) fn is_on_time(&self, store_id: u64) -> bool {
+        self.is_alive(store_id) && !self.late.contains(&store_id)
+    }
 }

@@ -157,10 +157,7 @@ impl<E: Engine> Peer<E> {
     pub(crate) fn is_first_candidate(&self, liveness: &Liveness) -> bool {
         let voters = (self.region.peers.iter()).filter(|peer| peer.role() == PeerRole::Voter);
         let running = voters.filter(|peer| {
-            peer.id == self.peer.id
-                || peer.id != self.leader
-                    && liveness.is_alive(peer.store_id)
-                    && !liveness.late.contains(&peer.store_id)
+            peer.id == self.peer.id || peer.id != self.leader && liveness.is_on_time(peer.store_id)
         });
         // The hash spreads the first candidates evenly, whatever the pattern of the IDs.
         let hash = (self.region.id.wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 32) as usize;

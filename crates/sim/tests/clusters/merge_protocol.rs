@@ -135,6 +135,29 @@ fn source_with_steady_writes_and_a_slow_follower_freezes() {
     pair.finish().unwrap();
 }
 
+/// A queued freeze holds writes back, so it must not wait for a follower that cannot catch up.
+#[test]
+fn freeze_is_refused_at_once_if_a_lagging_follower_has_failed() {
+    let mut pair = Pair::new(4);
+    pair.expect_on(&[1, 2, 3]).unwrap();
+    pair.cluster.crash_store(3, Crash::Power);
+    pair.cluster.run_for(SECOND);
+    pair.cluster.put(SOURCE_KEY, "new");
+    let result = pair.call(pair.source, request_of(Step::Freeze, pair.attempt).1);
+    assert!(
+        matches!(
+            result,
+            AttemptResult::Refused(Error::Invalid(InvalidRequest::Merge { .. }))
+        ),
+        "{result:?}"
+    );
+    pair.cluster.start_store(3);
+    pair.cluster.run_for(2 * SECOND);
+    pair.step(Step::Freeze);
+    pair.wait_until_gone(&[1, 2, 3]).unwrap();
+    pair.finish().unwrap();
+}
+
 #[test]
 fn snapshot_carries_the_expected_merge() {
     traps::store_misses_expect(0).unwrap();

@@ -11,7 +11,7 @@ use super::is_pair;
 use crate::admin::AdminCommand;
 use crate::error::{Error, InvalidRequest};
 use crate::level::MERGE_LEVEL;
-use crate::local_regions::SYSTEM_REGION_ID;
+use crate::local_regions::{SYSTEM_REGION_ID, find_peer};
 use crate::options::StoreOptions;
 use crate::peer::Peer;
 use crate::peer::context::StepContext;
@@ -73,7 +73,10 @@ impl<E: Engine> Peer<E> {
         };
         let is_current = is_allowed(step, &attempt, &self.region, &self.merge_status());
         require(is_current, "the step does not fit the region's state")?;
-        if step == Step::Freeze && !self.followers_have_log() {
+        if step == Step::Freeze && self.lagging_stores().next().is_some() {
+            // Writes wait with the step, so it waits only for followers that can catch up.
+            let are_running = (self.lagging_stores()).all(|id| context.liveness.is_on_time(id));
+            require(are_running, "a lagging follower's store does not respond")?;
             return Ok(None);
         }
         let other = match step {
@@ -113,12 +116,12 @@ impl<E: Engine> Peer<E> {
         Ok(Some(command_of(step, attempt)))
     }
 
-    /// Returns whether every follower has all committed entries. A frozen region generates no
-    /// snapshot, so a follower that needed one could not help to thaw it.
-    fn followers_have_log(&self) -> bool {
-        let status = self.raft.status();
-        let mut progress = status.progress.iter();
-        progress.all(|(_, progress)| progress.matched >= status.hard_state.commit)
+    /// Returns the stores of the followers that lack committed entries. A frozen region generates
+    /// no snapshot, so a follower that needed one could not help to thaw it.
+    fn lagging_stores(&self) -> impl Iterator<Item = u64> {
+        let commit = self.raft.status().hard_state.commit;
+        let lagging = (self.raft.followers()).filter(move |(_, one)| one.matched < commit);
+        lagging.map(|(id, _)| find_peer(&self.region, id).map_or(0, |peer| peer.store_id))
     }
 
     /// Reads this store's replica of the other region of a merge from the data engine.
