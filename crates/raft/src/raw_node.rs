@@ -100,6 +100,7 @@ impl<S: Storage> RawNode<S> {
     pub fn shrink_to_fit(&mut self) {
         self.replica.messages.shrink_to_fit();
         self.replica.messages_after_sync.shrink_to_fit();
+        self.replica.read_states.shrink_to_fit();
         self.replica.log.shrink_to_fit();
     }
 

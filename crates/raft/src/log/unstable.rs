@@ -20,7 +20,7 @@ pub(crate) struct Unstable {
     /// The entry that precedes `entries`. If `entries` is empty, this is the log's last entry.
     prev: EntryId,
     entries: Vec<Entry>,
-    snapshot: Option<Snapshot>,
+    snapshot: Option<Box<Snapshot>>,
     /// An empty buffer that `copy_entries` reuses.
     spare: Vec<Entry>,
 }
@@ -50,12 +50,12 @@ impl Unstable {
     /// Returns the pending snapshot.
     #[inline]
     pub fn snapshot(&self) -> Option<&Snapshot> {
-        self.snapshot.as_ref()
+        self.snapshot.as_deref()
     }
 
     /// Returns the index and term of the pending snapshot.
     pub fn snapshot_id(&self) -> Option<EntryId> {
-        self.snapshot.as_ref().map(snapshot_id)
+        self.snapshot().map(snapshot_id)
     }
 
     /// Returns the ID of the last entry of the whole log.
@@ -186,7 +186,7 @@ impl Unstable {
         self.prev = snapshot_id(&snapshot);
         self.entries.clear();
         self.shrink();
-        self.snapshot = Some(snapshot);
+        self.snapshot = Some(Box::new(snapshot));
     }
 
     /// Drops the entries up to `index`, which the storage now has.

@@ -76,7 +76,10 @@ pub(crate) struct Replica<S> {
     /// Term and start time of this replica's last two campaigns, latest first. They are used to
     /// measure the latency of late vote responses.
     campaigns: [(Term, Duration); 2],
-    random: ChaCha8Rng,
+    /// The seed of the election timeouts, and the position in its random stream. The generator
+    /// itself would add 320 bytes to every replica, and is rarely needed.
+    seed: u64,
+    random_position: u64,
 
     /// Index of the first entry of this leader's term.
     term_start: Index,
@@ -156,7 +159,8 @@ impl<S: Storage> Replica<S> {
             vote_sync_ticks: 0,
             late_ticks: 0,
             campaigns: [(0, Duration::ZERO); 2],
-            random: ChaCha8Rng::seed_from_u64(seed),
+            seed,
+            random_position: 0,
             term_start: 0,
             pending_conf_index: 0,
             uncommitted_bytes: 0,
@@ -247,7 +251,10 @@ impl<S: Storage> Replica<S> {
 
     fn draw_election_timeout(&mut self) {
         let range = self.config.election_ticks..self.config.election_ticks_max;
-        self.election_timeout = self.random.random_range(range);
+        let mut random = ChaCha8Rng::seed_from_u64(self.seed);
+        random.set_word_pos(self.random_position.into());
+        self.election_timeout = random.random_range(range);
+        self.random_position = random.get_word_pos() as u64;
     }
 
     /// Clears the state of the current role, and also the vote if the term is new.

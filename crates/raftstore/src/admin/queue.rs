@@ -34,7 +34,7 @@ impl<E: Engine> Peer<E> {
             context.out.replies.push((pending.reply, Err(busy)));
             return;
         }
-        self.admin.waiting = Some(pending);
+        self.admin.waiting = Some(Box::new(pending));
     }
 
     /// Runs on every tick. Schedules an attempt to leave a joint membership, and refuses a request

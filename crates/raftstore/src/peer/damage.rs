@@ -100,7 +100,7 @@ impl<E: Engine> Peer<E> {
         }
         let mut waiting = Vec::from_iter(self.writes.take());
         waiting.extend(self.reads.take_unconfirmed());
-        waiting.extend(self.admin.waiting.take());
+        waiting.extend(self.admin.waiting.take().map(|boxed| *boxed));
         for pending in waiting {
             self.on_request(context, pending);
         }

@@ -206,7 +206,7 @@ impl<E: Engine> Peer<E> {
         let mut waiting: Vec<PendingRequest> = self.parked.drain(..).collect();
         waiting.extend(self.writes.take());
         waiting.extend(self.reads.take_unconfirmed());
-        waiting.extend(self.admin.waiting.take());
+        waiting.extend(self.admin.waiting.take().map(|boxed| *boxed));
         for pending in waiting {
             self.on_request(context, pending);
         }

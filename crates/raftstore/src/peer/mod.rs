@@ -115,7 +115,7 @@ pub struct Peer<E: Engine> {
     /// Proposals whose entries have not been passed to the apply shard yet, in index order.
     pub(crate) proposals: VecDeque<Proposal>,
     pub(crate) reads: Reads,
-    pub(crate) transfer: Option<Transfer>,
+    pub(crate) transfer: Option<Box<Transfer>>,
     pub(crate) admin: AdminQueue,
     /// Set while the region expects a source or is frozen.
     pub(crate) merge: Option<Box<Merging>>,
@@ -390,5 +390,16 @@ fn raft_config(
         sync_changes: true,
         quiet_after_start,
         seed: options.seed ^ region.id.rotate_left(32),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    /// A store may have 100,000 peers, and the allocator's next size class is 3,584 bytes. Box the
+    /// state that a peer rarely has.
+    #[test]
+    fn peer_fits_into_three_kibibytes() {
+        let size = size_of::<super::Peer<strata_storage::DiskEngine>>();
+        assert!(size <= 3072, "{size}");
     }
 }

@@ -114,7 +114,7 @@ impl<E: Engine> Peer<E> {
         self.sleep.is_awake = false;
         self.sleep.turn_until = None;
         self.report_changes(context);
-        self.raft.storage_mut().evict_applied(0);
+        self.raft.storage_mut().shrink_to_fit();
         self.raft.shrink_to_fit();
         self.unsynced.shrink_to_fit();
         self.proposals.shrink_to_fit();

@@ -50,7 +50,7 @@ impl<E: Engine> Peer<E> {
             }),
             Some(to) => {
                 self.raft.transfer_leader(to);
-                self.transfer = Some(Transfer { to, pending });
+                self.transfer = Some(Box::new(Transfer { to, pending }));
                 return;
             }
         };
@@ -73,7 +73,7 @@ impl<E: Engine> Peer<E> {
         if self.leader == 0 {
             return;
         }
-        let Some(Transfer { to, pending }) = self.transfer.take() else {
+        let Some(Transfer { to, pending }) = self.transfer.take().map(|boxed| *boxed) else {
             return;
         };
         let result = if self.leader == to {

@@ -96,7 +96,7 @@ impl<E: Engine> Peer<E> {
         let mut waiting: Vec<_> = self.parked.drain(..).collect();
         waiting.extend(self.writes.take());
         waiting.extend(self.reads.take_unconfirmed());
-        waiting.extend(self.admin.waiting.take());
+        waiting.extend(self.admin.waiting.take().map(|boxed| *boxed));
         waiting.extend(self.transfer.take().map(|transfer| transfer.pending));
         let replies = waiting.into_iter().map(|pending| pending.reply);
         let reads = self.reads.take_confirmed().into_iter();

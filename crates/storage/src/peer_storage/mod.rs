@@ -292,6 +292,12 @@ impl<E: Engine> PeerStorage<E> {
         self.cache.shrink(bytes_max, applied);
     }
 
+    /// Frees the memory that only a replica with writes in flight needs.
+    pub fn shrink_to_fit(&mut self) {
+        self.evict_applied(0);
+        self.unpersisted.shrink_to_fit();
+    }
+
     /// Adopts the apply state that the apply shard has written. Truncated entries are dropped from
     /// the cache; the log GC worker deletes them from disk.
     ///

@@ -17,7 +17,7 @@ pub(crate) struct Transfer {
 #[derive(Debug, Default)]
 pub(crate) struct AdminQueue {
     /// An admin request that has not been proposed yet.
-    pub waiting: Option<PendingRequest>,
+    pub waiting: Option<Box<PendingRequest>>,
     /// Whether the leader should propose the conf change that leaves the joint membership.
     pub leave_due: bool,
     /// Index of a split, freeze or merge that this leader has proposed but not applied. Writes wait
@@ -51,6 +51,6 @@ impl AdminQueue {
             RequestBody::Merge(command) => command.step() == Step::Freeze,
             _ => false,
         };
-        self.holds_until.is_some() || self.waiting.as_ref().is_some_and(is_freeze)
+        self.holds_until.is_some() || self.waiting.as_deref().is_some_and(is_freeze)
     }
 }

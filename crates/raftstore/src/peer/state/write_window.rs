@@ -57,8 +57,9 @@ pub(crate) struct WriteWindow {
     entries: VecDeque<InflightEntry>,
     inflight_writes: usize,
     period: Period,
-    /// Ring buffer with the rates of the most recent periods in which writes were applied.
-    rates: [Rate; PERIODS],
+    /// Ring buffer with the rates of the most recent periods in which writes were applied. It is
+    /// allocated on first use.
+    rates: Option<Box<[Rate; PERIODS]>>,
     next_rate: usize,
     executed_at: Duration,
     /// When the last stall ended. Writes that were proposed earlier piled up during the stall.
@@ -155,7 +156,7 @@ impl WriteWindow {
 
     fn end_period(&mut self, now: Duration, is_busy: bool) {
         if self.period.executed > 0 {
-            self.rates[self.next_rate] = self.period.rate(now);
+            self.rates.get_or_insert_default()[self.next_rate] = self.period.rate(now);
             self.next_rate = (self.next_rate + 1) % PERIODS;
         }
         self.begin_period(now, is_busy);
@@ -193,7 +194,7 @@ impl WriteWindow {
     /// period has ended recently, the current period is used instead, provided that it is busy and
     /// at least half over.
     fn rate(&self, now: Duration) -> Option<f64> {
-        let rates = self.rates.iter();
+        let rates = self.rates.iter().flat_map(|rates| rates.iter());
         let known = rates.filter(|rate| now < rate.measured_at + RATE_KEPT);
         if known.clone().any(|rate| rate.is_busy) {
             return Some(known.fold(0.0, |most, rate| most.max(rate.writes_per_second)));
