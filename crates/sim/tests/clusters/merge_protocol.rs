@@ -110,7 +110,8 @@ fn crash_rule_source_goes_with_target_holds_when_a_store_misses_absorb() {
     for split_key in [None, Some("k3"), Some("k5"), Some("k7")] {
         let installs = |seed, how| traps::store_misses_absorb(seed, split_key, how).unwrap();
         assert!(!installs(0, CatchUp::Log) && installs(0, CatchUp::Snapshot));
-        (0..8).for_each(|seed| _ = installs(seed, CatchUp::Both));
+        let races = Vec::from_iter((0..8).map(|seed| installs(seed, CatchUp::Both)));
+        assert!(races.contains(&true) && races.contains(&false), "{races:?}");
     }
 }
 

@@ -283,7 +283,8 @@ pub fn store_misses_absorb(seed: u64, split_key: Option<&str>, catch_up: CatchUp
         pair.wait("a snapshot is sent", |c| {
             counter(c, 2, "snapshots_sent") > sent
         })?;
-        pair.cluster.run_for(ms(seed));
+        // The snapshot arrives within a millisecond, so either may be first.
+        pair.cluster.run_for(ms(seed / 2) / 4);
         // Without the last entries, the snapshot is still of use.
         let count = [8, usize::MAX][seed as usize % 2];
         for message in delayed.take().into_iter().take(count) {
