@@ -13,6 +13,7 @@
 mod fault;
 mod probes;
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use strata_control::{HANGING_SYNC, SLOW_SYNC};
@@ -73,8 +74,9 @@ impl Cluster {
             let result = self
                 .probe(&members)
                 .and_then(|()| (members.iter()).try_for_each(|id| self.check_diagnosis(*id, None)));
+            let written = self.last_indexes();
             self.run_for(PROBE_PAUSE);
-            match result.and_then(|()| self.check_redundancy(None)) {
+            match result.and_then(|()| self.check_redundancy(None, &written)) {
                 Err(_) if self.now() < end => {}
                 result => return result.map_err(|why| format!("before the lasting fault, {why}")),
             }
@@ -107,6 +109,7 @@ impl Cluster {
                     return Err(late(problem));
                 }
             }
+            let written = self.last_indexes();
             self.run_for(PROBE_PAUSE);
             if self.now() + PROBE_TIME < began + EXPLANATION_MAX {
                 continue;
@@ -118,7 +121,7 @@ impl Cluster {
                 self.members().iter().try_for_each(explains).map_err(late)?;
                 self.check_disk_finding(fault).map_err(late)?;
             }
-            match self.check_redundancy(Some(fault)) {
+            match self.check_redundancy(Some(fault), &written) {
                 Err(_) if age < REDUNDANCY_MAX => {}
                 result => return result.map_err(late),
             }
@@ -202,8 +205,13 @@ impl Cluster {
         ))
     }
 
-    /// Checks that each region has as many up-to-date voters as the usable stores allow.
-    fn check_redundancy(&self, fault: Option<Injected>) -> Result<(), String> {
+    /// Checks that each region has as many up-to-date voters as the usable stores allow. They must
+    /// have applied the index in `written`, but not what GC or log compaction has written since.
+    fn check_redundancy(
+        &self,
+        fault: Option<Injected>,
+        written: &BTreeMap<u64, u64>,
+    ) -> Result<(), String> {
         let victim = fault.map(|fault| (fault.store, fault.kind));
         let mut usable = self.members();
         usable.retain(|id| {
@@ -212,13 +220,13 @@ impl Cluster {
         });
         for id in self.regions.iter().map(|region| region.id) {
             let leader = (self.leader_entry(id)).ok_or(format!("region {id} has no leader"))?;
+            let index = written.get(&id).copied();
+            let index = index.unwrap_or(leader.view.numbers().last);
             // A slow disk lags for as long as writes continue.
             let is_current = |store: u64| {
                 let peer = self.store(store).entry(id);
                 victim == Some((store, LastingKind::SlowDisk))
-                    || peer.is_some_and(|peer| {
-                        peer.view.numbers().applied >= leader.view.numbers().last
-                    })
+                    || peer.is_some_and(|peer| peer.view.numbers().applied >= index)
             };
             let voters = (leader.region.peers.iter()).filter(|peer| peer.role() == PeerRole::Voter);
             let stores = voters.map(|peer| peer.store_id);

@@ -62,15 +62,17 @@ impl Cluster {
         Ok(())
     }
 
+    /// Returns the index of the leader's last entry for each region that has a leader.
+    pub(super) fn last_indexes(&self) -> BTreeMap<u64, u64> {
+        let led = |id| Some((id, self.last_index(self.leader_of(id)?, id)));
+        BTreeMap::from_iter(self.regions.iter().filter_map(|region| led(region.id)))
+    }
+
     /// Returns the user regions that a round of probes writes to.
     pub(super) fn probed_regions(&mut self) -> Result<Vec<u64>, String> {
-        let last_indexes = |cluster: &Cluster| {
-            let led = |id| Some((id, cluster.last_index(cluster.leader_of(id)?, id)));
-            BTreeMap::from_iter(cluster.regions.iter().filter_map(|region| led(region.id)))
-        };
-        let before = last_indexes(self);
+        let before = self.last_indexes();
         self.probe(&[])?;
-        let mut written = last_indexes(self);
+        let mut written = self.last_indexes();
         written.retain(|id, last| *id != SYSTEM_REGION_ID && before.get(id) != Some(last));
         Ok(written.into_keys().collect())
     }

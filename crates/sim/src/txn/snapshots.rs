@@ -58,7 +58,8 @@ impl Client {
                 }
             }
         };
-        let session = recorder.snapshot(start_ts.clamp(1, now));
+        let start_ts = start_ts.clamp(1, now);
+        let session = recorder.snapshot(start_ts);
         let result = self.read_all(&session).await;
         self.check_result(start_ts, result)?;
         recorder.journal.lock().counters.past_reads += 1;
