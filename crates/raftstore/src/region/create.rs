@@ -342,6 +342,7 @@ fn may_create(message: &RaftMessage) -> bool {
 impl<E: Engine> Shard<E> {
     /// Passes a message for a region with no peer in this shard to the store FSM, or drops it.
     pub(crate) fn on_unknown_region(&mut self, mut message: RaftMessage) {
+        self.wake_orphan(&message);
         let busy = self.unknown_in_flight >= self.options.max_pending_messages;
         let is_ignored = message.is_tombstone || !(may_create(&message) || expects_reply(&message));
         if self.destroying.contains_key(&message.region_id) || busy || is_ignored {
@@ -358,6 +359,23 @@ impl<E: Engine> Shard<E> {
         self.unknown_in_flight += 1;
         let message = Box::new(message);
         self.out.store.push(StoreRequest::Unknown { message });
+    }
+
+    /// Wakes a follower that responds to a leader that is gone. Otherwise, it would sleep for as
+    /// long as this store is alive, and not find out that it was removed or merged away.
+    fn wake_orphan(&mut self, message: &RaftMessage) {
+        let is_response = matches!(
+            message.message.as_ref().map(|inner| inner.msg_type()),
+            Some(MessageType::MsgHeartbeatResponse | MessageType::MsgAppendResponse)
+        );
+        if is_response
+            && self.liveness.own_boot != 0
+            && let (Some(leader), Some(follower)) = (message.to_peer, message.from_peer)
+        {
+            let mut wake = wake_up(message.region_id, leader, follower);
+            wake.region_epoch = message.region_epoch;
+            self.out.send_to(follower.store_id, Some(wake));
+        }
     }
 
     /// Records that the store FSM has handled a message for an unknown region.
