@@ -12,6 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use strata_planted::planted;
 use strata_proto::stratapb::{Connectivity, CutLink, Pulse, StoreHealth};
 use strata_raftstore::Liveness;
 
@@ -96,7 +97,10 @@ impl Pulses {
         if pulse.boot == peer.last.boot && pulse.sent_ms < peer.last.sent_ms {
             return;
         }
-        let echoed = Duration::from_millis(pulse.echo_sent_ms);
+        let echoed = match planted!(EchoIgnored) {
+            true => now,
+            false => Duration::from_millis(pulse.echo_sent_ms),
+        };
         if pulse.echo_boot == self.boot && echoed <= now {
             peer.echoed = peer.echoed.max(Some(echoed));
         }

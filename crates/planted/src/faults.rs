@@ -174,6 +174,10 @@ faults! {
     LeaderlessPeerSleeps = "sleep without a leader",
     /// A vote request wakes neither a leader nor a follower.
     VoteRequestDoesNotWake = "vote request does not wake",
+    /// A follower trusts any process of its leader's store, and vote requests do not wake it.
+    BootNumberIgnored = "boot number ignored",
+    /// A pulse counts without an echo, and vote requests wake nobody.
+    EchoIgnored = "echo of a pulse ignored",
     /// Balancing fills a store regardless of its headroom and of moves that it has not reported,
     /// and a full store keeps its replicas.
     DiskSpaceIgnored = "disk space ignored by moves",
@@ -211,6 +215,10 @@ faults! {
     ClockRunsWhileFrozen = "clock runs while frozen",
     /// A write that follows the freeze in the log is executed.
     WrittenWhileFrozen = "write executed while frozen",
+    /// The merged region's version follows the target's, although the source's is higher.
+    SourceVersionIgnored = "source's version lost by a merge",
+    /// Regions merge across a protected boundary.
+    ProtectedBoundaryIgnored = "protected boundary merged",
     ;
     /// A transactional command's writes are proposed even if the region's version has changed since
     /// it took its snapshot.

@@ -348,6 +348,20 @@ fn planted_fault_vote_request_that_wakes_nobody_is_detected() {
     assert!(breaks(Fault::VoteRequestDoesNotWake, scenario));
 }
 
+#[test]
+fn planted_fault_ignored_boot_number_is_detected() {
+    let scenario = common::sleep::regions_elect_after_a_quick_restart;
+    assert!(breaks(Fault::BootNumberIgnored, scenario));
+    assert!(!breaks(Fault::VoteRequestDoesNotWake, scenario));
+}
+
+#[test]
+fn planted_fault_ignored_echo_is_detected() {
+    let scenario = common::sleep::region_elects_after_a_one_way_cut;
+    assert!(breaks(Fault::EchoIgnored, scenario));
+    assert!(!breaks(Fault::VoteRequestDoesNotWake, scenario));
+}
+
 /// A directed scenario, which takes a seed.
 type Trap = fn(u64) -> Checked;
 
@@ -392,6 +406,14 @@ const MERGE_FAULTS: &[(Fault, Trap)] = &[
     (Fault::TargetClockKept, traps::clocks_differ),
     (Fault::ClockRunsWhileFrozen, traps::clocks_differ),
     (Fault::WrittenWhileFrozen, traps::leader_is_cut_off),
+    (
+        Fault::SourceVersionIgnored,
+        traps::source_has_the_higher_version,
+    ),
+    (
+        Fault::ProtectedBoundaryIgnored,
+        traps::boundary_is_protected,
+    ),
 ];
 
 #[test]
@@ -413,6 +435,8 @@ fn every_directed_fault_has_a_test() {
         Fault::QuietLeaderKeepsLease,
         Fault::LeaderlessPeerSleeps,
         Fault::VoteRequestDoesNotWake,
+        Fault::BootNumberIgnored,
+        Fault::EchoIgnored,
         Fault::DiskSpaceIgnored,
     ];
     assert_eq!(

@@ -30,6 +30,8 @@ fn transactional_seeds_reach_rare_situations_without_violations() {
     let mut rows = transactions.rows();
     rows.extend([
         ("splits", cluster.splits),
+        ("merges", cluster.merges),
+        ("peers fallen asleep", cluster.sleeps),
         ("replica operators", cluster.operators),
         ("leader changes", cluster.leader_changes),
         ("snapshots installed", cluster.snapshots_installed),

@@ -222,4 +222,6 @@ store_metrics! {
     ticks_missed,
     /// Ticks of individual peers. A sleeping peer gets none.
     peer_ticks,
+    /// Times that a peer has fallen asleep with nothing left to do.
+    peer_sleeps_total,
 }

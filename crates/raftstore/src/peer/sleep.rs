@@ -404,7 +404,10 @@ impl<E: Engine> Peer<E> {
 
     /// Returns whether the process of this follower's quiet leader is alive.
     fn leader_is_alive(&self, liveness: &Liveness) -> bool {
-        let is_running = |(store_id, boot)| liveness.boots.get(&store_id) == Some(&boot);
+        let is_running = |(store_id, boot)| {
+            let current = liveness.boots.get(&store_id);
+            current.is_some_and(|current| *current == boot || planted!(BootNumberIgnored))
+        };
         self.sleep.follower.process.is_some_and(is_running) && self.has_quiet_leader()
     }
 
@@ -487,7 +490,12 @@ impl<E: Engine> Peer<E> {
         if !is_request || vote.context == CAMPAIGN_TRANSFER {
             return false;
         }
-        if !planted!(VoteRequestDoesNotWake) {
+        let faults = [
+            planted!(VoteRequestDoesNotWake),
+            planted!(BootNumberIgnored),
+            planted!(EchoIgnored),
+        ];
+        if !faults.contains(&true) {
             self.check_contact(context);
         }
         let waits = |since| context.now.monotonic < since + context.options.election_timeout();

@@ -77,8 +77,9 @@ impl<E: Engine> Shard<E> {
                 Need::Ticks => peer.sleep.turn_until = None,
                 Need::Turn | Need::Nothing => {
                     peer.fall_asleep(&mut context);
-                    if need == Need::Turn {
-                        self.enqueue(region_id);
+                    match need {
+                        Need::Turn => self.enqueue(region_id),
+                        _ => self.metrics.peer_sleeps_total.increment(),
                     }
                     return false;
                 }

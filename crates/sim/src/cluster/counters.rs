@@ -72,6 +72,8 @@ counters! {
     merges "merges",
     /// Frozen regions that have thawed, counted on each replica.
     merges_abandoned "merges abandoned",
+    /// Times that a peer has fallen asleep.
+    sleeps "peers fallen asleep",
     /// Finished scheduler operators that changed the replicas of a region.
     operators "replica operators finished",
     /// Stores that joined the cluster.
@@ -126,6 +128,7 @@ impl Counters {
                 "sessions_evicted" => &mut self.sessions_evicted,
                 "merges_total" => &mut self.merges,
                 "merges_abandoned_total" => &mut self.merges_abandoned,
+                "peer_sleeps_total" => &mut self.sleeps,
                 "votes_withheld" => &mut self.votes_withheld,
                 "requests_disk_full" => &mut self.disk_full_refusals,
                 "writes_throttled_total" => &mut self.writes_throttled,

@@ -150,6 +150,11 @@ fn requested_and_bootstrap_boundaries_stay_until_a_user_merges_them() {
 }
 
 #[test]
+fn temporary_boundary_stays_for_one_delay() {
+    crate::common::merge_traps::boundary_is_protected(0).unwrap();
+}
+
+#[test]
 fn week_of_daily_load_splits_once_and_merges_after_it_ends() {
     const DAY: Duration = DELAY.saturating_mul(24);
     let mut cluster = start(ClusterOptions {

@@ -4,7 +4,7 @@ use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use strata_proto::stratapb::MergeAttempt;
 use strata_proto::stratapb::merge_command::Step;
-use strata_raftstore::{Error, InvalidRequest, RequestBody};
+use strata_raftstore::{Error, InvalidRequest, Liveness, RequestBody, StoreEvent};
 use strata_sim::{
     AttemptResult, CallOptions, Cluster, Crash, FaultKind, Faults, NetworkConditions, Workload,
 };
@@ -122,10 +122,25 @@ fn crash_rule_source_goes_with_target_holds_when_the_install_is_interrupted() {
     }
 }
 
+/// Tells the source's leader which stores are alive, because these stores exchange no pulses.
+fn set_alive(cluster: &mut Cluster, stores: &[u64]) {
+    let liveness = Liveness {
+        boots: stores.iter().map(|id| (*id, 1)).collect(),
+        ..Liveness::default()
+    };
+    let now = cluster.store(1).clock.now(cluster.now());
+    let core = cluster.store_mut(1).core.as_mut().unwrap();
+    assert!(
+        core.handle(now, StoreEvent::Liveness(Box::new(liveness)))
+            .is_empty()
+    );
+}
+
 #[test]
 fn source_with_steady_writes_and_a_slow_follower_freezes() {
     let mut pair = Pair::new(3);
     pair.expect_on(&[1, 2, 3]).unwrap();
+    set_alive(&mut pair.cluster, &[2, 3]);
     pair.cluster.network.slow_down(3, 1, (ms(50), ms(50)));
     let mut workload = Workload::new(vec![vec!["k2".into()]], random_keys());
     workload.pause = (ms(0), ms(1));
@@ -142,7 +157,7 @@ fn freeze_is_refused_at_once_if_a_lagging_follower_has_failed() {
     let mut pair = Pair::new(4);
     pair.expect_on(&[1, 2, 3]).unwrap();
     pair.cluster.crash_store(3, Crash::Power);
-    pair.cluster.run_for(SECOND);
+    set_alive(&mut pair.cluster, &[2]);
     pair.cluster.put(SOURCE_KEY, "new");
     let result = pair.call(pair.source, request_of(Step::Freeze, pair.attempt).1);
     assert!(
@@ -187,6 +202,11 @@ fn split_of_a_lagging_source_is_not_mistaken_for_a_merge() {
 #[test]
 fn retry_across_a_merge_is_not_executed_twice() {
     traps::operation_is_retried(0).unwrap();
+}
+
+#[test]
+fn merged_region_follows_the_higher_version() {
+    traps::source_has_the_higher_version(0).unwrap();
 }
 
 #[test]

@@ -8,12 +8,14 @@ use strata_proto::eraftpb::MessageType;
 use strata_raftstore::{PULSE_LEVEL, PeerChange, PeerChangeKind, RequestBody, SYSTEM_REGION_ID};
 use strata_sim::{AttemptResult, CallOptions, Cluster, ClusterOptions, Crash, Verdict};
 
+use crate::common::peers::change_peers;
 use crate::common::sleep::{
     asleep, asleep_with, awake, falls_asleep, follower_finds_its_leader_after_a_short_cut,
-    isolated_leader_serves_no_stale_read, leaderless, puts_within, regions_elect_after_a_power_cut,
-    total,
+    isolated_leader_serves_no_stale_read, leaderless, puts_within,
+    region_elects_after_a_one_way_cut, regions_elect_after_a_power_cut,
+    regions_elect_after_a_quick_restart, total,
 };
-use crate::common::{SECOND, get_at, leader_at, ms, seeds_or, started_with, stored};
+use crate::common::{SECOND, get_at, leader_at, move_leader, ms, seeds_or, started_with, stored};
 
 type Sent = Rc<RefCell<Vec<(u64, Option<MessageType>)>>>;
 
@@ -283,6 +285,42 @@ fn peer_that_sleeps_through_its_removal_is_woken() {
     assert!(cluster.run_until(2 * SECOND, is_gone));
 }
 
+/// A removed follower handles a delayed heartbeat after its leader has left the region too.
+#[test]
+fn follower_of_a_destroyed_leader_is_woken() {
+    let mut cluster = asleep(6, 12);
+    let (region_id, leader) = (cluster.region_of(b"a").id, leader_at(&mut cluster, "a"));
+    let (orphan, last) = (leader % 3 + 1, (leader + 1) % 3 + 1);
+    assert!(falls_asleep(&mut cluster));
+    let delayed = Rc::new(RefCell::new(None));
+    let first = delayed.clone();
+    let filter = cluster.network.add_filter(move |envelope| {
+        if envelope.message.region_id != region_id || envelope.to != orphan {
+            return Verdict::Pass;
+        }
+        first.borrow_mut().get_or_insert(envelope.message.clone());
+        Verdict::Drop
+    });
+    assert_eq!(get_at(&mut cluster, leader, "a", false), Ok(None));
+    for (at, store) in [(leader, orphan), (last, leader)] {
+        move_leader(&mut cluster, "a", at);
+        let peer = cluster.store(store).entry(region_id).unwrap().peer;
+        let kind = PeerChangeKind::Remove;
+        assert!(change_peers(
+            &mut cluster,
+            at,
+            region_id,
+            vec![PeerChange { kind, peer }]
+        ));
+    }
+    cluster.run_for(30 * SECOND);
+    let is_gone = |cluster: &Cluster, store| cluster.store(store).entry(region_id).is_none();
+    assert!(is_gone(&cluster, leader) && !is_gone(&cluster, orphan));
+    cluster.network.remove_filter(filter);
+    cluster.inject(orphan, delayed.take().unwrap());
+    assert!(cluster.run_until(5 * SECOND, |cluster| is_gone(cluster, orphan)));
+}
+
 #[test]
 fn sweep_visits_each_region_once_per_interval() {
     let mut options = ClusterOptions::new(3, 8);
@@ -302,6 +340,14 @@ fn sweep_visits_each_region_once_per_interval() {
 #[test]
 fn sleeping_leader_holds_no_lease() {
     seeds_or(0..5).for_each(|seed| assert!(isolated_leader_serves_no_stale_read(seed), "{seed}"));
+}
+
+#[test]
+fn followers_notice_a_quick_restart_and_a_one_way_cut() {
+    for seed in seeds_or(0..5) {
+        assert!(regions_elect_after_a_quick_restart(seed), "{seed}");
+        assert!(region_elects_after_a_one_way_cut(seed), "{seed}");
+    }
 }
 
 #[test]

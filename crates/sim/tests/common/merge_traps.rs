@@ -10,13 +10,15 @@ use strata_proto::stratapb::data_command::Body;
 use strata_proto::stratapb::merge_command::Step;
 use strata_proto::stratapb::{DataCommand, OpenSessionCommand, RawSpace, SessionOperation};
 use strata_raftstore::{CommandOutcome, Error, PeerChangeKind, RegionResponse, RequestBody};
-use strata_sim::{AttemptResult, CallOptions, ClientOperation, Cluster, Crash, Verdict};
+use strata_sim::{
+    AttemptResult, CallOptions, ClientOperation, Cluster, ClusterOptions, Crash, Verdict,
+};
 use strata_storage::read_apply_state;
 
 use super::merge_steps::{
     Checked, Pair, SOURCE_KEY, TARGET_KEY, record, report_merged, request_of, require, status,
 };
-use super::{SECOND, get_at, move_leader, ms, put_body, stored};
+use super::{SECOND, get_at, move_leader, ms, put_body, started_with, stored};
 
 const ALL: &[u64] = &[1, 2, 3];
 
@@ -511,4 +513,41 @@ pub fn clocks_differ(seed: u64) -> Checked {
         "a region whose clock is ahead does not merge",
     )?;
     pair.finish()
+}
+
+/// The source has split more often than the target, so it has the higher version.
+pub fn source_has_the_higher_version(seed: u64) -> Checked {
+    let mut pair = Pair::new(seed);
+    pair.split(pair.source, "k0");
+    pair.cluster.run_for(ms(300));
+    pair.renew_attempt();
+    let before = pair.attempt.source_epoch.unwrap().version;
+    assert!(before > pair.attempt.target_version);
+    pair.expect_on(ALL)?;
+    pair.step(Step::Freeze);
+    pair.wait("the merge", |c| c.merged_regions() == 1)?;
+    let epoch = pair.cluster.current_region(pair.target).region_epoch;
+    require(
+        epoch.unwrap().version > before,
+        "the version of a key rises",
+    )?;
+    pair.finish()
+}
+
+/// The scheduler finds empty regions on both sides of a requested and of a temporary boundary.
+pub fn boundary_is_protected(seed: u64) -> Checked {
+    let options = ClusterOptions::new(3, seed).with_scheduling();
+    let mut cluster = started_with(options.with_merge_delay(60 * SECOND));
+    assert!(cluster.run_until(30 * SECOND, |c| c.why_not_upgraded().is_none()));
+    let is_boundary = |c: &Cluster, key: &str| c.regions().iter().any(|one| one.end_key == key);
+    let region_id = cluster.region_of(b"d").id;
+    cluster.split_region(region_id, vec!["d".into()]);
+    assert!(cluster.run_until(5 * SECOND, |c| is_boundary(c, "d")));
+    cluster.split_temporarily(region_id, vec!["f".into()]);
+    assert!(cluster.run_until(5 * SECOND, |c| is_boundary(c, "f")));
+    cluster.run_for(50 * SECOND);
+    require(is_boundary(&cluster, "f"), "a new boundary stays")?;
+    assert!(cluster.run_until(30 * SECOND, |c| !is_boundary(c, "f")));
+    cluster.run_for(30 * SECOND);
+    require(is_boundary(&cluster, "d"), "a requested boundary stays")
 }

@@ -108,3 +108,28 @@ pub fn follower_finds_its_leader_after_a_short_cut(seed: u64) -> bool {
     cluster.network.heal();
     falls_asleep(&mut cluster) && !is_lost(&cluster) && view(&cluster, leader).term() == term
 }
+
+/// A leader's store restarts before anybody misses its pulses. Returns whether all regions elect
+/// leaders although no client asks for them.
+pub fn regions_elect_after_a_quick_restart(seed: u64) -> bool {
+    let mut cluster = asleep(6, seed);
+    let leader = leader_at(&mut cluster, "a");
+    cluster.crash_store(leader, Crash::Kill);
+    cluster.start_store(leader);
+    assert!(leaderless(&cluster) > 0);
+    falls_asleep(&mut cluster)
+}
+
+/// A leader's store receives nothing, but its own messages arrive. Returns whether another store
+/// becomes the leader although no client asks for the region.
+pub fn region_elects_after_a_one_way_cut(seed: u64) -> bool {
+    let mut cluster = asleep(6, seed);
+    let (region_id, deaf) = (cluster.region_of(b"a").id, leader_at(&mut cluster, "a"));
+    assert!(falls_asleep(&mut cluster));
+    for other in (1..=3).filter(|other| *other != deaf) {
+        cluster.network.cut(other, deaf);
+    }
+    cluster.run_until(10 * SECOND, |cluster| {
+        cluster.leader_of(region_id).is_some_and(|id| id != deaf)
+    })
+}

@@ -78,9 +78,13 @@ impl<E: Engine> ApplyBatch<'_, E> {
         })?;
         write_region_state(self.overlay.batch_mut(), &tombstone_of_source(&source));
         let epoch = peer.region.region_epoch.unwrap_or_default();
+        let version = match planted!(SourceVersionIgnored) {
+            true => epoch.version,
+            false => epoch.version.max(range_version(&source)),
+        };
         peer.region = Arc::new(Region {
             region_epoch: Some(RegionEpoch {
-                version: epoch.version.max(range_version(&source)) + 1,
+                version: version + 1,
                 ..epoch
             }),
             start_key: source.start_key,

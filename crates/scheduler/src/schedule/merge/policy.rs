@@ -13,6 +13,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
+use strata_planted::planted;
 use strata_proto::metapb::Region;
 
 use super::{MERGES_MAX, Pair};
@@ -151,7 +152,7 @@ impl Schedule {
                 self.merges.search.cursor = source.start_key.clone();
                 return;
             }
-            if wall_ms < kept_until_ms(source)
+            if wall_ms < kept_until_ms(source) && !planted!(ProtectedBoundaryIgnored)
                 || !are_small(settings, cluster, [source, target])
                 || self.merges.search.is_resting(now, source, target)
             {
