@@ -4,7 +4,7 @@ use std::ops::Range;
 use std::path::Path;
 
 use nix::sys::signal::Signal;
-use strata_client::{RawClient, Scan};
+use strata_client::{Options, RawClient, Scan, TxnClient};
 use strata_tests::{Cluster, ClusterOptions, ReadShim, eventually, eventually_sync};
 use tokio::task::JoinSet;
 
@@ -153,4 +153,73 @@ async fn idle_region_reclaims_the_space_of_expired_values() {
     }
     assert_eq!(client.checksum(&key(0), &key(10)).await.unwrap().pairs, 10);
     cluster.assert_replicas_equal().await;
+}
+
+/// The number of regions in a new cluster.
+const INITIAL_REGIONS: usize = 6;
+
+/// Starts a cluster that splits 6 MiB into several regions, and soon merges small ones.
+async fn start_merging() -> Cluster {
+    let settings = [
+        ("STORAGE_WRITE_BUFFER_SIZE", "256KiB"),
+        ("STORE_REGION_SPLIT_SIZE", "1MiB"),
+        ("STORE_REGION_SPLIT_LOAD", "0"),
+        ("STORE_EXPIRY_INTERVAL", "1s"),
+        ("SCHEDULER_MERGE_DELAY", "1s"),
+        ("GC_LIFE_TIME", "2s"),
+    ];
+    let cluster = start(ClusterOptions::default(), &settings).await;
+    cluster.wait_bootstrapped().await;
+    cluster
+}
+
+async fn wait_for_regions(client: &RawClient, is_expected: impl Fn(usize) -> bool) {
+    eventually("the expected number of regions", async || {
+        let count = client.scheduler().all_regions().await?.len();
+        anyhow::ensure!(is_expected(count), "{count} regions");
+        Ok(())
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn regions_emptied_by_expiry_or_range_deletion_merge() {
+    let cluster = start_merging().await;
+    let client = cluster.client().await;
+    for expires in [true, false] {
+        load(&client, 0..200, 0).await;
+        wait_for_regions(&client, |count| count >= INITIAL_REGIONS + 3).await;
+        match expires {
+            true => load(&client, 0..200, 3).await,
+            false => eventually("a deletion", async || client.delete_range(b"j", b"k").await).await,
+        }
+        wait_for_regions(&client, |count| count == INITIAL_REGIONS).await;
+    }
+    cluster.assert_replicas_equal().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn regions_emptied_by_garbage_collection_merge() {
+    let cluster = start_merging().await;
+    let raw = cluster.client().await;
+    let client = TxnClient::connect(&cluster.endpoints(), Options::default()).await;
+    let client = client.unwrap();
+    for deletes in [false, true] {
+        for n in 0..200 {
+            eventually("a commit", async || {
+                let mut txn = client.begin().await?;
+                match deletes {
+                    true => txn.delete(&key(n)).await?,
+                    false => txn.put(&key(n), random_bytes(n, VALUE_BYTES)).await?,
+                }
+                txn.commit().await
+            })
+            .await;
+        }
+        wait_for_regions(&raw, |count| match deletes {
+            true => count == INITIAL_REGIONS,
+            false => count >= INITIAL_REGIONS + 3,
+        })
+        .await;
+    }
 }

@@ -2,7 +2,10 @@
 
 use std::io::{BufRead, BufReader};
 use std::process::{Child, Command, Stdio};
-use strata_tests::{DEADLINE, STABLE_LEADERS, reserve_consecutive, strata_binary};
+use std::time::Duration;
+use strata_tests::{
+    Cluster, ClusterOptions, DEADLINE, STABLE_LEADERS, Splits, reserve_consecutive, strata_binary,
+};
 use tikv_client::{Config, Key, KvPair, RawClient};
 
 /// A cluster that `strata up` runs as a child of this process.
@@ -120,6 +123,35 @@ async fn tikv_client_raw_calls_work_against_strata_up() {
         .unwrap();
     assert!(pairs > 0, "nothing was compared");
     up.stop();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn tikv_client_raw_calls_work_while_regions_split_and_merge() {
+    // `tikv-client` would use up its retries while a new region elects its leader.
+    let options = ClusterOptions::default().stable();
+    let cluster = Cluster::start_with(options.with("STRATA_SERVER_PARK_TIME", "10s")).await;
+    let splits = Splits::with_merges(cluster.endpoints(), Duration::from_millis(200), 1).await;
+    let config = Config::default().with_default_keyspace();
+    let client = RawClient::new_with_config(cluster.endpoints(), config.with_timeout(DEADLINE));
+    let client = client.await.unwrap();
+    let all_keys = Vec::from_iter((0..=255u8).map(|first| Key::from(vec![first])));
+    let calls = async {
+        for round in 0u64.. {
+            let value = round.to_be_bytes().to_vec();
+            let pairs = all_keys.iter().map(|key| (key.clone(), value.clone()));
+            client.batch_put(pairs).await.unwrap();
+            let found = client.batch_get(all_keys.clone()).await.unwrap();
+            assert_eq!(found.len(), all_keys.len());
+            assert!(found.iter().all(|pair| *pair.value() == value));
+            let key = all_keys[round as usize % all_keys.len()].clone();
+            client.delete(key.clone()).await.unwrap();
+            assert_eq!(client.get(key).await.unwrap(), None);
+        }
+    };
+    tokio::select! {
+        () = calls => {}
+        () = splits.wait_for(5) => {}
+    }
 }
 
 /// Runs the README's example against a cluster on other ports.
