@@ -8,6 +8,7 @@ import subprocess
 import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from typing import Any, NamedTuple
 
 from bench_clusters import (
@@ -144,6 +145,14 @@ def fail_over(cluster: Strata) -> tuple[float, float, float, float]:
     return gap, first_put, all_led, time.monotonic() - started
 
 
+def slowest_overview(cluster: Strata) -> float:
+    """The median time of the slowest command or page that describes the whole cluster."""
+    calls = [partial(ask, cluster, command) for command in ("status", "why")]
+    calls += [partial(http, cluster.port + node, path)
+              for node in range(NODES) for path in ("/", "/metrics", "/readyz")]
+    return max(statistics.median(timed(call) for _ in range(3)) for call in calls)
+
+
 def measure(run: Run, count: int) -> Figures:
     """The largest cluster gets its regions by splits, and the others by bootstrap."""
     first = count if count < run.regions else max(FEWEST_REGIONS, math.ceil(count / SPLIT_PARTS))
@@ -156,7 +165,7 @@ def measure(run: Run, count: int) -> Figures:
         cluster.wait_until_quiet()
         cpu = max(idle_cores(cluster.pids(), 6 * run.seconds))
         resident = max(resident_bytes(pid) for pid in cluster.pids())
-        status = statistics.median(timed(lambda: ask(cluster, "status")) for _ in range(3))
+        status = slowest_overview(cluster)
         figures = Figures(count, cpu * 100, resident / (1 << 20), status, *fail_over(cluster))
     say(f"  {figures}")
     return figures
@@ -225,7 +234,7 @@ def sleeping(run: Run) -> list[str]:
                many.cpu_percent / few.cpu_percent, 2),
         target(f"% of a core with {most.regions:,}", most.cpu_percent, 5),
         target("KiB per region", (most.resident_mib - few.resident_mib) * 1024 / most.regions, 6),
-        target("`status`, s", most.status_seconds, 1),
+        target("`status`, `why` and pages, s", most.status_seconds, 1),
         target("restart, s", most.restart_seconds, 15),
         target("failover in use, s", most.busy_failover_seconds, 1.5),
         target("failover on request, s", most.idle_failover_seconds, 1.5),
