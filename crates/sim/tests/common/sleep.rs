@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use strata_raftstore::{SYSTEM_REGION_ID, StoreMetrics};
-use strata_sim::{ClientOperation, Cluster, ClusterOptions, Crash};
+use strata_sim::{CallOptions, ClientOperation, Cluster, ClusterOptions, Crash};
 
 use super::{SECOND, leader_at, ms, started_with};
 
@@ -109,14 +109,25 @@ pub fn follower_finds_its_leader_after_a_short_cut(seed: u64) -> bool {
     falls_asleep(&mut cluster) && !is_lost(&cluster) && view(&cluster, leader).term() == term
 }
 
-/// A leader's store restarts before anybody misses its pulses. Returns whether all regions elect
-/// leaders although no client asks for them.
+/// A leader's store restarts before anybody misses its pulses, and has lost an entry that the
+/// followers have, so it cannot win again. Returns whether all regions elect leaders.
 pub fn regions_elect_after_a_quick_restart(seed: u64) -> bool {
     let mut cluster = asleep(6, seed);
     let leader = leader_at(&mut cluster, "a");
-    cluster.crash_store(leader, Crash::Kill);
+    let (region_id, disk) = (cluster.region_of(b"a").id, cluster.store(leader).disk.sync);
+    cluster.store_mut(leader).disk.sync = (SECOND, SECOND);
+    let put = super::put_body("a", "lost");
+    cluster.call(leader, region_id, put, &CallOptions::default());
+    cluster.run_for(ms(20));
+    cluster.crash_store(leader, Crash::Power);
+    cluster.store_mut(leader).disk.sync = disk;
     cluster.start_store(leader);
-    assert!(leaderless(&cluster) > 0);
+    let last = |store| cluster.last_index(store, region_id);
+    if last(leader) >= last(leader % 3 + 1) {
+        // A power cut may keep an unsynced entry.
+        assert!(seed < 20_000, "no power cut lost the entry");
+        return regions_elect_after_a_quick_restart(seed + 1_000);
+    }
     falls_asleep(&mut cluster)
 }
 
