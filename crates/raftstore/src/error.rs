@@ -135,7 +135,7 @@ pub enum Error {
     DiskFull {
         /// A store that lacks space.
         store_id: u64,
-        /// The free and the reserved space, if that is this store.
+        /// The free and the reserved space, if `store_id` is this store.
         shortage: Option<DiskShortage>,
     },
     /// The request needs a corrupt or missing file. The client retries, because another replica is

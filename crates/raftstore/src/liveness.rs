@@ -1,8 +1,9 @@
 //! Which stores are running. Sleeping regions rely on this instead of heartbeats (`peer::sleep`).
 //!
-//! There are two verdicts. A store is *late* after an election timeout without pulses, which concerns
-//! only the regions in use. It is no longer *alive* after a few seconds, which concerns all regions.
-//! A busy machine delays pulses at times. If that woke every region, the work would delay them more.
+//! There are two thresholds. After an election timeout without pulses, a store is *late*, which
+//! wakes only the regions in use. After a few seconds, it is no longer *alive*, which wakes idle
+//! regions too. The reason is that a busy machine sometimes delays pulses. If a short delay woke
+//! every region, the extra work would delay the pulses further.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,7 +15,7 @@ pub struct Liveness {
     pub own_boot: u64,
     /// The boot number of each other store that is alive.
     pub boots: BTreeMap<u64, u64>,
-    /// Those of them that are late.
+    /// The stores in `boots` that are late.
     pub late: BTreeSet<u64>,
 }
 

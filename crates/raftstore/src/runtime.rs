@@ -258,7 +258,7 @@ pub trait StoreApi: Send + Sync {
     /// incoming and outgoing Raft messages, and its peers do not tick.
     fn set_admitted(&self, admitted: bool);
 
-    /// Notifies the store of the stores that are running, on which its sleeping regions rely.
+    /// Tells this store which stores are running. Its sleeping regions rely on that information.
     fn set_liveness(&self, liveness: crate::Liveness);
 
     /// Wakes the peers of a region on all its stores, because a client is waiting for its leader.

@@ -1,7 +1,8 @@
 //! What a store knows about the disk space in its cluster, and what follows from it for a region.
 //!
-//! A store is *short* of space below its reserve, and *paused* below a lower floor. The space in
-//! between lets it follow its leaders until its replicas have moved, and commit deletions.
+//! A store is *short* of space below its reserve, and *paused* below a lower floor. The space
+//! between the two thresholds lets the store keep replicating until its replicas have moved, and
+//! lets it commit deletions.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -180,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn write_is_refused_only_if_it_depends_on_a_short_store() {
+    fn write_is_refused_only_if_it_depends_on_a_store_short_of_space() {
         let three = [Voter; 3];
         assert_eq!(blamed(&three, &[1], &[2, 3]), None);
         assert_eq!(blamed(&three, &[3], &[2]), None);

@@ -91,7 +91,8 @@ impl<E: Engine> Peer<E> {
             Ok(None) => self.admin.waiting = Some(pending),
             Err(error) => {
                 if matches!(body, RequestBody::Merge(_)) {
-                    // The scheduler may have acted on a report that overtook a newer one.
+                    // Report again, because the scheduler may have acted on an outdated report that
+                    // arrived out of order.
                     self.report_if_leader(context);
                 }
                 context.out.replies.push((pending.reply, Err(error)));

@@ -39,8 +39,9 @@ pub(crate) struct CommandContext<'a, E> {
     pub clock_ms: u64,
     /// Index of the entry.
     pub index: u64,
-    /// Whether a command whose value is in a damaged file may fail by itself. That is true only if
-    /// no other replica, and no earlier process, executes the entry.
+    /// Whether a command that needs a value in a damaged file may fail without halting the replica.
+    /// True only if the region has no other replica, and the entry is certainly not being replayed
+    /// after a restart.
     pub may_skip: bool,
 }
 

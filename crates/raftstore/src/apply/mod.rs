@@ -20,8 +20,8 @@
 //!   memory use and do not affect results.
 //! * A refused command changes nothing and does not affect the commands after it.
 //! * An entry that needs a damaged file is undone, and the replica halts before it, because the
-//!   other replicas execute it (rule `unreadable-entry-halts`). A replica that has no others fails
-//!   only the affected command.
+//!   other replicas execute it (rule `unreadable-entry-halts`). If the region has no other replica,
+//!   only the affected command fails.
 //!
 //! See also: `message::apply` (input and output), `command` (data commands), `crate::admin` (admin
 //! commands), `budget` (batch size), `overlay` (reading from the batch) and `sessions`
@@ -109,7 +109,7 @@ impl ApplyShard {
         self.peers.insert(peer.region.id, peer);
     }
 
-    /// Sets the part in a merge that is stored on disk for a region that was just added.
+    /// Sets the merge status of a newly added region to the one that is stored on disk.
     pub fn set_merge(&mut self, region_id: u64, status: MergeStatus) {
         if let Some(peer) = self.peers.get_mut(&region_id) {
             peer.set_merge(status);
@@ -351,7 +351,8 @@ impl<E: Engine> ApplyBatch<'_, E> {
             self.overlay.begin_entry();
             if let Err(fault) = self.apply_entry(peer, (&entry, command), &mut waiting, committed) {
                 let damage = fault.damage().ok_or_else(|| fault.clone())?;
-                // The session table may keep changes of the entry, but is not used again.
+                // This does not undo changes to the in-memory session table. That is safe, because
+                // a halted peer does not use the table again.
                 self.overlay.undo_entry();
                 (peer.state, peer.is_halted) = (state, true);
                 self.changes.push(RegionChange::Halted(damage.to_owned()));
@@ -423,7 +424,8 @@ impl<E: Engine> ApplyBatch<'_, E> {
             self.refuse(take(waiting), &Error::EpochNotMatch { region_id, current });
             return Ok(());
         }
-        // An entry that no request waits for may be a replay, whose outcome a client already has.
+        // If no request waits for the entry, it may be a replay. A client may then already have its
+        // outcome, so no command may be skipped.
         let may_skip = peer.region.peers.len() == 1 && !waiting.is_empty();
         let outcomes = self.execute_all(peer, entry.index, &command.commands, may_skip)?;
         if may_skip && (outcomes.iter()).any(|one| matches!(one, CommandOutcome::Unreadable(_))) {

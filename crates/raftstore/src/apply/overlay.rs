@@ -185,7 +185,8 @@ impl Overlay {
 pub(crate) struct OverlaySystemView<'a, V> {
     overlay: &'a Overlay,
     engine: &'a V,
-    /// The first read that failed on a damaged file. The state machine returns only its text.
+    /// The error of the first read that failed on a damaged file. It is kept here, because the
+    /// state machine returns errors only as text.
     damage: OnceLock<EngineError>,
 }
 

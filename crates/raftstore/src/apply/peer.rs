@@ -42,8 +42,9 @@ impl ApplyPeer {
         (self.merge.as_ref()).is_some_and(|merge| merge.frozen.is_some())
     }
 
-    /// Advances the region clock to an entry's time. A frozen region's clock stands still, or a
-    /// replica could drop values that the merged region still shows.
+    /// Advances the region clock to an entry's time. A frozen region's clock does not advance.
+    /// Otherwise a replica could drop values as expired although they are still live in the merged
+    /// region.
     pub(crate) fn advance_clock(&mut self, leader_clock_ms: u64) {
         if !self.is_frozen() || planted!(ClockRunsWhileFrozen) {
             self.state.region_clock_ms = self.state.region_clock_ms.max(leader_clock_ms);

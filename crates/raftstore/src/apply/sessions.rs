@@ -309,7 +309,8 @@ impl SessionTable {
             .collect()
     }
 
-    /// Deletes all sessions. The table counts as loaded, because loading would bypass the batch.
+    /// Deletes all sessions. Marks the empty table as loaded, because a load reads the engine
+    /// directly and would miss the deletion in the pending batch.
     pub(crate) fn clear(&mut self, region_id: u64, overlay: &mut Overlay) {
         let (start, end) = keys::session_range(region_id);
         overlay.batch_mut().delete_range(Cf::Raft, start, end);

@@ -21,8 +21,8 @@ use strata_storage::snapshot::overlaps;
 use view::ViewChanges;
 pub use view::{HeldFor, LaggingPeer, LogHold, PeerNumbers, PeerView};
 
-/// Identifies a state of a store's regions. Take it before visiting them: the result then stays
-/// valid for as long as the stamp is unchanged.
+/// Identifies a state of a store's regions. Take the stamp before computing a result from the
+/// regions. The result then stays valid for as long as the stamp is unchanged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RegionsStamp(u64, u64);
 

@@ -185,7 +185,7 @@ fn local_regions_are_found_by_id_and_by_key() {
 }
 
 #[test]
-fn stamps_change_only_with_what_they_cover() {
+fn each_stamp_changes_only_when_the_state_it_tracks_changes() {
     let view = Arc::new(PeerView::default());
     let entry = LocalRegion {
         region: Arc::new(Region {

@@ -45,7 +45,7 @@ pub struct PeerView {
     lease_until: AtomicU64,
     /// Whether a read has used the lease since it was last renewed.
     is_lease_used: AtomicBool,
-    /// Whether this is a follower whose leader may send no more heartbeats.
+    /// Whether this peer follows a quiet leader, which sends no periodic heartbeats.
     has_quiet_leader: AtomicBool,
     applied: AtomicU64,
     committed: AtomicU64,
@@ -67,7 +67,8 @@ pub struct PeerView {
     pub(super) changes: OnceLock<Arc<ViewChanges>>,
 }
 
-/// Counts the changes to all views of a store. A counter is incremented after its change.
+/// Counts the changes to all views of a store. A counter is incremented only after the change has
+/// been published.
 #[derive(Debug, Default)]
 pub(super) struct ViewChanges {
     pub leaders: AtomicU64,

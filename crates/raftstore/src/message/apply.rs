@@ -38,7 +38,7 @@ pub enum ApplyTask {
         region: Arc<Region>,
         /// The apply state that the batch writes.
         state: RaftApplyState,
-        /// The region's part in a merge according to the snapshot.
+        /// The region's merge status according to the snapshot.
         merge: Box<MergeStatus>,
         /// The batch, which must be written with a sync.
         batch: WriteBatch,
@@ -191,8 +191,8 @@ pub enum RegionChange {
         /// The region without the removed peer.
         region: Arc<Region>,
     },
-    /// The next entry needs the damaged file that this describes. No more entries are applied until
-    /// a snapshot is installed.
+    /// The next entry needs a damaged file, which the string describes. No more entries are applied
+    /// until a snapshot is installed.
     Halted(String),
     /// The batch of [`ApplyTask::BeginInstall`] has been synced.
     InstallBegun,
@@ -230,7 +230,7 @@ pub struct SplitApplied {
 pub struct MergeApplied {
     /// The region after the step.
     pub region: Arc<Region>,
-    /// Its part in a merge after the step.
+    /// The region's merge status after the step.
     pub status: MergeStatus,
     /// The source that the step has absorbed, if any. Its tombstone is in the same batch.
     pub absorbed: Option<u64>,

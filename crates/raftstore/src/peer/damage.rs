@@ -3,8 +3,9 @@
 //! * A peer of a withdrawn store ([`Containment`]) does not campaign and serves no follower reads.
 //!   While it is still the leader, it serves what it can read.
 //! * A peer *halts* when an entry needs a damaged file, because skipping the entry would make the
-//!   replicas diverge. It applies and serves nothing until it installs a snapshot or restarts.
-//!   It may still campaign, because only its log may be complete, but passes the leadership on.
+//!   replicas diverge. It applies and serves nothing until it installs a snapshot or restarts. It
+//!   may still campaign, because it may be the only replica with a complete log. If elected, it
+//!   transfers the leadership.
 //!
 //! Both continue to vote and to append entries, which needs only the Raft engine.
 
@@ -58,7 +59,7 @@ impl<E: Engine> Peer<E> {
         }
     }
 
-    /// Returns the error for a correctly addressed request that damage prevents.
+    /// Returns an error if damage prevents this peer from serving a correctly addressed request.
     pub(crate) fn refusal_for_damage(&self, body: &RequestBody) -> Option<Error> {
         match self.leads() {
             true if matches!(body, RequestBody::TransferLeader { .. }) => None,

@@ -29,7 +29,8 @@ impl<E: Engine> Peer<E> {
             context.out.replies.push((pending.reply, Err(error)));
             return;
         }
-        // A request waits for the election instead of being sent to a leader that has stopped.
+        // If the known leader has stopped, make the request wait for an election instead of
+        // redirecting the client to that leader.
         let has_leader = self.leads() || self.vouches_for_leader(context);
         let facts = PeerFacts {
             region: &self.region,
@@ -75,7 +76,8 @@ impl<E: Engine> Peer<E> {
         if self.parked.len() >= context.options.max_parked_requests {
             context.metrics.requests_busy.increment();
             let error = match self.is_frozen() {
-                // Some clients show `ServerIsBusy` to the user, who must not notice a merge.
+                // Avoid `ServerIsBusy`: some clients show it to the user, and a merge must be
+                // invisible to users.
                 true => Error::NotLeader {
                     region_id: self.region.id,
                     leader: None,

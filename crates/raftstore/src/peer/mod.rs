@@ -395,8 +395,8 @@ fn raft_config(
 
 #[cfg(test)]
 mod tests {
-    /// A store may have 100,000 peers, and the allocator's next size class is 3,584 bytes. Box the
-    /// state that a peer rarely has.
+    /// A store may have 100,000 peers, and a peer above 3 KiB would take 3,584 bytes, the
+    /// allocator's next size class. If this test fails, box state that a peer rarely needs.
     #[test]
     fn peer_fits_into_three_kibibytes() {
         let size = size_of::<super::Peer<strata_storage::DiskEngine>>();

@@ -121,8 +121,8 @@ impl<E: Engine> Peer<E> {
         }
     }
 
-    /// Publishes this leader's lagging followers, and reports the region unless the scheduler's last
-    /// report still holds.
+    /// Publishes this leader's lagging followers, and reports the region unless the last report to
+    /// the scheduler is still accurate.
     pub(crate) fn report_changes(&mut self, context: &mut StepContext<'_>) {
         if !self.tracks_followers() {
             return;

@@ -2,16 +2,17 @@
 //!
 //! * A leader's appends and heartbeats are *quiet*: they carry its store's boot number. A follower
 //!   stops its election timer for as long as that process sends pulses ([`Liveness`]).
-//! * A quiet leader ticks its Raft core only while something has been outstanding for a whole tick.
-//!   So even a busy region has no periodic heartbeats. The leader sends a round to announce the
-//!   last commit index, to renew a lease that reads use, and on request.
+//! * A quiet leader ticks its Raft core only while it is stalled, for example because a response
+//!   has been outstanding for a whole tick. So even a busy region has no periodic heartbeats. The
+//!   leader sends a round of heartbeats to announce the last commit index, to renew a lease that
+//!   reads use, and on request.
 //! * A follower *doubts* its leader after a vote request, a client's request or a gap in the pulses.
 //!   It then requests a heartbeat and runs its election timer until one arrives.
 //! * A peer that has no pending work, but lacks a leader or a majority, ticks only during its
 //!   *turn*. The shard limits the number of turns (`shard::tick`).
 //!
-//! To Raft, sleep is only a slow clock for ticks, so safety does not depend on it. Leases come from
-//! a region's own heartbeats, never from pulses, and a leader sleeps only after its lease has ended.
+//! To Raft, sleep only delays ticks, so it does not affect safety. Leases come from a region's own
+//! heartbeats, never from pulses, and a leader sleeps only after its lease has ended.
 //!
 //! Invariant: everything that [`Peer::on_tick`] waits for also keeps the peer awake.
 //!
@@ -47,7 +48,8 @@ const MISSED_SWEEPS_MAX: u32 = 2;
 pub(crate) enum Need {
     /// It has pending work.
     Ticks,
-    /// It lacks a leader, a majority or a heartbeat response, but nothing is waiting for that.
+    /// The peer lacks a leader, a majority or a heartbeat response, but has no pending work, so it
+    /// can wait for its turn.
     Turn,
     Nothing,
 }
@@ -133,7 +135,8 @@ impl<E: Engine> Peer<E> {
         if std::mem::take(&mut self.sleep.needs_check) {
             self.check_contact(context);
         }
-        // A learner never campaigns, so it must repeat its question.
+        // Repeat an unanswered heartbeat request, because a learner cannot fall back on
+        // campaigning.
         let is_overdue = |since| since + length <= now;
         if self.sleep.follower.doubted_at.is_some_and(is_overdue)
             && let Some(leader) = self.known_leader().filter(|_| self.has_quiet_leader())
@@ -265,8 +268,9 @@ impl<E: Engine> Peer<E> {
         }
     }
 
-    /// Returns whether this leader may be quiet. During a change, it might leave the region without
-    /// its followers learning that. A merge needs heartbeats, and region 1 its lease.
+    /// Returns whether this leader may be quiet. Heartbeats must continue during a membership
+    /// change, because the leader might leave the region without its followers noticing. They also
+    /// continue during a merge, and in region 1, which needs its lease.
     fn is_settled(&self, context: &StepContext<'_>) -> bool {
         context.liveness.own_boot != 0
             && self.region.id != SYSTEM_REGION_ID
@@ -332,7 +336,8 @@ impl<E: Engine> Peer<E> {
         self.log_gc.next_at = Some(now);
     }
 
-    /// Counts the followers that owe no response, and whose stores are running, as just heard from.
+    /// Records a contact with each follower that has no outstanding response and whose store is
+    /// alive, as if that follower had just responded.
     pub(crate) fn refresh_contacts(&mut self, context: &StepContext<'_>) {
         let quiet = &self.sleep.leader;
         if !quiet.is_on {
@@ -411,7 +416,7 @@ impl<E: Engine> Peer<E> {
         self.sleep.follower.process.is_some_and(is_running) && self.has_quiet_leader()
     }
 
-    /// Returns whether that process is alive, and not late.
+    /// Returns whether the process of this follower's quiet leader is alive and not late.
     fn sees_leader(&self, liveness: &Liveness) -> bool {
         let is_late = |(store_id, _)| liveness.late.contains(&store_id);
         self.leader_is_alive(liveness) && !self.sleep.follower.process.is_some_and(is_late)
@@ -423,7 +428,7 @@ impl<E: Engine> Peer<E> {
         watch.doubted_at.is_some() || watch.written_at.is_some_and(|at| now < at + IN_USE_TIME)
     }
 
-    /// Returns whether this peer follows a leader that may send no more heartbeats.
+    /// Returns whether this peer follows a quiet leader, which sends no periodic heartbeats.
     pub(crate) fn has_quiet_leader(&self) -> bool {
         let state = self.raft.soft_state();
         self.sleep.follower.process.is_some()
@@ -480,8 +485,8 @@ impl<E: Engine> Peer<E> {
     }
 
     /// Wakes the region for a vote request. Returns whether this follower must ignore the request
-    /// while it waits for its leader's response. Otherwise, every restart of a store would depose
-    /// the leaders on the other stores.
+    /// while it waits for its leader's response. If followers voted immediately, every restart of a
+    /// store would depose the leaders on the other stores.
     pub(crate) fn withholds_vote(&mut self, context: &mut StepContext<'_>, vote: &Message) -> bool {
         let is_request = matches!(
             vote.msg_type(),

@@ -3,11 +3,12 @@
 //! * The leader refuses writes that need space unless a majority of the voters has space.
 //! * A follower on a [paused](crate::space) store drops appends that store values. It still accepts
 //!   other entries, so a deletion in a region without new values frees its space.
-//! * If the leader refuses such writes, it has proposed only a few more. The follower accepts those,
-//!   because the region may need its log to commit them and the deletions after them.
-//! * Once the others have committed an entry that the follower has dropped, it stops responding to
-//!   heartbeats. The leader then treats it as down, and sends neither entries nor snapshots. The
-//!   follower still receives heartbeats, so it does not campaign.
+//! * If the region lacks a majority with space, the leader refuses new values, so only a few can
+//!   still be in flight. The follower accepts these, because the region may need its
+//!   acknowledgement to commit them and the deletions after them.
+//! * Once the other replicas have committed an entry that the follower has dropped, the follower
+//!   stops responding to heartbeats. The leader then treats it as down, and sends neither entries
+//!   nor snapshots. The follower still receives heartbeats, so it does not campaign.
 //!
 //! To Raft, all of this is message loss, so safety does not depend on it.
 
@@ -30,7 +31,8 @@ impl<E: Engine> Peer<E> {
         body: &RequestBody,
     ) -> Option<Error> {
         let refusal = context.shortages.refusal(context.store_id, &self.region);
-        // The followers have space, so one of them is about to take over.
+        // This error is used only if `refusal` is `None`. The followers then have space, so one of
+        // them is about to take over.
         let busy = context.shortages.is_paused.then(|| Error::ServerIsBusy {
             reason: "the leader's disk is full, and another store has yet to take over",
             backoff_ms: context.options.election_timeout().as_millis() as u64,

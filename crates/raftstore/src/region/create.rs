@@ -224,7 +224,8 @@ impl Creations {
                 Some(self.response(region_id, event))
             }
             Decision::Hold => {
-                // The covering peer may have been removed, and would not notice while it sleeps.
+                // Wake the peer that covers the range. It may have been removed from its region,
+                // and would not notice that while asleep.
                 let sleeping = (covered.local_regions)
                     .between(&message.start_key, &message.end_key)
                     .find(|one| one.view.has_quiet_leader());
@@ -361,8 +362,9 @@ impl<E: Engine> Shard<E> {
         self.out.store.push(StoreRequest::Unknown { message });
     }
 
-    /// Wakes a follower that responds to a leader that is gone. Otherwise, it would sleep for as
-    /// long as this store is alive, and not find out that it was removed or merged away.
+    /// Wakes a follower whose response is addressed to a leader that no longer exists on this
+    /// store. Otherwise, the follower would sleep for as long as this store is alive, and not find
+    /// out that it was removed or merged away.
     fn wake_orphan(&mut self, message: &RaftMessage) {
         let is_response = matches!(
             message.message.as_ref().map(|inner| inner.msg_type()),

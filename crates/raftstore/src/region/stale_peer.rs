@@ -83,7 +83,8 @@ impl<E: Engine> Peer<E> {
             if expects_reply(message) {
                 (context.out).send_to(from.store_id, tombstone_response(message, own));
             } else if message.message.is_some() {
-                // The sender has handled a delayed message, which may have put it to sleep.
+                // The removed peer is responding to a delayed message, which may have put it to
+                // sleep. Wake it, so that it finds out about its removal.
                 self.send_wake_up(context, from);
             }
         }

@@ -35,7 +35,8 @@ pub(super) struct ReclaimThread<E> {
     pub inboxes: Vec<Inbox>,
     pub clock: Clock,
     pub interval: Duration,
-    /// A region under this size is small enough to be merged, whatever a compaction removes.
+    /// A region under this size is not measured again after a compaction, because it is already
+    /// small enough to be merged.
     pub small_bytes: u64,
     /// Closes when the store stops.
     pub stop: Receiver<()>,
@@ -77,7 +78,7 @@ impl<E: Engine> ReclaimThread<E> {
         Ok(())
     }
 
-    /// Has the leaders of the large regions in these ranges measure them again.
+    /// Requests a new measurement of each large region in these ranges that this store leads.
     fn report_compacted(&self, ranges: &[KeyRange]) {
         let (regions, mut shrunk) = (self.local_regions.load(), BTreeSet::new());
         let bound = |key| keys::parse_data_key(key).unwrap_or_default();

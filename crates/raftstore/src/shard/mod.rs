@@ -435,7 +435,8 @@ impl<E: Engine> Shard<E> {
     }
 
     fn on_unreachable(&mut self, now: Now, store_id: u64) {
-        // A sleeping leader has no appends in flight to a store that it reaches.
+        // Skip sleeping peers: a leader sleeps only if it has no appends in flight to any store
+        // that is alive.
         for region_id in Vec::from_iter(self.ticks.awake.iter().copied()) {
             self.step(now, region_id, |peer, _| peer.on_unreachable(store_id));
         }

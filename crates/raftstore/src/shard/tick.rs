@@ -28,8 +28,8 @@ pub(crate) struct Ticks {
     pub awake: BTreeSet<u64>,
     /// The peers that wait for a turn, each at most once.
     queue: VecDeque<u64>,
-    /// More such peers, which are unlikely to find a leader because they lack a majority. They go back
-    /// to `queue` when a store fails or returns.
+    /// Peers that wait for a turn, but lack a majority and so are unlikely to find a leader. They
+    /// go back to `queue` when a store fails or returns.
     stranded: VecDeque<u64>,
     /// The last region that the sweep has visited.
     swept: u64,
@@ -133,7 +133,7 @@ impl<E: Engine> Shard<E> {
                 .is_some_and(|peer| lacks_majority(peer))
     }
 
-    /// Visits as many peers as it takes to visit each once per `sweep_interval`.
+    /// Visits this tick's share of the peers, so that each is visited once per `sweep_interval`.
     fn sweep(&mut self, now: Now) {
         if self.liveness.own_boot == 0 {
             return;
@@ -177,7 +177,8 @@ impl<E: Engine> Shard<E> {
                 reports.push(region_id);
             }
         }
-        // Elections come first, and among them those of the regions in use.
+        // Queue followers before leaders, so that elections come first. Within each group, regions
+        // in use come first.
         checks.sort_unstable();
         for (.., region_id) in checks {
             self.enqueue(region_id);

@@ -26,14 +26,14 @@ use crate::local_regions::{LocalRegions, RegionsStamp, SYSTEM_REGION_ID, range_v
 #[derive(Debug, Default)]
 pub struct ClockPublisher {
     published: Option<Arc<RegionClocks>>,
-    /// The state of the regions in which `applied` was collected.
+    /// The regions' stamp at the time when `applied` was collected.
     stamp: Option<RegionsStamp>,
     applied: Arc<RegionClocks>,
     /// If the data engine has no WAL, each clock is capped at its flushed value. This avoids
     /// flushing just for the clocks, which would create small tables.
     durable: Arc<RegionClocks>,
-    /// A region whose clock is capped. A flush covers all regions, so this one shows when to read
-    /// the others again.
+    /// One of the regions whose clocks are capped. A flush covers all regions, so a change in this
+    /// region's flushed clock signals that the others must be read again.
     unflushed: Option<u64>,
 }
 

@@ -293,7 +293,8 @@ impl<E: SnapshotEngine> StoreFsm<E> {
     }
 
     /// Widens a region and removes its source in one change of `LocalRegions`. Returns the event
-    /// that destroys the source, whose clear now spares the keys that the region covers.
+    /// that destroys the source. Destroying it does not delete the source's keys, because the
+    /// widened region covers them.
     fn absorb(&mut self, region: Arc<Region>, source_id: u64) -> StoreResponse {
         let local_regions = self.local_regions.load();
         let old = local_regions.get(region.id);
@@ -504,7 +505,7 @@ fn tombstones_in<E: Engine>(kv: E) -> TombstoneOf {
 struct StoredRegions {
     live: Vec<Region>,
     tombstones: Vec<Region>,
-    /// The parts that live regions take in merges, by region ID.
+    /// The merge status of each live region that has one, by region ID.
     merges: BTreeMap<u64, MergeStatus>,
 }
 

@@ -69,7 +69,8 @@ impl<E: Engine> LogGcWorker<E> {
     }
 
     /// Checks all waiting merges, and then makes the data engine durable once for those that have
-    /// passed. Their sources are frozen, so the driver must call this without delay.
+    /// passed. The driver must call this without delay, because each source serves no requests
+    /// while it is frozen.
     ///
     /// # Errors
     /// An engine failed, and the process must stop.

@@ -19,7 +19,7 @@ use crate::message::apply::{MergeApplied, RegionChange};
 use crate::request::RegionResponse;
 
 impl<E: Engine> ApplyBatch<'_, E> {
-    /// Applies a step of a merge. The inner error refuses it.
+    /// Applies a step of a merge. The inner error means that the step was refused.
     pub(crate) fn apply_merge(
         &mut self,
         peer: &mut ApplyPeer,
@@ -95,8 +95,9 @@ impl<E: Engine> ApplyBatch<'_, E> {
             peer.state.region_clock_ms = peer.state.region_clock_ms.max(command.source_clock_ms);
         }
         if !planted!(SessionsSurviveMerge) {
-            // The target may hold an outdated copy of a session that the source has used since they
-            // were split. The source's sessions are deleted when it is destroyed.
+            // A split copies each session to both regions, so the target's copy is outdated if the
+            // session has since been used in the source. The source's sessions are deleted when it
+            // is destroyed.
             peer.sessions.clear(peer.region.id, &mut self.overlay);
         }
         Ok(())
@@ -114,7 +115,7 @@ impl<E: Engine> ApplyBatch<'_, E> {
     }
 }
 
-/// Returns whether a region with the given part in a merge may take a step.
+/// Returns whether a region with the given merge status may apply a step.
 pub(super) fn is_allowed(
     step: Step,
     attempt: &MergeAttempt,
@@ -130,7 +131,8 @@ pub(super) fn is_allowed(
         Step::Expect => is_target && is_free,
         Step::Freeze => is_source && is_free,
         Step::Seal => status.frozen == Some(*attempt) && !status.is_sealed,
-        // A source that is not frozen thaws too, so that a late `Freeze` is refused.
+        // Allow `Thaw` even if the source is not frozen: it raises `conf_ver`, so a delayed
+        // `Freeze` is then refused.
         Step::Thaw => is_source && status.expects.is_none() && may_thaw,
         Step::Absorb | Step::Release => status.expects == Some(*attempt),
         Step::Unspecified => false,

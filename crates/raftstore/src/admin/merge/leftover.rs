@@ -1,8 +1,10 @@
-//! Removes a leftover replica of a source, which no target on its store absorbs. The target has
-//! left the store, or its snapshot follows a split and no longer covers the source.
+//! Removes a source replica that is left over after a merge. This happens if the target's replica
+//! has left the store, or if it receives a snapshot that was taken after a later split and so no
+//! longer covers the source's range.
 //!
-//! Any region that supersedes the source proves the merge. The scheduler finds one in its directory
-//! when the peer asks, and the store FSM finds one in a message that it must hold back.
+//! Any region that supersedes the source proves that the merge has happened. The scheduler looks
+//! for such a region in its directory when the leftover peer asks. The store FSM checks whether a
+//! message that it holds back comes from such a region.
 
 use strata_planted::planted;
 use strata_proto::metapb::{Peer as PeerMeta, Region};
@@ -36,7 +38,8 @@ pub(crate) fn tombstone_of_source(source: &Region) -> RegionLocalState {
     }
 }
 
-/// Returns the notification for a frozen replica that the sender of a held message supersedes.
+/// If a held message comes from a region that supersedes a frozen replica on this store, returns
+/// the message that tells this replica that it was absorbed.
 pub(crate) fn superseded_by(
     local_regions: &LocalRegions,
     held: &RaftMessage,
@@ -62,8 +65,9 @@ impl<E: Engine> Peer<E> {
     /// responsible for that (rule `source-goes-with-target`).
     pub(crate) fn on_merged_away(&mut self, context: &mut StepContext<'_>) {
         if let Some(attempt) = self.merge_status().frozen {
-            // Read the data engine, because the target's peer may be ahead of it or behind it. Read
-            // the target first: if it absorbs the source in between, the tombstone is found.
+            // Read from the data engine, because the target peer's in-memory state may be newer or
+            // older. Read the target before the source: if `Absorb` is applied between the two
+            // reads, the second read finds the source's tombstone.
             let is_expected = match self.read_neighbour(attempt.target_id) {
                 Ok(target) => target.is_some_and(|(_, status)| status.expects == Some(attempt)),
                 Err(_) => true,

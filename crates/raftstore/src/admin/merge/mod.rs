@@ -15,9 +15,10 @@
 //! | `Release` | target | stops expecting a source that has ended the attempt |
 //!
 //! The scheduler requests all steps but `Seal`, possibly late or twice. The source's leader
-//! proposes `Seal`, or `Thaw` if confirmations are late or it is new. The target's leader proposes
-//! `Absorb` when the source on its store is sealed. A store that misses `Absorb` receives a
-//! snapshot of the target instead, or finds out that the source is gone (`leftover`).
+//! proposes `Seal` once all replicas have confirmed. It proposes `Thaw` if the confirmations time
+//! out, which they do immediately on a new leader. The target's leader proposes `Absorb` when the
+//! source on its store is sealed. A store that misses `Absorb` receives a snapshot of the target
+//! instead, or finds out that the source is gone (`leftover`).
 //!
 //! Invariants:
 //! * If the source is sealed, each of its replicas is durably frozen or destroyed, and the target
@@ -40,7 +41,7 @@ use strata_proto::stratapb::MergeAttempt;
 
 use crate::local_regions::range_version;
 
-/// Returns whether two regions are those of an attempt, and can be merged.
+/// Returns whether two regions match the IDs and epochs in an attempt, and can be merged.
 fn is_pair(source: &Region, target: &Region, attempt: &MergeAttempt) -> bool {
     let stores = |region: &Region| -> Option<BTreeSet<u64>> {
         let peers = region.peers.iter();

@@ -31,12 +31,12 @@ impl<E: Engine> Peer<E> {
         (self.merge.as_ref()).is_some_and(|merge| merge.status.frozen.is_some())
     }
 
-    /// Returns this peer's part in a merge as of its applied index.
+    /// Returns this peer's merge status as of its applied index.
     pub fn merge_status(&self) -> MergeStatus {
         (self.merge.as_ref()).map_or_else(MergeStatus::default, |merge| merge.status)
     }
 
-    /// Sets and publishes this peer's part in a merge, and forgets any earlier confirmations.
+    /// Sets and publishes this peer's merge status, and forgets any earlier confirmations.
     pub(crate) fn set_merge(&mut self, status: MergeStatus) {
         self.view.set_merge(&status);
         let is_merging = status.expects.or(status.frozen).is_some();
@@ -79,7 +79,7 @@ impl<E: Engine> Peer<E> {
             None => StoreRequest::SetRegion { region, peer },
             Some(source_id) => {
                 context.metrics.merges_total.increment();
-                // The list may name the source.
+                // Clear the list of split-off regions, because it may include the source.
                 self.split_off = Arc::default();
                 StoreRequest::Absorbed { region, source_id }
             }
@@ -96,7 +96,8 @@ impl<E: Engine> Peer<E> {
             context.options.stale_time().min(ASK_INTERVAL),
         );
         merge.checks_source = true;
-        // Ask even if there is a leader, because leftover replicas can keep one forever.
+        // Ask even if there is a leader, because the leftover replicas of an absorbed region can
+        // keep a leader among themselves forever.
         let asks = merge.status.frozen.is_some() && !planted!(OnlyLeaderlessPeersAsk);
         if asks && *merge.asked_at.get_or_insert(now) + interval <= now {
             merge.asked_at = Some(now);
@@ -112,8 +113,9 @@ impl<E: Engine> Peer<E> {
         source.filter(|_| snapshot.start_key < self.region.start_key)
     }
 
-    /// Returns whether a snapshot fits this peer's part in a merge. A snapshot with a wider range
-    /// follows `Absorb`, so the source is noted for its tombstone.
+    /// Returns whether a snapshot is consistent with this peer's merge status. A snapshot with a
+    /// wider range was taken after `Absorb`. In that case, this records the source, so that the
+    /// install can write the source's tombstone.
     pub(crate) fn accepts_for_merge(&mut self, snapshot: &Region) -> bool {
         if self.is_frozen() && snapshot.region_epoch == self.region.region_epoch {
             return false;

@@ -74,7 +74,7 @@ impl<E: Engine> Peer<E> {
         let is_current = is_allowed(step, &attempt, &self.region, &self.merge_status());
         require(is_current, "the step does not fit the region's state")?;
         if step == Step::Freeze && self.lagging_stores().next().is_some() {
-            // Writes wait with the step, so it waits only for followers that can catch up.
+            // A queued `Freeze` blocks writes, so wait only for followers that can catch up.
             let are_running = (self.lagging_stores()).all(|id| context.liveness.is_on_time(id));
             require(are_running, "a lagging follower's store does not respond")?;
             return Ok(None);
@@ -96,14 +96,16 @@ impl<E: Engine> Peer<E> {
                 require(is_on_time, "the region's clock is ahead of the wall clock")?;
             }
             Step::Absorb => {
-                // Only the scheduler may know of the seal, but every replica of a sealed source is
-                // frozen, with the same range and clock.
+                // This store's replica of the source may not have applied `Seal`. A frozen replica
+                // is enough, because every replica of a sealed source is frozen with the same range
+                // and clock.
                 let source = other.filter(|(_, status)| status.frozen == Some(attempt));
                 let source = source.ok_or(refused(self.region.id, "the source is not frozen"))?;
                 return Ok(Some(absorb_command(attempt, source)));
             }
             Step::Release => {
-                // The scheduler decides, but a mistake would leave the source sealed forever.
+                // Double-check the scheduler's decision, because releasing the target by mistake
+                // would leave the source sealed forever.
                 let may_be_sealed = other.is_some_and(|(source, status)| {
                     source.region_epoch == attempt.source_epoch
                         && status.frozen.is_none_or(|frozen| frozen == attempt)
@@ -156,7 +158,8 @@ impl<E: Engine> Peer<E> {
 
     fn absorb_if_sealed(&self, attempt: MergeAttempt) -> Option<MergeCommand> {
         let source = self.read_neighbour(attempt.source_id).ok()??;
-        // A leftover replica may be sealed for an earlier version, which has already absorbed it.
+        // Compare the attempts, because a leftover replica may be sealed for a merge that an
+        // earlier version of the target has already completed.
         let is_same = source.1.frozen == Some(attempt) || planted!(TargetVersionIgnored);
         (is_same && source.1.is_sealed).then(|| absorb_command(attempt, source))
     }

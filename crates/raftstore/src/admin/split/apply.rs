@@ -32,7 +32,7 @@ use crate::request::RegionResponse;
 const COPIED_SESSIONS_MAX: usize = 16 * 4096;
 
 impl<E: Engine> ApplyBatch<'_, E> {
-    /// Applies a split. The inner error refuses it.
+    /// Applies a split. The inner error means that the split was refused.
     pub(crate) fn apply_split(
         &mut self,
         peer: &mut ApplyPeer,

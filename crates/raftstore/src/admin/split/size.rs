@@ -26,7 +26,7 @@ const PART_PERCENT: u64 = 75;
 const SMALLEST_PART: u64 = 4;
 /// Number of key spans that are measured for each part. More spans make the parts more even.
 const SPANS_PER_PART: u64 = 16;
-/// Maximum number of tombstones per column family that the search for any live key skips.
+/// Maximum number of tombstones that `is_empty` skips in each column family.
 const DELETED_MAX: u64 = 65_536;
 
 /// Measures a region, and finds split keys if it is larger than `bytes_max`.

@@ -29,7 +29,7 @@ impl RegionSize {
         };
     }
 
-    /// Makes a measurement due, and keeps the size until then.
+    /// Makes a new measurement due, but keeps the current size until that measurement finishes.
     pub(crate) fn expire(&mut self) {
         self.written = u64::MAX;
     }

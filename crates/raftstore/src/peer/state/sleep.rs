@@ -22,7 +22,7 @@ pub(crate) struct Sleep {
 }
 
 /// A removed peer. It may have missed its removal while asleep, so the remaining peers wake it
-/// several times. If an outage hides all wake-ups, the gap in the pulses wakes it instead.
+/// several times. If all wake-ups are lost in an outage, the missing pulses wake it instead.
 #[derive(Debug)]
 pub(crate) struct Removed {
     pub peer: Peer,

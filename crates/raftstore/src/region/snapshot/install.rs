@@ -53,7 +53,8 @@ impl<E: Engine> Peer<E> {
     }
 
     /// Returns whether the next Ready may be taken. A Ready with a snapshot must wait until all
-    /// earlier Readys are synced and all their committed entries are applied, or cannot be.
+    /// earlier Readys are synced and all their committed entries are applied. A halted peer waits
+    /// only for the syncs, because it cannot apply entries.
     pub(crate) fn may_take_ready(&self) -> bool {
         match &self.install {
             Some(install) => !install.blocks_readys(),
@@ -177,7 +178,8 @@ impl<E: Engine> Peer<E> {
         let source = self.take_absorbed_source(&region);
         if let Some(source) = &source {
             // Rule `source-goes-with-target`. The tombstone cannot be written earlier, because the
-            // Raft core may prefer the log, and `Absorb` needs the source.
+            // Raft core may refuse the snapshot and catch up from the log instead. Applying
+            // `Absorb` would then need the source.
             write_region_state(&mut begun.kv, &tombstone_of_source(source));
         }
         let merge = MergeStatus {

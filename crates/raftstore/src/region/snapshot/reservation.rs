@@ -101,8 +101,8 @@ impl<F: FileStore> Reservations<F> {
     }
 }
 
-/// Returns the other regions that overlap a snapshot, except for the source that the snapshot's
-/// peer expects, if the snapshot has absorbed it.
+/// Returns the other regions that overlap a snapshot. If the receiving peer is a merge target and
+/// the snapshot has already absorbed the source, the source is omitted.
 fn obstacles<'a>(
     local_regions: &'a LocalRegions,
     snapshot: &'a Region,

@@ -164,7 +164,7 @@ fn estimate<E: SnapshotEngine>(shared: &Shared<E>, region_id: u64) -> Result<u64
         if let Some((start, end)) = content.range(&entry.region) {
             bytes += match shared.kv.approximate_bytes(content.cf(), &start, &end) {
                 Ok(bytes) => bytes,
-                // The job fails when it reads the damaged file.
+                // Ignore the error here. The job fails later, when it reads the damaged file.
                 Err(error) if error.damage().is_some() => 0,
                 Err(error) => {
                     return Err(fault(region_id, "measuring a region", Error::from(error)));

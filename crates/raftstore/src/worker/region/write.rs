@@ -142,7 +142,8 @@ impl<E: SnapshotEngine> Writer<E> {
                 break;
             }
             self.queue.pop_front();
-            // A source that was merged away stays in this map until its clear.
+            // Drop older overlapping regions from `installed`. A source that was merged away would
+            // otherwise stay there until its clear job.
             let region = files.region();
             let is_older = |other: &Region| range_version(other) < range_version(region);
             (self.installed).retain(|_, other| !(is_older(other) && overlaps(other, region)));
@@ -229,7 +230,8 @@ impl<E: SnapshotEngine> Writer<E> {
                 shown.version < own.version || shown.conf_ver < own.conf_ver
             })
         });
-        // The store FSM may not have removed a source yet that an installed snapshot has absorbed.
+        // Ignore a source that an installed snapshot has absorbed. The store FSM may not have
+        // removed it from `LocalRegions` yet.
         let is_absorbed = |shown: &Region| {
             (local_regions.get(shown.id)).is_some_and(|entry| entry.view.is_frozen())
                 && (self.installed.values()).any(|region| supersedes(region, shown))

@@ -308,7 +308,7 @@ fn joint_conf_change_demotes_and_then_removes_the_leader() {
 /// power cut loses the change, each store reapplies it from its own log before acting on the old
 /// region.
 #[test]
-fn crash_rule_lost_region_change_comes_again_from_the_log() {
+fn crash_rule_lost_region_change_is_reapplied_from_the_log() {
     let mut cluster = cluster(3);
     let (region_id, leader, [other, third]) = some_region(&cluster);
     let peer = peer_on(&cluster, region_id, other);

@@ -309,9 +309,9 @@ fn proposed_changes_fail_only_after_the_leader_steps_down() {
     );
 }
 
-/// Another leader overwrites the proposed changes, and their proposer is then re-elected. Its log
-/// now ends before their indexes, so it must fail them without waiting for those indexes to be
-/// applied.
+/// Another leader overwrites the proposed changes, and the old leader is then re-elected. Its log
+/// ends before the indexes of those changes, so it must fail the requests without waiting for those
+/// indexes to be applied.
 #[test]
 fn overwritten_changes_fail_when_their_proposer_is_reelected() {
     let (mut cluster, snapshot) = start(StoreOptions {
