@@ -269,12 +269,14 @@ impl Control {
         self.locator.leading()
     }
 
-    /// Waits until this store leads in another term than `term`, where `None` means not at all.
+    /// Waits until the term in which this store leads region 1 differs from `term`. `None` stands
+    /// for not leading.
     pub async fn wait_for_other_term(&self, term: Option<u64>) {
         self.locator.wait_for_other_term(term).await;
     }
 
-    /// Waits until there is no point in waiting for a response from this leader of region 1.
+    /// Waits until `leader` has been replaced as the leader of region 1, or is unreachable and no
+    /// longer known to lead. The caller can then stop waiting for its response.
     pub async fn wait_until_replaced(&self, leader: u64) {
         self.locator.wait_until_replaced(leader).await;
     }
@@ -415,7 +417,8 @@ impl Control {
         rebuild::await_removal(&self.context, &self.repair, dialer, can_set_aside).await
     }
 
-    /// Waits until all replicas of a damaged store that this one has replaced are rebuilt.
+    /// Waits until all replicas of the damaged store `old_id`, which this store replaces, are
+    /// rebuilt.
     pub async fn await_rebuilt(&self, old_id: u64) {
         rebuild::await_rebuilt(&self.locator, &self.repair, old_id).await;
     }

@@ -65,7 +65,7 @@ pub trait Host: Clock + 'static {
     /// Takes the samples of the keys that clients have accessed since the last call.
     fn take_key_samples(&self) -> Vec<KeySample>;
 
-    /// Returns the last tick of the Raft shard that has gone longest without one.
+    /// Returns the time of the last tick of the Raft shard that ticked least recently.
     fn oldest_tick(&self) -> Option<Duration>;
 
     /// Returns the approximate size of the store's raw API v1 data.
@@ -77,8 +77,8 @@ pub trait Host: Clock + 'static {
     /// Measures the disk's free space, in bytes. Returns `None` if it is unknown.
     fn measure_free_space(&self) -> BoxFuture<'_, Option<u64>>;
 
-    /// Starts to compact deleted values with at most this much free space. Returns false, and does
-    /// nothing, if such a compaction is already running.
+    /// Starts to compact deleted values, using at most `free_bytes` of free space. Returns false,
+    /// and does nothing, if such a compaction is already running.
     fn compact_deleted(&self, free_bytes: u64) -> bool;
 
     /// Measures how close the busier engine is to a write stall, in percent.

@@ -83,7 +83,8 @@ impl Locator {
         self.leading_changed.notify(usize::MAX);
     }
 
-    /// Waits until this store leads in another term than `term`, where `None` means not at all.
+    /// Waits until the term in which this store leads region 1 differs from `term`. `None` stands
+    /// for not leading.
     pub(crate) async fn wait_for_other_term(&self, term: Option<u64>) {
         let has_changed = || self.leading().map(|leader| leader.term) != term;
         wait_until(&self.leading_changed, has_changed).await;
@@ -101,8 +102,8 @@ impl Locator {
         self.context.pulses.is_unreachable(store_id)
     }
 
-    /// Waits until another store is known to lead region 1, or this leader has become unreachable
-    /// and nothing says that it still leads.
+    /// Waits until another store is known to lead region 1, or until `leader` is unreachable and no
+    /// leader is known.
     pub(crate) async fn wait_until_replaced(&self, leader: u64) {
         loop {
             self.context.host.sleep(LEADER_POLL).await;
@@ -118,7 +119,8 @@ impl Locator {
         system.leader().map(|peer| peer.store_id)
     }
 
-    /// A peer on a slow disk learns of a new leader late, because it must persist the term first.
+    /// Returns whether to rely on the local peer of region 1 to name the leader. A peer on a slow
+    /// disk learns of a new leader late, because it must persist the term first.
     fn trusts_own_peer(&self) -> bool {
         !self.doubts_own_peer.load(Ordering::Relaxed)
             && !self.context.pulses.health().disk_slow
@@ -204,7 +206,7 @@ impl Locator {
     ) -> Result<(u64, Reply), CallError> {
         let Context { host, cluster, .. } = &*self.context;
         let is_forwarded = origin == Origin::Forwarded;
-        // The last store that failed for a reason of its own, and that reason.
+        // The last store that responded with `Unavailable`, and that error.
         let mut failure = None;
         loop {
             if let Some(leader) = self.leading() {
@@ -223,7 +225,8 @@ impl Locator {
                     Some(Err(reason @ CallError::Unavailable(_))) => {
                         failure = Some((store_id, reason))
                     }
-                    // The reason still holds if this follower names the store that gave it.
+                    // Keep the last error only if this follower names the store that returned it as
+                    // the leader.
                     Some(Err(CallError::NotLeader(hint))) => {
                         failure = failure.filter(|(id, _)| hint == Some(*id))
                     }
@@ -283,8 +286,8 @@ impl Locator {
         loop {
             let changed = system_changed.listen();
             let by_own_peer = self.leader_by_own_peer();
-            // Trust the local peer again if it names a new leader, which a stale peer never does,
-            // or the store that last responded as the leader.
+            // Trust the local peer again if it names a new leader, which a stale peer never does.
+            // Also trust it if it names the store that last responded as the leader.
             let has_changed = std::mem::replace(&mut last_leader, by_own_peer) != by_own_peer;
             if by_own_peer.is_some() && (has_changed || by_own_peer == *self.last_responder.lock())
                 || self.leading().is_some()

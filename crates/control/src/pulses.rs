@@ -50,7 +50,8 @@ struct State {
     started: Option<Duration>,
     /// The other members, as of the last round.
     peers: BTreeMap<u64, Peer>,
-    /// When each link that appears cut began to do so. The lower store ID comes first.
+    /// The links that appear to be cut, and since when. In each key, the lower store ID comes
+    /// first.
     suspected: BTreeMap<(u64, u64), Duration>,
     /// `None` until the other stores have had time to respond.
     connectivity: Option<Connectivity>,
@@ -164,8 +165,8 @@ impl Pulses {
             }
         }
         *suspected = cut;
-        // Stores notice at different times that another one has stopped or started. Until all have,
-        // its links appear to be cut.
+        // When a store stops or starts, the others notice at different times, and meanwhile its
+        // links appear to be cut. So report only the cuts that last.
         let lasting = (suspected.iter()).filter(|(_, since)| now >= **since + self.support_time);
         let reached = own.supported.iter().filter(|id| active.contains(id));
         Connectivity {
@@ -184,8 +185,8 @@ impl Pulses {
         self.state.lock().connectivity.clone()
     }
 
-    /// Returns the processes on which sleeping regions can rely. A store stays alive for twice as long
-    /// as it is supported.
+    /// Returns the processes on which sleeping regions can rely. A store counts as alive until its
+    /// last echo is twice as old as the age at which support ends.
     pub(crate) fn liveness(&self, now: Duration, may_sleep: bool) -> Liveness {
         let state = self.state.lock();
         let is_alive =
@@ -209,8 +210,9 @@ impl Pulses {
             .collect()
     }
 
-    /// Returns whether the pulses show that this store cannot reach another one. They show nothing
-    /// while this store is cut off: a removed store gets no pulses, but must still find the scheduler.
+    /// Returns whether the pulses show that this store cannot reach another one. Always returns
+    /// false while this store is cut off, because a removed store gets no pulses but must still
+    /// find the scheduler.
     pub(crate) fn is_unreachable(&self, store_id: u64) -> bool {
         let state = self.state.lock();
         let peer = state.peers.get(&store_id);
@@ -334,7 +336,7 @@ mod tests {
     }
 
     #[test]
-    fn echo_of_an_earlier_process_or_of_the_future_gives_no_support() {
+    fn echo_with_an_old_boot_number_or_a_future_time_is_ignored() {
         let mut stores = Stores::new(2);
         stores.all[0] = process(1, 7);
         stores.run(15, |from, _| from == 1);

@@ -77,7 +77,8 @@ impl Leader {
         }
     }
 
-    /// Lets the regions without a reachable leader elect one before the idle regions do.
+    /// Wakes the regions that have no reachable leader, so that their elections skip the queue of
+    /// idle regions.
     fn wake_leaderless<'a>(&self, found: impl Iterator<Item = &'a (Region, Option<Peer>)>) {
         let is_lost = |leader: Peer| self.context.pulses.is_unreachable(leader.store_id);
         let leaderless = found.filter(|(_, leader)| leader.is_none_or(is_lost));
@@ -157,7 +158,8 @@ impl Leader {
             Vec::from_iter(Lookup::all_of(request).map(resolve))
         });
         self.wake_leaderless(found.iter().flatten());
-        // Lock the state again for each report, because threads that run Raft wait for that lock.
+        // Release the state's lock between reports, because threads that run Raft may be waiting
+        // for it.
         let with_report = |(region, leader): (Region, _)| {
             let report = self.region_report(region.id).unwrap_or_default();
             RegionResponse {

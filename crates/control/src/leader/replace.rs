@@ -15,14 +15,15 @@ use super::Leader;
 use crate::calls::CallError;
 use crate::pulses::Impairment;
 
-/// How long a verification counts. The slowest store must finish within this time of the fastest.
+/// How long a successful verification stays valid. The slowest store must finish within this time
+/// of the fastest.
 const VERIFIED_TIME: Duration = Duration::from_secs(24 * 3600);
-/// The minimum pause before a failed verification is repeated. A long one pauses for as long as it
-/// ran.
+/// The minimum pause before a failed verification is repeated. If the verification ran for longer
+/// than this, the pause is as long as that run.
 const RETRY_PAUSE: Duration = Duration::from_secs(5);
 
-/// The result of each verification and the time until which it counts, by the damaged store and the
-/// verifying one. A verification that preceded the damaged store's request does not count.
+/// The result of each verification and its expiry time, keyed by the IDs of the damaged store and
+/// the verifying store. A verification that preceded the damaged store's request does not count.
 pub(super) type Verifications = BTreeMap<(u64, u64), (Integrity, Duration)>;
 
 impl Leader {
@@ -69,7 +70,8 @@ impl Leader {
         Ok(ReplaceStoreResponse { state, reason })
     }
 
-    /// Returns what is known about each store, for the request of a damaged one.
+    /// Returns what is known about each store's integrity, to decide whether the `damaged` store
+    /// can be replaced.
     fn integrity(&self, now: Duration, damaged: u64) -> BTreeMap<u64, Integrity> {
         let mut verifications = self.verifications.lock();
         verifications.retain(|_, (_, until)| now < *until);

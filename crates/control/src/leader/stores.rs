@@ -114,8 +114,9 @@ impl Leader {
         deadline: Duration,
     ) -> Result<JoinResponse, CallError> {
         let (store, incarnation) = (request.store.unwrap_or_default(), request.incarnation);
-        // This call may be a delayed one from a process that has since been restarted. Before it
-        // replaces the record of another attempt, check again which of the two is at the address.
+        // This call may be delayed, and its sender may have restarted since. Before replacing the
+        // record of another join attempt, probe the address again to see which incarnation is
+        // listening there.
         let mut outlived = None;
         loop {
             let mut rival = None;

@@ -18,8 +18,8 @@ impl Cluster {
         self.client_id.get().copied().unwrap_or(0)
     }
 
-    /// Waits until this node knows the client-facing cluster ID. A client may learn the ID from
-    /// another node, and use it here, slightly earlier.
+    /// Waits until this node knows the client-facing cluster ID. Another node may know the ID
+    /// slightly earlier, so a client may already be using it in calls to this node.
     pub(crate) async fn wait_for_client_cluster_id(
         &self,
         clock: &dyn Clock,

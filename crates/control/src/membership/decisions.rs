@@ -44,8 +44,9 @@ impl Cluster {
     }
 
     /// Returns whether this store must stop, because its ID belongs to another data directory. That
-    /// can only be true if it bootstrapped its cluster alone. Any other store was admitted by its
-    /// cluster before it served, so such a claim must come from another cluster.
+    /// is possible only if this store bootstrapped its cluster alone. Any other store was admitted
+    /// by its cluster before it served, so a store list that contradicts it must come from another
+    /// cluster.
     pub fn is_superseded(&self) -> bool {
         self.superseded.load(Ordering::Relaxed) && self.ident.initial_stores == [self.store_id]
     }

@@ -9,9 +9,9 @@
 //!    it as up.
 //!
 //! A node that is interrupted before step 4 calls `Join` again, and takes over its earlier record
-//! in the store list, once the leader has confirmed that it is the one at the address. A node that
-//! restarts with `--join` uses the same call to check that its data directory belongs to that
-//! cluster.
+//! in the store list, once the leader has confirmed that this node is listening at the address. A
+//! node that restarts with `--join` uses the same call to check that its data directory belongs to
+//! that cluster.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -146,8 +146,8 @@ impl<D: Dialer> Joiner<D> {
         ))
     }
 
-    /// Announces a running store's address to the other nodes. The store does that until it has
-    /// caught up, because all addresses in its store list may be outdated.
+    /// Announces a running store's address to the other nodes. The store repeats the announcement
+    /// until it has caught up, because all addresses in its store list may be outdated.
     pub async fn announce(&self, cluster: &Cluster) {
         let request = JoinRequest {
             store: Some(cluster.process.store.clone()),

@@ -3,8 +3,9 @@
 //! The store reports the damage in its pulses, so its leaders move to other stores. It withdraws if
 //! each of its regions has a healthy majority without it, and otherwise serves what it can read.
 //!
-//! It withdraws at first wherever the other stores could suffice, because a restarted store has not
-//! received their pulses yet. Afterwards, the decision changes only when its cause has lasted.
+//! The first decision assumes that all other stores are healthy, because a restarted store has not
+//! received their pulses yet. Afterwards, the decision is reversed only once the reason to reverse
+//! it has persisted for a while.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -86,8 +87,8 @@ fn others_suffice(context: &Context, is_healthy: impl Fn(u64) -> bool) -> bool {
         .all(|local| has_majority(&local.region, counts))
 }
 
-/// Returns whether the stores that count hold a majority of the voters, in both halves of a joint
-/// membership.
+/// Returns whether the stores that `counts` accepts hold a majority of the voters, in both halves
+/// of a joint membership.
 fn has_majority(region: &Region, counts: impl Fn(u64) -> bool) -> bool {
     [PeerRole::IncomingVoter, PeerRole::DemotingVoter]
         .into_iter()

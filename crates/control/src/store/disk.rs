@@ -157,7 +157,7 @@ async fn measure_space(context: &Context, disk: &DiskCondition) {
     }
 }
 
-/// Notifies the store whenever the last measurement or the pulses show other shortages.
+/// Notifies the store whenever the last measurement or the pulses change which stores lack space.
 async fn send_shortages(context: &Context, disk: &DiskCondition) {
     let (host, mut sent) = (&*context.host, Shortages::default());
     loop {

@@ -104,7 +104,7 @@ fn unfit_stores(context: &Context, peers: &PeerConditions) -> BTreeSet<u64> {
 pub(super) struct Pass {
     /// The stores that took over at least one region.
     pub(super) new_leaders: BTreeSet<u64>,
-    /// Transfers were succeeding, but there were too many for the time.
+    /// Transfers were succeeding, but the time ran out before all leaders had moved.
     pub(super) is_cut_short: bool,
 }
 

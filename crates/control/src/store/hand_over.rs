@@ -6,8 +6,8 @@
 //! scheduler may be on the far side of the fault.
 //!
 //! A transfer always goes to a store with a lesser impairment, so leaders cannot move in a cycle.
-//! The exception is a paused store, which also hands regions to a majority of slow disks. Leaders
-//! return by ordinary balancing once the store has recovered.
+//! The exception is a paused store, which also hands over a region if most of its voters have slow
+//! disks that are not full. Leaders return by ordinary balancing once the store has recovered.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -25,8 +25,8 @@ use crate::context::Context;
 use crate::host::StoreInput;
 use crate::pulses::{Impairment, PULSE_INTERVAL};
 
-/// How long an impairment must last before leaders move. If all stores have the same problem, their
-/// pulses say so by then.
+/// How long an impairment must last before leaders move. The delay lets the pulses show whether all
+/// other stores have the same problem.
 const SETTLE_TIME: Duration = Duration::from_millis(600);
 /// Minimum time without a tick after which a Raft shard counts as blocked.
 const SHARD_BLOCKED_MIN: Duration = Duration::from_millis(500);
@@ -168,8 +168,9 @@ async fn transfer_to_healthier(
         is_complete &= has_left;
     }
     if is_paused {
-        // A paused leader accepts no values, so even slow disks serve its regions better. They do
-        // not hand these regions back, because that too needs a majority of working disks.
+        // A paused leader accepts no values, so even slow disks serve its regions better. The
+        // stores with slow disks do not hand these regions back, because an ordinary transfer needs
+        // a majority of working disks.
         let with_space = reachable.iter().filter(|(id, health)| {
             !health.disk_short && pulses.impairment(**id, **health) <= Impairment::DiskSlow
         });

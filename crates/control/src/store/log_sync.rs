@@ -7,10 +7,11 @@
 //! A disk that is slow or hangs for several seconds impairs the store's health, so that it
 //! [hands over its leaders](super::hand_over).
 //!
-//! In a cluster with older nodes, no pulses say whose disks work. A store whose disk hangs then
-//! transfers its leaders in two steps. First it moves the regions whose writes a majority has
-//! committed without this disk; the stores that take over are evidently healthy. Then it moves the
-//! regions that have a majority on those stores, because their next write would hang here.
+//! A cluster with older nodes has no pulses, so a store does not know which other disks work. A
+//! store whose disk hangs then transfers its leaders in two steps. First it moves the regions whose
+//! writes a majority has committed without this disk; the stores that take over are evidently
+//! healthy. Then it moves the regions that have a majority on those stores, because their next
+//! write would hang here.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -42,7 +43,8 @@ const IMPAIRING_SAMPLES: usize = 6;
 /// The impairment ends after [`SAMPLES`] fast samples, or after this many without a sync, because
 /// the disk may get no writes until the store leads again.
 const IDLE_SAMPLES: usize = 120;
-/// The weight of evidence at which the impairment begins or ends. All three counts divide it.
+/// The score at which the impairment begins or ends. It is a multiple of the three sample counts
+/// above, so that each sample adds a whole number.
 const EVIDENCE: usize = 120;
 /// Timeout for the leader transfers.
 const TRANSFER_TIME: Duration = Duration::from_secs(3);
@@ -68,8 +70,8 @@ impl PendingSync {
     }
 }
 
-/// Syncs a probe while the log is idle. Without one, a disk that hangs in a read could go unnoticed,
-/// because the writes that would reveal it wait for that read.
+/// Syncs a probe while the log is idle. Otherwise a disk that hangs in a read could go unnoticed:
+/// writes would be stuck behind that read, and never reach a sync.
 pub(crate) async fn probe_idle_disk(context: &Context, pending: &PendingSync) {
     let host = &context.host;
     loop {
@@ -152,7 +154,8 @@ struct SyncTimes {
     /// transfers, in case other stores have recovered.
     quiet_samples: usize,
     is_impaired: bool,
-    /// The weight of the samples against `is_impaired`, since the last one that confirmed it.
+    /// The score of the samples that contradict `is_impaired`. A sample that confirms `is_impaired`
+    /// resets the score.
     evidence: usize,
 }
 

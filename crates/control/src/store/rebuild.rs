@@ -120,7 +120,8 @@ impl DamagedStore<'_> {
         }
     }
 
-    /// Returns how an operator replaces the store. It is safe only after the verification.
+    /// Returns the instructions for replacing the store manually. They are safe to follow only
+    /// after the other replicas are verified.
     fn commands(&self) -> String {
         let cause = self.obstacle();
         let cause = cause.unwrap_or("the disk cannot hold a second copy of the data");
@@ -134,13 +135,14 @@ impl DamagedStore<'_> {
     }
 }
 
-/// The state of this node's repair in one line, or an empty one.
+/// A one-line description of this node's repair. Empty if there is no repair.
 pub(crate) type RepairState = Mutex<String>;
 
 /// Waits until this store is damaged.
 pub(crate) async fn await_damage(context: &Context) {
     let (host, cluster) = (&context.host, &context.cluster);
-    // A crash may lose both the response to a request and the record of the damage.
+    // Also check for a removal, because a crash may lose both the record of the damage and the
+    // response that granted the replacement.
     let is_removed = || was_replaced(cluster.decisions().stores.as_ref(), cluster.store_id);
     while host.damage().is_none() && !is_removed() {
         host.sleep(POLL).await;
@@ -188,16 +190,17 @@ pub(crate) async fn await_removal(
     }
 }
 
-/// Waits until no region lists the damaged store that this one has replaced.
+/// Waits until no region lists the damaged store `old_id`, which this store replaces.
 pub(crate) async fn await_rebuilt(locator: &Locator, state: &RepairState, old_id: u64) {
     let host = &locator.context.host;
     loop {
         let call = calls::Scheduling(SchedulingRequest::default());
-        // A deposed leader that knows of the removal also knows every region of the old store.
+        // Even a deposed leader's response is usable if it shows the removal, because that leader
+        // then also knows every region of the old store.
         let response = locator.call(call, host.now() + CALL_TIME).await.ok();
         let response = response.filter(|known| was_replaced(known.stores.as_ref(), old_id));
         let left = response.map(|known| known.replicas.get(&old_id).copied().unwrap_or(0));
-        // The repair of this store's own damage is more urgent.
+        // If this store is damaged too, do not overwrite the state of that more urgent repair.
         if let Some(left) = left.filter(|_| host.damage().is_none()) {
             *state.lock() = match left {
                 0 => String::new(),

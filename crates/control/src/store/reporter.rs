@@ -76,7 +76,8 @@ impl Reporter<'_> {
         }
     }
 
-    /// `led_nothing_at` is the last state of the regions in which this store had no leaders.
+    /// Returns the next message to send, if any. `led_nothing_at` is the stamp of the local regions
+    /// when this store was last found to lead none, which saves scanning them again.
     fn next_message(&self, led_nothing_at: &mut Option<RegionsStamp>) -> Option<RegionReports> {
         let context = &*self.locator.context;
         let cluster = &context.cluster;
@@ -85,8 +86,8 @@ impl Reporter<'_> {
         if !cluster.is_admitted() {
             return None;
         }
-        // A store whose disk hangs stores nothing. Once its leaders have left, it falls silent, so
-        // that the scheduler rebuilds its replicas in time.
+        // A store whose disk hangs cannot persist anything. Once it has no leaders left, it stops
+        // reporting, so that the scheduler eventually rebuilds its replicas elsewhere.
         let regions = context.host.local_regions();
         let stamp = Some(regions.leaders_stamp());
         let leads = || *led_nothing_at != stamp && regions.iter().any(|region| region.leads());
