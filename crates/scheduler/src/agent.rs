@@ -235,8 +235,8 @@ fn request(step: RegionStep) -> Option<Action> {
     })
 }
 
-/// Returns a report's region, and whether it has a term. A frozen leader also sends inquiries,
-/// which have none, and must not replace its reports.
+/// Returns a report's key in the queue: its region ID, and whether it has a term. A frozen leader
+/// sends both reports and inquiries. An inquiry has no term, so it never replaces a queued report.
 fn key_of(report: &RegionHeartbeatRequest) -> (u64, bool) {
     let region_id = report.region.as_ref().map_or(0, |region| region.id);
     (region_id, report.term != 0)

@@ -3,12 +3,12 @@
 //! A region's end key never changes, so the boundary at that key belongs to the region, and a merge
 //! removes both together.
 //!
-//! | origin | no automatic merge removes it for | `strata region merge` |
+//! | origin | protection from automatic merges | `strata region merge` |
 //! |---|---|---|
-//! | the bound of a key space or a keyspace | ever | refuses |
-//! | bootstrap, or a requested split | ever | removes it |
+//! | the bound of a key space or a keyspace | permanent | refuses |
+//! | bootstrap, or a requested split | permanent | removes it |
 //! | a split by size, or for a restore | one `scheduler.merge-delay` | removes it |
-//! | a split by load | [`LOAD_DELAYS`] of them | removes it |
+//! | a split by load | [`LOAD_DELAYS`] merge delays | removes it |
 
 use std::time::Duration;
 

@@ -24,7 +24,8 @@ pub(crate) fn assumed_bytes(reported: u64) -> u64 {
 /// The stores and roles of a region's peers, sorted.
 type Members = Arc<[(u64, i32)]>;
 
-/// A store's ID and the time of its last restart. A restart thus voids the count of its leaders.
+/// A store's ID and the time of its last restart. Leaders are counted under this key, so a store's
+/// count starts from zero after a restart.
 pub(crate) type Process = (u64, Duration);
 
 /// What one region contributes to the totals.

@@ -31,8 +31,8 @@ impl ClusterState {
         let Some(region) = self.directory.by_id(region_id) else {
             return;
         };
-        // A store's silence may end without new reports, so it is not considered here. At time
-        // zero, no store is silent.
+        // Pass time zero, at which no store counts as silent. The census must ignore silence,
+        // because silence can end without a new report of the region.
         let valid = self.reports.recent(Duration::ZERO, region_id);
         let leader = valid.and_then(|(report, _)| report.leader);
         let leader = leader.map(|peer| self.process(peer.store_id));

@@ -131,9 +131,10 @@ impl RegionDirectory {
         (region.end_key.is_empty() || end <= &region.end_key[..]).then_some(region)
     }
 
-    /// Returns whether another region has absorbed this one. A region's end key never changes, so
-    /// that is the case exactly if its last key belongs to another ID with a higher version. The
-    /// last region is never absorbed, and a peer that does not know its range looks the same.
+    /// Returns whether another region has absorbed this one. A region's end key never changes, so a
+    /// region was absorbed exactly if its last key belongs to another region with a higher version.
+    /// Returns false for an empty end key, which belongs to the last region or to a peer that does
+    /// not know its range yet.
     pub(crate) fn is_dead(&self, region: &Region) -> bool {
         let version = |region: &Region| region.region_epoch.unwrap_or_default().version;
         !region.end_key.is_empty()

@@ -31,8 +31,9 @@ impl LeaderState {
     }
 
     /// Starts merging a region into its right neighbour, even while scheduling is paused or merging
-    /// is off. A request without the end key only returns that key. The caller therefore always has
-    /// it by the time that the region no longer exists.
+    /// is off. A request without the region's end key starts nothing, and only returns that key.
+    /// The caller thus always knows the key, which identifies the merged region once the source no
+    /// longer exists.
     ///
     /// # Errors
     /// Returns [`ChangeRefused`] if the merge is impossible, or the request must be retried.

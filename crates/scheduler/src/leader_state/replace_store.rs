@@ -2,8 +2,9 @@
 //!
 //! The store's replicas stay members of their regions until repair replaces them with new peers.
 //! Meanwhile each region depends on its other replicas, so a majority must be running, caught up
-//! and verified. The removal is a change of the store list, so of two damaged stores that ask at
-//! the same time, the second is judged without the first.
+//! and verified. The removal is a change of the store list, and such changes are serialized. If two
+//! damaged stores ask at the same time, the check for the second therefore counts the first as
+//! removed.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -17,8 +18,8 @@ use crate::records::SYSTEM_REGION_ID;
 use crate::stores::{entries, find_record, set_state};
 use crate::update::Update;
 
-/// How often the store at one address is replaced. A disk that keeps corrupting data must not use
-/// up the removals that the cluster can record.
+/// Maximum number of store replacements at one address. A disk that keeps corrupting data must not
+/// use up the removals that the cluster can record.
 const REPLACEMENTS_MAX: usize = 8;
 /// The lowest ID of a store that replaces a damaged one. It leaves the lower IDs to operators and
 /// tools that number their nodes.
@@ -27,13 +28,13 @@ const FIRST_REPLACEMENT_ID: u64 = 101;
 /// What is known about the files and the health of a store.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Integrity {
-    /// The store has recently verified them.
+    /// The store has recently verified its files.
     Verified,
-    /// Their verification has not begun or ended yet.
+    /// The verification has not started, or is still running.
     Unknown,
     /// The store has found damage.
     Damaged,
-    /// Their verification failed for this reason.
+    /// The verification failed for this reason.
     Unverifiable(String),
     /// The store cannot be relied on now. The text completes "store N".
     Impaired(&'static str),
@@ -94,8 +95,8 @@ impl LeaderState {
         if list.paused {
             return blocked("scheduling is paused: run `strata operator resume`".to_owned());
         }
-        // The request may come from a damaged copy of the directory of a store that is running, or
-        // only restarting.
+        // The request may come from a node that runs on a damaged copy of the data directory, while
+        // the real store is running or only restarting.
         if integrity(id) != Integrity::Damaged && !self.reports().is_silent(now, id) {
             return blocked(format!(
                 "store {id} was active a moment ago, and reported no damage"

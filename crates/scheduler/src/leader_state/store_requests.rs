@@ -23,8 +23,8 @@ use crate::update::Update;
 /// whole list.
 const RECORDS_MAX: usize = 768;
 const RECORD_BYTES_MAX: usize = 1200;
-/// How long after a store has joined a request that needs this store still waits for its first
-/// report.
+/// How long a request waits for the first report of a joining store that it needs, measured from
+/// the join.
 const JOIN_WAIT_MAX: Duration = Duration::from_secs(30);
 
 /// Why a change to the store list was refused.

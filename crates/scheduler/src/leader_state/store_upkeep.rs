@@ -64,7 +64,8 @@ impl LeaderState {
                 true => settings.random_cluster_id,
                 false => 0,
             },
-            // An upgraded cluster cannot tell which of its boundaries were requested.
+            // Enable merging only in a new cluster. An upgraded cluster cannot tell which of its
+            // boundaries users requested.
             merges: known.in_use >= MERGE_LEVEL && self.may_generate_cluster_id(known),
             ..StoreList::default()
         }

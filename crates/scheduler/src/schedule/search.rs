@@ -1,5 +1,6 @@
 //! Selects the regions that a round examines. In a healthy and balanced cluster, these are only the
-//! hot ones. Otherwise, they are a bounded number of regions from a cursor, which rotates over all.
+//! hot ones. Otherwise, a round examines a bounded number of regions, starting at a cursor that
+//! cycles through all regions.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

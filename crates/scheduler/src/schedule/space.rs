@@ -67,7 +67,7 @@ impl StoreView {
     }
 
     /// Returns whether more replicas should leave the store. A full store does not report how much
-    /// space it lacks, so it sheds replicas until it reports some.
+    /// space it lacks, so it sheds replicas until it reports spare space again.
     pub fn sheds(&self) -> bool {
         let is_low = self.spare_bytes.saturating_add(self.leaving_bytes) < self.headroom() / 2;
         (self.is_full() || self.executes_steps && is_low) && !planted!(DiskSpaceIgnored)
@@ -132,7 +132,8 @@ impl Schedule {
             return;
         }
         for region in regions {
-            // The leader writes a snapshot to its own disk, so a full one sends only one at a time.
+            // The leader writes a snapshot to its own disk, so a leader with a full disk sends only
+            // one snapshot at a time.
             let leader = view.store(region.leader);
             if (leader.is_full() && leader.snapshots_out > 0)
                 || !self.is_free(view, region)
@@ -152,12 +153,14 @@ impl Schedule {
     }
 }
 
-/// Plans to move a replica off a store that lacks space. Only a full store overrides the placement
-/// in zones and a region that `is_held`, because its replicas may soon pause.
+/// Plans to move a replica off a store that lacks space. A move that worsens the placement, or
+/// moves a region that `is_held`, is planned only if the store is full, because its replicas may
+/// soon pause.
 fn shed(view: &View, region: &RegionView, is_held: bool, failed: &[u64]) -> Option<Plan> {
     view.wanted_voters(region)?;
     let stores = region.voters().map(|id| view.store(id));
-    // A paused replica goes first, because the region needs the others to commit the change.
+    // Move a paused replica first, because the region needs its healthy replicas to commit the
+    // change.
     let from = stores
         .filter(|store| store.sheds())
         .min_by_key(|store| (view.is_healthy(region, store.id), store.spare_bytes))?;

@@ -12,8 +12,9 @@ use crate::stores::PLACEMENT_LABELS;
 /// Maximum number of regions that are listed by ID.
 const REGIONS_NAMED: usize = 8;
 
-/// Returns the regions that depend on one zone needlessly, or `None` if there are none. The size of
-/// a group's sample decides whether other stores have space for its regions.
+/// Returns the regions that depend on one zone needlessly, or `None` if there are none. To check
+/// whether other stores have space, all regions of a group are assumed to be as large as its sample
+/// region.
 pub(super) fn badly_placed(
     cluster: &ClusterState,
     view: &View,

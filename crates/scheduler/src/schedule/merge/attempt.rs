@@ -125,7 +125,8 @@ impl Attempt {
         target: Option<&RegionHeartbeatRequest>,
     ) -> Result<Step, Progress> {
         let epoch = self.id.source_epoch.unwrap_or_default();
-        // A different epoch is not enough, because a deposed leader has an older directory.
+        // Require a newer epoch, not just a different one, because a deposed leader's directory may
+        // be outdated.
         let newer = cluster
             .directory
             .find_before(&self.boundary)

@@ -72,7 +72,8 @@ impl Schedule {
         Ok("the merge to start".into())
     }
 
-    /// Returns that the merge waits for a repair, or why that repair is not coming.
+    /// Returns a message that the merge is waiting for a repair, or an error if that repair cannot
+    /// happen.
     fn await_repair(&self, now: Duration, view: &View, pair: &Pair) -> Result<String, String> {
         for region in pair.both() {
             let why = match (repair::need(view, region), self.need(now, view, region)) {

@@ -5,9 +5,10 @@
 //! 2. Move: ordinary operators move the smaller region to the stores of the other.
 //! 3. Attempt: the regions' leaders execute the steps of the protocol (`attempt`).
 //!
-//! Merges are kept only in memory. A target that reports an attempt without a merge gets one, which
-//! completes the attempt if its source is sealed, and otherwise undoes it. That happens even while
-//! scheduling is paused, because the target can neither split nor be repaired meanwhile.
+//! Merges are kept only in memory. If a target reports an attempt that no running merge owns, a
+//! merge is created to take it over. That merge completes the attempt if the source is sealed, and
+//! otherwise undoes it. It runs even while scheduling is paused, because the target can neither
+//! split nor be repaired meanwhile.
 
 mod attempt;
 mod manual;
@@ -28,7 +29,8 @@ use crate::cluster_state::ClusterState;
 use attempt::Attempt;
 use policy::Search;
 
-/// Maximum number of merges that the policy runs at a time. Users may start as many again.
+/// Maximum number of merges that the policy runs at a time. Users may start the same number in
+/// addition.
 const MERGES_MAX: usize = 64;
 /// Maximum number of replica moves for one merge: one for each replica, and two repetitions.
 const MOVES_MAX: u32 = 7;
@@ -122,7 +124,7 @@ impl Merges {
         self.insert(pair.target.region.id, merge);
     }
 
-    /// Takes over the attempt that a region expects, unless a merge is already running it.
+    /// Takes over the merge attempt that a target reports, unless a merge is already running it.
     pub fn on_report(&mut self, now: Duration, report: &RegionHeartbeatRequest) {
         let expected = report.strata_merge.as_ref().and_then(|merge| merge.expects);
         let (Some(id), Some(target)) = (expected, &report.region) else {
@@ -239,7 +241,8 @@ impl<'a> Pair<'a> {
             let targets = other.voters().filter(|id| mover.peer_on(*id).is_none());
             targets.map(move |to| (from, to))
         });
-        // Stay within a zone if possible, so that the region survives its loss between two moves.
+        // Stay within a zone if possible, so that the region can still survive the loss of a zone
+        // between two moves.
         let (from, to) = moves
             .filter(|(_, to)| view.store(*to).has_space_for(mover))
             .min_by_key(|(from, to)| {
@@ -336,7 +339,7 @@ impl Schedule {
         match pair.next_move(view, *mover).filter(|_| *moves < MOVES_MAX) {
             Some((region, plan)) => {
                 *moves += u32::from(self.start(now, view, region, plan));
-                // Waiting for other snapshots to finish is no failure.
+                // Time spent waiting for other snapshots does not count towards the timeout.
                 *waits_until = now + WAIT_MAX;
                 Progress::Running
             }

@@ -6,8 +6,9 @@
 //!   so that the merged region has to double before it is split again;
 //! * neither has been hot recently, and both are healthy.
 //!
-//! A split by load protects its boundaries for more than a day, and each return of the load renews
-//! that. Renewals are kept only in memory, so a new leader of region 1 may merge such regions once.
+//! A split by load protects its boundaries for more than a day, and the protection is renewed
+//! whenever the load returns. Renewals are kept only in memory, so a new leader of region 1 may
+//! merge such regions once.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -31,7 +32,8 @@ const SUM_DIVISOR: u64 = 2;
 /// A region that was hot, or whose merge has failed, rests for the merge delay divided by this
 /// number.
 const REST_DIVISOR: u32 = 6;
-/// Pause before a user's failed merge is repeated, in which the source serves its clients.
+/// Pause before a user's failed merge is retried, so that the source can serve its clients in
+/// between.
 const RETRY_PAUSE: Duration = Duration::from_secs(2);
 /// A user's merge is refused after this many failures, until [`REFUSAL_TIME`] has passed.
 const FAILURES_MAX: u32 = 4;
@@ -42,13 +44,13 @@ const FAILURE_MEMORY: Duration = Duration::from_secs(3600);
 /// The times until which a region is not merged.
 #[derive(Debug, Default)]
 struct Rest {
-    /// With either neighbour, by the policy.
+    /// Blocks automatic merges with either neighbour, because the region was hot.
     hot: Duration,
-    /// Into its right neighbour, by the policy, after a failure.
+    /// Blocks an automatic merge into the right neighbour, after a failure.
     failed: Duration,
-    /// Into its right neighbour, by the policy, because the load needs that boundary.
+    /// Blocks an automatic merge into the right neighbour, because the load needs that boundary.
     boundary: Duration,
-    /// Into its right neighbour, on request.
+    /// Blocks a user's merge into the right neighbour.
     retry: Duration,
     /// The number of recent failures.
     failures: u32,
@@ -95,7 +97,8 @@ impl Search {
         for region in hot.filter_map(|id| cluster.directory.by_id(id)) {
             let rest = self.rests.entry(region.id).or_default();
             rest.hot = now + (delay / REST_DIVISOR).max(SEARCH_INTERVAL);
-            // A split by size protects its boundaries for only one delay.
+            // Renew only the protection from a split by load. It is recognised by its length,
+            // because a split by size protects its boundaries for only one delay.
             let left = Duration::from_millis(kept_until_ms(region).saturating_sub(wall_ms));
             if left > 2 * delay || now < rest.boundary {
                 rest.boundary = now + delay * LOAD_DELAYS;

@@ -16,7 +16,7 @@ const LOAD_GAP_MIN: u64 = 1000;
 /// Load fluctuates, so a difference below 1/`LOAD_TOLERANCE` of the higher load is ignored.
 const LOAD_TOLERANCE: u64 = 4;
 
-/// Returns false if [`by_number`] has no plan for any region.
+/// Returns whether leader counts are uneven. If not, there is no need to call [`by_number`].
 pub(in crate::schedule) fn are_uneven(view: &View) -> bool {
     let live = view.stores.iter().filter(|store| store.is_live);
     let targets = live

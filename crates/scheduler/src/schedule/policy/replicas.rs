@@ -11,7 +11,8 @@ fn targets(view: &View) -> impl Iterator<Item = &StoreView> {
     (view.stores.iter()).filter(|store| store.takes_replicas && store.is_settled)
 }
 
-/// Returns false if [`plan`] moves no region to even out the stores' sizes.
+/// Returns whether the stores' sizes are uneven. If not, [`plan`] finds no move that evens them
+/// out.
 pub(in crate::schedule) fn are_uneven(view: &View) -> bool {
     let live = view.stores.iter().filter(|store| store.is_live);
     let largest = live.map(|store| store.bytes).max();
@@ -21,7 +22,8 @@ pub(in crate::schedule) fn are_uneven(view: &View) -> bool {
         .is_some_and(|(from, to)| is_worth_moving(from, to, REGION_BYTES_MIN))
 }
 
-/// Returns false if [`plan`] improves the placement of no region with these voters.
+/// Returns whether moving a voter could improve the region's placement. If not, [`plan`] finds no
+/// better placement for any region with the same voters.
 pub(in crate::schedule) fn has_better_place(view: &View, region: &RegionView) -> bool {
     region.voters().any(|id| {
         let staying = region.voters().filter(move |other| *other != id);
@@ -32,8 +34,8 @@ pub(in crate::schedule) fn has_better_place(view: &View, region: &RegionView) ->
 }
 
 /// Plans a replica move for the region. `smallest` is the size of the smallest store: if a move to
-/// that store would not help, the search for a target is skipped. Without it, only the placement is
-/// improved.
+/// that store would not help, the search for a target is skipped. If `smallest` is `None`, only the
+/// placement is improved.
 pub(in crate::schedule) fn plan(
     view: &View,
     region: &RegionView,

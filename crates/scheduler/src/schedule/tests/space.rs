@@ -25,7 +25,7 @@ fn balancing_and_shedding_settle_on_unequal_disks() {
         // The disk shrinks, as if another program used it.
         ([9000, 9000, 9000, 9000, 120], 9..=11),
     ] {
-        // The cooldown after a move ends several times.
+        // Run for several times as long as the cooldown after a move.
         assert!(run_with_disks(&mut model, disks, 1500) > 0);
         assert_eq!(run_with_disks(&mut model, disks, 1300), 0);
         let voters = model.count(PeerRole::Voter);
