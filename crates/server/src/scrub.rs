@@ -34,7 +34,7 @@ pub(crate) struct Scrubber {
     engines: Vec<DiskEngine>,
     damage: Damage,
     data_dir: PathBuf,
-    /// When the next table may be read. It stays locked while one is.
+    /// When the next table may be read. The lock is held while a table is being read.
     next_read: Arc<Mutex<Instant>>,
 }
 
@@ -222,10 +222,10 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn io_error_is_reported_but_is_no_damage_and_does_not_stop_the_round() {
+    async fn io_error_is_reported_without_recording_damage_or_stopping_the_round() {
         let path = tempfile::tempdir().unwrap();
         let (kv, tables) = corrupt_engine(path.path());
-        // Unlike missing permissions, a link to itself also stops root.
+        // Cause an I/O error with a symlink loop, because file permissions would not stop root.
         for table in &tables {
             std::fs::rename(&table.path, table.path.with_extension("moved")).unwrap();
             std::os::unix::fs::symlink(&table.path, &table.path).unwrap();

@@ -11,7 +11,7 @@ pub(super) fn disk_full(id: u64, figures: &NodeFigures) -> Option<String> {
     if !figures.disk_is_short && (figures.disk_bytes == 0 || free >= reserve) {
         return None;
     }
-    // Replicas that have paused below the floor resume a quarter above it.
+    // Replicas pause below the floor, and resume only at 1.25 times the floor.
     let floor = space_floor(reserve);
     let paused = match free < floor.saturating_add(floor / 4) {
         true => format!(

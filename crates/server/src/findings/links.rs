@@ -29,7 +29,8 @@ impl NodeView {
     }
 }
 
-/// Returns whether the unresponsive nodes may be a majority that is serving out of sight.
+/// Returns whether the unresponsive nodes may be a majority that is still serving on the other side
+/// of a partition.
 fn is_majority_hidden(nodes: &[NodeView]) -> bool {
     let errors = nodes.iter().filter_map(|node| node.summary.as_ref().err());
     let hidden = errors.filter(|reason| !reason.to_lowercase().contains(REFUSED));
@@ -48,7 +49,8 @@ pub(super) fn cut_off(nodes: &[NodeView]) -> impl Iterator<Item = &NodeView> {
     (nodes.iter()).filter(move |node| node.connectivity().is_some_and(is_cut_off))
 }
 
-/// Adds the findings about links, and removes those that blame a majority which is out of sight.
+/// Adds the findings about links, and removes the findings that blame unreachable nodes if those
+/// nodes may be a serving majority.
 pub(super) fn add(nodes: &[NodeView], found: &mut Vec<Finding>) {
     if is_majority_hidden(nodes) {
         found.retain(|finding| !finding.kind.is_about_reach());

@@ -34,7 +34,7 @@ const GROUPS_MAX: usize = 200;
 /// Maximum number of region IDs listed in a group.
 pub(crate) const REGIONS_NAMED: usize = 8;
 
-/// Number of snapshots sent to a lagging replica from which the finding mentions their count.
+/// A lag finding mentions how many snapshots were sent once there are at least this many.
 const REPEATED_SNAPSHOTS: u64 = 3;
 /// Raft log sync latency at which the disk counts as slow.
 const SLOW_SYNC_SECONDS: f64 = 0.1;

@@ -98,7 +98,8 @@ fn two_unresponsive_nodes_leave_no_majority() {
     assert_eq!(found[0].regions, [1, 2, 3, 4, 5, 6]);
 }
 
-/// Returns a node that knows no leader, and has lost its majority with the `silent` nodes.
+/// Returns a node that knows no leader, and is cut off from the majority because it cannot reach
+/// the `silent` nodes.
 fn isolated(store_id: u64, silent: &[u64]) -> NodeView {
     let mut node = node(store_id, None);
     node.summary.as_mut().unwrap().connectivity = Some(Connectivity {
@@ -115,7 +116,7 @@ fn kinds(nodes: &[NodeView]) -> Vec<Kind> {
 }
 
 #[test]
-fn isolated_node_is_named_alike_from_both_sides() {
+fn isolated_node_gets_the_same_finding_on_both_sides_of_the_partition() {
     let inside = messages(&[isolated(1, &[2, 3]), silent(2), silent(3)]);
     let outside = messages(&[isolated(1, &[2, 3]), node(2, Some(2)), node(3, Some(2))]);
     assert_eq!(inside, outside);

@@ -1,4 +1,4 @@
-//! Sends each call to the leader of region 1 with the RPC that all versions serve it on.
+//! Sends calls to the leader of region 1. Each call uses an RPC that all versions serve.
 
 use std::time::Duration;
 

@@ -52,7 +52,8 @@ pub(super) fn resume(options: &mut NodeOptions) -> Result<Rebuilt, NodeError> {
         checked.map_err(refused)?;
     }
     store_ids.retain(|id| damaged_copy(&path, *id).exists());
-    // Later, the new store has its own list of stores, and these addresses become outdated.
+    // Use the recorded addresses only during the repair. Afterwards, the new store has its own
+    // store list, and these addresses become outdated.
     if is_new || !store_ids.is_empty() {
         let initial = options.initial_cluster.values().cloned();
         options.join.extend(initial.chain(addresses));

@@ -165,8 +165,8 @@ impl Overview {
         state.on_summary(now, at_ms, summary.clone());
         let cluster = &self.connections.cluster;
         let mut addresses = cluster.addresses();
-        // If this store was removed, the other nodes ignore it. Drop them from its view, so that
-        // they are not reported as unresponsive.
+        // If this store was removed, the other nodes ignore it. Drop them from this node's view, so
+        // that they are not reported as unresponsive.
         addresses.retain(|id, _| *id == cluster.store_id || !cluster.is_removed());
         let problems = state.own_problems.clone();
         state.tick(now, at_ms, addresses);

@@ -1,7 +1,7 @@
 //! Totals over this store's replicas, which are counted again only after a change.
 //!
-//! A sleeping replica notices late that its leader's store or its majority is gone. The totals
-//! therefore apply the state of the stores, which the pulses show at once.
+//! A sleeping replica notices late that its leader's store or its majority is gone. The totals are
+//! therefore corrected with the pulses, which show at once which stores are running.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -33,7 +33,7 @@ pub(crate) struct Replicas {
     pub(super) behind: usize,
     /// The most entries that any replica lacks.
     pub(super) lag_entries: u64,
-    /// The leaders are those in the views.
+    /// Each group's leader is taken from the peers' views, and is not checked against the pulses.
     groups: Vec<ReplicaGroup>,
 }
 
@@ -161,7 +161,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn leader_does_not_count_without_its_store_or_its_majority() {
+    fn leader_is_ignored_if_its_store_or_a_majority_is_down() {
         let group = |leader, region_id| ReplicaGroup {
             voters: vec![1, 2, 3],
             leader,

@@ -212,8 +212,8 @@ impl State {
         }
     }
 
-    /// Returns the nodes that this node has lost together with its majority. That is decided when
-    /// the first of them times out, so that a brief interruption causes no finding.
+    /// Returns the nodes that this node cannot reach, if it is cut off from the majority. The list
+    /// is empty until one of them has timed out, so that a brief interruption causes no finding.
     fn lost_with_majority(&self, now: Duration) -> &[u64] {
         let has_timed_out =
             |id| (self.nodes.get(id)).is_some_and(|known| !known.is_responsive(now));
@@ -313,7 +313,8 @@ impl State {
     }
 
     /// Returns the value of the findings metric. A node that is cut off cannot know whether the
-    /// others are serving, so it also votes for `no-majority`. That alert needs most votes.
+    /// others are serving, so it also reports `no-majority`. The alert fires only if most nodes
+    /// report that finding.
     pub(super) fn is_present(&self, kind: Kind, now: Duration) -> bool {
         let since = self.since.get(&(Kind::CutOff, Some(self.own_id)));
         let has_lasted = since.is_some_and(|(since, _)| now >= since.at + grace_period(kind));
@@ -331,7 +332,7 @@ impl State {
 fn grace_period(kind: Kind) -> Duration {
     Duration::from_secs(match kind {
         Kind::DiskFull | Kind::NodeSilent | Kind::CertificateExpiring => 0,
-        // A node has already been silent for a while by then.
+        // This finding appears only after another node has timed out, which is delay enough.
         Kind::CutOff => 0,
         // Connections are reopened at different times after a restart.
         Kind::LinkCut => 5,

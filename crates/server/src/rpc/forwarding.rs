@@ -95,7 +95,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_error_of_a_leader_survives_the_wire() {
+    fn leader_errors_round_trip_through_a_grpc_status() {
         let reason = || "the reason".to_owned();
         for error in [
             CallError::NotLeader(None),

@@ -1,6 +1,6 @@
 //! The node's single port, which serves gRPC over HTTP/2, HTTP/1.1 for tools, and Raft message
-//! streams from other stores. A connection's first byte identifies a Raft stream or TLS, which can
-//! carry all three (`security`).
+//! streams from other stores. A connection's first byte shows whether it is a Raft stream or uses
+//! TLS. TLS can carry all three protocols (`security`).
 //!
 //! A connection that uses another protocol is closed and counted. So is a connection that sends
 //! nothing, or only part of the HTTP/2 preface, within `transport.handshake-time`, because it would

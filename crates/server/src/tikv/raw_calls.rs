@@ -46,7 +46,8 @@ macro_rules! common {
 
         fn error_response(refusal: Refusal) -> $response {
             let (region_error, error) = refusal.into_fields();
-            // Write responses have no other fields, so clippy flags the default for them.
+            // Write responses have no other fields, so clippy flags `..Default::default()` as
+            // needless.
             #[allow(clippy::needless_update)]
             $response {
                 region_error,

@@ -126,7 +126,8 @@ impl TikvService {
         let mut outcome = Outcome::Failed;
         let output = refused.into_response(|refusal| {
             let refusal = match refusal {
-                // A key error would claim that no earlier attempt has succeeded either.
+                // Return a region error. A key error would imply that earlier attempts of the
+                // command failed too.
                 TxnRefusal::Store(error) if matches!(*error, Error::Unreadable(_)) => {
                     return Ok(errorpb::Error {
                         message: error.to_string(),

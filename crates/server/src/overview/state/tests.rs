@@ -83,7 +83,7 @@ fn older_node_without_summaries_counts_as_alive() {
 }
 
 #[test]
-fn node_without_a_summary_has_an_earlier_version_only_if_it_says_so() {
+fn node_counts_as_an_earlier_version_only_if_it_rejects_summaries() {
     for (response, findings) in [(Shared::Accepted, 0), (Shared::Unsupported, 1)] {
         let mut state = State::new(1, Duration::ZERO, Vec::new());
         for second in 0..30 {

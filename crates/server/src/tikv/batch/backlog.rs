@@ -14,9 +14,9 @@ pub(super) struct Backlog {
     window: u64,
     /// Bytes read so far.
     position: u64,
-    /// The recently read messages that needed a memory reservation, within one HTTP/2 window of
-    /// `position`: where each ended, and when it began to block the stream. Such messages are
-    /// large, so there are at most 128.
+    /// One entry for each message that needed a memory reservation and ended within one HTTP/2
+    /// window of `position`. An entry holds the message's end position, and the time at which it
+    /// began to block the stream. Such messages are large, so there are at most 128.
     holds: VecDeque<(u64, Instant)>,
 }
 

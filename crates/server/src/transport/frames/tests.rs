@@ -42,7 +42,7 @@ fn pulse(stores: u64) -> Pulse {
 }
 
 #[test]
-fn pulse_is_told_from_other_frames_and_limited_in_size() {
+fn pulse_is_distinguished_from_other_frames_and_limited_in_size() {
     let parse = |put: &dyn Fn(&mut Vec<u8>)| {
         let mut stream = Vec::new();
         put(&mut stream);
