@@ -302,9 +302,9 @@ impl<S: Storage> RawNode<S> {
 
     /// Takes the messages that can be sent now. While the term or vote is unsynced, messages that
     /// depend on it are moved to `held`, for two reasons. A sole voter could otherwise crash, lose
-    /// its term, and lead that term again with different entries. And a heartbeat response extends
-    /// the leader's lease, which a follower honours after a crash only if its term is on disk
-    /// ([`Config::quiet_after_start`]).
+    /// its term, and lead that term again with different entries. Also, a heartbeat response
+    /// extends the leader's lease, and a restarted follower honours that lease only if it had
+    /// synced the term ([`Config::quiet_after_start`]).
     fn take_sendable_messages(&mut self, held: &mut Vec<Message>) -> Vec<Message> {
         let messages = take_if_nonempty(&mut self.replica.messages);
         if !self.replica.log.has_unsynced_term_or_vote() {

@@ -321,9 +321,9 @@ fn first_heartbeat_response_waits_for_the_term_to_be_synced() {
 }
 
 /// Vote responses carry the commit index. A membership takes effect when it is applied, so a
-/// replica that missed the commit of the last change still asks the removed voters. Those voters
-/// can no longer lead, but reject the candidate if their logs are longer, so it can make progress
-/// only by learning the commit index from them.
+/// replica that missed the commit of the last change still requests votes from the removed voters.
+/// They can no longer lead, but they reject the candidate if their logs are longer. The candidate
+/// can then make progress only by learning the commit index from them.
 #[test]
 fn candidate_learns_the_commit_index_from_vote_responses() {
     let (mut node, storage) = node(&[1, 2, 3], &[]);

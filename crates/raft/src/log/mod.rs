@@ -322,8 +322,8 @@ impl<S: Storage> RaftLog<S> {
     }
 
     /// Returns the largest index up to `index` whose term is at most `term`, and that term if it is
-    /// known. This is the highest index at which the two logs can match (section 5.3, fast
-    /// backtracking).
+    /// known. If another log has `term` at `index`, the two logs cannot match after the returned
+    /// index (section 5.3, fast backtracking).
     pub fn find_conflict_by_term(&self, index: Index, term: Term) -> (Index, Option<Term>) {
         let mut at = index;
         if at > self.last_index() {

@@ -56,7 +56,7 @@ pub struct Progress {
     /// immediately, even with [`Config::lazy_commit`](crate::Config::lazy_commit).
     pub needs_commit: bool,
     /// Whether to send an append even without new entries, because the follower is lagging and may
-    /// have missed the last one.
+    /// have missed the previous append.
     pub resend: bool,
     /// Used to detect lost appends in Replicate: the last index that had been sent when the
     /// follower's latest heartbeat response arrived. If it is still unacknowledged at the next

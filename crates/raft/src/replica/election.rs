@@ -22,8 +22,8 @@
 //! A vote request implies the candidate's vote for itself, so it waits for a sync like any other
 //! vote. An election thus takes two syncs in sequence, which on a slow disk may exceed the election
 //! timeout. While there is no leader, the timeout is therefore extended by twice the time that the
-//! local vote took to sync, and by the latency of any vote response that still arrived too late.
-//! The two lease rules above still apply.
+//! local vote took to sync. If a vote response still arrives too late, its latency is added as
+//! well. The two lease rules above still apply.
 
 use std::time::Duration;
 
@@ -128,8 +128,9 @@ impl<S: Storage> Replica<S> {
 
     /// Returns whether this replica could become leader: it is a voter, no snapshot is pending, and
     /// all committed membership changes are applied. The last condition stops an outdated
-    /// membership from electing a second leader. An append that carries a change also commits the
-    /// previous change, so a candidate's membership is at most one change behind its log.
+    /// membership from electing a second leader. An append that carries a change also carries a
+    /// commit index that covers the previous change, so a candidate's membership is at most one
+    /// change behind its log.
     pub(super) fn is_promotable(&self) -> bool {
         self.tracker.is_voter(self.id)
             && self.term < u64::MAX
@@ -219,8 +220,9 @@ impl<S: Storage> Replica<S> {
         };
         let is_up_to_date = self.log.is_up_to_date(last);
         if !is_up_to_date && self.role != Role::Candidate {
-            // The candidate's log is older, so this replica should campaign soon. Stop extending
-            // the timeout for late responses, which may have come from a paused process.
+            // This replica's log is newer than the candidate's, so it should campaign soon. Stop
+            // extending the timeout for late vote responses: a paused process may have delayed
+            // them, rather than a slow disk.
             self.late_ticks = 0;
         }
         let granted = free && is_up_to_date;

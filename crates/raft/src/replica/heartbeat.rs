@@ -70,8 +70,8 @@ impl<S: Storage> Replica<S> {
     /// Handles a heartbeat from the leader.
     pub(super) fn on_heartbeat(&mut self, message: &Message) -> Result<(), Error> {
         if message.commit > self.log.last_index() {
-            // The leader sends a commit index only up to what this replica has acknowledged, so
-            // this replica's log has lost data.
+            // The leader caps the commit index at the last entry that this replica has
+            // acknowledged. An index beyond the log therefore means that the log has lost entries.
             return Err(self.malformed(message, "commit index beyond the end of this log"));
         }
         self.follow(message);

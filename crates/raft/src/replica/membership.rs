@@ -65,7 +65,7 @@ impl<S: Storage> Replica<S> {
             previous <= applied,
             "a change at {index} follows the change at {previous}, but only {applied} is applied"
         );
-        // An entry of an earlier term may be a change that this leader does not know of.
+        // All entries of earlier terms must be applied, because any of them may be a change.
         assert!(
             self.term_start <= applied + 1,
             "a change at {index} in a term that starts at {}, but only {applied} is applied",

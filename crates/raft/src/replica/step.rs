@@ -219,8 +219,8 @@ impl<S: Storage> Replica<S> {
     /// leader's messages and vote requests get such a response.
     fn respond_to_lower_term(&mut self, message: &Message, msg_type: MessageType) {
         let response = match msg_type {
-            // The old leader steps down when it sees the higher term. With pre-vote, this is the
-            // only way for a replica whose term is ahead of its leader's to rejoin the group.
+            // The old leader steps down when it sees the higher term. With pre-vote, a replica
+            // whose term is higher than the leader's has no other way to rejoin the group.
             MessageType::MsgAppend | MessageType::MsgHeartbeat | MessageType::MsgSnapshot => {
                 MessageType::MsgAppendResponse
             }

@@ -141,7 +141,7 @@ fn probe_below_first_index_leads_to_snapshot_without_panic() {
         let kinds: Vec<_> = node.sent().iter().map(|m| m.msg_type()).collect();
         assert_eq!(kinds, [MessageType::MsgSnapshot], "hint {hint}");
     }
-    // The term at the truncation point is still known, so a follower that ends there needs no
+    // The term at the truncation point is still known, so a follower whose log ends there needs no
     // snapshot.
     let mut node = Node::at(1, &[1, 2, 3], 1, 0, &[1, 1, 1, 1, 1, 1], 5);
     node.settle();

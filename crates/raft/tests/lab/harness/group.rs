@@ -44,8 +44,8 @@ pub enum Event {
 #[derive(Debug)]
 struct Scheduled {
     server: PeerId,
-    /// The run of the server, counted in restarts, that the event belongs to. `None` for events
-    /// such as messages, which are delivered even after a restart.
+    /// The server's incarnation when the event was scheduled. `None` if the event is delivered even
+    /// after a restart, as messages are.
     incarnation: Option<u64>,
     event: Event,
 }
