@@ -135,7 +135,7 @@ impl Admin {
     }
 
     /// Returns the store that leads a region, if known. Fails if a user region has no replica on
-    /// the target store. For region 1, its leader checks that.
+    /// the target store. For region 1, that check is left to the region's leader.
     async fn leader_for_transfer(&self, region_id: u64, to_store_id: u64) -> Result<Option<u64>> {
         if region_id == SYSTEM_REGION_ID {
             let leader = self.scheduler.members().await?.leader;

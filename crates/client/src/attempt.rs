@@ -127,7 +127,8 @@ enum Failed {
     Timeout(Duration),
 }
 
-/// A shorter timeout, such as the end of a call's budget, says nothing about the store.
+/// Minimum timeout whose expiry marks a store as silent. A shorter timeout, as at the end of an
+/// operation's budget, can expire even if the store is healthy.
 const SILENCE_MIN: Duration = Duration::from_millis(100);
 
 impl Failed {

@@ -158,7 +158,8 @@ impl Cache {
     /// again in every region that it led.
     pub(crate) fn on_silence(&self, route: &Arc<Route>) {
         let mut routes = self.routes.write();
-        // Requests that time out together need only one pass over the routes.
+        // Scan the routes only if this route is still cached, so that requests that time out
+        // together cause only one scan.
         let current = routes.get(&route.region.start_key);
         if current.is_some_and(|current| Arc::ptr_eq(current, route)) {
             routes.retain(|_, other| other.leader.store_id != route.leader.store_id);
@@ -167,8 +168,9 @@ impl Cache {
         self.record_failure(route.leader.store_id, ALL_REGIONS);
     }
 
-    /// Returns the peer to call: the one that the scheduler `named`, unless its store has just
-    /// failed, or else the voter whose store has gone longest without a failure.
+    /// Returns the peer to call, which is normally the one that the scheduler `named`. If there is
+    /// none, or its store has just failed, returns the voter whose store has gone longest without a
+    /// failure.
     pub(crate) fn choose_peer(
         &self,
         region: &metapb::Region,
@@ -294,7 +296,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn failure_affects_only_its_region_and_silence_the_whole_store() {
+    async fn failure_affects_only_its_region_but_silence_affects_the_whole_store() {
         let (cache, failed) = (Cache::default(), Arc::new(route(2, "", "h", 1)));
         let peer = |store_id| metapb::Peer {
             store_id,

@@ -145,7 +145,8 @@ impl Timestamps {
         Ok(None)
     }
 
-    /// Requests timestamps on a new stream to `leader`, or else on the open stream.
+    /// Requests timestamps on a new stream to `leader`, or on the open stream if `leader` is
+    /// `None`.
     async fn attempt(
         &mut self,
         leader: Option<String>,

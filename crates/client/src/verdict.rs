@@ -23,8 +23,8 @@ use crate::scheduler::first_line;
 use std::time::Duration;
 use strata_proto::{errorpb, metapb};
 
-/// How a store's message begins if a call needs a corrupt or missing file. The store also sets
-/// `read_index_not_ready` if another replica is about to take over.
+/// Prefix of a store's error message if a call needs a corrupt or missing file. If another replica
+/// is about to take over, the store also sets `read_index_not_ready`, so that the client retries.
 const DAMAGED_PREFIX: &str = "this node's data is damaged: ";
 
 /// What to do after a region error.

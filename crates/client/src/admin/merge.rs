@@ -12,8 +12,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 impl Admin {
     /// Merges a region into its right neighbour, and returns the merged region. Replicas are moved
-    /// first if necessary, so this has no time limit. `on_progress` receives a description whenever
-    /// the merge waits for something else.
+    /// first if necessary, so this has no time limit. `on_progress` receives a description of what
+    /// the merge is waiting for, each time that changes.
     ///
     /// # Errors
     /// [`Error::Refused`](crate::Error::Refused) if the region is unknown or cannot be merged, and

@@ -112,7 +112,8 @@ impl Scheduler {
                 Ok(response) if response.leader.is_some() => return Ok(Some((address, response))),
                 Ok(response) => leaderless.push((address, response)),
                 Err(Failed::Transient(reason) | Failed::Removed(reason)) => budget.note(reason),
-                // Another cluster may have taken over only this address.
+                // Keep trying the other nodes: another cluster may have taken over just this
+                // address.
                 Err(Failed::Final(error)) => refusal = refusal.or(Some(error)),
             }
         }

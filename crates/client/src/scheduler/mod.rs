@@ -49,7 +49,7 @@ pub(crate) enum Place<'a> {
 pub(crate) enum Leader {
     /// Only a leader that the scheduler knows.
     Known,
-    /// If the scheduler knows none, a replica on a live store, which can name the leader.
+    /// The known leader or, failing that, a replica on a live store, which can name the leader.
     Presumed,
 }
 
@@ -320,7 +320,8 @@ impl Scheduler {
                 return Ok(all);
             };
             let next = last.region.end_key.clone();
-            // The first region may have absorbed the last ones of the previous page.
+            // Drop any regions of the previous page that have since merged into this page's first
+            // region.
             let first = &page[0].region.start_key;
             all.truncate(all.partition_point(|known| known.region.start_key < *first));
             all.extend(page);

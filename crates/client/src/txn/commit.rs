@@ -119,9 +119,10 @@ impl<'a> Commit<'a> {
     }
 
     async fn plan(&self) -> TxnResult<Plan> {
-        // 1PC requests also enable async commit and obey its limits, for two reasons. 1PC falls
-        // back to async commit if the region splits. And if a retried prewrite has already
-        // committed, the store reports its commit timestamp only when async commit is enabled.
+        // 1PC requests also enable async commit and obey its limits, for two reasons. First, 1PC
+        // falls back to async commit if the region splits. Second, if a retried prewrite has
+        // already committed, the store reports its commit timestamp only when async commit is
+        // enabled.
         let key_bytes = self.mutations.iter().map(|mutation| mutation.key.len());
         let use_async_commit = self.options.commit_mode != CommitMode::TwoPhase
             && self.mutations.len() <= ASYNC_KEYS_MAX

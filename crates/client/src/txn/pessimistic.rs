@@ -67,8 +67,8 @@ impl Locks {
 
     /// Locks a key and returns its latest value.
     pub(super) async fn acquire_and_read(&mut self, key: &Bytes) -> TxnResult<Option<Bytes>> {
-        // If the key is already locked, read it without locking it again. A second lock would hide
-        // the loss of the first lock, which the commit must detect.
+        // If the key is already locked, read it without locking it again. If the lock has been lost
+        // in the meantime, the commit must detect that, and locking again would hide it.
         if let Some(version) = self.version(key) {
             return Snapshot::new(self.client.clone(), version).read(key).await;
         }
