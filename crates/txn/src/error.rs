@@ -26,9 +26,10 @@ pub enum Refusal {
 }
 
 impl Refusal {
-    /// Decides whether the client retries after a damaged file. Only a read is aborted, because a
-    /// published client would conclude that a write has failed, although an earlier attempt may
-    /// have succeeded. A write gets a region error, which only StrataKV's client treats as final.
+    /// Decides whether the client retries a call that needs a damaged file. Only a read gets an
+    /// abort. A published client would take an aborted write for a certain failure, although an
+    /// earlier attempt may have succeeded. A write therefore gets a region error, which only
+    /// StrataKV's client treats as final.
     pub(crate) fn for_damage(self, is_read: bool, is_final: impl FnOnce() -> bool) -> Self {
         use strata_raftstore::Error::{Damaged, Unreadable};
         let Refusal::Store(error) = self else {

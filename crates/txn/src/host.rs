@@ -43,11 +43,12 @@ pub trait Host: Send + Sync + 'static {
     /// Counts a request's keys towards its region's load.
     fn sample_keys(&self, region: &Region, keys: &[Bytes], is_write: bool);
 
-    /// Returns the user regions that this store believes it leads, each with its term. While the
-    /// same allocation is returned, nothing has changed.
+    /// Returns the user regions that this store believes it leads, each with its term. If two calls
+    /// return the same `Arc`, the list has not changed in between.
     fn led_regions(&self) -> LedRegions;
 
-    /// Returns whether this store serves despite damage, so that retrying a failed read is futile.
+    /// Returns whether this store keeps serving although its data is damaged. In that case,
+    /// retrying a failed read does not help.
     fn serves_damaged(&self) -> bool {
         false
     }

@@ -38,10 +38,10 @@ fn check_lock(
         Timestamp(request.caller_start_ts),
         Timestamp(request.current_ts),
     );
-    // This key is not the primary key: the caller got it from a leftover pessimistic lock that
-    // names a former primary. Rolling this key back could undo part of a committed transaction. The
-    // exception is a pessimistic lock here while the caller's lock is prewritten: then the lock
-    // here is the outdated one.
+    // If this key's lock names another primary, the caller got this key from a leftover pessimistic
+    // lock that names a former primary. Rolling this key back could undo part of a committed
+    // transaction. There is one exception: if this key's lock is pessimistic and the caller is
+    // resolving a prewritten lock, then this key's lock is the leftover.
     if lock.primary != key && (request.resolving_pessimistic_lock || !lock.is_pessimistic()) {
         if request.verify_is_primary || !request.resolving_pessimistic_lock {
             let lock_info = Some(lock.into_info(key.clone()));
@@ -79,7 +79,8 @@ fn check_lock(
     let can_push = lock.min_commit_ts != Timestamp::ZERO && caller_ts != Timestamp::MAX;
     if can_push && lock.min_commit_ts <= caller_ts {
         let pushed = caller_ts.next().max(current_ts);
-        // Earlier readers rely on the old value, and this reader on the new one.
+        // `min_commit_ts` must increase, because earlier readers rely on its old value. It must
+        // also exceed this reader's timestamp.
         assert!(
             pushed > lock.min_commit_ts && pushed > caller_ts,
             "a reader at {caller_ts} pushes min_commit_ts from {} to {pushed}",
@@ -116,8 +117,8 @@ fn check_records(
             ..CheckTxnStatusResponse::default()
         }),
         TxnStatus::RolledBack => Ok(decided(Action::NoAction)),
-        // Report the transaction as not found, because the primary's prewrite may still arrive. At
-        // or below the safe point, that prewrite would be rejected.
+        // Report the transaction as not found, because the primary's prewrite may still arrive.
+        // That does not apply at or below the safe point, where the prewrite would be rejected.
         TxnStatus::NotFound if !request.rollback_if_not_exist && start_ts > safe.txn => {
             let txn_not_found = Some(TxnNotFound {
                 start_ts: start_ts.0,

@@ -80,7 +80,7 @@ pub(crate) fn commit_lock(
 }
 
 /// Removes the pointers that would make reads skip this commit. A pointer leads from a rollback
-/// record directly to the preceding commit. Such a record can lie after `commit_ts` only if
+/// record directly to the preceding commit. A rollback record can be later than `commit_ts` only if
 /// `commit_ts` predates the prewrite, or if a rollback has a future timestamp.
 fn remove_pointers(
     reader: &Reader<'_>,

@@ -13,7 +13,7 @@ use crate::timestamp::Timestamp;
 /// Maximum number of write records in a response. The newest are returned.
 const WRITES_MAX: usize = 1024;
 /// No more long values are added once they total this many bytes. This keeps the response below the
-/// Rust client's limit of 4 MiB.
+/// 4 MiB limit of TiKV's Rust client.
 const VALUE_BYTES_MAX: usize = 1 << 20;
 
 pub(crate) fn by_key(reader: &Reader<'_>, key: &[u8]) -> Result<MvccInfo> {

@@ -138,10 +138,10 @@ pub(crate) fn check(
     }
 }
 
-/// Returns whether a mutation is a `CheckNotExists` that needs no lock. The Rust client lists such
-/// a key among the secondary keys of an async commit, where a missing lock means a rollback, so its
-/// keys are locked. The Go client does not list the key. It is recognized because it always sets
-/// `max_commit_ts`.
+/// Returns whether a mutation is a `CheckNotExists` that needs no lock. TiKV's Rust client lists
+/// such a key among the secondary keys of an async commit. A secondary key without a lock means a
+/// rollback, so for that client the key must be locked. The Go client does not list the key. Its
+/// requests are recognized by `max_commit_ts`, which it always sets.
 fn only_checks(request: &PrewriteRequest, mutation: &Mutation) -> bool {
     mutation.op() == Op::CheckNotExists && !(request.use_async_commit && request.max_commit_ts == 0)
 }
@@ -152,8 +152,8 @@ fn requested_floor(request: &PrewriteRequest) -> Timestamp {
 }
 
 /// Returns a mutation's pessimistic action, or `None` in an optimistic transaction. The number of
-/// actions need not match the number of mutations, because the Rust client sends the actions of the
-/// whole transaction with each batch.
+/// actions need not match the number of mutations, because TiKV's Rust client sends the actions of
+/// the whole transaction with each batch.
 fn action_of(request: &PrewriteRequest, index: usize) -> Option<PessimisticAction> {
     let action = request
         .pessimistic_actions

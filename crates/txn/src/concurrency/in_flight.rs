@@ -37,7 +37,7 @@ struct Table {
     /// The highest timestamp at which this store may have served a read.
     max_ts: Timestamp,
     /// The in-flight locks, by API, key and prewrite number. A key has two entries only during a
-    /// split, when the prewrite sent to its former region is about to be refused.
+    /// split, and the prewrite that was sent to the key's former region will then be refused.
     locks: BTreeMap<(Api, Bytes, u64), Arc<Prewrite>>,
     last_number: u64,
 }

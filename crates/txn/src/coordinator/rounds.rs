@@ -27,7 +27,7 @@ pub struct GcProgress {
     /// The safe points. Zero until a store has reported in this term.
     pub safe_points: SafePoints,
     /// How long the open round has waited in this term, and the first key that no store has
-    /// reported.
+    /// reported as resolved.
     pub open_round: Option<(Duration, Bytes)>,
     /// Why a store cannot resolve a region's locks. Empty if no store has failed.
     pub failure: String,
@@ -56,8 +56,8 @@ pub(super) struct Rounds {
     resolved: Coverage,
     opened: Duration,
     attempted: Option<Duration>,
-    /// The client-requested safe point that is in effect, and a newer requested point, if any, with
-    /// the time at which that takes effect.
+    /// The safe points that clients have requested: first the point in effect, then any newer point
+    /// with the time at which it takes effect.
     requested: (u64, Option<(u64, Duration)>),
     stores: BTreeMap<u64, StoreReport>,
     held_by: String,

@@ -34,8 +34,8 @@ impl LiveTransactions {
             .saturating_add(ttl_ms)
             .saturating_sub(recent_ts.physical_ms());
         let mut live = self.0.lock();
-        // Add two report intervals to the TTL. The next heartbeat may go to a new leader, which
-        // needs time to report the transaction before it expires here.
+        // Add two report intervals to the TTL. The next heartbeat may go to a new leader, whose
+        // store must report the transaction before this store stops doing so.
         let hold = Duration::from_millis(left_ms) + options.report_interval() * 2;
         live.insert(start_ts, now + hold.min(HOLD_MAX));
         if live.len() > TRANSACTIONS_MAX {

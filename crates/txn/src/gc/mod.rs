@@ -66,8 +66,8 @@ impl GcOptions {
         (self.life_time / 360).clamp(Duration::from_millis(200), Duration::from_secs(30))
     }
 
-    /// Time between two searches for expired locks. It is 15 seconds, so that a client sends its
-    /// first heartbeat in between, but less if the life time is below a minute.
+    /// Time between two searches for expired locks. It is 15 seconds, which leaves a client time to
+    /// send its first heartbeat. It is shorter if the GC life time is below a minute.
     #[must_use]
     pub fn sweep_interval(self) -> Duration {
         (self.life_time / 4).clamp(Duration::from_millis(200), Duration::from_secs(15))

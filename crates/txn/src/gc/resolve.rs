@@ -41,8 +41,9 @@ impl TxnService {
             let mut next = Some(Bytes::new());
             while let Some(start) = next {
                 let snapshot = self.snapshot(&target(api)).await?;
-                // A split or merge may change the range. Only keys that it has contained in every
-                // step have been searched.
+                // A split or merge may change the region's range between steps. Keep only the part
+                // that the region has covered in every step, because only that part is fully
+                // searched.
                 let now = &snapshot.store.region;
                 if range.0 < now.start_key || planted!(WidenedRangeResolved) {
                     range.0 = now.start_key.clone();

@@ -1,7 +1,7 @@
 //! Acquires and waits for pessimistic locks, and detects deadlocks, including those between
 //! commits.
 //!
-//! A woken waiter retries inside the store instead of returning an error, which the Rust client
+//! A woken waiter retries inside the store instead of returning an error, which TiKV's Rust client
 //! would not retry. However, a lock may be granted this way only if the caller is certainly still
 //! waiting. The Go client cannot cancel a command on its stream, and does not always roll back
 //! after abandoning a command. A streamed request therefore gets a `locked` error when it is woken,

@@ -219,7 +219,8 @@ impl TxnService {
             if let Some(result) = within(&*self.host, check_at, &mut sync).await {
                 return result;
             }
-            // Keep polling the request meanwhile, because other callers may be waiting for it.
+            // Keep polling the sync request during the leadership check, because other callers may
+            // be waiting for that request.
             match select(&mut sync, pin!(self.store_snapshot(target))).await {
                 Either::Left((Ok(()), _)) => return Ok(()),
                 Either::Left((failure, check)) => return check.await.and(failure),

@@ -72,8 +72,8 @@ pub(super) fn is_read(request: &Request) -> bool {
     )
 }
 
-/// Wraps each error in a `KvPair`. In scans and batch gets, the Rust client reads errors only from
-/// pairs, and would otherwise report an empty result.
+/// Wraps each error in a `KvPair`. In scans and batch gets, TiKV's Rust client reads errors only
+/// from pairs, and would otherwise report an empty result.
 fn error_pairs(errors: &[KeyError]) -> Vec<KvPair> {
     let pair = |error: &KeyError| KvPair {
         key: error

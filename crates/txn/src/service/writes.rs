@@ -191,9 +191,9 @@ impl TxnService {
     }
 
     /// Returns the timestamp at which to judge a lock's expiry when a client sends
-    /// `Timestamp::MAX`. A client's GC sends that value for every lock before the safe point that
-    /// it wants. Only locks up to the actual safe point are certainly abandoned, so later locks are
-    /// judged at the current timestamp.
+    /// `Timestamp::MAX`. A client's GC sends that value for every lock that is older than its
+    /// proposed safe point. Only locks up to the actual safe point are certainly abandoned, so
+    /// later locks are judged at the current timestamp.
     async fn gc_expiry_ts(&self, target: &Target, start_ts: Timestamp) -> Result<Timestamp> {
         let is_abandoned =
             || start_ts <= self.safe_points().txn || planted!(MaximumExpiresLiveLock);
@@ -260,7 +260,8 @@ impl TxnService {
         });
         let result = checked.await.map(|(status, _)| status);
         // If the transaction may be alive, return an error, because nothing else stops a client's
-        // GC. Given the lock, it would release or roll back the transaction's other keys.
+        // GC. If the response contained the lock, that GC would release or roll back the
+        // transaction's other keys.
         let may_be_alive = match &result {
             Ok(status) => (status.lock_info.as_ref())
                 .is_some_and(|lock| !is_expired(start_ts, lock.lock_ttl, current_ts)),

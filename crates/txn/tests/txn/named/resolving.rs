@@ -250,8 +250,8 @@ fn resolve_accepts_several_transactions_or_a_list_of_keys() {
     );
 }
 
-/// The Rust client's GC ignores the primary lock's `min_commit_ts`, and so may request a commit
-/// timestamp that is too low. The store must use the correct one.
+/// The GC of TiKV's Rust client ignores the primary lock's `min_commit_ts`, and so may request a
+/// commit timestamp that is too low. The store must use the correct one.
 #[test]
 fn resolve_corrects_a_too_low_commit_ts_of_an_async_transaction() {
     script(
@@ -266,8 +266,8 @@ fn resolve_corrects_a_too_low_commit_ts_of_an_async_transaction() {
     );
 }
 
-/// The Rust client's GC requests a commit as soon as any secondary key is locked, even if other
-/// keys were never prewritten.
+/// The GC of TiKV's Rust client requests a commit as soon as any secondary key is locked, even if
+/// other keys were never prewritten.
 #[test]
 fn resolve_cannot_commit_an_incomplete_async_transaction() {
     script(
@@ -280,8 +280,8 @@ fn resolve_cannot_commit_an_incomplete_async_transaction() {
     );
 }
 
-/// If a secondary key is missing, the Rust client's GC does not notice the fallback to two-phase
-/// commit, and requests a commit.
+/// If a secondary key is missing, the GC of TiKV's Rust client does not notice the fallback to
+/// two-phase commit, and requests a commit.
 #[test]
 fn resolve_cannot_commit_an_incomplete_transaction_after_2pc_fallback() {
     for primary_is_resolved in ["", "rollback 10 a"] {

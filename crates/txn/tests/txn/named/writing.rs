@@ -136,7 +136,7 @@ fn one_phase_commit_writes_no_locks() {
     );
 }
 
-/// Without a timestamp in the response, the Rust client would commit at timestamp zero.
+/// Without a timestamp in the response, TiKV's Rust client would commit at timestamp zero.
 #[test]
 fn prewrite_with_only_existence_checks_still_returns_a_timestamp() {
     script(

@@ -77,7 +77,8 @@ fn gc_round_visits_many_regions_at_a_bounded_pace() {
         assert!(cluster.now() < HOUR, "the round has not ended");
         let before = cluster.state().snapshots;
         cluster.advance(ms(1000));
-        // A region takes three snapshots, and a second has room for eleven batches of eight.
+        // Each region needs three snapshots, and at most eleven batches of eight regions start
+        // within one second.
         let taken = cluster.state().snapshots - before;
         assert!(taken <= 3 * 11 * 8, "{taken}");
     }

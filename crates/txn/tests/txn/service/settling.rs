@@ -224,7 +224,7 @@ fn client_gc_rolls_back_any_transaction_up_to_the_safe_point() {
     }
 }
 
-/// The Rust client sends `CheckNotExists` for a key that it has inserted and deleted (here `b`),
+/// TiKV's Rust client sends `CheckNotExists` for a key that it has inserted and deleted (here `b`),
 /// but still lists that key as a secondary.
 #[test]
 fn async_commit_succeeds_with_a_check_not_exists_secondary_key() {
