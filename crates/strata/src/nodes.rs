@@ -59,8 +59,9 @@ impl Nodes {
         (self.diagnoses.iter()).filter(move |one| !(has_majority && one.lacks_majority()))
     }
 
-    /// Returns the best informed diagnosis, whichever endpoints the user listed. If no node knows
-    /// the state of its links, that of the first of the `endpoints` is as good as any.
+    /// Returns the diagnosis of the best informed node, regardless of which endpoints the user
+    /// listed. If no node knows the state of its links, all diagnoses are equally good, so the
+    /// order of `endpoints` decides.
     pub fn best(&self, endpoints: &[String]) -> Option<&Diagnosis> {
         let at = |address: &String| self.diagnoses.iter().find(|one| one.address == *address);
         if self.diagnoses.iter().all(|one| one.connectivity.is_none()) {
@@ -78,8 +79,9 @@ impl Nodes {
         })
     }
 
-    /// Returns the worst finding across all nodes. `current` holds the findings from `reports`,
-    /// which are newer than those of the nodes, and overrule them as to who can be reached.
+    /// Returns the worst finding across all nodes. `current` holds the findings derived from
+    /// `reports`, which are newer than the nodes' own findings. A node's finding about reachability
+    /// is therefore ignored unless `current` confirms it.
     pub fn worst(&self, current: &[Finding]) -> Option<Finding> {
         let is_confirmed = |finding: &Finding| {
             let about = (finding.kind, finding.store_id);

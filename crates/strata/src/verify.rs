@@ -16,7 +16,8 @@ pub async fn run(global: &Global, admin: &Admin, id: u64) -> Outcome {
     let verified = verified.await;
     bar.inspect(|bar| bar.finish_and_clear());
     let found = match verified {
-        // Unlike in the other subcommands, this is an error, so that code 1 always means damage.
+        // Unlike in the other subcommands, an unknown store is an error (exit code 3), so that exit
+        // code 1 always means damage.
         Err(strata_client::Error::NotFound(_)) => Err(Failure::error(crate::store::missing(id))),
         verified => verified.map_err(Failure::from),
     }?;

@@ -63,8 +63,8 @@ async fn cluster(global: &Global) -> Outcome {
     print(global, why, moves)
 }
 
-/// If `finding` reports a node as unresponsive that says it is cut off, returns that node's
-/// finding. It runs, so advice to start or replace it would be wrong.
+/// If `finding` reports an unresponsive node, and that node reports itself as cut off, returns the
+/// node's own finding. The node is running, so advice to start or replace it would be wrong.
 fn own_explanation<'a>(nodes: &'a Nodes, finding: &Value) -> Option<&'a Value> {
     let is_silent = finding["kind"] == Kind::NodeSilent.name();
     let mut all = nodes.diagnoses.iter().flat_map(Diagnosis::findings);

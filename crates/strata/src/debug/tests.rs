@@ -282,8 +282,8 @@ fn fuzz_debug_commands_on_damaged_data_dirs() {
     });
 }
 
-/// Such a record has a valid checksum and can be decoded, so only its content shows that it is
-/// corrupt.
+/// A record with a wrong or missing region has a valid checksum and can be decoded, so only its
+/// content shows that it is corrupt.
 #[test]
 fn debug_reports_a_record_with_a_wrong_or_missing_region() {
     let engines = MemEngine::new_pair();

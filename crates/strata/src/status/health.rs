@@ -1,7 +1,8 @@
 //! Decides whether a store is up.
 //!
-//! The scheduler's reports are seconds old, and this machine may be unable to reach a node that is
-//! serving. The pulses between the nodes settle both doubts. Older versions have none.
+//! Two sources can mislead: the scheduler's reports are seconds old, and this machine may be unable
+//! to reach a node that is serving. The pulses between the nodes give the true state in both cases.
+//! Older versions send no pulses.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -24,8 +25,9 @@ const REPORT_MS: u64 = 6_000;
 /// How long the nodes need to notice a failure, with the default election timeout.
 const NOTICE_TIME: Duration = Duration::from_millis(1400);
 
-/// Queries the nodes. If one does not respond although the others still reach it, it may have just
-/// failed, so the query is repeated once they have had time to notice.
+/// Queries the nodes. A node that does not respond, although the others still report it as
+/// reachable, may have just failed. The query is then repeated once the others have had time to
+/// notice.
 pub(super) async fn query_nodes(global: &Global) -> Result<Nodes, Failure> {
     let noticed_at = Instant::now() + NOTICE_TIME;
     let nodes = nodes::query(global, Replicas::Listed).await?;
@@ -47,7 +49,7 @@ pub(super) fn is_cut_off(found: &[Finding], store_id: u64) -> bool {
 enum Seen {
     Silent,
     CutOff,
-    /// The store runs, but a cut link may keep its reports from the scheduler.
+    /// The store is running, but a cut link may prevent its reports from reaching the scheduler.
     OnCutLink,
 }
 
@@ -56,8 +58,8 @@ enum Seen {
 pub struct Observed(BTreeMap<u64, Seen>);
 
 impl Observed {
-    /// Combines both sources. In `nodes`, marks a node as responding if it is up although this
-    /// machine cannot reach it.
+    /// Combines the nodes' pages with the scheduler's status. In `nodes`, marks a node as
+    /// responding if it is up although this machine cannot reach it.
     pub(super) fn new(nodes: &mut Nodes, status: &StatusResponse) -> Self {
         let mut seen = BTreeMap::new();
         let diagnoses = nodes.reports.iter().filter_map(NodeView::connectivity);
@@ -97,8 +99,9 @@ impl Observed {
         match (state, seen) {
             (Some(StoreState::Tombstone), _) => "removed",
             (_, Some(Seen::CutOff)) => "cut off",
-            // A new leader of the scheduler has no reports, but a store's first report has recorded
-            // its level.
+            // A missing report does not prove that the store was never seen, because a new
+            // scheduler leader starts without reports. Check the level too, which the store's first
+            // report records.
             (_, None | Some(Seen::Silent)) if ago.is_none() && status.level == 0 => "never seen",
             (_, Some(Seen::Silent)) => "silent",
             (_, None) if ago.is_none_or(|ago| ago >= SILENT_AFTER_MS) => "silent",

@@ -8,8 +8,8 @@ use strata_proto::stratapb::StatusResponse;
 use super::store_id;
 use crate::exit::Failure;
 
-/// Up to this many regions are listed if some lack a leader, because a listing briefly waits for
-/// their elections.
+/// If some regions have no leader and the cluster has at most this many regions, the totals come
+/// from a region listing, because a listing briefly waits for elections.
 const LISTED_MAX: u64 = 2048;
 
 /// Totals over the user regions.
@@ -29,7 +29,8 @@ impl Regions {
         }
     }
 
-    /// Takes the totals from `status`, or lists the regions if the node's version sends none.
+    /// Takes the totals from `status`. Lists the regions instead if the node's version sends no
+    /// totals, or if a small cluster has regions without a leader.
     pub(super) async fn query(
         client: &RawClient,
         status: &StatusResponse,
