@@ -1,5 +1,6 @@
-//! Freezes a node under the Rust or Python `tikv-client`. Both call the first listed member that is
-//! not the scheduler's leader whenever they connect, and wait for it without a timeout.
+//! Freezes a node while the Rust or Python `tikv-client` is in use. Whenever these clients connect,
+//! they call the first listed member other than the scheduler's leader, and wait for its response
+//! without a timeout.
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
@@ -44,8 +45,8 @@ pub async fn freeze(cluster: &mut Cluster) -> Vec<String> {
     vec![cluster.address(2), cluster.address(3)]
 }
 
-/// Moves the scheduler's leader to the other working node, which makes clients reconnect. One that
-/// connected before the freeze would hang, because it still has the old list of members.
+/// Moves the scheduler's leader to the other working node, which makes clients reconnect. A client
+/// that connected before the freeze would hang, because it still has the old list of members.
 pub async fn move_scheduler(cluster: &Cluster) {
     transfer(cluster, 1, 3).await;
 }

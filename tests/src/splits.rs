@@ -32,8 +32,9 @@ impl Splits {
         Self::begin(endpoints, pause, seed, false).await
     }
 
-    /// Like [`Splits::start`], but also merges a region that clients have had time to cache. Only
-    /// then does the split count.
+    /// Like [`Splits::start`], but each round first merges a region that was split off earlier, so
+    /// that clients have had time to cache it. A round counts as one split, and only if its merge
+    /// succeeded too.
     pub async fn with_merges(endpoints: Vec<String>, pause: Duration, seed: u64) -> Self {
         Self::begin(endpoints, pause, seed, true).await
     }
@@ -103,7 +104,8 @@ impl Drop for Splits {
     }
 }
 
-/// `to_merge` is the region to merge next, or `None` if regions only split.
+/// Splits regions until `stop` is set. `to_merge` is the region to merge next, or `None` if merges
+/// are disabled.
 async fn run(
     client: RawClient,
     mut random: ChaCha8Rng,
@@ -139,8 +141,8 @@ async fn split_one(client: &RawClient, random: &mut ChaCha8Rng) -> Result<u64, S
     Ok(parts.map_err(|error| error.to_string())?[0].id)
 }
 
-/// Splits a region. If `to_merge` names a region, first merges that one, and splits off another to
-/// merge next time.
+/// Splits a region. If `to_merge` names a region, first merges that region, and makes an extra
+/// split to create the region for the next merge.
 async fn change_regions(
     client: &RawClient,
     random: &mut ChaCha8Rng,

@@ -136,8 +136,9 @@ async fn python_resolving_a_leftover_pessimistic_lock_undoes_no_committed_key() 
     let mut program = start_transactions(&python, "leftover", &cluster);
     let steps = Steps::begin(&cluster).await;
     steps.commit_primary(&MISUSED).await;
-    // The client interprets the expired lock as a rollback, and requests a rollback in the
-    // secondary key's whole region.
+    // The client takes an expired pessimistic lock to mean that its transaction was rolled back. It
+    // then asks the store to roll back all of that transaction's locks in the secondary key's
+    // region.
     for number in 0..LEFTOVERS_MAX {
         let leftover = format!("{}-{number}", MISUSED[1]);
         steps.leave_pessimistic_lock(&leftover).await;

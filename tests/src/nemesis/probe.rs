@@ -101,7 +101,8 @@ impl Nemesis {
                 if serves && self.undisputed_leader() == Some(leader) {
                     return (leader, probe);
                 }
-                // An election had already begun, and may need ticks to finish.
+                // An election began before the freeze. Restart the clocks, because the election may
+                // need ticks to finish.
                 self.set_all_rates(0);
             }
             assert!(Instant::now() < until, "no undisputed leader serves reads");

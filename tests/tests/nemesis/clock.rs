@@ -89,8 +89,8 @@ fn nemesis_paused_clock_is_harmless_without_leases() {
     run_nemesis(options, async |nemesis| {
         for _ in 0..3 {
             let (leader, probe) = pause_machine_of_leader(nemesis).await;
-            // The read waits for a quorum that it cannot reach. A timeout passes, so a slow machine
-            // cannot fail the test.
+            // The read waits for a quorum that it cannot reach. A timeout is an accepted outcome,
+            // so a slow machine cannot fail the test.
             let read = nemesis.read_probe(&probe, leader);
             let seen = tokio::time::timeout(Duration::from_secs(1), read).await;
             assert!(!matches!(seen, Ok(Ok(_))), "a stale read: {seen:?}");

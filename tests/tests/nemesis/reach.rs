@@ -5,8 +5,9 @@ use strata_tests::nemesis::{Nemesis, NemesisOptions, run_nemesis};
 use strata_tests::network::between;
 use strata_tests::{eventually_sync, strata};
 
-/// Returns whether an output recommends salvage, or blames node 2 or 3, which keep serving. That is
-/// justified only if the machine has stalled so long that the command itself got no response.
+/// Returns whether an output gives harmful advice: it recommends salvage, or blames node 2 or 3,
+/// although both keep serving. Such advice is tolerated only if the machine stalled for so long
+/// that the command's own request to one of these nodes timed out.
 fn is_harmful(nemesis: &Nemesis, text: &str) -> bool {
     let blames = |reason: &str| {
         [2, 3].into_iter().any(|id| {
@@ -79,7 +80,8 @@ fn nemesis_commands_work_and_name_an_isolated_first_endpoint() {
             let wrong = ["salvage", "drain", "not responding", "healthy"];
             text.contains(&cause) && !wrong.iter().any(|word| text.contains(word))
         };
-        // Ask at once, because the advice must also be harmless before the nodes agree.
+        // Run the commands immediately, because their advice must be harmless even before the nodes
+        // agree that node 1 is cut off.
         for endpoints in [&[1, 2, 3][..], &[1], &[3]] {
             run(nemesis, endpoints, &["why"], names_only_node_1).await;
             run(nemesis, endpoints, &["status"], names_only_node_1).await;

@@ -73,8 +73,8 @@ async fn strata_check_passes_while_leaders_are_killed() {
         report["replicas"]["regions_equal_as_a_whole"], 6,
         "{report}"
     );
-    // The check must have seen leader changes, so it counts more leader terms than the six regions
-    // began with.
+    // The six regions begin with one term each, so more than six terms prove that the check saw
+    // leader changes.
     assert!(report["leader_terms"].as_u64() > Some(6), "{report}");
     assert!(report["answered"].as_u64() > Some(200), "{report}");
     assert!(report["keys"].as_u64() >= Some(24), "{report}");

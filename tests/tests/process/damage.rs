@@ -25,14 +25,15 @@ fn run(cluster: &Cluster, args: &[&str]) -> Finished {
     strata(&[&flags, args].concat(), b"")
 }
 
-/// Starts a cluster, and writes the keys with `strata kv` or `strata txn` as their `api`.
+/// Starts a cluster and writes the keys. `api` is `kv` for raw keys, or `txn` for transactional
+/// keys.
 async fn written(nodes: u64, api: &str) -> Cluster {
     let options = ClusterOptions {
         nodes,
         ..ClusterOptions::default()
     };
     let cluster = Cluster::start_with(options.stable()).await;
-    // Pausing delays the repair, so that the finding stays.
+    // Pause scheduling to delay the repair, so that `strata why` keeps reporting the damage.
     run(&cluster, &["operator", "pause"]).expect(0);
     let raw = cluster.client().await;
     let pairs = Vec::from_iter((0..KEYS).map(|number| (key(number), value(number))));
@@ -83,7 +84,8 @@ async fn wait_until_why_names(cluster: &Cluster, file: &str) {
     .await;
 }
 
-/// Lets the corrupt replica lead, so that `first` reads the flipped bit.
+/// Makes the corrupt replica the leader, so that the command `first` reads the flipped bit. Asserts
+/// that this command and later ones succeed.
 async fn assert_survives(api: &str, first: &[&str]) {
     let mut cluster = written(3, api).await;
     let client = cluster.client().await;
@@ -161,7 +163,8 @@ async fn assert_single_node_serves(api: &str) {
         let is_refused = matches!(&error, TxnError::Refused(text) if text.contains(&file));
         assert!(is_refused, "{error}");
     }
-    // The record survives a crash, and no read has to find the damage again.
+    // The damage is recorded durably, so the node reports it after a crash without reading the
+    // corrupt data again.
     cluster.kill(VICTIM);
     cluster.start_node(VICTIM);
     wait_until_why_names(&cluster, &file).await;

@@ -16,7 +16,7 @@ use strata_tests::{
 };
 
 /// Checks a recorded run for linearizability, and returns a violation as the error. Tests also call
-/// this before they plant a fault, because an earlier violation would make them prove nothing.
+/// this before they plant a fault, to prove that the fault is what causes the violation.
 fn check_registers(recorded: &Recorded) -> Result<(), String> {
     std::panic::catch_unwind(AssertUnwindSafe(|| recorded.assert_linearizable())).map_err(|cause| {
         let text = cause.downcast_ref::<String>();

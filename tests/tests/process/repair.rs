@@ -77,8 +77,8 @@ async fn wait_for_line(cluster: &Cluster, id: u64, text: &str) {
     eventually_sync(text, has_line).await;
 }
 
-/// Starts a node, and waits for a condition. Like a supervisor, it starts the node again if that
-/// exits because the other nodes have been too slow.
+/// Starts a node, and waits for a condition. The node may exit if the other nodes are too slow, in
+/// which case this function restarts it, as a supervisor would.
 async fn start_until(cluster: &mut Cluster, id: u64, condition: impl Fn(&Cluster) -> bool) {
     cluster.start_node(id);
     eventually_sync("the next step of the repair", || {
@@ -138,7 +138,7 @@ async fn flipped_bit_is_found_and_the_node_rebuilds_its_data_and_keeps_its_comma
     verify(&cluster, 9).expect(3);
     run(&cluster, &["operator", "pause"]).expect(0);
     let kv = cluster.spec(3).dir.join("kv");
-    // A compaction may replace the file first.
+    // Retry, because a compaction may replace the corrupted file before it is verified.
     let (file, found) = eventually_sync("damage", || {
         let file = largest(&kv, ".sst").expect("an SST file");
         flip(&file)?;
@@ -206,7 +206,7 @@ async fn node_with_a_missing_file_is_rebuilt_if_it_has_space_even_if_it_keeps_cr
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn only_node_names_its_missing_file_and_keeps_its_data() {
+async fn single_node_reports_its_missing_file_and_keeps_its_data() {
     let (mut cluster, acknowledged) = cluster_with_data(1, 1).await;
     cluster.stop(1, Signal::SIGTERM).await;
     let file = largest(&cluster.spec(1).dir.join("kv"), ".sst").unwrap();
@@ -244,7 +244,8 @@ async fn flipped_bit_in_each_kind_of_file_ends_with_three_good_replicas() {
     let count = if is_soak() { usize::MAX } else { 1 };
     for (&(id, engine, part), is_running) in cases.take(count) {
         let (mut cluster, acknowledged) = cluster_with_data(3, id).await;
-        // The restart has emptied the write-ahead log.
+        // Write new records to corrupt, because the restart in `cluster_with_data` emptied the
+        // write-ahead log.
         let client = cluster.client().await;
         for _ in 0..10 {
             eventually("a deletion", || client.delete(b"absent")).await;

@@ -6,8 +6,8 @@ use strata_tests::{Cluster, ClusterOptions, eventually};
 
 const REGIONS: u64 = 300;
 
-/// Waits until a node ticks fewer peers in a second than it has. Awake peers would each get about
-/// twenty ticks, and a slow machine only delays the result.
+/// Waits until a node's peers get fewer ticks per second in total than there are regions. An awake
+/// peer alone gets about twenty ticks per second. A slow machine only makes the wait longer.
 async fn wait_until_asleep(cluster: &Cluster, id: u64) {
     let ticks = || cluster.metric(id, "strata_store_peer_ticks_total");
     eventually("sleeping regions", || async {

@@ -59,7 +59,8 @@ async fn healthy_cluster_has_no_findings_under_load() {
     while healthy_since.elapsed() < HEALTHY_TIME {
         let kinds = wrong(&cluster);
         if !kinds.is_empty() {
-            // Start over after a stall. `make soak` runs on an idle machine, so it tolerates none.
+            // Restart the healthy period after a stall. Under `make soak` the machine is idle, so a
+            // stall fails the test.
             let is_stall = kinds
                 .iter()
                 .all(|kind| STALL_FINDINGS.contains(&kind.as_str()));

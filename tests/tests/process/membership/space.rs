@@ -29,7 +29,8 @@ async fn wait_logged(cluster: &Cluster, id: u64, line: &str) {
     .await;
 }
 
-/// The new node has about as much space above its reserve and headroom as its share of the data.
+/// After subtracting its reserve and headroom, the new node has about enough space for its share of
+/// the data.
 #[tokio::test(flavor = "multi_thread")]
 async fn small_node_gets_only_what_fits_and_sheds_it_when_its_disk_fills() {
     const VALUES: u64 = 160;

@@ -27,7 +27,7 @@ async fn cluster_survives_the_loss_of_a_zone_after_another_zones_node_was_replac
     run(&cluster, "store drain 3").expect(0);
     cluster.kill(3);
 
-    // The pause keeps the replicas in place until the finding has been seen.
+    // Pause scheduling, so that the replicas stay badly placed until the test has seen the finding.
     run(&cluster, "operator pause").expect(0);
     let new = cluster.prepare_join();
     label(&mut cluster, new, "c");
