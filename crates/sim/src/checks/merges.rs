@@ -1,7 +1,8 @@
 //! Checks the invariants of merges whenever a store writes a region's record or a seal, and tracks
 //! the regions that merges remove.
 //!
-//! 1. A region's end key never changes, and the version of a key's owner only rises.
+//! 1. A region's end key never changes, and the version of the region that holds a key only
+//!    increases.
 //! 2. If a source is sealed, each of its replicas is durably frozen or destroyed, and the target on
 //!    the same store expects it or has absorbed it. No two live records of a store overlap.
 //!    (`faults::splits` checks that no key is served twice.)
@@ -30,7 +31,7 @@ use crate::faults::splits::first_overlap;
 /// The merges of a run.
 #[derive(Debug, Default)]
 pub(crate) struct Merges {
-    /// The latest attempt for which each source has frozen, with the source at that time.
+    /// For each source, the latest attempt that froze it, and the source's metadata at that time.
     frozen: BTreeMap<u64, (MergeAttempt, Region)>,
     /// The same for the sources that are sealed.
     sealed: BTreeMap<u64, (MergeAttempt, Region)>,

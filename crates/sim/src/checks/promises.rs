@@ -146,7 +146,8 @@ impl Promises {
         self.wiped.insert(store_id);
     }
 
-    /// Holds a wiped store to its earlier promises again, because its data directory has returned.
+    /// Records that a wiped store has its original data directory back, so that its earlier
+    /// promises apply again.
     pub fn on_return(&mut self, store_id: u64) {
         self.wiped.remove(&store_id);
     }

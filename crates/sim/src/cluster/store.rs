@@ -71,7 +71,7 @@ pub struct SimStore {
     pub(crate) highest_level: u64,
     /// Whether the process has been told to stop gracefully.
     pub(crate) is_stopping: bool,
-    /// Simulation time at which the process began to do so.
+    /// Simulation time at which the process began its graceful stop.
     pub(crate) leaving_since: Option<Duration>,
     /// The wall clock of most stores, as far as the control plane knows it.
     pub(crate) majority_clock: Option<WallOffset>,

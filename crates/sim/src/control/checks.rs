@@ -1,8 +1,8 @@
 //! Checks the control plane's safety during a run, and its progress at the end.
 //!
-//! * A store with a new data directory is never admitted under an ID that has served.
-//! * No store follows a cluster level that another member has never supported, or uses one that
-//!   another member's current binary lacks.
+//! * A store with a new data directory is never admitted under an ID that was already in service.
+//! * No store enforces a cluster level that another member has never supported. No store uses the
+//!   commands of a level that another member's current binary does not support.
 //! * All stores show clients the same cluster ID.
 //! * A stopping store transfers no leader to a store that began to stop earlier.
 //! * The region directory covers every key at all times. At the end of the run, its record of each
@@ -18,8 +18,8 @@ use crate::checks::violation::Violation;
 use crate::cluster::Cluster;
 
 /// Time limit for a healed cluster to reach the newest level, and then for users' requests to end.
-/// It includes `scheduler.store-down-time`, before which a lost store cannot be forgotten, and the
-/// minute for which a new node keeps calling the same lost store.
+/// It allows for two delays: a lost store cannot be forgotten until `scheduler.store-down-time` has
+/// passed, and a new node may keep calling a lost store for a minute.
 const SETTLE_MAX: Duration = Duration::from_secs(180);
 
 impl Cluster {

@@ -171,7 +171,8 @@ impl Host for SimHost {
         self.metrics.key_samples.take()
     }
 
-    /// Simulated stores hold far less than the size at which the API v1 guard refuses.
+    /// Returns 0, because simulated stores hold far too little raw data to keep a transaction
+    /// from deciding the API v1 mode.
     fn raw_v1_bytes(&self) -> u64 {
         0
     }
@@ -278,8 +279,9 @@ impl Host for SimHost {
 impl Cluster {
     fn on_store_input(&mut self, id: u64, input: StoreInput) {
         let event = match input {
-            // Without scheduling, the scheduler is paused. Drop the steps that it sends before that,
-            // because they would conflict with random membership changes. Requested merges run.
+            // In a run without scheduling, drop the steps that the scheduler sends before it is
+            // paused, because they would conflict with random membership changes. Keep the steps of
+            // requested merges.
             StoreInput::Step(step)
                 if self.options.scheduling.is_none()
                     && !matches!(step.body, strata_raftstore::RequestBody::Merge(_)) =>

@@ -1,8 +1,9 @@
 //! Carries the handshakes, pings and pulses between stores. Production code builds and checks them.
 //!
 //! Unlike a real stream, a link does not hold Raft messages back until its handshake has completed.
-//! They are dropped only while one of the two stores would refuse the other by its ID or level. A
-//! store with the wrong data directory is therefore stopped by its missing admission alone.
+//! The messages are dropped only while one of the two stores would refuse the other because of its
+//! ID or level. A store with the wrong data directory therefore still receives them, and stays out
+//! of Raft only because it is not admitted.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

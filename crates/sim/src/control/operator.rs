@@ -25,8 +25,8 @@ use crate::tasks::{Port, Process};
 /// Timeout of each attempt, and the pause before the next one.
 const ATTEMPT_TIME: Duration = Duration::from_secs(2);
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
-/// How long a user waits for a merge. Neighbours whose clocks are ahead fail to merge one after the
-/// other, which may take minutes.
+/// How long a user waits for a merge. Without a limit, the wait could take minutes, because one
+/// merge after another fails if the regions' clocks are ahead.
 const MERGE_PATIENCE: Duration = Duration::from_secs(60);
 /// Fraction of joins that are interrupted before the node has persisted its identity.
 const INTERRUPTED_JOINS: f64 = 0.25;
@@ -108,7 +108,8 @@ impl Cluster {
         self.split(region_id, &keys, true);
     }
 
-    /// Splits a region for a fault. If regions merge automatically, half of such splits allow that.
+    /// Splits a region as an injected fault. If the run has automatic merges, half of these splits
+    /// are temporary, so that a merge may undo them.
     pub(crate) fn split_for_fault(&mut self, region_id: u64, keys: &[Bytes]) {
         let is_temporary = self.merges_early() && self.rng.random();
         self.split(region_id, keys, is_temporary);
@@ -197,8 +198,8 @@ impl Cluster {
         *self.store_ids().choose(&mut self.rng).expect("a store")
     }
 
-    /// Picks a store for `--join`. It may be down or lost, but nobody lists a store that is gone and
-    /// that the cluster has removed.
+    /// Picks a store for `--join`. The store may be down or wiped. A store that is both wiped and
+    /// removed from the cluster is never picked, because no user would list it.
     fn draw_join_endpoint(&mut self) -> u64 {
         loop {
             let id = self.draw_endpoint();

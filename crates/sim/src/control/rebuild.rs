@@ -22,8 +22,8 @@ use crate::world::disk::Crash;
 const VERIFY_TIME: Duration = Duration::from_secs(2);
 
 impl Cluster {
-    /// Lets a running store replace itself once it is damaged and that is safe, until its process
-    /// ends. The old store is then wiped, and a new one joins.
+    /// Starts a task that waits until a running store is damaged and can safely be replaced. The
+    /// old store is then wiped, and a new one joins. The task ends with the store's process.
     ///
     /// # Panics
     /// If the store runs no control plane.

@@ -1,7 +1,8 @@
 //! Stops stores gracefully, and replaces their binaries.
 //!
-//! An earlier release is imitated by today's code with a lower supported cluster level. That
-//! exercises how the level is agreed on. The imitation still understands every newer command.
+//! To imitate an earlier release, a store runs the current code with a lower supported cluster
+//! level. This tests how the stores agree on the level. Unlike a real earlier release, such a store
+//! still understands every newer command.
 
 use std::time::Duration;
 
@@ -15,7 +16,7 @@ use crate::cluster::Cluster;
 use crate::world::disk::Crash;
 use crate::world::network::between;
 
-/// Half of the setting `server.shutdown-time`, in which a node transfers its leaders.
+/// The time that a stopping node has to transfer its leaders: half of `server.shutdown-time`.
 const EVACUATION_TIME: Duration = Duration::from_millis(1_500);
 /// Fraction of graceful stops in which a second store stops at the same time.
 const DOUBLE_STOPS: f64 = 0.4;
@@ -24,8 +25,8 @@ const ROLLBACKS: f64 = 0.2;
 
 impl Cluster {
     /// Stops a running store gracefully, and restarts it after `outage` with a binary that supports
-    /// cluster levels up to `level`. The binary stays if the store already follows a higher level,
-    /// because the earlier one would refuse to start.
+    /// cluster levels up to `level`. If the store already enforces a higher level, it keeps its
+    /// current binary, because the older binary would refuse to start.
     pub fn restart_gracefully(&mut self, id: u64, outage: Duration, level: u64) {
         let Some(node) = self.control.nodes.get(&id).cloned() else {
             return;

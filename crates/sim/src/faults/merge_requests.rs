@@ -38,7 +38,8 @@ impl Cluster {
         }
     }
 
-    /// Returns whether a region can merge without a move, which a run without scheduling would drop.
+    /// Returns whether a region is on the same stores as its right neighbour. Otherwise a merge
+    /// must first move replicas, and a run without scheduling drops the steps of moves.
     fn shares_stores_with_next(&self, region: &Region) -> bool {
         let stores = |id| {
             BTreeSet::from_iter(
@@ -70,7 +71,8 @@ impl Cluster {
             let (leader, _) = cluster.scheduler_leader()?;
             let mut operators = leader.scheduling().ok()?.operators;
             operators.retain(|operator| operator.reason == "merge");
-            // A random membership change may have made a move necessary, whose steps are dropped.
+            // After a random membership change, a merge may have to move replicas first. Without
+            // scheduling, the steps of that move are dropped, so do not wait for such a merge.
             let is_stuck = cluster.options.scheduling.is_none()
                 && operators.iter().any(|one| !one.to_stores.is_empty());
             operators.into_iter().find(|operator| {

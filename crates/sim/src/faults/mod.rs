@@ -311,7 +311,8 @@ impl Cluster {
             FaultKind::CrashInstalling => self.armed.installs += rng.random_range(2..=6),
             FaultKind::Wipe | FaultKind::WrongDirectory => {
                 let returns = kind == FaultKind::WrongDirectory;
-                // Restart at once if the directory returns, because its repair may come soon.
+                // For `WrongDirectory`, restart immediately, because the repair may soon bring the
+                // original directory back.
                 let outage = between(rng, SHORT_OUTAGE) * u32::from(!returns);
                 let is_wiped = self.start_on_empty_directory(one, outage, returns);
                 return is_wiped.then_some(Repair::Directory(one));

@@ -98,9 +98,9 @@ impl Cluster {
         self.promises.on_wipe(id);
     }
 
-    /// Starts a store on an empty data directory, as when its volume is not mounted. Returns false,
-    /// and does nothing, if that could lose acknowledged entries because another store is wiped, or
-    /// could block the bootstrap because a store still needs this one for its admission.
+    /// Starts a store on an empty data directory, as when its volume is not mounted. Returns false
+    /// and does nothing if another store is wiped, because acknowledged entries could be lost. Does
+    /// the same if any store has yet to be admitted, because the bootstrap could be blocked.
     pub fn start_on_empty_directory(&mut self, id: u64, outage: Duration, returns: bool) -> bool {
         let is_forming = |store: &SimStore| self.options.scheduler && !store.was_admitted;
         if (self.stores.values()).any(|store| store.wiped || is_forming(store)) {
@@ -129,7 +129,7 @@ impl Cluster {
         let store = self.store_mut(id);
         (store.engines, store.files) = original;
         (store.options.admitted, store.wiped) = (true, false);
-        // The binary may have been rolled back below the level that this directory follows.
+        // The binary may have been rolled back below the cluster level in this directory.
         store.binary_level = store.highest_level;
         self.checker.forget(id);
         self.promises.on_return(id);

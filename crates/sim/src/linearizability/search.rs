@@ -18,8 +18,8 @@
 //!   ([`Future`]).
 //! * If all writes of a key are appends, its value only grows. So until the read that returned the
 //!   longest value is placed, the key's value must be a prefix of that longest value.
-//! * A configuration that has failed is not tried again with additional unknown-outcome operations
-//!   used up, because that only leaves fewer choices.
+//! * If a configuration has failed, the search also skips those that differ from it only in having
+//!   placed more unknown-outcome operations, because they leave fewer choices.
 //!
 //! Invariant: the list of known operations holds their invocations and returns in event order.
 //! Placed operations are unlinked, and relinked in reverse order on backtracking.

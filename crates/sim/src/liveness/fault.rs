@@ -119,7 +119,8 @@ impl Cluster {
         let store = (self.leader_of(region)).ok_or(format!("region {region} has no leader"))?;
         let mut others = self.members();
         others.retain(|id| *id != store);
-        // Prefer the link that transactions on the region depend on.
+        // Prefer the link between the region's leader and the leader of region 1, because
+        // transactions depend on it.
         let leaders = [in_use, SYSTEM_REGION_ID].map(|region| self.leader_of(region));
         let leader = leaders.into_iter().flatten().find(|id| *id != store);
         let any = *others.choose(&mut rng).ok_or("there is only one store")?;

@@ -35,8 +35,9 @@ const SERVICE_MAX: Duration = Duration::from_secs(5);
 const SERVICE_AFTER_DISK_FAULT_MAX: Duration = Duration::from_secs(10);
 const EXPLANATION_MAX: Duration = Duration::from_secs(15);
 const REDUNDANCY_MAX: Duration = Duration::from_secs(90);
-/// Number of rounds that may find a leader on an affected store. Such a store can still win the
-/// election that follows a membership change, and then hands the region over.
+/// Number of probe rounds in which an affected store may still lead a region. A few are allowed,
+/// because such a store can win the election after a membership change before it transfers the
+/// leadership again.
 const LEADER_RETURNS_MAX: u32 = 2;
 /// Pause between two rounds of probes.
 const PROBE_PAUSE: Duration = Duration::from_millis(250);
@@ -56,7 +57,7 @@ impl Cluster {
         (self.checker).report_all(result.err().map(Violation::Liveness));
     }
 
-    /// Ends the workload and its faults, and waits until nothing of them is left.
+    /// Ends the workload and its faults, and waits until the cluster has fully recovered.
     fn recover(&mut self) -> Result<(), String> {
         self.stop_clients();
         self.stop_transactions();
@@ -91,7 +92,8 @@ impl Cluster {
             LastingKind::HungDisk | LastingKind::SlowDisk => SERVICE_AFTER_DISK_FAULT_MAX,
             _ => SERVICE_MAX,
         };
-        // Earlier probes may fail. They provide the writes by which a store notices its disk.
+        // Probes before `strict_from` may fail. They are still sent, because a store needs writes
+        // to notice that its disk is faulty.
         let strict_from = began + service_max - PROBE_TIME;
         while self.now() + PROBE_TIME + PROBE_PAUSE <= strict_from {
             let _ = self.probe(&serving);
@@ -205,8 +207,9 @@ impl Cluster {
         ))
     }
 
-    /// Checks that each region has as many up-to-date voters as the usable stores allow. They must
-    /// have applied the index in `written`, but not what GC or log compaction has written since.
+    /// Checks that each region has as many up-to-date voters as the usable stores allow. A voter is
+    /// up to date if it has applied its region's index in `written`. It may lack later entries,
+    /// which GC or log compaction has written.
     fn check_redundancy(
         &self,
         fault: Option<Injected>,
@@ -235,7 +238,8 @@ impl Cluster {
                 SYSTEM_REGION_ID => 3,
                 _ => self.options.replicas as usize,
             };
-            // A damaged node provides a new store by itself.
+            // Count one more store after corruption, because the damaged node rejoins as a new
+            // store.
             let coming =
                 usize::from(victim.is_some_and(|(_, kind)| kind == LastingKind::Corruption));
             if good.len() < wanted.min(usable.len() + coming) {

@@ -50,8 +50,8 @@ impl Cluster {
             let value = Bytes::from(self.now().as_micros().to_string());
             let put = ClientOperation::Put(key.clone(), value);
             for operation in [put, ClientOperation::Get(key)] {
-                // Start at the leader, because only the server's part is under test. Transactional
-                // probes look it up at the scheduler.
+                // Send directly to the leader, because only the servers are under test here.
+                // Transactional probes also cover the leader lookup at the scheduler.
                 let store = self.leader_of(region).unwrap_or(1);
                 let (shown, left) = (format!("{operation:?}"), end.saturating_sub(self.now()));
                 if self.execute_at(store, operation, left).is_none() {

@@ -110,7 +110,7 @@ impl Plan {
             // still belongs to the region.
             peer_stale_time: ms(2_000),
             sleep: self.seed % 8 != 7,
-            // Most runs end before the first sweep, which would hide a lost wake-up.
+            // A sweep would hide a lost wake-up, so most runs use an interval longer than the run.
             sweep_interval: ms(if self.seed % 4 == 1 { 3_000 } else { 600_000 }),
             ..defaults
         };
@@ -230,8 +230,9 @@ fn draw_splits(seed: u64) -> Vec<Strike> {
     strikes
 }
 
-/// Draws merges for most seeds with splits. A merge follows a split within seconds, and is often
-/// hit by a fault of its own, because it is too short to meet many of the others.
+/// Draws merges for most seeds with splits. A merge follows a split within seconds. An extra fault
+/// is often timed to hit the merge, because merges are so short that the plan's other faults rarely
+/// overlap with them.
 pub(super) fn draw_merges(seed: u64, strikes: &[Strike], length_ms: u64) -> Vec<Strike> {
     use FaultKind::{IsolateLeader, Kill, Merge, Partition, Pause, PowerCut, Split, Transfer};
     let mut rng = ChaCha8Rng::seed_from_u64(seed ^ 0x004d_4552_4745);

@@ -45,7 +45,8 @@ pub(super) struct SimHost {
     store: u64,
     control: Arc<Control>,
     bypasses_locator: AtomicBool,
-    /// Set while response times are checked, which only the production locator must meet.
+    /// Set once liveness probes begin. Calls then always use the production locator, because calls
+    /// that bypass it need not meet the probes' time limits.
     pub is_timed: AtomicBool,
 }
 
@@ -161,7 +162,8 @@ impl Host for SimHost {
         request: coordinate_request::Body,
         deadline: Duration,
     ) -> BoxFuture<'_, Result<CoordinateResponse, String>> {
-        // Send every other call past the production locator, which would avoid a deposed leader.
+        // Bypass the production locator on every second call, so that some calls reach a deposed
+        // leader, which the locator would avoid.
         let is_timed = self.is_timed.load(Ordering::Relaxed);
         match self.bypasses_locator.fetch_not(Ordering::Relaxed) && !is_timed {
             true => Box::pin(system::coordinate(

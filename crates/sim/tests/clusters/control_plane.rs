@@ -145,7 +145,7 @@ fn delayed_call_of_an_interrupted_join_does_not_replace_the_restarted_node() {
 }
 
 #[test]
-fn store_on_an_empty_directory_is_refused_until_its_own_returns() {
+fn store_on_an_empty_directory_is_refused_until_its_original_directory_returns() {
     scenario(|cluster| {
         add_writer(cluster);
         assert!(cluster.start_on_empty_directory(2, ms(1), true));

@@ -134,7 +134,7 @@ fn withdrawn_store_serves_while_another_store_is_down() {
         damage(cluster, 1);
         wait(cluster, RECOVERY, |cluster| leads_nothing(cluster, 1));
         assert_eq!(containment(cluster, 1), Containment::Withdrawn);
-        // Store 3 misses a write, so only the damaged store can succeed store 2.
+        // Store 3 misses a write, so only the damaged store can become leader after store 2.
         cluster.crash_store(3, Crash::Kill);
         cluster.put("b", "3");
         cluster.crash_store(2, Crash::Kill);
@@ -152,7 +152,7 @@ fn withdrawn_store_serves_while_another_store_is_down() {
 }
 
 #[test]
-fn two_damaged_stores_serve_with_the_third() {
+fn cluster_keeps_serving_with_two_of_three_stores_damaged() {
     scenario(3, |cluster| {
         move_leader(cluster, "a", 1);
         damage(cluster, 1);
@@ -227,7 +227,8 @@ fn crash_rule_leader_halts_before_an_entry_that_it_cannot_apply() {
             get_at(&mut cluster, leader, "a", false).unwrap().unwrap(),
             "1+"
         );
-        // The history lacks the direct calls, so overwrite their result.
+        // The direct calls above are not in the history, so overwrite the value that they wrote
+        // before the final checks read it.
         cluster.put("a", "2");
         cluster.finish_clean();
     }

@@ -5,7 +5,8 @@ use std::collections::BTreeSet;
 use strata_sim::LastingKind;
 use strata_sim::swarm::Plan;
 
-/// Runs the first seed for each combination of victim, workload and spare stores.
+/// Runs one seed for each combination of three choices: whether the fault hits the scheduler's
+/// leader, whether the clients run transactions, and whether there is a spare store.
 fn survives(kind: LastingKind) {
     let mut covered = BTreeSet::new();
     for seed in 0..2_000 {

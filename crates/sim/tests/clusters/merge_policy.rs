@@ -130,7 +130,7 @@ fn requested_and_bootstrap_boundaries_stay_until_a_user_merges_them() {
         ..ClusterOptions::new(3, 2)
     });
     let (requested, _) = split(&mut cluster, "d", false);
-    // One of these regions is split off a region whose own end key stays.
+    // The split at "b" divides the region that ends at the requested boundary, which must stay.
     split(&mut cluster, "b", true);
     split(&mut cluster, "f", true);
     cluster.run_for(DELAY / 2);
@@ -206,7 +206,8 @@ fn region_count_of_an_advancing_queue_levels_off() {
     cluster.finish_clean();
 }
 
-/// Nobody repeats the request and scheduling is paused, so only the recovery can end the attempt.
+/// Nobody repeats the request and scheduling is paused, so only the scheduler's recovery of
+/// interrupted merges can end the attempt.
 #[test]
 fn new_scheduler_ends_an_attempt_in_any_state() {
     type Reached = fn(MergeStatus, MergeStatus) -> bool;
@@ -279,7 +280,7 @@ fn requested_merge_moves_replicas_first_and_survives_a_failover() {
         let leader = cluster.leader_of(1).unwrap();
         cluster.restart_gracefully(leader, ms(100), KNOWN_LEVEL);
         wait(&mut cluster, Cluster::requests_have_ended);
-        // The request is refused if it finds the restarting store down.
+        // Repeat the request, because the first one is refused if the restarting store is down.
         cluster.run_for(5 * SECOND);
         cluster.merge_region(2);
         wait_for_regions(&mut cluster, 7);

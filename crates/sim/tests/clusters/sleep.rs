@@ -164,7 +164,8 @@ fn regions_in_use_elect_first_and_the_rest_at_a_bounded_pace() {
         cluster.run_for(ms(50));
         let sent = sent.take().into_iter();
         let asked = sent.filter(|(_, kind)| *kind == Some(MessageType::MsgRequestPreVote));
-        // Each of two stores has 512 turns, and asks two voters.
+        // Each of the two running stores lets 512 regions campaign at a time, and each region sends
+        // pre-votes to two voters.
         assert!(asked.count() <= 2 * 512 * 2);
         assert!(cluster.now() < 60 * SECOND);
     }
@@ -212,7 +213,7 @@ fn sleeping_leader_steps_down_without_its_majority() {
     cluster.crash_store(2, Crash::Power);
     cluster.crash_store(3, Crash::Power);
     assert!(leaderless(&cluster) < 2500);
-    // The followers cannot elect anyone, and must not hold up the leaders.
+    // Store 1's followers cannot win an election, and must not delay its leaders' stepping down.
     cluster.run_for(6 * SECOND);
     assert_eq!(leaderless(&cluster), 3001);
     cluster.run_for(2 * SECOND);

@@ -405,8 +405,9 @@ fn random_keys_survive_restarts_partitions_and_unreliable_links() {
     });
 }
 
-/// The leader retains its log while a follower recovers from a snapshot. If that follower then takes
-/// over, its own log is too short to need a compaction, but those of the others are not.
+/// The leader retains its log while a follower recovers from a snapshot. If that follower then
+/// becomes leader, its own log is too short to need a compaction, but the other replicas' logs do
+/// need one.
 #[test]
 fn leader_that_started_from_a_snapshot_compacts_the_longer_logs_of_its_followers() {
     let mut cluster = started_with(ClusterOptions {

@@ -13,7 +13,8 @@ use crate::common::{
     SECOND, appends, leader_at, ms, put_body, seeds_or, short_logs, started_with, stored,
 };
 
-/// Free space at which a store sheds replicas, is short of space, and pauses.
+/// Three amounts of free space. At the first, a store sheds replicas. At the second, it is short of
+/// space. At the third, its followers pause.
 const NEAR_RESERVE: u64 = RESERVE * 5 / 4;
 const BELOW_RESERVE: u64 = RESERVE * 3 / 4;
 const BELOW_FLOOR: u64 = RESERVE / 4;
@@ -201,7 +202,8 @@ fn three_equal_disks_fill_together_and_a_range_deletion_frees_them() {
     });
 }
 
-/// The smallest disk misses the last writes, and so the deletion after them.
+/// The store that fills first misses the last writes, and therefore also the deletion that follows
+/// them.
 #[test]
 fn store_that_paused_before_the_others_filled_recovers_by_moving_its_replicas() {
     three_stores(|cluster| {
@@ -236,8 +238,8 @@ fn leader_with_space_refuses_writes_if_its_followers_have_none() {
     });
 }
 
-/// The followers may pause before the leader refuses writes. They must still accept the last ones,
-/// or nothing after them could be committed.
+/// The followers may pause before the leader refuses writes. They must still accept the last writes
+/// that the leader has proposed, or no later entry could be committed.
 #[test]
 fn deletions_and_elections_commit_although_all_stores_are_paused() {
     three_stores(|cluster| {

@@ -28,7 +28,7 @@ fn scenario(run: impl Fn(&mut Cluster)) {
     }
 }
 
-/// Returns the number of regions that have no majority without one of the zones.
+/// Returns the number of regions that would lose their majority if a single zone failed.
 fn at_risk(cluster: &Cluster) -> u64 {
     let regions = cluster.regions().iter();
     let at_risk = regions.filter(|region| {

@@ -96,8 +96,8 @@ pub fn report_merged(cluster: &mut Cluster, region_id: u64) {
     }
 }
 
-/// Three stores with short logs, and two neighbours. Store 1 leads the source, and store 2 the
-/// target.
+/// Three stores with short logs, and two adjacent regions. Store 1 leads the source, and store 2
+/// the target.
 pub struct Pair {
     pub cluster: Cluster,
     pub source: u64,
@@ -177,7 +177,7 @@ impl Pair {
         assert!(self.try_step(step), "{step:?} is refused");
     }
 
-    /// Locks the target, and waits until that is applied on the given stores.
+    /// Sends `Expect` to the target, and waits until it is applied on the given stores.
     pub fn expect_on(&mut self, stores: &[u64]) -> Checked {
         self.step(Step::Expect);
         let target = self.target;

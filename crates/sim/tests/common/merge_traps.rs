@@ -147,7 +147,8 @@ pub fn power_is_cut_after_confirming(seed: u64) -> Checked<bool> {
     pair.finish().map(|()| replays)
 }
 
-/// The target splits just before the first attempt. In the second, one of its peers has no data.
+/// Two merge attempts must fail. The target splits just before the first. During the second, one of
+/// the target's peers has no data.
 pub fn target_is_not_ready(seed: u64) -> Checked {
     let mut pair = Pair::new(seed);
     let target = pair.target;
@@ -285,9 +286,10 @@ pub fn store_misses_absorb(seed: u64, split_key: Option<&str>, catch_up: CatchUp
         pair.wait("a snapshot is sent", |c| {
             counter(c, 2, "snapshots_sent") > sent
         })?;
-        // The snapshot arrives within a millisecond, so either may be first.
+        // The snapshot arrives within a millisecond, so this delay lets either the snapshot or the
+        // delayed entries arrive first.
         pair.cluster.run_for(ms(seed / 2) / 4);
-        // Without the last entries, the snapshot is still of use.
+        // In half of the seeds, omit the last entries, so that store 3 still needs the snapshot.
         let count = [8, usize::MAX][seed as usize % 2];
         for message in delayed.take().into_iter().take(count) {
             pair.cluster.inject(3, message);
@@ -354,8 +356,9 @@ pub fn seal_is_applied_late(seed: u64) -> Checked {
     pair.finish()
 }
 
-/// The target leaves store 3 before `Absorb` arrives, splits at the old boundary, and returns. It
-/// is then asked to expect the leftover replica of the source again.
+/// The target's peer is removed from store 3 before `Absorb` arrives there, so store 3 keeps a
+/// leftover replica of the source. The target splits at the old boundary, and gets a new peer on
+/// store 3. It is then asked to absorb the source again.
 pub fn merge_is_repeated(seed: u64) -> Checked {
     let mut pair = Pair::new(seed);
     let (source, target) = (pair.source, pair.target);
@@ -419,7 +422,7 @@ pub fn leftovers_have_a_leader(seed: u64) -> Checked {
     pair.finish()
 }
 
-/// Store 3 is frozen, and misses that the source has thawed and split.
+/// The source's replica on store 3 stays frozen, while the other replicas thaw and split.
 pub fn source_lags_behind_its_split(seed: u64) -> Checked {
     let mut pair = Pair::new(seed);
     let source = pair.source;

@@ -101,7 +101,7 @@ pub fn follower_finds_its_leader_after_a_short_cut(seed: u64) -> bool {
     let (follower, term) = (leader % 3 + 1, view(&cluster, leader).term());
     assert!(puts_within(&mut cluster, leader, "a", SECOND));
     cluster.run_for(SECOND);
-    // The follower's own wake-up must be lost too, or the leader would already be awake.
+    // Cut both directions, because otherwise the follower's wake-up message would wake the leader.
     cluster.network.cut_both(leader, follower);
     let is_lost = |cluster: &Cluster| view(cluster, follower).leader() == 0;
     assert!(cluster.run_until(ms(1500), is_lost), "seed {seed}");
@@ -109,8 +109,9 @@ pub fn follower_finds_its_leader_after_a_short_cut(seed: u64) -> bool {
     falls_asleep(&mut cluster) && !is_lost(&cluster) && view(&cluster, leader).term() == term
 }
 
-/// A leader's store restarts before anybody misses its pulses, and has lost an entry that the
-/// followers have, so it cannot win again. Returns whether all regions elect leaders.
+/// A leader's store restarts before any other store notices a gap in its pulses. The leader loses
+/// an entry that the followers have, so it cannot be elected again. Returns whether all regions
+/// elect leaders.
 pub fn regions_elect_after_a_quick_restart(seed: u64) -> bool {
     let mut cluster = asleep(6, seed);
     let leader = leader_at(&mut cluster, "a");
@@ -124,7 +125,7 @@ pub fn regions_elect_after_a_quick_restart(seed: u64) -> bool {
     cluster.start_store(leader);
     let last = |store| cluster.last_index(store, region_id);
     if last(leader) >= last(leader % 3 + 1) {
-        // A power cut may keep an unsynced entry.
+        // The unsynced entry has survived the power cut, so try another seed.
         assert!(seed < 20_000, "no power cut lost the entry");
         return regions_elect_after_a_quick_restart(seed + 1_000);
     }

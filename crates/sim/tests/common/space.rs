@@ -46,8 +46,8 @@ pub fn writes_within(cluster: &mut Cluster, limit: Duration) -> bool {
     })
 }
 
-/// A store joins whose disk holds fewer replicas than its share. It must get some, and keep its
-/// headroom, which is as large as the reserve.
+/// A store joins with a disk that is too small for its share of the replicas. It must receive some
+/// replicas, but keep a headroom as large as the reserve.
 pub fn small_store_joins(seed: u64) -> Result<(), String> {
     const DISK: u64 = 2 * RESERVE + 6 * REPLICA;
     let mut cluster = settled(ClusterOptions {
@@ -78,7 +78,7 @@ pub fn small_store_joins(seed: u64) -> Result<(), String> {
 /// and the store's replicas must move.
 pub fn one_of_four_disks_fills(seed: u64, free: u64) -> Result<(), String> {
     let mut cluster = settled(options(4, seed));
-    // The seeds include the scheduler's leader.
+    // The seed selects the store, so that some seeds fill the disk of the scheduler's leader.
     let full = (cluster.leader_of(SYSTEM_REGION_ID).unwrap() + seed - 1) % 4 + 1;
     assert!(replicas_on(&cluster, full) > 0);
     cluster.set_free_space(full, free);
