@@ -176,10 +176,10 @@ faults! {
     VoteRequestDoesNotWake = "vote request does not wake",
     /// A follower trusts any process of its leader's store, and vote requests do not wake it.
     BootNumberIgnored = "boot number ignored",
-    /// A pulse counts without an echo, and vote requests wake nobody.
+    /// A link counts as working however old its pulses' echo is, and vote requests wake no peer.
     EchoIgnored = "echo of a pulse ignored",
-    /// Balancing fills a store regardless of its headroom and of moves that it has not reported,
-    /// and a full store keeps its replicas.
+    /// Balancing moves replicas to a store regardless of its headroom and of earlier moves that its
+    /// reports do not reflect yet. A full store also keeps its replicas.
     DiskSpaceIgnored = "disk space ignored by moves",
     /// The source of a merge is sealed once a majority of its replicas has confirmed.
     SealedByMajority = "source sealed by a majority",
@@ -215,7 +215,7 @@ faults! {
     ClockRunsWhileFrozen = "clock runs while frozen",
     /// A write that follows the freeze in the log is executed.
     WrittenWhileFrozen = "write executed while frozen",
-    /// The merged region's version follows the target's, although the source's is higher.
+    /// The merged region's version is derived from the target's, although the source's is higher.
     SourceVersionIgnored = "source's version lost by a merge",
     /// Regions merge across a protected boundary.
     ProtectedBoundaryIgnored = "protected boundary merged",
@@ -236,7 +236,8 @@ faults! {
     RollbackBelowSafePoint = "rollback recorded below the safe point",
     /// A leader does not synchronize with region 1 again after its region has absorbed another.
     WidenedRegionNotSynced = "merged region served without a new timestamp",
-    /// A GC round counts a range as resolved that a merge has added during the search for locks.
+    /// If a merge widens a region during the search for locks, the GC round counts the added range
+    /// as resolved too.
     WidenedRangeResolved = "merged range reported as resolved without a search",
 }
 
