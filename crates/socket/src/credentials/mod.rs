@@ -1,9 +1,10 @@
 //! The TLS certificates of a node or client, reloaded when their files change.
 //!
 //! The files are replaced one at a time, so certificate and key may briefly not match. The previous
-//! ones then stay in use. They also stay in use if the new certificate has a kind of defect that they
-//! do not have. A defect that both share does not block a renewal, as it may be harmless: for example,
-//! a client's CA may be known only to the servers.
+//! certificate and key then stay in use. They also stay in use if the new certificate has a kind of
+//! defect that the previous certificate does not have. A defect that both certificates share does
+//! not block a renewal, as it may be harmless: for example, a client's CA may be known only to the
+//! servers.
 
 mod defect;
 mod expiry;
@@ -25,7 +26,7 @@ pub use files::{CertificateFiles, CredentialsError};
 use files::{Configs, Loaded, Stamps};
 pub(crate) use tls_error::TlsError;
 
-/// Minimum time between two checks for changed files that a client's new connections trigger.
+/// A client checks for changed files when it opens a connection, but at most this often.
 pub(crate) const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Receives the result of each reload. After an error, the previous certificates stay in use.
@@ -73,7 +74,7 @@ impl Credentials {
     ) -> Result<Self, CredentialsError> {
         let reloads = Reloads {
             checked: Instant::now(),
-            // Taken first, so that a change during loading is noticed later.
+            // Read the stamps before the files, so that a change during loading is noticed later.
             stamps: files.stamps(),
             rejected: None,
         };
@@ -86,9 +87,10 @@ impl Credentials {
         })
     }
 
-    /// Also verifies the certificate as that of a server at `address`, which is `HOST:PORT`. The files
-    /// are then reloaded only by [`Credentials::check`], so that a hanging volume does not block the threads
-    /// that serve connections.
+    /// Marks these as the credentials of a server at `address` (`HOST:PORT`), so that checks also
+    /// verify the certificate for that host. The files are then reloaded only by
+    /// [`Credentials::check`], so that a hanging volume does not block the threads that serve
+    /// connections.
     #[must_use]
     pub fn serving_at(mut self, address: &str) -> Self {
         self.host = Some(crate::dial::host_of(address).to_owned());
@@ -137,7 +139,8 @@ impl Credentials {
     fn reload(&self, reloads: &mut Reloads, now: u64) {
         reloads.checked = Instant::now();
         let stamps = self.files.stamps();
-        // Rejected files can become usable unmodified: permissions change, or their validity begins.
+        // Retry rejected files even if they are unchanged, because their permissions may have been
+        // fixed or their validity period may have begun.
         if stamps == reloads.stamps && reloads.rejected.is_none() {
             return;
         }
