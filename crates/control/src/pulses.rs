@@ -61,7 +61,7 @@ struct State {
 struct Peer {
     last: Pulse,
     /// When `last` arrived.
-    heard_at: Duration,
+    last_contact: Duration,
     /// When this store sent the newest pulse that the peer has echoed.
     echoed: Option<Duration>,
     is_supported: bool,
@@ -105,7 +105,7 @@ impl Pulses {
         if pulse.echo_boot == self.boot && echoed <= now {
             peer.echoed = peer.echoed.max(Some(echoed));
         }
-        (peer.last, peer.heard_at) = (pulse, now);
+        (peer.last, peer.last_contact) = (pulse, now);
     }
 
     /// Updates the diagnosis, and returns the pulse for each of the `others`. Only the `active`
@@ -150,9 +150,9 @@ impl Pulses {
         let State {
             peers, suspected, ..
         } = state;
-        let heard = peers.iter().filter(|(_, peer)| peer.is_supported);
-        let heard = heard.map(|(id, peer)| (*id, &peer.last));
-        let witnesses = || heard.clone().chain([(self.own_id, own)]);
+        let reachable = peers.iter().filter(|(_, peer)| peer.is_supported);
+        let reachable = reachable.map(|(id, peer)| (*id, &peer.last));
+        let witnesses = || reachable.clone().chain([(self.own_id, own)]);
         let is_alive = |id: &u64| {
             peers.contains_key(id) && witnesses().any(|(_, pulse)| pulse.supported.contains(id))
         };
@@ -191,7 +191,7 @@ impl Pulses {
         let state = self.state.lock();
         let is_alive =
             |peer: &Peer| (peer.echoed).is_some_and(|at| now <= at + self.support_time * 2);
-        let is_late = |peer: &Peer| !peer.is_supported || now > peer.heard_at + self.late_time;
+        let is_late = |peer: &Peer| !peer.is_supported || now > peer.last_contact + self.late_time;
         let alive = state.peers.iter().filter(|(_, peer)| is_alive(peer));
         let late = alive.clone().filter(|(_, peer)| is_late(peer));
         Liveness {

@@ -64,7 +64,7 @@ faults! {
     /// A replica votes immediately after a restart, ignoring any lease that it granted.
     LeaseForgottenAfterRestart = "forget the lease after a restart",
     /// The lease starts when a quorum responds, instead of when the heartbeats were sent.
-    LeaseFromAnswer = "lease measured from the response time",
+    LeaseFromResponse = "lease measured from the response time",
     /// Missed ticks are replayed in a burst, and vote withholding is measured in ticks.
     TickBurst = "burst of missed ticks",
     /// A replica campaigns at the request of a leader of an earlier term.

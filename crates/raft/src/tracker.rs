@@ -130,8 +130,8 @@ impl Tracker {
     /// Returns whether a quorum was active since the previous call, and resets the activity flags.
     pub fn take_quorum_active(&mut self, own: PeerId) -> bool {
         let active = |id| {
-            let heard = |progress: &Progress| progress.recent_active;
-            Some(id == own || self.progress(id).is_some_and(heard))
+            let is_active = |progress: &Progress| progress.recent_active;
+            Some(id == own || self.progress(id).is_some_and(is_active))
         };
         let result = self.membership.voters.vote_result(active);
         for progress in self.progress.iter_mut().map(|(_, progress)| progress) {

@@ -233,12 +233,12 @@ pub enum InvalidRequest {
         store_id: u64,
     },
     /// The split request is invalid.
-    #[error("region {region_id}: {fault}")]
+    #[error("region {region_id}: {cause}")]
     Split {
         /// The requested region.
         region_id: u64,
         /// The reason.
-        fault: SplitFault,
+        cause: SplitError,
     },
     /// The step of a merge is invalid.
     #[error("region {region_id} cannot merge: {reason}")]
@@ -249,18 +249,18 @@ pub enum InvalidRequest {
         reason: &'static str,
     },
     /// The membership change is invalid.
-    #[error("region {region_id}: {fault}")]
+    #[error("region {region_id}: {cause}")]
     PeerChange {
         /// The requested region.
         region_id: u64,
         /// The reason.
-        fault: PeerChangeFault,
+        cause: PeerChangeError,
     },
 }
 
 /// The reason why a split request is invalid.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum SplitFault {
+pub enum SplitError {
     /// Some stores may not support splits yet.
     #[error("regions can be split once every node runs this version: see `strata status`")]
     NotYet,
@@ -317,7 +317,7 @@ pub enum SplitFault {
 
 /// The reason why a membership change is invalid.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum PeerChangeFault {
+pub enum PeerChangeError {
     /// The request contains no change.
     #[error("no peer change was specified")]
     NoChange,

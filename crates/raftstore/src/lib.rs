@@ -10,7 +10,7 @@
 //! * Startup: the [`StoreFsm`] loads and checks every region, and passes its peer to a shard.
 //!
 //! Layers, from the bottom up. A module imports only from the modules before it:
-//! 1. Basics: `error`, `containment`, `level`, `time`, `throttle`, `system`, `fault`, `held_logs`,
+//! 1. Basics: `error`, `containment`, `level`, `time`, `throttle`, `system`, `fatal`, `held_logs`,
 //!    `options`, `local_regions` and `snapshot_transfer`.
 //! 2. What the components exchange and record: `request`, `metrics` and `message`.
 //! 3. State machines: `apply`, `peer` and `shard`.
@@ -31,7 +31,7 @@ mod admin;
 mod apply;
 mod containment;
 mod error;
-mod fault;
+mod fatal;
 mod gate;
 mod held_logs;
 mod level;
@@ -57,8 +57,8 @@ pub use admin::merge::leftover::merged_message;
 pub use admin::split::{MAX_SPLIT_KEYS, split_ids};
 pub use apply::ApplyShard;
 pub use containment::Containment;
-pub use error::{DiskShortage, Error, InvalidRequest, PeerChangeFault, SplitFault};
-pub use fault::{ApplyFault, ReadFault};
+pub use error::{DiskShortage, Error, InvalidRequest, PeerChangeError, SplitError};
+pub use fatal::{ApplyError, ReadError};
 pub use gate::{Gate, GateAction, ReadOutcome, serve_task};
 pub use held_logs::{HELD_LOG_BYTES_MAX, HeldLogs};
 pub use level::{
@@ -102,7 +102,7 @@ pub use runtime::{
 };
 pub use shard::Shard;
 pub use snapshot_transfer::{
-    NextFrame, RateLimit, ReceiveSlots, Received, SendFault, SendRetry, SlotRefused,
+    NextFrame, RateLimit, ReceiveSlots, Received, SendError, SendRetry, SlotRefused,
     SnapshotReceiver, SnapshotSender, TransferOptions, WINDOW_CHUNKS, refusal,
 };
 pub use space::{Shortages, SnapshotGrant, SnapshotSpace};
@@ -115,4 +115,4 @@ pub use throttle::WriteRate;
 pub use time::{DueTicks, Now, Ticker, WALL_AHEAD_MAX, WallOffset, trusted_wall_ms, wall_offset};
 pub use worker::log_gc::LogGcWorker;
 pub use worker::log_write::{LogWritten, gather_log, write_log};
-pub use worker::region::{RegionWorker, WorkerFault};
+pub use worker::region::{RegionWorker, WorkerError};

@@ -35,7 +35,7 @@ fn transactional_seeds_reach_rare_situations_without_violations() {
         ("replica operators", cluster.operators),
         ("leader changes", cluster.leader_changes),
         ("snapshots installed", cluster.snapshots_installed),
-        ("crashes with kv behind", cluster.crash_kv_behind),
+        ("crashes with kv behind", cluster.crashes_with_lagging_data),
     ]);
     println!("{rows:?}");
     rows.retain(|(_, times)| *times < REACHED_MIN);

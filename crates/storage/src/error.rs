@@ -5,7 +5,7 @@ use crate::record::RecordKind;
 
 /// How a state record is corrupt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum RecordFault {
+pub enum RecordError {
     /// The record is shorter than a checksum.
     #[error("too short ({0} bytes)")]
     TooShort(usize),
@@ -25,7 +25,7 @@ pub enum RecordFault {
 /// An inconsistency found by a region's startup check (rule `start-check`). Every variant means
 /// that acknowledged state was lost, so the process must stop.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum StartFault {
+pub enum StartCheckError {
     /// The region exists in the data engine but not in the Raft engine.
     #[error("raft state is missing, applied index is {applied}")]
     MissingRaftState {
@@ -102,7 +102,7 @@ pub enum StartFault {
 
 /// Why the two engines do not have a consistent store identity.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum IdentFault {
+pub enum IdentError {
     /// Only one engine has an identity; the other was lost or replaced.
     #[error(
         "the {engine} engine has lost the store's identity; treat the node as lost (docs/operating.md)"
@@ -137,7 +137,7 @@ pub enum Error {
     Engine(#[from] EngineError),
     /// A state record is corrupt. The process stops rather than serve wrong data.
     #[error(
-        "{kind} under key {key} is corrupt: {fault}; treat the node as lost (docs/operating.md)"
+        "{kind} under key {key} is corrupt: {cause}; treat the node as lost (docs/operating.md)"
     )]
     CorruptRecord {
         /// The kind of record.
@@ -145,7 +145,7 @@ pub enum Error {
         /// The record's engine key, in hexadecimal.
         key: String,
         /// How the record is corrupt.
-        fault: RecordFault,
+        cause: RecordError,
     },
     /// A Raft log entry is corrupt.
     #[error(
@@ -171,17 +171,17 @@ pub enum Error {
     },
     /// The state on disk is inconsistent (rule `start-check`), so the process stops.
     #[error(
-        "region {region_id}: start check failed: {fault}; treat the node as lost (docs/operating.md)"
+        "region {region_id}: start check failed: {cause}; treat the node as lost (docs/operating.md)"
     )]
     StartCheck {
         /// The region.
         region_id: u64,
         /// The inconsistency that was found.
-        fault: StartFault,
+        cause: StartCheckError,
     },
     /// The engines do not have a consistent store identity.
     #[error(transparent)]
-    Ident(#[from] IdentFault),
+    Ident(#[from] IdentError),
 }
 
 impl Error {

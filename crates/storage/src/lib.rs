@@ -63,7 +63,7 @@ pub use engine::{
     Cached, Cf, Direction, Durability, Engine, EngineError, EngineKind, EnginePressure, Engines,
     ReadView, Seeker, Visitor,
 };
-pub use error::{Error, IdentFault, RecordFault, StartFault};
+pub use error::{Error, IdentError, RecordError, StartCheckError};
 pub use expiry::{ExpiredRange, ExpiryClocks, ExpiryLookup, SnapshotGuard, may_drop};
 pub use key_range::KeyRange;
 pub use live_spans::{LiveSpan, live_spans};
@@ -72,7 +72,7 @@ pub use merge_records::{live_region_state, merge_status, read_live_region, super
 pub use peer_storage::{FetchedLog, LogFetch, PeerStorage, PeerStorageOptions};
 pub use priority::lower_thread_priority;
 pub use raft_db::RaftDbEngine;
-pub use raft_log::{LogDamage, LogFault, RaftLogEngine, RaftLogSnapshot};
+pub use raft_log::{LogDamage, LogError, RaftLogEngine, RaftLogSnapshot};
 pub use record::RecordKind;
 pub use region_checksum::{RegionChecksum, region_checksum};
 pub use region_records::{
@@ -83,4 +83,4 @@ pub use rocks::{
     EngineOptions, OpenError, OptionsError, RaftEngineKind, RocksEngine, RocksReader,
     RocksSnapshot, Table, VerifyError,
 };
-pub use wal::{WalDamage, WalFault};
+pub use wal::{WalDamage, WalError};

@@ -15,7 +15,7 @@ use prost::Message;
 
 use crate::batch::WriteBatch;
 use crate::engine::{Cf, ReadView};
-use crate::error::{Error, RecordFault};
+use crate::error::{Error, RecordError};
 
 const CHECKSUM_BYTES: usize = 4;
 
@@ -85,22 +85,22 @@ pub fn decode<M: Message + Default>(
     key: &[u8],
     stored: &Bytes,
 ) -> Result<M, Error> {
-    let fault = |fault| Error::CorruptRecord {
+    let failure = |cause| Error::CorruptRecord {
         kind,
         key: hex::encode(key),
-        fault,
+        cause,
     };
     let body_bytes = stored
         .len()
         .checked_sub(CHECKSUM_BYTES)
-        .ok_or_else(|| fault(RecordFault::TooShort(stored.len())))?;
+        .ok_or_else(|| failure(RecordError::TooShort(stored.len())))?;
     let (body, tail) = stored.split_at(body_bytes);
     let found = u32::from_be_bytes(tail.try_into().expect("four bytes were split off"));
     let expected = checksum(key, body);
     if found != expected {
-        return Err(fault(RecordFault::Checksum { found, expected }));
+        return Err(failure(RecordError::Checksum { found, expected }));
     }
-    M::decode(stored.slice(..body_bytes)).map_err(|_| fault(RecordFault::Protobuf))
+    M::decode(stored.slice(..body_bytes)).map_err(|_| failure(RecordError::Protobuf))
 }
 
 /// Adds the record to a batch.
@@ -189,7 +189,7 @@ mod tests {
         assert!(matches!(
             result,
             Err(Error::CorruptRecord {
-                fault: RecordFault::TooShort(3),
+                cause: RecordError::TooShort(3),
                 ..
             })
         ));

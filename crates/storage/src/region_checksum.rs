@@ -58,17 +58,17 @@ pub fn region_checksum(
             continue;
         }
         sum.begin(content);
-        let mut fault = None;
+        let mut cause = None;
         let mut visit = |key: &[u8], stored: &[u8]| match sum.add(content, key, stored, clock_ms) {
             Ok(()) => ControlFlow::Continue(()),
             Err(error) => {
-                fault = Some(error);
+                cause = Some(error);
                 ControlFlow::Break(())
             }
         };
         kv.scan_once(content.cf(), &start, Some(&end), &mut visit)?;
-        if let Some(fault) = fault {
-            return Err(fault);
+        if let Some(cause) = cause {
+            return Err(cause);
         }
     }
     Ok(RegionChecksum {
@@ -98,10 +98,10 @@ impl Sum {
     ) -> Result<(), Error> {
         match content {
             Content::Raw | Content::Raw2 => {
-                let value = raw_value::decode(stored).map_err(|fault| Error::CorruptValue {
+                let value = raw_value::decode(stored).map_err(|cause| Error::CorruptValue {
                     cf: content.cf(),
                     key: hex::encode(key),
-                    detail: fault.to_string(),
+                    detail: cause.to_string(),
                 })?;
                 if value.is_expired(clock_ms) {
                     return Ok(());

@@ -26,7 +26,7 @@ static CRC32C: crc::Crc<u32, crc::Table<16>> =
 
 /// How a write-ahead log record is invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum WalFault {
+pub enum WalError {
     /// The record has a type that StrataKV never writes.
     #[error("record of unexpected type {0}")]
     ForeignType(u8),
@@ -48,14 +48,14 @@ pub enum WalFault {
 
 /// Corruption in a write-ahead log.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{}: {fault} at offset {offset}", file.display())]
+#[error("{}: {cause} at offset {offset}", file.display())]
 pub struct WalDamage {
     /// Path of the log file.
     pub file: PathBuf,
     /// Byte offset of the corrupt record.
     pub offset: u64,
     /// How the record is invalid.
-    pub fault: WalFault,
+    pub cause: WalError,
 }
 
 /// Scans all write-ahead logs in an engine's directory, oldest first. A missing directory is
@@ -65,11 +65,11 @@ pub struct WalDamage {
 /// The outer error means that a file cannot be read, and the inner one reports corruption.
 pub fn check_dir(dir: &Path) -> io::Result<Result<(), WalDamage>> {
     for file in log_files(dir)? {
-        if let Err((offset, fault)) = check_log(&mut File::open(&file)?)? {
+        if let Err((offset, cause)) = check_log(&mut File::open(&file)?)? {
             return Ok(Err(WalDamage {
                 file,
                 offset,
-                fault,
+                cause,
             }));
         }
     }
@@ -98,7 +98,7 @@ pub(crate) fn log_files(dir: &Path) -> io::Result<Vec<PathBuf>> {
     Ok(numbered.into_iter().map(|(_, path)| path).collect())
 }
 
-type CheckResult = Result<(), (u64, WalFault)>;
+type CheckResult = Result<(), (u64, WalError)>;
 
 fn check_log(file: &mut (impl Read + Length)) -> io::Result<CheckResult> {
     let length = file.length()?;
@@ -108,8 +108,8 @@ fn check_log(file: &mut (impl Read + Length)) -> io::Result<CheckResult> {
         let filled = (length - start).min(BLOCK_BYTES as u64) as usize;
         let block = &mut block[..filled];
         file.read_exact(block)?;
-        if let Err((at, fault)) = check_block(block) {
-            return Ok(Err((start + at as u64, fault)));
+        if let Err((at, cause)) = check_block(block) {
+            return Ok(Err((start + at as u64, cause)));
         }
         start += filled as u64;
     }
@@ -117,7 +117,7 @@ fn check_log(file: &mut (impl Read + Length)) -> io::Result<CheckResult> {
 }
 
 /// Scans the records of one block. An error includes the offset within the block.
-fn check_block(block: &[u8]) -> Result<(), (usize, WalFault)> {
+fn check_block(block: &[u8]) -> Result<(), (usize, WalError)> {
     let mut at = 0;
     while block.len() - at >= HEADER_BYTES {
         let header = &block[at..at + HEADER_BYTES];
@@ -129,7 +129,7 @@ fn check_block(block: &[u8]) -> Result<(), (usize, WalFault)> {
         }
         // Check the type before the checksum, because RocksDB acts on it first.
         if kind > TYPE_MAX {
-            return Err((at, WalFault::ForeignType(kind)));
+            return Err((at, WalError::ForeignType(kind)));
         }
         let payload = at + HEADER_BYTES;
         match block.get(payload..payload + length) {
@@ -260,7 +260,7 @@ mod tests {
             let mut damaged = log();
             assert_eq!(damaged[at], 1);
             damaged[at] |= 4;
-            let expected = Err((offset as u64, WalFault::ForeignType(5)));
+            let expected = Err((offset as u64, WalError::ForeignType(5)));
             assert_eq!(check(damaged), expected);
         }
     }
@@ -272,7 +272,7 @@ mod tests {
         damaged[107..BLOCK_BYTES].fill(0);
         assert_eq!(check(damaged.clone()), Ok(()));
         damaged[BLOCK_BYTES + 6] |= 8;
-        let foreign = Err((BLOCK_BYTES as u64, WalFault::ForeignType(9)));
+        let foreign = Err((BLOCK_BYTES as u64, WalError::ForeignType(9)));
         assert_eq!(check(damaged), foreign);
     }
 
@@ -282,7 +282,7 @@ mod tests {
         damaged[20] ^= 1;
         assert_eq!(check(damaged.clone()), Ok(()));
         damaged[BLOCK_BYTES + 6] |= 8;
-        let foreign = Err((BLOCK_BYTES as u64, WalFault::ForeignType(9)));
+        let foreign = Err((BLOCK_BYTES as u64, WalError::ForeignType(9)));
         assert_eq!(check(damaged), foreign);
     }
 
@@ -300,7 +300,7 @@ mod tests {
             let is_foreign = bit / 8 == start + 6 && damaged[bit / 8] > TYPE_MAX;
             let kind = damaged[start + 6];
             let expected = match is_foreign {
-                true => Err((start as u64, WalFault::ForeignType(kind))),
+                true => Err((start as u64, WalError::ForeignType(kind))),
                 false => Ok(()),
             };
             prop_assert_eq!(check(damaged), expected);

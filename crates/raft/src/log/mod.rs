@@ -498,7 +498,7 @@ impl<S: Storage> RaftLog<S> {
         );
         if let Some(synced) = &mut self.synced_commit {
             // The planted fault applies a change before its commit index is synced (rule
-            // `change-committed-for-good`).
+            // `commit-before-change`).
             let waits = |entry: &Entry| {
                 let is_covered = synced.covers(entry.index) || planted!(ConfChangeNotSynced);
                 is_change(entry) && !is_covered

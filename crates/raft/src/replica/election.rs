@@ -114,16 +114,16 @@ impl<S: Storage> Replica<S> {
     /// Returns the time until which this replica must not campaign, because a leader may still hold
     /// a lease. Returns `None` if it may campaign now.
     fn no_campaign_until(&self) -> Option<Duration> {
-        let heard = self.heard_at.filter(|_| self.config.check_quorum);
-        let mut heard = heard.map_or(Duration::ZERO, |at| {
+        let contact = self.last_contact.filter(|_| self.config.check_quorum);
+        let mut contact = contact.map_or(Duration::ZERO, |at| {
             at.saturating_add(self.config.election_timeout)
         });
         if planted!(TickBurst) {
             // The planted fault measures this period in ticks instead of by the clock.
             let over = self.election_elapsed >= self.config.election_ticks;
-            heard = if over { Duration::ZERO } else { heard };
+            contact = if over { Duration::ZERO } else { contact };
         }
-        Some(self.quiet_until.max(heard)).filter(|&until| self.now < until)
+        Some(self.quiet_until.max(contact)).filter(|&until| self.now < until)
     }
 
     /// Returns whether this replica could become leader: it is a voter, no snapshot is pending, and

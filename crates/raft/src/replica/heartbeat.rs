@@ -122,7 +122,7 @@ impl<S: Storage> Replica<S> {
         }
         self.on_round_acknowledged();
         // The planted fault starts the lease now instead of when the round was sent.
-        if planted!(LeaseFromAnswer) && self.lease_from != confirmed {
+        if planted!(LeaseFromResponse) && self.lease_from != confirmed {
             self.rounds.count_from(self.now);
             self.on_round_acknowledged();
         }

@@ -58,7 +58,7 @@ pub(crate) struct Replica<S> {
     /// The latest time that the driver supplied. It never decreases.
     now: Duration,
     /// When this replica last heard from a leader, in this term or an earlier one.
-    heard_at: Option<Duration>,
+    last_contact: Option<Duration>,
     /// End of the quiet period after startup, during which this replica neither votes nor
     /// campaigns.
     quiet_until: Duration,
@@ -151,7 +151,7 @@ impl<S: Storage> Replica<S> {
             role: Role::Follower,
             leader: None,
             now,
-            heard_at: None,
+            last_contact: None,
             quiet_until: now.saturating_add(quiet),
             election_elapsed: 0,
             heartbeat_elapsed: 0,

@@ -248,6 +248,6 @@ impl<S: Storage> Replica<S> {
             Role::Leader => unreachable!("a second leader is rejected earlier"),
         }
         self.election_elapsed = 0;
-        self.heard_at = Some(self.now);
+        self.last_contact = Some(self.now);
     }
 }

@@ -27,7 +27,7 @@ use strata_storage::Engine;
 
 use crate::apply::{ApplyBatch, ApplyPeer};
 use crate::error::{Error, InvalidRequest};
-use crate::fault::ApplyFault;
+use crate::fatal::ApplyError;
 use crate::message::apply::{Applied, RegionChange, Waiting};
 use crate::options::StoreOptions;
 use crate::peer::Peer;
@@ -96,7 +96,7 @@ pub(crate) fn check_admin_form(
 ) -> Result<(), Error> {
     match body {
         RequestBody::ChangePeers { changes } => change_peers::region::check_changes(changes)
-            .map_err(|fault| InvalidRequest::PeerChange { region_id, fault }.into()),
+            .map_err(|cause| InvalidRequest::PeerChange { region_id, cause }.into()),
         RequestBody::Split { keys, .. } => {
             split::region::check_split_form(options, region_id, keys)
         }
@@ -137,7 +137,7 @@ impl<E: Engine> Peer<E> {
                 keep_until_ms,
             } => {
                 let mut split = split::region::prepare_split(&self.region, keys, ids.clone())
-                    .map_err(|fault| InvalidRequest::Split { region_id, fault })?;
+                    .map_err(|cause| InvalidRequest::Split { region_id, cause })?;
                 // Older versions would drop the field, so the replicas' regions would differ.
                 if context.options.cluster_level.get() >= crate::level::MERGE_LEVEL {
                     split.strata_keep_until_ms = *keep_until_ms;
@@ -177,7 +177,7 @@ impl<E: Engine> Peer<E> {
             }
             AdminCommand::Split(_) => {
                 // The entry's context makes the Raft core treat it like a conf change, and so sync
-                // its commit index (rule `change-committed-for-good`).
+                // its commit index (rule `commit-before-change`).
                 index = self.raft.propose_change("split".into(), data).ok()?;
                 metrics.split_proposals.increment();
                 self.admin.hold_writes(index);
@@ -243,9 +243,9 @@ impl<E: Engine> ApplyBatch<'_, E> {
         entry: &Entry,
         command: Option<EntryCommand>,
         waiting: &mut Vec<Waiting>,
-    ) -> Result<(), ApplyFault> {
+    ) -> Result<(), ApplyError> {
         let (region_id, index) = (peer.region.id, entry.index);
-        let corrupt = || ApplyFault::CorruptEntry { region_id, index };
+        let corrupt = || ApplyError::CorruptEntry { region_id, index };
         let (command, conf) = match command {
             Some(command) => (command, None),
             None => {
@@ -257,7 +257,7 @@ impl<E: Engine> ApplyBatch<'_, E> {
         // Check for an unknown command before checking the epoch. Newer replicas may execute the
         // command, so this replica must stop instead of just refusing it.
         let admin = AdminCommand::decode(command.admin.ok_or_else(corrupt)?, conf.is_some())
-            .ok_or(ApplyFault::UnknownEntry { region_id, index })?;
+            .ok_or(ApplyError::UnknownEntry { region_id, index })?;
         if let (AdminCommand::ChangePeers(changes), Some(conf)) = (&admin, &conf) {
             let expected = raft_change_of(changes);
             if (expected.transition, &expected.changes) != (conf.transition, &conf.changes) {

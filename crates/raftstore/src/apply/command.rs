@@ -19,7 +19,7 @@ use strata_storage::{Engine, keys, raw_value};
 
 use crate::apply::overlay::Overlay;
 use crate::apply::sessions::{Admission, SessionContext, SessionTable, session_id};
-use crate::fault::{ApplyFault, ReadFault};
+use crate::fatal::{ApplyError, ReadError};
 use crate::local_regions::SYSTEM_REGION_ID;
 use crate::metrics::StoreMetrics;
 use crate::request::CommandOutcome;
@@ -57,12 +57,12 @@ pub(crate) fn execute<E: Engine>(
     context: &mut CommandContext<'_, E>,
     position: u32,
     command: &DataCommand,
-) -> Result<CommandOutcome, ApplyFault> {
+) -> Result<CommandOutcome, ApplyError> {
     // A command without a body was written by a newer version, whose replicas execute it. This
     // replica must stop: refusing the command, as version 0.1.0 did, would make the replicas
     // diverge.
     if command.body.is_none() {
-        return Err(ApplyFault::UnknownEntry {
+        return Err(ApplyError::UnknownEntry {
             region_id: context.region.id,
             index: context.index,
         });
@@ -83,7 +83,7 @@ impl<E: Engine> CommandContext<'_, E> {
         &mut self,
         position: u32,
         open: &OpenSessionCommand,
-    ) -> Result<CommandOutcome, ApplyFault> {
+    ) -> Result<CommandOutcome, ApplyError> {
         let id = session_id(self.region.id, self.index, position);
         let (sessions, mut context) = self.sessions();
         sessions.open(&mut context, id, open)?;
@@ -95,7 +95,7 @@ impl<E: Engine> CommandContext<'_, E> {
         &mut self,
         operation: &SessionOperation,
         body: Option<&Body>,
-    ) -> Result<CommandOutcome, ApplyFault> {
+    ) -> Result<CommandOutcome, ApplyError> {
         let (sessions, mut context) = self.sessions();
         let is_compare_and_swap = matches!(body, Some(Body::CompareAndSwap(_)));
         match sessions.admit(&mut context, operation, is_compare_and_swap)? {
@@ -121,7 +121,7 @@ impl<E: Engine> CommandContext<'_, E> {
         (self.sessions, context)
     }
 
-    fn change_data(&mut self, body: Option<&Body>) -> Result<CommandOutcome, ApplyFault> {
+    fn change_data(&mut self, body: Option<&Body>) -> Result<CommandOutcome, ApplyError> {
         let outcome = match body {
             Some(Body::Write(write)) => Ok(self.write(write)),
             Some(Body::Load(load)) => Ok(self.load(load)),
@@ -133,9 +133,9 @@ impl<E: Engine> CommandContext<'_, E> {
             }
         };
         // These commands read before they write, so a failed one has changed nothing.
-        outcome.or_else(|fault| match fault.damage() {
+        outcome.or_else(|cause| match cause.damage() {
             Some(damage) if self.may_skip => Ok(CommandOutcome::Unreadable(damage.to_owned())),
-            _ => Err(fault),
+            _ => Err(cause),
         })
     }
 
@@ -212,7 +212,7 @@ impl<E: Engine> CommandContext<'_, E> {
     fn compare_and_swap(
         &mut self,
         cas: &CompareAndSwapCommand,
-    ) -> Result<CommandOutcome, ApplyFault> {
+    ) -> Result<CommandOutcome, ApplyError> {
         let space = cas.space();
         if let Some(refusal) = self.outside(space, &cas.key) {
             return Ok(refusal);
@@ -234,7 +234,7 @@ impl<E: Engine> CommandContext<'_, E> {
         })
     }
 
-    fn append(&mut self, append: &AppendCommand) -> Result<CommandOutcome, ApplyFault> {
+    fn append(&mut self, append: &AppendCommand) -> Result<CommandOutcome, ApplyError> {
         let space = append.space();
         if let Some(refusal) = self.outside(space, &append.key) {
             return Ok(refusal);
@@ -259,12 +259,12 @@ impl<E: Engine> CommandContext<'_, E> {
         Ok(CommandOutcome::Done)
     }
 
-    fn system(&mut self, command: &SystemCommand) -> Result<CommandOutcome, ApplyFault> {
+    fn system(&mut self, command: &SystemCommand) -> Result<CommandOutcome, ApplyError> {
         let mut writes = SystemWrites::default();
         let view = self.overlay.system_view(self.kv);
         let response = self.system.apply(&view, &command.request, &mut writes);
         if let Some(error) = view.into_damage() {
-            return Err(ReadFault::from(error).into());
+            return Err(ReadError::from(error).into());
         }
         let response = response?;
         self.overlay.add_system_writes(&writes);
@@ -281,31 +281,31 @@ impl<E: Engine> CommandContext<'_, E> {
     }
 
     /// Returns a key's value after all earlier commands, unless it has expired.
-    fn live(&mut self, space: RawSpace, key: &[u8]) -> Result<Option<LiveValue>, ApplyFault> {
+    fn live(&mut self, space: RawSpace, key: &[u8]) -> Result<Option<LiveValue>, ApplyError> {
         let stored = self.stored(space, key)?;
         self.alive(stored)
     }
 
-    fn stored(&mut self, space: RawSpace, key: &[u8]) -> Result<Option<Bytes>, ApplyFault> {
+    fn stored(&mut self, space: RawSpace, key: &[u8]) -> Result<Option<Bytes>, ApplyError> {
         let key = keys::raw_key(space, key);
         let stored = self.overlay.get(self.kv, keys::raw_cf(space), &key);
-        Ok(stored.map_err(ReadFault::from)?)
+        Ok(stored.map_err(ReadError::from)?)
     }
 
     /// Returns the value in the engine, ignoring the pending batch.
-    fn flushed(&self, space: RawSpace, key: &[u8]) -> Result<Option<Bytes>, ApplyFault> {
+    fn flushed(&self, space: RawSpace, key: &[u8]) -> Result<Option<Bytes>, ApplyError> {
         let key = keys::raw_key(space, key);
         let stored = self.kv.get(keys::raw_cf(space), &key);
-        Ok(stored.map_err(ReadFault::from)?)
+        Ok(stored.map_err(ReadError::from)?)
     }
 
-    fn alive(&self, stored: Option<Bytes>) -> Result<Option<LiveValue>, ApplyFault> {
+    fn alive(&self, stored: Option<Bytes>) -> Result<Option<LiveValue>, ApplyError> {
         let Some(stored) = stored else {
             return Ok(None);
         };
-        let decoded = raw_value::decode_bytes(&stored).map_err(|fault| ReadFault::RawValue {
+        let decoded = raw_value::decode_bytes(&stored).map_err(|cause| ReadError::RawValue {
             region_id: self.region.id,
-            fault,
+            cause,
         })?;
         let live = !decoded.is_expired(self.clock_ms);
         Ok(live.then_some(LiveValue {

@@ -55,7 +55,7 @@ use crate::apply::command::{CommandContext, execute};
 use crate::apply::overlay::Overlay;
 pub(crate) use crate::apply::peer::ApplyPeer;
 use crate::error::Error;
-use crate::fault::ApplyFault;
+use crate::fatal::ApplyError;
 use crate::local_regions::range_version;
 use crate::message::apply::{Applied, ApplyOutput, ApplyTask, EntriesTask, RegionChange, Waiting};
 use crate::metrics::StoreMetrics;
@@ -119,7 +119,7 @@ impl ApplyShard {
     /// Executes tasks into one batch until the batch is full. Always executes at least one entry.
     ///
     /// # Errors
-    /// See [`ApplyFault`]. No output may be used, and the process must stop.
+    /// See [`ApplyError`]. No output may be used, and the process must stop.
     ///
     /// # Panics
     /// If entries of a region are missing, or a task names a region that was not added.
@@ -127,7 +127,7 @@ impl ApplyShard {
         &mut self,
         kv: &E,
         tasks: Vec<ApplyTask>,
-    ) -> Result<ApplyOutput, ApplyFault> {
+    ) -> Result<ApplyOutput, ApplyError> {
         let batch_bytes = self.max_batch_bytes;
         self.apply_to(kv, tasks, BatchBudget::whole(batch_bytes))
     }
@@ -147,7 +147,7 @@ impl ApplyShard {
         kv: &E,
         tasks: Vec<ApplyTask>,
         batch_bytes: usize,
-    ) -> Result<ApplyOutput, ApplyFault> {
+    ) -> Result<ApplyOutput, ApplyError> {
         self.apply_to(kv, tasks, BatchBudget::quick(batch_bytes))
     }
 
@@ -156,7 +156,7 @@ impl ApplyShard {
         kv: &E,
         tasks: Vec<ApplyTask>,
         budget: BatchBudget,
-    ) -> Result<ApplyOutput, ApplyFault> {
+    ) -> Result<ApplyOutput, ApplyError> {
         let output = ApplyOutput {
             batch: WriteBatch::new(),
             durability: Durability::Unsynced,
@@ -224,7 +224,7 @@ impl ApplyShard {
         batch: &mut ApplyBatch<'_, E>,
         progress: &mut BTreeMap<u64, RegionProgress>,
         task: ApplyTask,
-    ) -> Result<Option<ApplyTask>, ApplyFault> {
+    ) -> Result<Option<ApplyTask>, ApplyError> {
         let (region_id, bytes) = (task.region_id(), task.bytes());
         match task {
             ApplyTask::Entries(task) => {
@@ -317,7 +317,7 @@ impl<E: Engine> ApplyBatch<'_, E> {
         &mut self,
         peer: &mut ApplyPeer,
         task: EntriesTask,
-    ) -> Result<Option<EntriesTask>, ApplyFault> {
+    ) -> Result<Option<EntriesTask>, ApplyError> {
         let (region_id, committed) = (task.region_id, task.committed);
         let mut proposals = task.proposals.into_iter().peekable();
         let mut entries = task.entries.into_iter();
@@ -349,8 +349,8 @@ impl<E: Engine> ApplyBatch<'_, E> {
             }
             let state = peer.state;
             self.overlay.begin_entry();
-            if let Err(fault) = self.apply_entry(peer, (&entry, command), &mut waiting, committed) {
-                let damage = fault.damage().ok_or_else(|| fault.clone())?;
+            if let Err(cause) = self.apply_entry(peer, (&entry, command), &mut waiting, committed) {
+                let damage = cause.damage().ok_or_else(|| cause.clone())?;
                 // This does not undo changes to the in-memory session table. That is safe, because
                 // a halted peer does not use the table again.
                 self.overlay.undo_entry();
@@ -385,7 +385,7 @@ impl<E: Engine> ApplyBatch<'_, E> {
         (entry, command): (&Entry, Option<EntryCommand>),
         waiting: &mut Vec<Waiting>,
         committed: Duration,
-    ) -> Result<(), ApplyFault> {
+    ) -> Result<(), ApplyError> {
         let region_id = peer.region.id;
         if peer.removed {
             self.abandon(region_id, [take(waiting)]);
@@ -443,7 +443,7 @@ impl<E: Engine> ApplyBatch<'_, E> {
         index: u64,
         commands: &[DataCommand],
         may_skip: bool,
-    ) -> Result<Vec<CommandOutcome>, ApplyFault> {
+    ) -> Result<Vec<CommandOutcome>, ApplyError> {
         let mut context = CommandContext {
             kv: self.kv,
             system: self.system,
@@ -558,12 +558,12 @@ fn entry_version(command: &EntryCommand) -> u64 {
 }
 
 /// Decodes an entry's command. Returns `None` for a conf change and for a new leader's empty entry.
-fn decode(region_id: u64, entry: &Entry) -> Result<Option<EntryCommand>, ApplyFault> {
+fn decode(region_id: u64, entry: &Entry) -> Result<Option<EntryCommand>, ApplyError> {
     if entry.entry_type() != EntryType::EntryNormal || entry.data.is_empty() {
         return Ok(None);
     }
     let command =
-        EntryCommand::decode(entry.data.clone()).map_err(|_| ApplyFault::CorruptEntry {
+        EntryCommand::decode(entry.data.clone()).map_err(|_| ApplyError::CorruptEntry {
             region_id,
             index: entry.index,
         })?;

@@ -51,7 +51,7 @@ use strata_storage::keys::SESSION_ID_BYTES;
 use strata_storage::{Cf, Direction, Engine, RecordKind, keys, record};
 
 use crate::apply::overlay::Overlay;
-use crate::fault::{ApplyFault, ReadFault};
+use crate::fatal::{ApplyError, ReadError};
 use crate::metrics::StoreMetrics;
 use crate::request::CommandOutcome;
 use crate::request::limits::MAX_RESPONSES_BYTES;
@@ -163,7 +163,7 @@ impl SessionTable {
         at: &mut SessionContext<'_, E>,
         id: SessionId,
         command: &OpenSessionCommand,
-    ) -> Result<(), ApplyFault> {
+    ) -> Result<(), ApplyError> {
         let sessions = self.sessions(at)?;
         assert!(
             !sessions.by_id.contains_key(&id),
@@ -204,7 +204,7 @@ impl SessionTable {
         at: &mut SessionContext<'_, E>,
         operation: &SessionOperation,
         is_compare_and_swap: bool,
-    ) -> Result<Admission, ApplyFault> {
+    ) -> Result<Admission, ApplyError> {
         let sessions = self.sessions(at)?;
         let Ok(id) = SessionId::try_from(&operation.session_id[..]) else {
             return Ok(Admission::Respond(CommandOutcome::Refused));
@@ -286,7 +286,7 @@ impl SessionTable {
     pub(crate) fn bound_for_split<E: Engine>(
         &mut self,
         at: &mut SessionContext<'_, E>,
-    ) -> Result<(), ApplyFault> {
+    ) -> Result<(), ApplyError> {
         let sessions = self.sessions(at)?;
         sessions.bound_responses(at, MAX_RESPONSES_BYTES, None);
         Ok(())
@@ -301,7 +301,7 @@ impl SessionTable {
         &mut self,
         at: &mut SessionContext<'_, E>,
         max_count: usize,
-    ) -> Result<Vec<(SessionId, ClientSession)>, ApplyFault> {
+    ) -> Result<Vec<(SessionId, ClientSession)>, ApplyError> {
         let sessions = self.sessions(at)?;
         let longest = sessions.by_expiry.iter().rev().take(max_count);
         longest
@@ -321,7 +321,7 @@ impl SessionTable {
     fn sessions<E: Engine>(
         &mut self,
         at: &mut SessionContext<'_, E>,
-    ) -> Result<&mut Sessions, ApplyFault> {
+    ) -> Result<&mut Sessions, ApplyError> {
         let sessions = match &mut self.loaded {
             Some(sessions) => sessions,
             none => none.insert(Sessions::load(at.kv, at.region_id)?),
@@ -341,10 +341,10 @@ impl SessionTable {
 impl Sessions {
     /// Loads a region's table from the engine. The overlay cannot contain any of the region's
     /// sessions yet, because only a loaded table writes them.
-    fn load<E: Engine>(kv: &E, region_id: u64) -> Result<Self, ApplyFault> {
+    fn load<E: Engine>(kv: &E, region_id: u64) -> Result<Self, ApplyError> {
         let mut sessions = Sessions::default();
         let (start, end) = keys::session_range(region_id);
-        let mut fault = None;
+        let mut cause = None;
         kv.scan(
             Cf::Raft,
             &start,
@@ -358,13 +358,13 @@ impl Sessions {
                     ControlFlow::Continue(())
                 }
                 Err(found) => {
-                    fault = Some(found);
+                    cause = Some(found);
                     ControlFlow::Break(())
                 }
             },
         )
-        .map_err(ReadFault::from)?;
-        fault.map_or(Ok(sessions), Err)
+        .map_err(ReadError::from)?;
+        cause.map_or(Ok(sessions), Err)
     }
 
     /// Returns the retained response of a session's last operation, and marks the session as used.
@@ -376,7 +376,7 @@ impl Sessions {
         id: SessionId,
         state: SessionState,
         is_compare_and_swap: bool,
-    ) -> Result<Option<CommandOutcome>, ApplyFault> {
+    ) -> Result<Option<CommandOutcome>, ApplyError> {
         let mut record = read_record(at, &id)?;
         assert_eq!(
             SessionState::of(&record),
@@ -389,7 +389,7 @@ impl Sessions {
                 .last_answer
                 .clone()
                 .and_then(outcome_of)
-                .ok_or(ApplyFault::CorruptSession {
+                .ok_or(ApplyError::CorruptSession {
                     region_id: at.region_id,
                     detail: "it contains no response that this version supports",
                 })?;
@@ -479,17 +479,17 @@ impl Sessions {
 fn read_record<E: Engine>(
     at: &mut SessionContext<'_, E>,
     id: &SessionId,
-) -> Result<ClientSession, ApplyFault> {
+) -> Result<ClientSession, ApplyError> {
     let key = keys::session(at.region_id, id);
     let stored = at
         .overlay
         .get(at.kv, Cf::Raft, &key)
-        .map_err(ReadFault::from)?
-        .ok_or(ApplyFault::CorruptSession {
+        .map_err(ReadError::from)?
+        .ok_or(ApplyError::CorruptSession {
             region_id: at.region_id,
             detail: "it is missing",
         })?;
-    Ok(record::decode(RecordKind::Session, &key, &stored).map_err(ReadFault::from)?)
+    Ok(record::decode(RecordKind::Session, &key, &stored).map_err(ReadError::from)?)
 }
 
 /// Decodes a session record whose key starts with the region's `prefix`.
@@ -498,17 +498,17 @@ fn read_state(
     prefix: &[u8],
     key: &[u8],
     value: &[u8],
-) -> Result<(SessionId, SessionState), ApplyFault> {
+) -> Result<(SessionId, SessionState), ApplyError> {
     let id = key
         .strip_prefix(prefix)
         .and_then(|id| SessionId::try_from(id).ok())
-        .ok_or(ApplyFault::CorruptSession {
+        .ok_or(ApplyError::CorruptSession {
             region_id,
             detail: "its key does not hold an id",
         })?;
     let stored = Bytes::copy_from_slice(value);
     let record: ClientSession =
-        record::decode(RecordKind::Session, key, &stored).map_err(ReadFault::from)?;
+        record::decode(RecordKind::Session, key, &stored).map_err(ReadError::from)?;
     Ok((id, SessionState::of(&record)))
 }
 

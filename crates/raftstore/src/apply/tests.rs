@@ -341,12 +341,12 @@ fn unknown_or_corrupt_entries_stop_the_store() {
             committed: Duration::ZERO,
         });
         let expected = if newer {
-            ApplyFault::UnknownEntry {
+            ApplyError::UnknownEntry {
                 region_id: REGION,
                 index: 6,
             }
         } else {
-            ApplyFault::CorruptEntry {
+            ApplyError::CorruptEntry {
                 region_id: REGION,
                 index: 6,
             }

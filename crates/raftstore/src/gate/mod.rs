@@ -25,7 +25,7 @@ use strata_proto::metapb::Region;
 use strata_storage::{Cached, Engine, keys, raw_value};
 
 use crate::error::Error;
-use crate::fault::ReadFault;
+use crate::fatal::ReadError;
 use crate::gate::form::check_form;
 use crate::local_regions::{LocalRegion, LocalRegionsCell, range_version};
 use crate::metrics::StoreMetrics;
@@ -66,7 +66,7 @@ pub enum GateAction<S> {
     /// the read.
     NeedsClockEntry(ReadTask),
     /// The read failed, and the process must stop.
-    Fatal(ReadFault),
+    Fatal(ReadError),
 }
 
 /// Validates requests and serves lease reads.
@@ -206,12 +206,12 @@ impl<E: Engine> Gate<E> {
         };
         let data_epoch = entry.view.data_epoch();
         match self.read_under_lease(now, entry, &body) {
-            Err(fault) => match fault.damage() {
+            Err(cause) => match cause.damage() {
                 Some(damage) => GateAction::Reply {
                     reply: pending.reply,
                     result: Err(entry.view.containment().error(damage)),
                 },
-                None => GateAction::Fatal(fault),
+                None => GateAction::Fatal(cause),
             },
             Ok(LeaseRead::ToShard) => GateAction::ToShard {
                 shard: entry.shard,
@@ -247,7 +247,7 @@ impl<E: Engine> Gate<E> {
         now: Now,
         entry: &LocalRegion,
         body: &ReadBody,
-    ) -> Result<LeaseRead<E::Snapshot>, ReadFault> {
+    ) -> Result<LeaseRead<E::Snapshot>, ReadError> {
         let generation = entry.view.generation();
         if !entry.leads() || !entry.view.holds_lease(now.monotonic) {
             return Ok(LeaseRead::ToShard);
@@ -274,8 +274,8 @@ impl<E: Engine> Gate<E> {
             Ok(Some(response)) if is_unchanged() => return Ok(LeaseRead::Response(response)),
             Ok(Some(_)) => return Ok(LeaseRead::ToShard),
             Ok(None) => false,
-            Err(fault) if fault.is_cache_miss() => true,
-            Err(fault) => return Err(fault),
+            Err(cause) if cause.is_cache_miss() => true,
+            Err(cause) => return Err(cause),
         };
         let snapshot = self.kv.snapshot();
         if !is_unchanged() {
@@ -286,7 +286,7 @@ impl<E: Engine> Gate<E> {
         }
         if !is_cache_miss {
             match self.serve_cached(now, entry, &snapshot, body) {
-                Err(fault) if fault.is_cache_miss() => {}
+                Err(cause) if cause.is_cache_miss() => {}
                 served => return served,
             }
         }
@@ -301,7 +301,7 @@ impl<E: Engine> Gate<E> {
         entry: &LocalRegion,
         snapshot: &E::Snapshot,
         body: &ReadBody,
-    ) -> Result<LeaseRead<E::Snapshot>, ReadFault> {
+    ) -> Result<LeaseRead<E::Snapshot>, ReadError> {
         let expiry = Expiry::Leader {
             time_ms: entry.view.region_time_ms(now),
         };
@@ -350,7 +350,7 @@ impl<E: Engine> Gate<E> {
         &self,
         region: &Region,
         body: &ReadBody,
-    ) -> Result<Option<RegionResponse>, ReadFault> {
+    ) -> Result<Option<RegionResponse>, ReadError> {
         let ReadBody::Raw(ReadCommand::Get { space, key }) = body else {
             return Ok(None);
         };
@@ -358,9 +358,9 @@ impl<E: Engine> Gate<E> {
         let Some(stored) = self.kv.get_cached(cf, &engine_key)? else {
             return Ok(Some(RegionResponse::Value(None)));
         };
-        let decoded = raw_value::decode_bytes(&stored).map_err(|fault| ReadFault::RawValue {
+        let decoded = raw_value::decode_bytes(&stored).map_err(|cause| ReadError::RawValue {
             region_id: region.id,
-            fault,
+            cause,
         })?;
         Ok(decoded
             .expires_at_ms
@@ -390,7 +390,7 @@ pub enum ReadOutcome {
     /// retries the read.
     NeedsClockEntry(ReadTask),
     /// The read failed, and the process must stop.
-    Fatal(ReadFault),
+    Fatal(ReadError),
 }
 
 /// Serves a read from an engine snapshot. The caller takes the snapshot first. This function then
@@ -414,12 +414,12 @@ pub fn serve_task<E: Engine>(now: Duration, snapshot: &E::Snapshot, task: ReadTa
             reply: task.reply,
             result: Err(response_too_large(&task.region, bytes_max)),
         },
-        Err(fault) => match fault.damage() {
+        Err(cause) => match cause.damage() {
             Some(damage) => ReadOutcome::Reply {
                 reply: task.reply,
                 result: Err(task.view.containment().error(damage)),
             },
-            None => ReadOutcome::Fatal(fault),
+            None => ReadOutcome::Fatal(cause),
         },
     }
 }

@@ -203,7 +203,7 @@ pub enum RegionChange {
 impl RegionChange {
     /// Returns whether the change must be synced before the Raft shard is notified. A change that
     /// comes from a log entry needs no sync, because the entry is replayed after a crash (rule
-    /// `change-committed-for-good`).
+    /// `commit-before-change`).
     pub(crate) fn needs_sync(&self) -> bool {
         match self {
             Self::Conf { .. }

@@ -386,7 +386,7 @@ fn raft_config(
         lazy_commit: true,
         // Sync the commit index of region changes. Applying such a change does not flush the data
         // engine, so it must be replayed from the log after a crash (rule
-        // `change-committed-for-good`).
+        // `commit-before-change`).
         sync_changes: true,
         quiet_after_start,
         seed: options.seed ^ region.id.rotate_left(32),

@@ -15,7 +15,7 @@
 //! Invariants:
 //! * An entry is applied only if it is committed and locally synced (rule `apply-after-sync`).
 //! * Nothing waits for the sync of a commit index alone, because it is safe to lose. The exception
-//!   is a commit index that covers a region change (rule `change-committed-for-good`, enforced by
+//!   is a commit index that covers a region change (rule `commit-before-change`, enforced by
 //!   the Raft core).
 //! * Committed entries stay in memory up to a size limit. Above the limit, only `applicable_index`
 //!   advances, and the entries are read back from the log once apply has caught up.

@@ -11,7 +11,7 @@ use strata_proto::metapb::Region;
 use strata_proto::stratapb::{DumpPage, RawSpace, StoredPair};
 use strata_storage::{Direction, ReadView, keys, raw_value, read_apply_state};
 
-use crate::fault::ReadFault;
+use crate::fatal::ReadError;
 use crate::request::copies::Copies;
 
 /// Maximum size of the keys and values that a page covers, unless it has a single pair.
@@ -29,7 +29,7 @@ pub fn dump(
     region: &Region,
     space: RawSpace,
     (start, end): (&[u8], &[u8]),
-) -> Result<DumpPage, ReadFault> {
+) -> Result<DumpPage, ReadError> {
     let region_id = region.id;
     let state = read_apply_state(view, region_id)?;
     let mut page = DumpPage {
@@ -65,8 +65,8 @@ pub fn dump(
                 })
             }
             (_, Ok(_)) => {}
-            (_, Err(fault)) => {
-                corrupt = Some(ReadFault::RawValue { region_id, fault });
+            (_, Err(cause)) => {
+                corrupt = Some(ReadError::RawValue { region_id, cause });
                 return Break(());
             }
         }

@@ -21,7 +21,7 @@ use strata_storage::{
     Cf, Direction, Engine, ReadView, RecordKind, Visitor, keys, raw_value, record,
 };
 
-use crate::fault::ReadFault;
+use crate::fatal::ReadError;
 use crate::request::changes::RegionSnapshot;
 use crate::request::copies::Copies;
 use crate::request::dump::dump;
@@ -55,7 +55,7 @@ pub fn serve<E: Engine>(
     body: &ReadBody,
     expiry: Expiry,
     bytes_max: usize,
-) -> Result<Served, ReadFault> {
+) -> Result<Served, ReadError> {
     match body {
         ReadBody::System => {
             let view = SnapshotSystemView::new(snapshot.clone());
@@ -79,7 +79,7 @@ pub(crate) fn serve_raw(
     command: &ReadCommand,
     expiry: Expiry,
     bytes_max: usize,
-) -> Result<Served, ReadFault> {
+) -> Result<Served, ReadError> {
     let reader = Reader {
         view,
         region,
@@ -143,7 +143,7 @@ impl Pairs {
 
 impl<V: ReadView> Reader<'_, V> {
     /// Executes a read command. Returns `None` if the response is too large.
-    fn execute(&self, command: &ReadCommand) -> Result<Option<RegionResponse>, ReadFault> {
+    fn execute(&self, command: &ReadCommand) -> Result<Option<RegionResponse>, ReadError> {
         let mut pairs = Pairs::default();
         match command {
             ReadCommand::Get { space, key } => {
@@ -205,7 +205,7 @@ impl<V: ReadView> Reader<'_, V> {
         space: RawSpace,
         keys: &[Bytes],
         pairs: &mut Pairs,
-    ) -> Result<(), ReadFault> {
+    ) -> Result<(), ReadError> {
         for key in keys {
             if let Some((value, _)) = self.get(space, key)?
                 && pairs.push(key.clone(), value, self.bytes_max).is_break()
@@ -216,14 +216,14 @@ impl<V: ReadView> Reader<'_, V> {
         Ok(())
     }
 
-    fn get(&self, space: RawSpace, key: &[u8]) -> Result<Option<(Bytes, u64)>, ReadFault> {
+    fn get(&self, space: RawSpace, key: &[u8]) -> Result<Option<(Bytes, u64)>, ReadError> {
         let Some(stored) = self
             .view
             .get(keys::raw_cf(space), &keys::raw_key(space, key))?
         else {
             return Ok(None);
         };
-        let decoded = raw_value::decode_bytes(&stored).map_err(|fault| self.damaged(fault))?;
+        let decoded = raw_value::decode_bytes(&stored).map_err(|cause| self.damaged(cause))?;
         Ok(match self.check_expiry(decoded)? {
             Visibility::Visible { value, ttl_seconds } => Some((value, ttl_seconds)),
             Visibility::Expired => None,
@@ -237,7 +237,7 @@ impl<V: ReadView> Reader<'_, V> {
         end: &[u8],
         reverse: bool,
         pairs: &mut Pairs,
-    ) -> Result<(), ReadFault> {
+    ) -> Result<(), ReadError> {
         let (lower, upper) = if reverse { (end, start) } else { (start, end) };
         let Some((lower, upper)) = clip(self.region, scan.space, lower, upper) else {
             return Ok(());
@@ -272,7 +272,7 @@ impl<V: ReadView> Reader<'_, V> {
         &self,
         space: RawSpace,
         ranges: &[(Bytes, Bytes)],
-    ) -> Result<RegionResponse, ReadFault> {
+    ) -> Result<RegionResponse, ReadError> {
         let (mut crc64, mut pairs, mut bytes) = (0u64, 0u64, 0u64);
         for (start, end) in ranges {
             let Some((lower, upper)) = clip(self.region, space, start, end) else {
@@ -310,9 +310,9 @@ impl<V: ReadView> Reader<'_, V> {
         upper: &[u8],
         direction: Direction,
         visit: Visitor<'_>,
-    ) -> Result<(), ReadFault> {
+    ) -> Result<(), ReadError> {
         let cf = keys::raw_cf(space);
-        let mut fault = None;
+        let mut cause = None;
         self.view
             .scan(cf, lower, Some(upper), direction, &mut |key, stored| {
                 let Some(key) = keys::parse_raw_key(space, key) else {
@@ -326,15 +326,15 @@ impl<V: ReadView> Reader<'_, V> {
                     Ok(Visibility::Expired) if self.clock_behind.get() => ControlFlow::Break(()),
                     Ok(Visibility::Expired) => ControlFlow::Continue(()),
                     Err(broken) => {
-                        fault = Some(broken);
+                        cause = Some(broken);
                         ControlFlow::Break(())
                     }
                 }
             })?;
-        fault.map_or(Ok(()), Err)
+        cause.map_or(Ok(()), Err)
     }
 
-    fn check_expiry<T>(&self, decoded: raw_value::RawValue<T>) -> Result<Visibility<T>, ReadFault> {
+    fn check_expiry<T>(&self, decoded: raw_value::RawValue<T>) -> Result<Visibility<T>, ReadError> {
         if decoded.expires_at_ms.is_none() {
             return Ok(Visibility::Visible {
                 value: decoded.value,
@@ -361,7 +361,7 @@ impl<V: ReadView> Reader<'_, V> {
         })
     }
 
-    fn clock(&self) -> Result<u64, ReadFault> {
+    fn clock(&self) -> Result<u64, ReadError> {
         if let Some(clock_ms) = self.clock_ms.get() {
             return Ok(clock_ms);
         }
@@ -376,10 +376,10 @@ impl<V: ReadView> Reader<'_, V> {
         Ok(clock_ms)
     }
 
-    fn damaged(&self, fault: raw_value::RawValueError) -> ReadFault {
-        ReadFault::RawValue {
+    fn damaged(&self, cause: raw_value::RawValueError) -> ReadError {
+        ReadError::RawValue {
             region_id: self.region.id,
-            fault,
+            cause,
         }
     }
 }

@@ -27,7 +27,7 @@ use super::inbox::Inbox;
 use super::readers::Readers;
 use super::threads::{GATHER_BYTES, stop_process};
 use crate::apply::ApplyShard;
-use crate::fault::ApplyFault;
+use crate::fatal::ApplyError;
 use crate::message::apply::{Applied, ApplyOutput, ApplyTask};
 use crate::message::shard::{ShardEvent, shard_of};
 use crate::metrics::StoreMetrics;
@@ -104,10 +104,10 @@ impl<E: Engine> Applier<E> {
         self.computed(begun, result)
     }
 
-    fn computed(&self, begun: Duration, result: Result<ApplyOutput, ApplyFault>) -> Computed {
+    fn computed(&self, begun: Duration, result: Result<ApplyOutput, ApplyError>) -> Computed {
         match result {
             Ok(output) => Computed { begun, output },
-            Err(fault) => stop_process(&self.logger, &fault.to_string()),
+            Err(cause) => stop_process(&self.logger, &cause.to_string()),
         }
     }
 

@@ -22,7 +22,7 @@ use super::inbox::Inbox;
 use super::threads::{send_job_response, stop_process};
 use crate::message::job::{JobDone, RegionJob};
 use crate::worker::log_gc::LogGcWorker;
-use crate::worker::region::WorkerFault;
+use crate::worker::region::WorkerError;
 
 /// How often to check whether the data engine has flushed on its own, while jobs are waiting.
 const FLUSH_CHECK_INTERVAL: Duration = Duration::from_millis(200);
@@ -66,7 +66,7 @@ pub(super) fn run_log_gc_worker<E: Engine>(
         jobs.try_iter().for_each(|job| worker.push(&job));
         match worker.step_merges() {
             Ok(done) => (done.into_iter()).for_each(|done| send_job_response(inboxes, done)),
-            Err(fault) => stop_process(logger, &fault.to_string()),
+            Err(cause) => stop_process(logger, &cause.to_string()),
         }
         is_reclaiming |= pace.check_log_size();
         match pace.round(&mut worker, limits) {
@@ -75,7 +75,7 @@ pub(super) fn run_log_gc_worker<E: Engine>(
                 done.into_iter()
                     .for_each(|done| send_job_response(inboxes, done));
             }
-            Err(fault) => stop_process(logger, &fault.to_string()),
+            Err(cause) => stop_process(logger, &cause.to_string()),
         }
         if is_reclaiming {
             match engines.raft.reclaim() {
@@ -125,7 +125,7 @@ impl<'a, E: Engine> FlushPace<'a, E> {
         &mut self,
         worker: &mut LogGcWorker<E>,
         limits: FlushLimits,
-    ) -> Result<Vec<JobDone>, WorkerFault> {
+    ) -> Result<Vec<JobDone>, WorkerError> {
         let kv = &self.engines.kv;
         let mut done = worker.step_durable()?;
         let is_grown = self.seen_bytes >= self.held_bytes.saturating_add(limits.log_bytes);
@@ -148,8 +148,8 @@ impl<'a, E: Engine> FlushPace<'a, E> {
 }
 
 /// Wraps a flush error. The region ID is 0, because the flush covers all regions.
-fn replay_fault(error: EngineError) -> WorkerFault {
-    WorkerFault {
+fn replay_fault(error: EngineError) -> WorkerError {
+    WorkerError {
         region_id: 0,
         job: "flushing data to shorten log replay",
         error: strata_storage::Error::from(error).into(),

@@ -185,7 +185,7 @@ fn serve<E: Engine>(kv: &E, (snapshot, task): Read<E>, inboxes: &[Inbox], logger
     match serve_task::<E>(clock::monotonic(), &snapshot, *task) {
         ReadOutcome::Reply { reply, result } => reply.deliver(result),
         ReadOutcome::NeedsClockEntry(task) => request_clock_entry(&inboxes[task.shard], task),
-        ReadOutcome::Fatal(fault) => stop_process(logger, &fault.to_string()),
+        ReadOutcome::Fatal(cause) => stop_process(logger, &cause.to_string()),
     }
 }
 

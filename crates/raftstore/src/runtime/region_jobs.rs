@@ -109,7 +109,7 @@ pub(super) fn run_region_worker<E: SnapshotEngine>(
                 done.into_iter()
                     .for_each(|done| send_job_response(inboxes, done));
             }
-            Err(fault) => stop_process(logger, &fault.to_string()),
+            Err(cause) => stop_process(logger, &cause.to_string()),
         }
     }
 }

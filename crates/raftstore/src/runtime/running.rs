@@ -412,7 +412,7 @@ impl<E: SnapshotEngine> StoreApi for Running<E> {
             GateAction::NeedsClockEntry(task) => {
                 request_clock_entry(&self.inboxes[task.shard], task)
             }
-            GateAction::Fatal(fault) => stop_process(&self.logger, &fault.to_string()),
+            GateAction::Fatal(cause) => stop_process(&self.logger, &cause.to_string()),
         }
         token
     }

@@ -47,7 +47,7 @@ pub use rate::RateLimit;
 pub use receiver::{Received, SnapshotReceiver};
 pub use refusal::refusal;
 pub use retry::SendRetry;
-pub use sender::{NextFrame, SendFault, SnapshotSender};
+pub use sender::{NextFrame, SendError, SnapshotSender};
 pub use slots::{ReceiveSlots, SlotRefused};
 
 /// Maximum amount of data in flight, measured in full-size chunks.

@@ -18,7 +18,7 @@ use strata_proto::stratapb::{
     snapshot_reply::Reply,
 };
 use strata_storage::snapshot::{
-    FileStore, MetaFault, Offered, Receiver, SnapshotError, SnapshotManager, from_raft,
+    FileStore, MetaError, Offered, Receiver, SnapshotError, SnapshotManager, from_raft,
 };
 
 use super::{TransferOptions, refusal};
@@ -199,7 +199,7 @@ impl<F: FileStore> SnapshotReceiver<F> {
         let meta = from_raft(snapshot, F::FORM)?;
         let described = meta.region.as_ref().map(|region| region.id);
         if described != Some(message.region_id) {
-            return Err(MetaFault::Message.into());
+            return Err(MetaError::Message.into());
         }
         Ok(meta)
     }

@@ -10,7 +10,7 @@ use std::time::Duration;
 use strata_proto::stratapb::SnapshotRefusalKind;
 
 use super::TransferOptions;
-use super::sender::SendFault;
+use super::sender::SendError;
 
 /// The retry state for sending one snapshot to one peer.
 #[derive(Debug)]
@@ -55,9 +55,9 @@ impl SendRetry {
     }
 
     /// Returns the delay before the next stream, or `None` to abandon the transfer.
-    pub fn on_fault(&mut self, now: Duration, fault: &SendFault) -> Option<Duration> {
-        let is_transient = match fault {
-            SendFault::Refused { kind, .. } => match kind {
+    pub fn on_error(&mut self, now: Duration, cause: &SendError) -> Option<Duration> {
+        let is_transient = match cause {
+            SendError::Refused { kind, .. } => match kind {
                 SnapshotRefusalKind::Busy
                 | SnapshotRefusalKind::DamagedFrame
                 | SnapshotRefusalKind::DamagedFile => true,
@@ -66,8 +66,8 @@ impl SendRetry {
                 | SnapshotRefusalKind::Malformed
                 | SnapshotRefusalKind::Failed => false,
             },
-            SendFault::Unexpected(_) | SendFault::Stalled { .. } | SendFault::Broken(_) => true,
-            SendFault::Files(_) | SendFault::Gone | SendFault::Outdated { .. } => false,
+            SendError::Unexpected(_) | SendError::Stalled { .. } | SendError::Broken(_) => true,
+            SendError::Files(_) | SendError::Gone | SendError::Outdated { .. } => false,
         };
         let pause = self.pause;
         if !is_transient || now + pause >= self.progressed_at + self.timeout {
@@ -93,12 +93,12 @@ mod tests {
         }
     }
 
-    fn broken() -> SendFault {
-        SendFault::Broken("connection reset".to_owned())
+    fn broken() -> SendError {
+        SendError::Broken("connection reset".to_owned())
     }
 
-    fn refused(kind: SnapshotRefusalKind) -> SendFault {
-        SendFault::Refused {
+    fn refused(kind: SnapshotRefusalKind) -> SendError {
+        SendError::Refused {
             kind,
             reason: String::new(),
         }
@@ -109,7 +109,7 @@ mod tests {
         let mut retry = SendRetry::new(&options(), SECOND);
         let mut now = SECOND;
         let mut pauses = Vec::new();
-        while let Some(pause) = retry.on_fault(now, &broken()) {
+        while let Some(pause) = retry.on_error(now, &broken()) {
             pauses.push(pause.as_secs());
             now += pause;
             assert!(
@@ -126,19 +126,19 @@ mod tests {
         for second in 1..100 {
             let now = SECOND * second;
             retry.on_held(now, u64::from(second));
-            assert_eq!(retry.on_fault(now, &broken()), Some(SECOND));
+            assert_eq!(retry.on_error(now, &broken()), Some(SECOND));
         }
         // Acknowledging the same bytes again is not progress.
         retry.on_held(SECOND * 200, 99);
-        assert_eq!(retry.on_fault(SECOND * 200, &broken()), None);
+        assert_eq!(retry.on_error(SECOND * 200, &broken()), None);
     }
 
     #[test]
     fn time_spent_queued_does_not_count_towards_the_timeout() {
         let mut retry = SendRetry::new(&options(), Duration::ZERO);
         retry.on_waited(SECOND * 30);
-        assert_eq!(retry.on_fault(SECOND * 40, &broken()), Some(SECOND));
-        assert_eq!(retry.on_fault(SECOND * 48, &broken()), None);
+        assert_eq!(retry.on_error(SECOND * 40, &broken()), Some(SECOND));
+        assert_eq!(retry.on_error(SECOND * 48, &broken()), None);
     }
 
     #[test]
@@ -153,11 +153,11 @@ mod tests {
             (SnapshotRefusalKind::UnspecifiedRefusal, false),
         ] {
             let mut retry = SendRetry::new(&options(), Duration::ZERO);
-            let pause = retry.on_fault(Duration::ZERO, &refused(kind));
+            let pause = retry.on_error(Duration::ZERO, &refused(kind));
             assert_eq!(pause.is_some(), again, "{kind:?}");
         }
         let mut retry = SendRetry::new(&options(), Duration::ZERO);
-        let outdated = SendFault::Outdated { term: 6 };
-        assert_eq!(retry.on_fault(Duration::ZERO, &outdated), None);
+        let outdated = SendError::Outdated { term: 6 };
+        assert_eq!(retry.on_error(Duration::ZERO, &outdated), None);
     }
 }

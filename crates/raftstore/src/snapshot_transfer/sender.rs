@@ -30,7 +30,7 @@ const REASON_CHARS_MAX: usize = 500;
 
 /// The reason why a stream ended before the snapshot was complete.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum SendFault {
+pub enum SendError {
     /// The receiver ended the stream.
     #[error("refused ({}): {reason}", kind.as_str_name())]
     Refused {
@@ -99,7 +99,7 @@ impl<F: FileStore> NextFrame<F> {
     ///
     /// # Errors
     /// `Files` if the chunk cannot be read. The stream must end.
-    pub fn into_frame(self) -> Result<SnapshotFrame, SendFault> {
+    pub fn into_frame(self) -> Result<SnapshotFrame, SendError> {
         let (snapshot, file, offset, bytes) = match self.0 {
             Source::Ready(frame) => return Ok(*frame),
             Source::File {
@@ -162,7 +162,7 @@ impl<F: FileStore> SnapshotSender<F> {
     ///
     /// # Errors
     /// `Refused` or `Unexpected`. The stream must end.
-    pub fn handle(&mut self, now: Duration, reply: SnapshotReply) -> Result<(), SendFault> {
+    pub fn handle(&mut self, now: Duration, reply: SnapshotReply) -> Result<(), SendError> {
         self.last_activity = self.last_activity.max(now);
         match (reply.reply, self.phase) {
             (Some(Reply::Refused(refusal)), _) => Err(refused(refusal)),
@@ -177,7 +177,7 @@ impl<F: FileStore> SnapshotSender<F> {
                 self.phase = Phase::Done;
                 Ok(())
             }
-            (reply, phase) => Err(SendFault::Unexpected(format!(
+            (reply, phase) => Err(SendError::Unexpected(format!(
                 "{} while {phase:?}",
                 name_of(reply.as_ref())
             ))),
@@ -188,7 +188,7 @@ impl<F: FileStore> SnapshotSender<F> {
     ///
     /// # Errors
     /// `Files` if the chunk cannot be read.
-    pub fn next_frame(&mut self) -> Result<Option<SnapshotFrame>, SendFault> {
+    pub fn next_frame(&mut self) -> Result<Option<SnapshotFrame>, SendError> {
         self.next_to_send().map(NextFrame::into_frame).transpose()
     }
 
@@ -240,12 +240,12 @@ impl<F: FileStore> SnapshotSender<F> {
     ///
     /// # Errors
     /// `Stalled` in that case.
-    pub fn check_stall(&self, now: Duration) -> Result<(), SendFault> {
+    pub fn check_stall(&self, now: Duration) -> Result<(), SendError> {
         if self.phase == Phase::Done || now < self.stalls_at() {
             return Ok(());
         }
         let silent = now.saturating_sub(self.last_activity);
-        Err(SendFault::Stalled {
+        Err(SendError::Stalled {
             silent_ms: silent.as_millis() as u64,
         })
     }
@@ -281,11 +281,11 @@ impl<F: FileStore> SnapshotSender<F> {
     }
 
     /// Handles the response to the offer. A receiver cannot have more bytes than the files contain.
-    fn on_progress(&mut self, progress: &SnapshotProgress) -> Result<(), SendFault> {
+    fn on_progress(&mut self, progress: &SnapshotProgress) -> Result<(), SendError> {
         self.check_id(progress.id)?;
         let files = &self.snapshot.meta().files;
         if progress.parts.len() != files.len() {
-            return Err(SendFault::Unexpected(format!(
+            return Err(SendError::Unexpected(format!(
                 "it reports progress for {} files, but the snapshot has {}",
                 progress.parts.len(),
                 files.len()
@@ -293,7 +293,7 @@ impl<F: FileStore> SnapshotSender<F> {
         }
         for (part, file) in progress.parts.iter().zip(files) {
             if part.synced > file.length {
-                return Err(SendFault::Unexpected(format!(
+                return Err(SendError::Unexpected(format!(
                     "it reports {} bytes of {}, but the file has only {}",
                     part.synced, file.name, file.length
                 )));
@@ -305,9 +305,9 @@ impl<F: FileStore> SnapshotSender<F> {
         Ok(())
     }
 
-    fn on_taken(&mut self, held_bytes: u64) -> Result<(), SendFault> {
+    fn on_taken(&mut self, held_bytes: u64) -> Result<(), SendError> {
         if held_bytes < self.held_bytes || held_bytes > self.sent_bytes() {
-            return Err(SendFault::Unexpected(format!(
+            return Err(SendError::Unexpected(format!(
                 "it acknowledges {held_bytes} bytes, expected between {} and {}",
                 self.held_bytes,
                 self.sent_bytes()
@@ -317,12 +317,12 @@ impl<F: FileStore> SnapshotSender<F> {
         Ok(())
     }
 
-    fn check_id(&self, found: u64) -> Result<(), SendFault> {
+    fn check_id(&self, found: u64) -> Result<(), SendError> {
         let expected = self.snapshot.meta().id;
         if found == expected {
             return Ok(());
         }
-        Err(SendFault::Unexpected(format!(
+        Err(SendError::Unexpected(format!(
             "it refers to snapshot {found:016x}, expected {expected:016x}"
         )))
     }
@@ -352,9 +352,9 @@ impl<F: FileStore> SnapshotSender<F> {
 }
 
 /// Converts a refusal into an error, shortening its reason to fit on one log line.
-fn refused(refusal: SnapshotRefusal) -> SendFault {
+fn refused(refusal: SnapshotRefusal) -> SendError {
     let reason = refusal.reason.replace(char::is_control, " ");
-    SendFault::Refused {
+    SendError::Refused {
         kind: refusal.kind(),
         reason: reason.chars().take(REASON_CHARS_MAX).collect(),
     }

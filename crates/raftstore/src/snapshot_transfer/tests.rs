@@ -162,7 +162,7 @@ fn reply(reply: Reply) -> SnapshotReply {
 #[derive(Debug)]
 enum End {
     Delivered(Box<RaftMessage>),
-    Refused(SnapshotError, SendFault),
+    Refused(SnapshotError, SendError),
     Broken,
 }
 
@@ -185,8 +185,8 @@ fn run(
                 return End::Delivered(message);
             }
             Received::Refused { error, reply } => {
-                let fault = sender.handle(Duration::ZERO, reply).unwrap_err();
-                return End::Refused(error, fault);
+                let cause = sender.handle(Duration::ZERO, reply).unwrap_err();
+                return End::Refused(error, cause);
             }
         }
     }
@@ -284,9 +284,9 @@ fn sender_never_exceeds_its_window() {
     assert_eq!(sender.chunks_sent(), chunks_of(snapshot.meta()));
 }
 
-fn is_abandoned(fault: &SendFault) -> bool {
+fn is_abandoned(cause: &SendError) -> bool {
     let mut retry = SendRetry::new(&options(), Duration::ZERO);
-    retry.on_fault(Duration::ZERO, fault).is_none()
+    retry.on_error(Duration::ZERO, cause).is_none()
 }
 
 /// An engine can install the received files, and then contains the leader's keys.

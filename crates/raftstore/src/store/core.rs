@@ -302,7 +302,7 @@ impl<E: SnapshotEngine> StoreCore<E> {
             }
             GateAction::Read { snapshot, task } => self.serve(now, &snapshot, task, effects),
             GateAction::NeedsClockEntry(task) => self.request_clock_entry(now, task),
-            GateAction::Fatal(fault) => effects.push(StoreEffect::Fatal(fault.to_string())),
+            GateAction::Fatal(cause) => effects.push(StoreEffect::Fatal(cause.to_string())),
         }
         token
     }
@@ -319,7 +319,7 @@ impl<E: SnapshotEngine> StoreCore<E> {
                 effects.push(StoreEffect::Reply { reply, result });
             }
             ReadOutcome::NeedsClockEntry(task) => self.request_clock_entry(now, task),
-            ReadOutcome::Fatal(fault) => effects.push(StoreEffect::Fatal(fault.to_string())),
+            ReadOutcome::Fatal(cause) => effects.push(StoreEffect::Fatal(cause.to_string())),
         }
     }
 
@@ -371,7 +371,7 @@ impl<E: SnapshotEngine> StoreCore<E> {
                     output,
                 })
             }
-            Err(fault) => StoreEffect::Fatal(fault.to_string()),
+            Err(cause) => StoreEffect::Fatal(cause.to_string()),
         });
     }
 

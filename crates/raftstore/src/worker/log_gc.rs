@@ -29,7 +29,7 @@ use strata_storage::{
 
 use crate::admin::merge::confirm::may_confirm;
 use crate::message::job::{JobDone, RegionJob};
-use crate::worker::region::WorkerFault;
+use crate::worker::region::WorkerError;
 
 /// Maximum number of regions that share one sync or flush of the data engine.
 const GATHERED_JOBS: usize = 4096;
@@ -74,16 +74,16 @@ impl<E: Engine> LogGcWorker<E> {
     ///
     /// # Errors
     /// An engine failed, and the process must stop.
-    pub fn step_merges(&mut self) -> Result<Vec<JobDone>, WorkerFault> {
-        let fault = |region_id, error| WorkerFault {
+    pub fn step_merges(&mut self) -> Result<Vec<JobDone>, WorkerError> {
+        let failure = |region_id, error| WorkerError {
             job: "confirming a merge",
-            ..fault(region_id, error)
+            ..failure(region_id, error)
         };
         let (kv, mut done, mut confirmed) = (&self.engines.kv, Vec::new(), None);
         for attempt in std::mem::take(&mut self.merges) {
             let is_confirmed = match may_confirm(&kv.snapshot(), &attempt) {
                 Err(error) if error.damage().is_some() => false,
-                result => result.map_err(|error| fault(attempt.source_id, error))?,
+                result => result.map_err(|error| failure(attempt.source_id, error))?,
             };
             confirmed = confirmed.or(is_confirmed.then_some(attempt.source_id));
             done.push(JobDone::MergeChecked {
@@ -92,7 +92,7 @@ impl<E: Engine> LogGcWorker<E> {
             });
         }
         if let Some(region_id) = confirmed.filter(|_| !planted!(ConfirmedBeforeFlush)) {
-            (kv.make_durable()).map_err(|error| fault(region_id, error.into()))?;
+            (kv.make_durable()).map_err(|error| failure(region_id, error.into()))?;
         }
         Ok(done)
     }
@@ -107,13 +107,13 @@ impl<E: Engine> LogGcWorker<E> {
     ///
     /// # Errors
     /// An engine failed, and the process must stop.
-    pub fn step_durable(&mut self) -> Result<Vec<JobDone>, WorkerFault> {
+    pub fn step_durable(&mut self) -> Result<Vec<JobDone>, WorkerError> {
         let kv = &self.engines.kv;
         let mut batch = WriteBatch::new();
         let mut done = Vec::new();
         while let Some((region_id, to_index)) = self.queue.front().copied() {
             let index = durable_index(kv, region_id, to_index);
-            if index.as_ref().is_err_and(WorkerFault::is_damage) {
+            if index.as_ref().is_err_and(WorkerError::is_damage) {
                 self.queue.pop_front();
                 continue;
             }
@@ -129,7 +129,7 @@ impl<E: Engine> LogGcWorker<E> {
         }
         if let Some(first) = done.first() {
             let written = self.engines.raft.write(&batch, Durability::Unsynced);
-            written.map_err(|error| fault(first.region_id(), error.into()))?;
+            written.map_err(|error| failure(first.region_id(), error.into()))?;
         }
         Ok(done)
     }
@@ -138,7 +138,7 @@ impl<E: Engine> LogGcWorker<E> {
     ///
     /// # Errors
     /// An engine failed, and the process must stop.
-    pub fn step(&mut self) -> Result<Vec<JobDone>, WorkerFault> {
+    pub fn step(&mut self) -> Result<Vec<JobDone>, WorkerError> {
         let count = self.queue.len().min(GATHERED_JOBS);
         let regions: Vec<(u64, u64)> = self.queue.drain(..count).collect();
         let Some((first, _)) = regions.first().copied() else {
@@ -149,7 +149,7 @@ impl<E: Engine> LogGcWorker<E> {
         for (region_id, to_index) in regions {
             let state = match read_apply_state(&self.engines.kv, region_id) {
                 Err(error) if error.damage().is_some() => continue,
-                state => state.map_err(|error| fault(region_id, error))?,
+                state => state.map_err(|error| failure(region_id, error))?,
             };
             // A region with no apply state was destroyed, along with its log.
             let mut index = state.map_or(0, |state| state.truncated_index.min(to_index));
@@ -171,7 +171,7 @@ impl<E: Engine> LogGcWorker<E> {
         };
         durable
             .and_then(|()| raft.write(&batch, Durability::Unsynced))
-            .map_err(|error| fault(first, error.into()))?;
+            .map_err(|error| failure(first, error.into()))?;
         Ok(done)
     }
 
@@ -190,13 +190,13 @@ fn durable_index<E: Engine>(
     kv: &E,
     region_id: u64,
     to_index: u64,
-) -> Result<Option<u64>, WorkerFault> {
+) -> Result<Option<u64>, WorkerError> {
     // Planted fault: deletes entries before the truncated index is durable (rule
     // `truncate-before-delete`).
     if planted!(LogDeletedBeforeDurable) {
         return Ok(Some(to_index));
     }
-    let of = |state: Result<_, Error>| state.map_err(|error| fault(region_id, error));
+    let of = |state: Result<_, Error>| state.map_err(|error| failure(region_id, error));
     if let Some(state) = of(read_durable_apply_state(kv, region_id))? {
         return Ok((state.truncated_index >= to_index).then_some(to_index));
     }
@@ -206,8 +206,8 @@ fn durable_index<E: Engine>(
     Ok(is_destroyed.then_some(0))
 }
 
-fn fault(region_id: u64, error: Error) -> WorkerFault {
-    WorkerFault {
+fn failure(region_id: u64, error: Error) -> WorkerError {
+    WorkerError {
         region_id,
         job: "deleting compacted entries",
         error: SnapshotError::Storage(error),

@@ -15,8 +15,8 @@ use strata_raft::Storage as _;
 use strata_raftstore::{JobDone, LogGcWorker, RegionJob, StoreEffect, StoreEvent, StoreOptions};
 use strata_storage::{
     Cf, Direction, Durability, Engine, Engines, Error, MemEngine, PeerStorage, PeerStorageOptions,
-    ReadView, StartFault, WriteBatch, keys, read_apply_state, write_apply_state, write_raft_state,
-    write_region_state,
+    ReadView, StartCheckError, WriteBatch, keys, read_apply_state, write_apply_state,
+    write_raft_state, write_region_state,
 };
 
 const REGION: u64 = 7;
@@ -256,7 +256,7 @@ fn crash_rule_log_deletion() {
     engines.raft.write(&batch, Durability::Synced).unwrap();
     let left = Engines::new(engines.kv.crash_keeping(0), engines.raft.kill());
     let error = open(&left).unwrap_err();
-    let missing = StartFault::MissingEntry {
+    let missing = StartCheckError::MissingEntry {
         index: 6,
         truncated: 5,
         last: 30,
@@ -265,7 +265,7 @@ fn crash_rule_log_deletion() {
         error,
         Error::StartCheck {
             region_id: REGION,
-            fault: missing
+            cause: missing
         }
     );
 }

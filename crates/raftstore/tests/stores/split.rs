@@ -13,7 +13,7 @@ use strata_proto::stratapb::{
 };
 use strata_raftstore::{
     ClusterLevel, CommandOutcome, Error, InvalidRequest, KNOWN_LEVEL, RegionResponse, RequestBody,
-    SplitFault, StoreEvent, StoreOptions,
+    SplitError, StoreEvent, StoreOptions,
 };
 use strata_storage::{
     Engine, Engines, MemEngine, read_apply_state, read_raft_state, read_region_state,
@@ -127,34 +127,34 @@ fn bad_input_invalid_split_requests_are_refused() {
     let region_id = cluster.region_of(b"d");
     let before = cluster.nodes[&1].core.local_regions().load();
     let end_key = before.get(region_id).unwrap().region.end_key.clone();
-    let mut fault = |region_id, body: RequestBody| match refused(cluster.call(region_id, body)) {
-        Error::Invalid(InvalidRequest::Split { fault, .. }) => fault,
+    let mut failure = |region_id, body: RequestBody| match refused(cluster.call(region_id, body)) {
+        Error::Invalid(InvalidRequest::Split { cause, .. }) => cause,
         other => panic!("{other:?}"),
     };
-    let plain = SplitFault::NotEncoded {
+    let plain = SplitError::NotEncoded {
         key: bytes("r\0row"),
     };
-    assert_eq!(fault(region_id, at(&["r\0row"], IDS)), plain);
+    assert_eq!(failure(region_id, at(&["r\0row"], IDS)), plain);
     for key in [Bytes::new(), end_key, bytes("z")] {
         let body = RequestBody::Split {
             keys: vec![key.clone()],
             ids: IDS,
             keep_until_ms: 0,
         };
-        assert_eq!(fault(region_id, body), SplitFault::NotInside { key });
+        assert_eq!(failure(region_id, body), SplitError::NotInside { key });
     }
-    let twice = SplitFault::NotAscending { key: bytes("d") };
-    assert_eq!(fault(region_id, at(&["d", "d"], IDS)), twice);
-    assert_eq!(fault(region_id, at(&[], IDS)), SplitFault::NoKey);
+    let twice = SplitError::NotAscending { key: bytes("d") };
+    assert_eq!(failure(region_id, at(&["d", "d"], IDS)), twice);
+    assert_eq!(failure(region_id, at(&[], IDS)), SplitError::NoKey);
     let thousand: Vec<String> = (0..1000).map(|n| format!("d{n:04}")).collect();
     let thousand: Vec<&str> = thousand.iter().map(String::as_str).collect();
-    let too_many = SplitFault::TooMany {
+    let too_many = SplitError::TooMany {
         keys: 1000,
         limit: 16,
     };
-    assert_eq!(fault(region_id, at(&thousand, 1..9000)), too_many);
-    assert_eq!(fault(1, at(&["d"], IDS)), SplitFault::SystemRegion);
-    assert_eq!(fault(region_id, at(&["d"], 5..6)), SplitFault::Ids);
+    assert_eq!(failure(region_id, at(&thousand, 1..9000)), too_many);
+    assert_eq!(failure(1, at(&["d"], IDS)), SplitError::SystemRegion);
+    assert_eq!(failure(region_id, at(&["d"], 5..6)), SplitError::Ids);
     let long = "k".repeat(100_000);
     let error = refused(cluster.call(region_id, at(&[&long], IDS)));
     assert!(
@@ -180,8 +180,8 @@ fn split_is_refused_while_the_cluster_level_is_too_low() {
     let mut cluster = elected(1);
     let region_id = cluster.region_of(b"d");
     let error = refused(cluster.call(region_id, at(&["d"], IDS)));
-    let fault = SplitFault::NotYet;
-    assert_eq!(error, InvalidRequest::Split { region_id, fault }.into());
+    let cause = SplitError::NotYet;
+    assert_eq!(error, InvalidRequest::Split { region_id, cause }.into());
 }
 
 /// Writes that arrive after the split request wait for it. They are then executed or refused

@@ -13,7 +13,7 @@ use strata_proto::metapb::Region;
 use strata_proto::pdpb::RegionHeartbeatRequest;
 use strata_proto::stratapb::{DataCommand, Mutation, RawSpace, WriteCommand, data_command::Body};
 use strata_raftstore::{
-    Dependencies, Error, InvalidRequest, PeerChange, PeerChangeFault, PeerChangeKind, ReadCommand,
+    Dependencies, Error, InvalidRequest, PeerChange, PeerChangeError, PeerChangeKind, ReadCommand,
     RegionResponse, ReportSink, Request, RequestBody, RequestHeader, Store, StoreOptions,
     SystemStateMachine, SystemView, SystemViewError, SystemWrites, wall_offset,
 };
@@ -155,7 +155,7 @@ impl Cluster {
         &self,
         region_id: u64,
         body: &RequestBody,
-    ) -> Result<RegionResponse, PeerChangeFault> {
+    ) -> Result<RegionResponse, PeerChangeError> {
         let end = Instant::now() + HANG_TIMEOUT;
         let mut last = None;
         while Instant::now() < end {
@@ -177,8 +177,8 @@ impl Cluster {
                 token.detach();
                 match result {
                     Ok(response) => return Ok(response),
-                    Err(Error::Invalid(InvalidRequest::PeerChange { fault, .. })) => {
-                        return Err(fault);
+                    Err(Error::Invalid(InvalidRequest::PeerChange { cause, .. })) => {
+                        return Err(cause);
                     }
                     Err(Error::NotLeader { .. } | Error::RegionNotFound { .. }) => {}
                     Err(error) => last = Some(error),
@@ -433,9 +433,9 @@ fn removed_peer_is_destroyed_on_real_threads() {
         match cluster.try_call(region_id, &RequestBody::ChangePeers { changes }) {
             Ok(RegionResponse::Region(region)) => assert_eq!(region.peers.len(), 2),
             // An earlier attempt succeeded, but a leader change left its outcome unknown.
-            Err(PeerChangeFault::NoSuchPeer { .. }) => {}
+            Err(PeerChangeError::NoSuchPeer { .. }) => {}
             // The peer has been elected in the meantime.
-            Err(PeerChangeFault::Leads { .. }) => return false,
+            Err(PeerChangeError::Leads { .. }) => return false,
             other => panic!("{other:?}"),
         }
         true

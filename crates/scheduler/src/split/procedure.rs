@@ -16,7 +16,7 @@ use strata_proto::metapb::Region;
 use strata_proto::stratapb::Version1Use;
 use strata_raftstore::{
     Error, InvalidRequest, MAX_SPLIT_KEYS, RegionResponse, Request, RequestBody, RequestHeader,
-    SplitFault, split_ids,
+    SplitError, split_ids,
 };
 use strata_storage::memcomparable::is_encoding;
 
@@ -72,7 +72,7 @@ impl Split {
     #[must_use]
     pub fn new(header: RequestHeader, mut keys: Vec<Bytes>, limit: usize) -> Self {
         let region_id = header.region_id;
-        let fault = sort_keys(&mut keys, limit).err();
+        let cause = sort_keys(&mut keys, limit).err();
         Split {
             header,
             keys,
@@ -82,7 +82,7 @@ impl Split {
             attempt: 1,
             allocating: 0,
             parts: Vec::new(),
-            failure: fault.map(|fault| InvalidRequest::Split { region_id, fault }.into()),
+            failure: cause.map(|cause| InvalidRequest::Split { region_id, cause }.into()),
         }
     }
 
@@ -182,8 +182,8 @@ impl Split {
 
     fn await_raw_keys(&self, now: Duration, v1: Version1Use) -> SplitStep {
         let error = if v1 == Version1Use::Transactional {
-            let (region_id, fault) = (self.header.region_id, SplitFault::Transactional);
-            InvalidRequest::Split { region_id, fault }.into()
+            let (region_id, cause) = (self.header.region_id, SplitError::Transactional);
+            InvalidRequest::Split { region_id, cause }.into()
         } else if now + DECISION_POLL >= self.header.deadline {
             busy("region 1 has not decided yet that API v1 keys are raw")
         } else {
@@ -202,14 +202,14 @@ fn busy(reason: &'static str) -> Error {
 
 /// Sorts the keys, and checks their count and uniqueness. The store cannot check this, because it
 /// sees only one group of keys at a time.
-fn sort_keys(keys: &mut [Bytes], limit: usize) -> Result<(), SplitFault> {
+fn sort_keys(keys: &mut [Bytes], limit: usize) -> Result<(), SplitError> {
     match keys.len() {
-        0 => return Err(SplitFault::NoKey),
-        keys if keys > limit => return Err(SplitFault::TooMany { keys, limit }),
+        0 => return Err(SplitError::NoKey),
+        keys if keys > limit => return Err(SplitError::TooMany { keys, limit }),
         _ => keys.sort(),
     }
     match keys.windows(2).find(|pair| pair[0] == pair[1]) {
-        Some(pair) => Err(SplitFault::NotAscending {
+        Some(pair) => Err(SplitError::NotAscending {
             key: pair[0].clone(),
         }),
         None => Ok(()),
@@ -220,7 +220,7 @@ fn lacks_ids(error: &Error) -> bool {
     matches!(
         error,
         Error::Invalid(InvalidRequest::Split {
-            fault: SplitFault::Ids,
+            cause: SplitError::Ids,
             ..
         })
     )
@@ -249,9 +249,9 @@ mod tests {
             peers: vec![Peer::default(); 3],
             ..Region::default()
         };
-        let refusal = |fault| {
+        let refusal = |cause| {
             let region_id = region.id;
-            Err(InvalidRequest::Split { region_id, fault }.into())
+            Err(InvalidRequest::Split { region_id, cause }.into())
         };
         let (mut split, mut block) = (Split::new(header, keys, 100), IdBlock::default());
         let (mut now, mut steps) = (NOW, Vec::new());
@@ -263,8 +263,8 @@ mod tests {
                     };
                     steps.push(format!("{} keys {ids:?}", keys.len()));
                     split.on_response(match keys.iter().find(|key| *key == "outside") {
-                        Some(key) => refusal(SplitFault::NotInside { key: key.clone() }),
-                        None if ids.is_empty() => refusal(SplitFault::Ids),
+                        Some(key) => refusal(SplitError::NotInside { key: key.clone() }),
+                        None if ids.is_empty() => refusal(SplitError::Ids),
                         None => Ok(RegionResponse::Regions(vec![
                             region.clone();
                             keys.len() + 1

@@ -141,7 +141,7 @@ impl Cluster {
         found.extend(unconverged.map(Violation::NoProgress));
         if !self.run_until(RESPONSE_MAX, |cluster| cluster.outstanding.is_empty()) {
             let never = self.outstanding.iter();
-            found.extend(never.map(|(call, store)| Violation::NeverAnswered {
+            found.extend(never.map(|(call, store)| Violation::NoResponse {
                 store_id: *store,
                 call: *call,
             }));

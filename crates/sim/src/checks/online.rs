@@ -10,7 +10,7 @@
 //!   periodically.
 //! * Restarts: after a restart, a peer's epoch is at least the epoch that it published before, or
 //!   else the missing region change is committed in its log and will be reapplied (rule
-//!   `change-committed-for-good`).
+//!   `commit-before-change`).
 
 use std::collections::BTreeMap;
 

@@ -87,7 +87,7 @@ pub enum Violation {
         last: u64,
     },
     /// A crash has permanently reverted a region change that the store had already published (rule
-    /// `change-committed-for-good`).
+    /// `commit-before-change`).
     #[error(
         "region {region_id} on store {store_id}: published conf_ver + version {shown}, but \
          restarted with {found}"
@@ -295,7 +295,7 @@ pub enum Violation {
     },
     /// A read was served although the peer had been destroyed or was installing a snapshot.
     #[error("region {region_id}: store {store_id} serves a read from discarded data")]
-    ReadOfGivenUpData {
+    ReadOfAbandonedData {
         /// ID of the region.
         region_id: u64,
         /// ID of the store.
@@ -377,7 +377,7 @@ pub enum Violation {
     Liveness(String),
     /// A store received a request and never responded.
     #[error("store {store_id} never responded to call {call}")]
-    NeverAnswered {
+    NoResponse {
         /// ID of the store.
         store_id: u64,
         /// ID of the call.

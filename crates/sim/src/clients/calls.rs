@@ -357,7 +357,7 @@ impl Cluster {
                 let (region_id, store_id) = (call.region_id, call.store);
                 let applied = self.freshness.applied(store_id, region_id);
                 if self.discarded_regions.contains(&region_id) {
-                    let violation = Violation::ReadOfGivenUpData {
+                    let violation = Violation::ReadOfAbandonedData {
                         region_id,
                         store_id,
                     };

@@ -55,7 +55,7 @@ counters! {
     /// Crashes of a store that was installing a snapshot.
     crash_while_installing "crashes while installing a snapshot",
     /// Power cuts after which applied entries must be replayed from the log.
-    crash_kv_behind "crashes with kv behind",
+    crashes_with_lagging_data "crashes with kv behind",
     /// Power cuts that left the data engine's applied index above the Raft engine's commit index.
     crash_kv_ahead "crashes with kv ahead of the raft engine's tail",
     /// Duplicate session operations that were not executed again, counted on each replica.
@@ -176,7 +176,7 @@ impl Counters {
             behind |= applied < *published;
             ahead |= log.is_some_and(|hard_state| applied > hard_state.commit);
         }
-        self.crash_kv_behind += u64::from(behind);
+        self.crashes_with_lagging_data += u64::from(behind);
         self.crash_kv_ahead += u64::from(ahead);
     }
 }

@@ -17,7 +17,7 @@ use strata_proto::stratapb::snapshot_reply::Reply;
 use strata_proto::stratapb::{SnapshotFrame, SnapshotReply};
 use strata_raftstore::{
     JobDone, Received, RegionJob, SnapshotReceiver, SnapshotSender, StoreEvent, TransferOptions,
-    WorkerFault,
+    WorkerError,
 };
 use strata_storage::snapshot::{MemFiles, SnapshotError, from_raft};
 use strata_storage::{EngineError, Error, read_raft_state};
@@ -432,7 +432,7 @@ impl Cluster {
 
     /// Handles a worker failure. An engine failure ends the process. Any failure that was not
     /// caused by an injected error is a violation.
-    fn worker_failed(&mut self, id: u64, fault: &WorkerFault) {
+    fn worker_failed(&mut self, id: u64, fault: &WorkerError) {
         match &fault.error {
             SnapshotError::Storage(Error::Engine(
                 error @ (EngineError::WriteFailed { .. } | EngineError::Poisoned { .. }),

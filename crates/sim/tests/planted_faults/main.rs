@@ -38,7 +38,7 @@ planted_faults! {
     planted_fault_leader_counting_its_unsynced_log_is_detected OwnLogCountedBeforeSync 1,
     planted_fault_apply_before_the_local_sync_is_detected AppliedBeforeOwnSync 1,
     planted_fault_lease_forgotten_after_restart_is_detected LeaseForgottenAfterRestart 68,
-    planted_fault_lease_starting_at_the_response_is_detected LeaseFromAnswer 117,
+    planted_fault_lease_starting_at_the_response_is_detected LeaseFromResponse 117,
     planted_fault_replaying_missed_ticks_in_a_burst_is_detected TickBurst 12,
     planted_fault_accepting_a_late_timeout_now_is_detected LateTimeoutNow 17,
     planted_fault_read_without_a_generation_recheck_is_detected ReadWithoutSecondCheck 26,

@@ -6,7 +6,7 @@ use strata_raft::Storage;
 
 use super::*;
 use crate::engine::{Durability, Engine, EngineKind, Engines, ReadView};
-use crate::error::{Error, IdentFault};
+use crate::error::{Error, IdentError};
 use crate::mem::{Fault, MemEngine};
 use crate::peer_storage::{PeerStorage, PeerStorageOptions};
 use crate::region_records::read_all_region_states;
@@ -176,12 +176,12 @@ fn interrupted_bootstrap_can_be_repeated() {
 fn bootstrap_is_refused_in_an_initialised_dir() {
     let (engines, ident) = bootstrapped();
     let result = write_bootstrap(&engines, &ident, &[]);
-    assert_eq!(result, Err(Error::Ident(IdentFault::NotNew)));
+    assert_eq!(result, Err(Error::Ident(IdentError::NotNew)));
 }
 
 #[test]
 fn identity_missing_from_one_engine_is_refused() {
-    let missing = |engine| Err(Error::Ident(IdentFault::Missing { engine }));
+    let missing = |engine| Err(Error::Ident(IdentError::Missing { engine }));
     let (engines, _) = bootstrapped();
     assert!(mark_admitted(&engines).unwrap().admitted);
     assert!(read_ident(&engines).unwrap().unwrap().admitted);
@@ -203,7 +203,7 @@ fn engines_from_different_dirs_are_refused() {
     let mixed = Engines::new(first.kv, second.raft);
     assert!(matches!(
         read_ident(&mixed),
-        Err(Error::Ident(IdentFault::Differ { .. }))
+        Err(Error::Ident(IdentError::Differ { .. }))
     ));
 }
 
@@ -214,7 +214,7 @@ fn raft_log_without_a_data_engine_is_refused() {
     batch.put(Cf::RaftLog, keys::raft_log(1, 6), "an entry");
     engines.raft.write(&batch, Durability::Synced).unwrap();
     let without_kv = Engines::new(MemEngine::new(EngineKind::Kv), engines.raft.clone());
-    let missing = IdentFault::Missing {
+    let missing = IdentError::Missing {
         engine: EngineKind::Kv,
     };
     assert_eq!(read_ident(&without_kv), Err(Error::Ident(missing)));

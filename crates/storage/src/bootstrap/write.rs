@@ -10,7 +10,7 @@ use strata_proto::stratapb::{RaftApplyState, StoreIdent};
 use super::{BOOTSTRAP_INDEX, BOOTSTRAP_TERM};
 use crate::batch::WriteBatch;
 use crate::engine::{Cf, Direction, Durability, Engine, EngineKind, Engines, ReadView};
-use crate::error::{Error, IdentFault};
+use crate::error::{Error, IdentError};
 use crate::keys;
 use crate::record::{self, RecordKind};
 use crate::region_records::{write_apply_state, write_raft_state, write_region_state};
@@ -29,7 +29,7 @@ pub fn write_bootstrap<E: Engine>(
     regions: &[Region],
 ) -> Result<(), Error> {
     if read_ident(engines)?.is_some() {
-        return Err(Error::Ident(IdentFault::NotNew));
+        return Err(Error::Ident(IdentError::NotNew));
     }
     let mut raft = WriteBatch::new();
     let mut kv = WriteBatch::new();
@@ -55,7 +55,7 @@ pub fn write_bootstrap<E: Engine>(
 /// # Errors
 /// Engine errors, or `Ident` if the directory has no identity.
 pub fn mark_admitted<E: Engine>(engines: &Engines<E>) -> Result<StoreIdent, Error> {
-    let mut ident = read_ident(engines)?.ok_or(Error::Ident(IdentFault::Missing {
+    let mut ident = read_ident(engines)?.ok_or(Error::Ident(IdentError::Missing {
         engine: EngineKind::Kv,
     }))?;
     ident.admitted = true;
@@ -85,12 +85,12 @@ pub fn read_ident<E: ReadView>(engines: &Engines<E>) -> Result<Option<StoreIdent
         // Only the Raft engine has an identity. That is normal after an interrupted bootstrap, but
         // such a store is not admitted and has no log. Otherwise the data engine was lost.
         (None, Some(ident)) if ident.admitted || has_log(&engines.raft)? => {
-            Err(Error::Ident(IdentFault::Missing {
+            Err(Error::Ident(IdentError::Missing {
                 engine: EngineKind::Kv,
             }))
         }
         (None, Some(_)) => Ok(None),
-        (Some(_), None) => Err(Error::Ident(IdentFault::Missing {
+        (Some(_), None) => Err(Error::Ident(IdentError::Missing {
             engine: EngineKind::Raft,
         })),
         (Some(kv), Some(raft)) => {
@@ -98,7 +98,7 @@ pub fn read_ident<E: ReadView>(engines: &Engines<E>) -> Result<Option<StoreIdent
             if key(&kv) == key(&raft) {
                 Ok(Some(kv))
             } else {
-                Err(Error::Ident(IdentFault::Differ {
+                Err(Error::Ident(IdentError::Differ {
                     kv: key(&kv),
                     raft: key(&raft),
                 }))

@@ -10,8 +10,8 @@ use super::DataDirError;
 use crate::damage::Damage;
 use crate::disk::DiskEngine;
 use crate::engine::{EngineError, EngineKind};
-use crate::error::{Error, RecordFault};
-use crate::raft_log::LogFault;
+use crate::error::{Error, RecordError};
+use crate::raft_log::LogError;
 use crate::rocks::{OpenError, VerifyError, reports_corruption};
 
 /// The directory in the Raft engine's that holds the scratch files while a table is verified.
@@ -64,7 +64,7 @@ impl DataDirError {
             }
             // A record that cannot be parsed has a valid checksum, and is from another version.
             Self::Engine(OpenError::DamagedRaftLog(damage)) => {
-                !matches!(damage.fault, LogFault::Unparsable(_))
+                !matches!(damage.cause, LogError::Unparsable(_))
             }
             Self::Engine(error) => matches!(
                 error,
@@ -87,7 +87,7 @@ impl Error {
                 !detail.contains("IO error") || missing_file(detail).is_some()
             }
             // A malformed record with a valid checksum is from another version.
-            Self::CorruptRecord { fault, .. } => *fault != RecordFault::Protobuf,
+            Self::CorruptRecord { cause, .. } => *cause != RecordError::Protobuf,
             Self::CorruptEntry { .. } | Self::CorruptValue { .. } | Self::StartCheck { .. } => true,
             Self::Engine(_) | Self::Ident(_) => false,
         }

@@ -23,7 +23,7 @@ use strata_raft::EntryId;
 use super::read::read_entry;
 use crate::bootstrap::{FIRST_ALLOCATED_ID, first_apply_state, first_raft_state};
 use crate::engine::{Cf, Direction, Engine, Engines, ReadView};
-use crate::error::{Error, StartFault};
+use crate::error::{Error, StartCheckError};
 use crate::keys;
 use crate::region_records::{read_apply_state, read_raft_state};
 
@@ -39,7 +39,7 @@ pub(super) struct Checked {
 pub(super) fn check<E: Engine>(engines: &Engines<E>, region_id: u64) -> Result<Checked, Error> {
     let raft_state = read_raft_state(&engines.raft, region_id)?;
     let apply_state = read_apply_state(&engines.kv, region_id)?;
-    let fault = |fault| Error::StartCheck { region_id, fault };
+    let failure = |cause| Error::StartCheck { region_id, cause };
     let raft_state = match &apply_state {
         Some(apply) if is_fresh_split_region(region_id, apply) => {
             Some(split_raft_state(raft_state))
@@ -50,18 +50,18 @@ pub(super) fn check<E: Engine>(engines: &Engines<E>, region_id: u64) -> Result<C
         (Some(raft), Some(apply)) => (raft, apply),
         (None, Some(apply)) => {
             let applied = apply.applied_index;
-            return Err(fault(StartFault::MissingRaftState { applied }));
+            return Err(failure(StartCheckError::MissingRaftState { applied }));
         }
         // A replica that was created by a message may have voted, but cannot have a log.
         (Some(raft), None) if raft.last_index == 0 => (raft, RaftApplyState::default()),
         (Some(raft), None) => {
             let last = raft.last_index;
-            return Err(fault(StartFault::MissingApplyState { last }));
+            return Err(failure(StartCheckError::MissingApplyState { last }));
         }
         (None, None) => Default::default(),
     };
     let mut hard_state = raft_state.hard_state.unwrap_or_default();
-    check_indexes(&apply_state, &hard_state, raft_state.last_index).map_err(fault)?;
+    check_indexes(&apply_state, &hard_state, raft_state.last_index).map_err(failure)?;
     let log_bytes = check_log(
         &engines.raft,
         region_id,
@@ -78,7 +78,7 @@ pub(super) fn check<E: Engine>(engines: &Engines<E>, region_id: u64) -> Result<C
         )?,
     };
     if hard_state.term < last.term {
-        return Err(fault(StartFault::TermBehindLog {
+        return Err(failure(StartCheckError::TermBehindLog {
             term: hard_state.term,
             last_term: last.term,
         }));
@@ -128,17 +128,17 @@ fn check_indexes(
     apply: &RaftApplyState,
     hard_state: &HardState,
     last: u64,
-) -> Result<(), StartFault> {
+) -> Result<(), StartCheckError> {
     let (truncated, applied) = (apply.truncated_index, apply.applied_index);
     if truncated > applied {
-        return Err(StartFault::TruncatedAboveApplied { truncated, applied });
+        return Err(StartCheckError::TruncatedAboveApplied { truncated, applied });
     }
     if applied > last {
-        return Err(StartFault::AppliedAboveLast { applied, last });
+        return Err(StartCheckError::AppliedAboveLast { applied, last });
     }
     let commit = hard_state.commit;
     if commit > last {
-        return Err(StartFault::CommitAboveLast { commit, last });
+        return Err(StartCheckError::CommitAboveLast { commit, last });
     }
     Ok(())
 }
@@ -156,7 +156,7 @@ fn check_log(
     let mut bytes = 0;
     let start = keys::raft_log(region_id, next);
     let (_, end) = keys::raft_log_range(region_id);
-    let mut fault = None;
+    let mut cause = None;
     let mut visit = |key: &[u8], value: &[u8]| match keys::parse_raft_log(key) {
         Some((_, index)) if index == next && index <= last => {
             next += 1;
@@ -164,7 +164,7 @@ fn check_log(
             ControlFlow::Continue(())
         }
         Some((_, index)) if next > last => {
-            fault = Some(StartFault::EntryAfterLast { index, last });
+            cause = Some(StartCheckError::EntryAfterLast { index, last });
             ControlFlow::Break(())
         }
         // A later index or a malformed key means that `next` is missing.
@@ -177,15 +177,15 @@ fn check_log(
         Direction::Forward,
         &mut visit,
     )?;
-    if fault.is_none() && next <= last {
-        fault = Some(StartFault::MissingEntry {
+    if cause.is_none() && next <= last {
+        cause = Some(StartCheckError::MissingEntry {
             index: next,
             truncated,
             last,
         });
     }
-    match fault {
-        Some(fault) => Err(Error::StartCheck { region_id, fault }),
+    match cause {
+        Some(cause) => Err(Error::StartCheck { region_id, cause }),
         None => Ok(bytes),
     }
 }
@@ -201,12 +201,12 @@ fn check_applied_term(
         return Ok(());
     }
     let expected = apply.applied_term;
-    let fault = StartFault::TermMismatch {
+    let cause = StartCheckError::TermMismatch {
         index,
         found,
         expected,
     };
-    Err(Error::StartCheck { region_id, fault })
+    Err(Error::StartCheck { region_id, cause })
 }
 
 fn term_at(

@@ -12,7 +12,7 @@ use strata_raft::{Storage, StorageError, entry_bytes};
 
 use super::*;
 use crate::engine::{Durability, EngineError, ReadView};
-use crate::error::{RecordFault, StartFault};
+use crate::error::{RecordError, StartCheckError};
 use crate::mem::{Fault, MemEngine};
 use crate::record::RecordKind;
 use crate::region_records::{write_apply_state, write_region_state};

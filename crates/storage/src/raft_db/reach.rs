@@ -17,7 +17,7 @@ use crate::raft_log::{DiskDir, read_marker};
 use crate::rocks::{
     BATCH_NUMBER_KEY, EngineOptions, Inner, OpenError, OpenWith, RocksReader, check_current,
 };
-use crate::wal::{WalDamage, WalFault, log_files};
+use crate::wal::{WalDamage, WalError, log_files};
 
 /// How far the valid batches in the tables and WAL files extend.
 pub(super) struct Reach {
@@ -197,14 +197,14 @@ fn reach(tables: u64, synced: u64, logs: Vec<ScannedLog>) -> Reach {
         let stop = match log.batches {
             Some((found, _)) if found > last + 1 => {
                 let expected = last + 1;
-                Some((0, WalFault::Gap { expected, found }))
+                Some((0, WalError::Gap { expected, found }))
             }
             batches => {
                 last = last.max(batches.map_or(0, |(_, end)| end));
                 log.stop
             }
         };
-        let Some((offset, fault)) = stop else {
+        let Some((offset, cause)) = stop else {
             continue;
         };
         let rest: Vec<_> = logs.clone().collect();
@@ -217,7 +217,7 @@ fn reach(tables: u64, synced: u64, logs: Vec<ScannedLog>) -> Reach {
         let damage = WalDamage {
             file: log.file,
             offset,
-            fault,
+            cause,
         };
         let later = rest.into_iter().map(|log| log.file).collect();
         return Reach {
@@ -241,7 +241,7 @@ mod tests {
         ScannedLog {
             file: format!("{number}.log").into(),
             batches,
-            stop: damaged.then_some((100, WalFault::Record)),
+            stop: damaged.then_some((100, WalError::Record)),
             synced: 0,
         }
     }

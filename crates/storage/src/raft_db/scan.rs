@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 
 use super::{MARK_BYTES, Mark};
 use crate::rocks::BATCH_NUMBER_KEY;
-use crate::wal::{BLOCK_BYTES, HEADER_BYTES, WalFault, checksum_matches, log_files};
+use crate::wal::{BLOCK_BYTES, HEADER_BYTES, WalError, checksum_matches, log_files};
 
 /// Record types: a whole record, or its first, middle or last fragment.
 const WHOLE: u8 = 1;
@@ -35,7 +35,7 @@ pub(super) struct ScannedLog {
     /// Numbers of the first and last batch, or `None` if there are no batches.
     pub batches: Option<(u64, u64)>,
     /// The byte offset at which the valid part ends, and the reason.
-    pub stop: Option<(u64, WalFault)>,
+    pub stop: Option<(u64, WalError)>,
     /// The highest batch number that any mark reports as synced, including the marks after `stop`.
     pub synced: u64,
 }
@@ -86,7 +86,7 @@ impl Partial {
 
     /// Returns the batch's mark, `None` for an empty batch, or an error if the mark is missing or
     /// invalid.
-    fn mark(&self) -> Result<Option<Mark>, WalFault> {
+    fn mark(&self) -> Result<Option<Mark>, WalError> {
         if self.bytes == BATCH_HEADER_BYTES {
             return Ok(None);
         }
@@ -95,16 +95,16 @@ impl Partial {
         expected.push(MARK_BYTES as u8);
         match self.end.strip_prefix(&expected[..]) {
             Some(mark) if self.bytes >= BATCH_HEADER_BYTES + MARK_CHANGE_BYTES => {
-                Mark::decode(mark).map(Some).ok_or(WalFault::Unnumbered)
+                Mark::decode(mark).map(Some).ok_or(WalError::Unnumbered)
             }
-            _ => Err(WalFault::Unnumbered),
+            _ => Err(WalError::Unnumbered),
         }
     }
 }
 
 impl ScannedLog {
-    fn stop_at(&mut self, offset: u64, fault: WalFault) {
-        self.stop.get_or_insert((offset, fault));
+    fn stop_at(&mut self, offset: u64, cause: WalError) {
+        self.stop.get_or_insert((offset, cause));
     }
 
     fn read(&mut self, mut file: impl Read, length: u64) -> io::Result<()> {
@@ -129,7 +129,7 @@ impl ScannedLog {
                 let begun = partial.take();
                 if !is_intact || matches!(kind, MIDDLE | LAST) != begun.is_some() {
                     let stop_offset = begun.as_ref().map_or(offset, |batch| batch.offset);
-                    self.stop_at(stop_offset, WalFault::Record);
+                    self.stop_at(stop_offset, WalError::Record);
                 }
                 let batch = match kind {
                     WHOLE | FIRST if is_intact => Some(Partial::begin(offset)),
@@ -153,11 +153,11 @@ impl ScannedLog {
             if at < filled && (filled < BLOCK_BYTES || filled - at >= HEADER_BYTES) {
                 let stop_offset = start - (filled - at) as u64;
                 let stop_offset = partial.take().map_or(stop_offset, |batch| batch.offset);
-                self.stop_at(stop_offset, WalFault::Record);
+                self.stop_at(stop_offset, WalError::Record);
             }
         }
         if let Some(batch) = partial {
-            self.stop_at(batch.offset, WalFault::Record);
+            self.stop_at(batch.offset, WalError::Record);
         }
         Ok(())
     }
@@ -167,7 +167,7 @@ impl ScannedLog {
         let mark = match batch.mark() {
             Ok(None) => return,
             Ok(Some(mark)) => mark,
-            Err(fault) => return self.stop_at(batch.offset, fault),
+            Err(cause) => return self.stop_at(batch.offset, cause),
         };
         self.synced = self.synced.max(mark.synced);
         if self.stop.is_some() {
@@ -178,7 +178,7 @@ impl ScannedLog {
             self.batches = Some((first, mark.number));
         } else {
             let (expected, found) = (last + 1, mark.number);
-            self.stop_at(batch.offset, WalFault::Gap { expected, found });
+            self.stop_at(batch.offset, WalError::Gap { expected, found });
         }
     }
 }

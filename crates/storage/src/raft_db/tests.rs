@@ -15,7 +15,7 @@ use tempfile::TempDir;
 use super::*;
 use crate::mem::MemEngine;
 use crate::rocks::{RaftEngineKind, image};
-use crate::wal::WalFault;
+use crate::wal::WalError;
 
 /// Two memtable sizes: one that holds everything a test writes, and one that is flushed often.
 const MEMTABLES: [usize; 2] = [1 << 20, 64 << 10];
@@ -129,9 +129,9 @@ fn refused(dir: &Path) -> OpenError {
     error
 }
 
-fn fault(error: &OpenError) -> WalFault {
+fn failure(error: &OpenError) -> WalError {
     match error {
-        OpenError::DamagedWal { damage, .. } => damage.fault,
+        OpenError::DamagedWal { damage, .. } => damage.cause,
         other => panic!("expected damage, got {other}"),
     }
 }
@@ -177,13 +177,13 @@ fn bad_input_raft_db_refuses_corrupt_synced_batches() {
         let dir = image::copy(original.path());
         let hole = length / 2..length / 2 + 4096.min(length / 4);
         change(&dir.path().join(name), |bytes| bytes[hole].fill(0));
-        assert_eq!(fault(&refused(dir.path())), WalFault::Record);
+        assert_eq!(failure(&refused(dir.path())), WalError::Record);
         // The end is missing: first part of a record, then the whole file.
         let dir = image::copy(original.path());
         change(&dir.path().join(name), |bytes| {
             bytes.truncate(bytes.len() - 3)
         });
-        assert_eq!(fault(&refused(dir.path())), WalFault::Record);
+        assert_eq!(failure(&refused(dir.path())), WalError::Record);
         let dir = image::copy(original.path());
         fs::remove_file(dir.path().join(name)).unwrap();
         let error = refused(dir.path());
@@ -256,7 +256,7 @@ fn crash_rule_raft_db_detects_corruption_despite_a_stale_marker() {
         let dir = image::copy(original.path());
         let log = dir.path().join(log.file_name().unwrap());
         change(&log, |bytes| bytes[byte] ^= 1);
-        assert_eq!(fault(&refused(dir.path())), WalFault::Record, "{byte}");
+        assert_eq!(failure(&refused(dir.path())), WalError::Record, "{byte}");
     }
     assert_eq!(entries(&open(original.path())), ENTRIES);
 }

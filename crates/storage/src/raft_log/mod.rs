@@ -50,7 +50,7 @@ pub(crate) use files::{DiskDir, DiskFile};
 use log::{Log, LogView};
 pub(crate) use recovery::RecoveryError;
 pub(crate) use recovery::read_marker;
-pub use recovery::{LogDamage, LogFault};
+pub use recovery::{LogDamage, LogError};
 pub(crate) use synced_marker::{SyncedMarker, SyncedPoint};
 
 /// Returns whether a directory contains log files.

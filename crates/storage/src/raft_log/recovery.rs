@@ -30,7 +30,7 @@ const READ_BYTES: usize = 1 << 20;
 
 /// How the log is corrupt.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum LogFault {
+pub enum LogError {
     /// A file does not start with a valid header.
     #[error("damaged header at offset 0")]
     Header,
@@ -57,20 +57,20 @@ pub enum LogFault {
 
 /// Corruption in one of the log's files.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{}: {fault}", file.display())]
+#[error("{}: {cause}", file.display())]
 pub struct LogDamage {
     /// Path of the corrupt file.
     pub file: PathBuf,
     /// How the file is corrupt.
-    pub fault: LogFault,
+    pub cause: LogError,
 }
 
 impl LogDamage {
     /// Returns advice for the operator.
     #[must_use]
     pub fn advice(&self) -> &'static str {
-        match self.fault {
-            LogFault::SyncedMarker => "restore it, or remove it to start without this check",
+        match self.cause {
+            LogError::SyncedMarker => "restore it, or remove it to start without this check",
             _ => "restore the file, or treat the node as lost (docs/operating.md)",
         }
     }
@@ -147,23 +147,23 @@ pub(super) fn recover<D: LogDir>(
     write: bool,
 ) -> Result<Recovered<D::File>, RecoveryError> {
     let mut by_generation: BTreeMap<u64, (u32, D::File, FileHeader)> = BTreeMap::new();
-    let damage = |number, fault| LogDamage {
+    let damage = |number, cause| LogDamage {
         file: dir.path(number),
-        fault,
+        cause,
     };
     let mut numbers = dir.list()?;
     numbers.sort_unstable();
     for number in numbers {
         let file = dir.open(number, write)?;
         match read_header(&file)? {
-            None => return Err(damage(number, LogFault::Header).into()),
+            None => return Err(damage(number, LogError::Header).into()),
             Some(header) => {
                 let generation = header.generation;
                 if by_generation
                     .insert(generation, (number, file, header))
                     .is_some()
                 {
-                    return Err(damage(number, LogFault::DuplicateGeneration(generation)).into());
+                    return Err(damage(number, LogError::DuplicateGeneration(generation)).into());
                 }
             }
         }
@@ -177,7 +177,7 @@ pub(super) fn recover<D: LogDir>(
     if newest < marked.generation {
         let damage = LogDamage {
             file: dir.marker_path(),
-            fault: LogFault::NewestMissing(marked.generation),
+            cause: LogError::NewestMissing(marked.generation),
         };
         return Err(damage.into());
     }
@@ -185,7 +185,7 @@ pub(super) fn recover<D: LogDir>(
     // Check for gaps before scanning, because the file before a gap would appear to be truncated.
     for (expected, (generation, (number, ..))) in (oldest..).zip(&live_files) {
         if *generation != expected {
-            return Err(damage(*number, LogFault::Missing(expected)).into());
+            return Err(damage(*number, LogError::Missing(expected)).into());
         }
     }
     let old = by_generation.into_iter();
@@ -264,7 +264,7 @@ pub(crate) fn read_marker<D: LogDir>(dir: &D) -> Result<SyncedPoint, RecoveryErr
     synced_marker::read(dir)?.map_err(|synced_marker::Damaged| {
         let damage = LogDamage {
             file: dir.marker_path(),
-            fault: LogFault::SyncedMarker,
+            cause: LogError::SyncedMarker,
         };
         damage.into()
     })
@@ -306,7 +306,7 @@ impl<D: LogDir> FileScan<'_, D> {
             }
             let payload = &record[RECORD_HEADER_BYTES..];
             let applied = index.apply_record(self.number, at, payload);
-            applied.map_err(|_| self.damage(LogFault::Unparsable(at)))?;
+            applied.map_err(|_| self.damage(LogError::Unparsable(at)))?;
             while unproven.front().is_some_and(|(of, _)| *of <= header.synced) {
                 unproven.pop_front();
             }
@@ -316,11 +316,11 @@ impl<D: LogDir> FileScan<'_, D> {
         }
         match until {
             Some(until) if sequence < until => {
-                return Err(self.damage(LogFault::Record(at)).into());
+                return Err(self.damage(LogError::Record(at)).into());
             }
             Some(_) => {}
             None if sequence <= self.marked || self.was_synced(&mut window, at, sequence)? => {
-                return Err(self.damage(LogFault::Record(at)).into());
+                return Err(self.damage(LogError::Record(at)).into());
             }
             None => {}
         }
@@ -362,10 +362,10 @@ impl<D: LogDir> FileScan<'_, D> {
         Ok(false)
     }
 
-    fn damage(&self, fault: LogFault) -> LogDamage {
+    fn damage(&self, cause: LogError) -> LogDamage {
         LogDamage {
             file: self.dir.path(self.number),
-            fault,
+            cause,
         }
     }
 }

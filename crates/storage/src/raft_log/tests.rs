@@ -18,7 +18,7 @@ use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
 use super::log::Log;
-use super::recovery::{LogFault, RecoveryError};
+use super::recovery::{LogError, RecoveryError};
 use crate::batch::{Change, WriteBatch};
 use crate::engine::{Cf, Direction, Durability, EngineError};
 use crate::keys;
@@ -43,13 +43,13 @@ fn try_open(dir: &MemDir, file_bytes: u64) -> Result<Log<MemDir>, RecoveryError>
 }
 
 /// Checks that opening the log fails, and returns the number of the corrupt file and the error.
-fn refusal(dir: &MemDir) -> (u32, LogFault) {
+fn refusal(dir: &MemDir) -> (u32, LogError) {
     match try_open(dir, FILE_BYTES) {
         Ok(_) => panic!("the log is damaged and was opened"),
         Err(RecoveryError::System(error)) => panic!("expected corruption, got {error}"),
         Err(RecoveryError::Damage(damage)) => {
             let number = damage.file.file_stem().unwrap().to_str().unwrap();
-            (number.parse().unwrap(), damage.fault)
+            (number.parse().unwrap(), damage.cause)
         }
     }
 }

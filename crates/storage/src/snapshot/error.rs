@@ -10,7 +10,7 @@ use crate::error::Error;
 
 /// How a snapshot's metadata is invalid.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum MetaFault {
+pub enum MetaError {
     /// Not a well-formed message.
     #[error("not a well-formed message")]
     Malformed,
@@ -146,7 +146,7 @@ pub enum SnapshotError {
     },
     /// The metadata is inconsistent with itself or with its Raft message.
     #[error("invalid snapshot metadata: {0}")]
-    BadMeta(#[from] MetaFault),
+    BadMeta(#[from] MetaError),
     /// The total size of all snapshot files would exceed the limit. Retry later.
     #[error("{wanted} more bytes needed for snapshots, with {used} of {bytes_max} in use")]
     SizeLimitExceeded {

@@ -29,7 +29,7 @@ use strata_proto::raft_serverpb::{PeerState, RaftLocalState, RegionLocalState};
 use strata_proto::stratapb::{MergeStatus, RaftApplyState, SnapshotMeta};
 
 use super::clear::{clear_data, clear_region, overlaps, uncovered};
-use super::error::{MetaFault, SnapshotError};
+use super::error::{MetaError, SnapshotError};
 use super::reference::SnapshotRef;
 use super::table::SnapshotEngine;
 use crate::batch::WriteBatch;
@@ -55,7 +55,7 @@ pub fn check_install<'a>(
     own: Option<(&Region, u64)>,
     others: impl IntoIterator<Item = &'a Region>,
 ) -> Result<(), SnapshotError> {
-    let region = meta.region.as_ref().ok_or(MetaFault::Region)?;
+    let region = meta.region.as_ref().ok_or(MetaError::Region)?;
     let region_id = region.id;
     if let Some((own, applied)) = own {
         if own.id != region_id {
@@ -125,7 +125,7 @@ pub fn begin_install<'a>(
     meta: &'a SnapshotMeta,
     hard_state: &HardState,
 ) -> Result<BeginInstall, SnapshotError> {
-    let region = meta.region.as_ref().ok_or(MetaFault::Region)?;
+    let region = meta.region.as_ref().ok_or(MetaError::Region)?;
     let region_id = region.id;
     if hard_state.term < meta.term {
         return Err(SnapshotError::TermBehind {

@@ -9,7 +9,7 @@ use strata_proto::metapb::Region;
 use strata_proto::stratapb::{SnapshotForm, SnapshotMeta};
 
 use super::content::Content;
-use super::error::{MetaFault, SnapshotError};
+use super::error::{MetaError, SnapshotError};
 use crate::bootstrap::hash64;
 use crate::region_records::conf_state_of;
 
@@ -39,25 +39,25 @@ pub fn total_bytes(meta: &SnapshotMeta) -> u64 {
 ///
 /// # Errors
 /// The first problem that is found.
-pub fn check(meta: &SnapshotMeta, form: SnapshotForm) -> Result<(), MetaFault> {
-    let region = meta.region.as_ref().ok_or(MetaFault::Region)?;
+pub fn check(meta: &SnapshotMeta, form: SnapshotForm) -> Result<(), MetaError> {
+    let region = meta.region.as_ref().ok_or(MetaError::Region)?;
     if region.id == 0 || region.region_epoch.is_none() || region.peers.is_empty() {
-        return Err(MetaFault::Region);
+        return Err(MetaError::Region);
     }
     if !region.end_key.is_empty() && region.start_key >= region.end_key {
-        return Err(MetaFault::Range);
+        return Err(MetaError::Range);
     }
     if meta.index == 0 || meta.term == 0 {
-        return Err(MetaFault::Position {
+        return Err(MetaError::Position {
             index: meta.index,
             term: meta.term,
         });
     }
     if meta.conf_state.as_ref() != Some(&conf_state_of(region)) {
-        return Err(MetaFault::ConfState);
+        return Err(MetaError::ConfState);
     }
     if meta.form != i32::from(form) {
-        return Err(MetaFault::Form {
+        return Err(MetaError::Form {
             found: meta.form,
             expected: form.into(),
         });
@@ -65,7 +65,7 @@ pub fn check(meta: &SnapshotMeta, form: SnapshotForm) -> Result<(), MetaFault> {
     check_files(meta, region)?;
     let expected = snapshot_id(meta);
     if meta.id != expected {
-        return Err(MetaFault::Id {
+        return Err(MetaError::Id {
             found: meta.id,
             expected,
         });
@@ -73,11 +73,11 @@ pub fn check(meta: &SnapshotMeta, form: SnapshotForm) -> Result<(), MetaFault> {
     Ok(())
 }
 
-fn check_files(meta: &SnapshotMeta, region: &Region) -> Result<(), MetaFault> {
+fn check_files(meta: &SnapshotMeta, region: &Region) -> Result<(), MetaError> {
     let mut last = None;
     let mut total = 0u64;
     for file in &meta.files {
-        let foreign = || MetaFault::File(file.name.clone());
+        let foreign = || MetaError::File(file.name.clone());
         let content = Content::from_name(&file.name).ok_or_else(foreign)?;
         if last >= Some(content) || content.range(region).is_none() {
             return Err(foreign());
@@ -85,7 +85,7 @@ fn check_files(meta: &SnapshotMeta, region: &Region) -> Result<(), MetaFault> {
         last = Some(content);
         total = total.saturating_add(file.length);
         if file.length == 0 || total > BYTES_BOUND {
-            return Err(MetaFault::Length {
+            return Err(MetaError::Length {
                 name: file.name.clone(),
                 length: file.length,
             });
@@ -126,10 +126,10 @@ pub fn to_raft(meta: &SnapshotMeta) -> Snapshot {
 /// # Errors
 /// `BadMeta`.
 pub fn from_raft(snapshot: &Snapshot, form: SnapshotForm) -> Result<SnapshotMeta, SnapshotError> {
-    let meta = SnapshotMeta::decode(snapshot.data.clone()).map_err(|_| MetaFault::Malformed)?;
+    let meta = SnapshotMeta::decode(snapshot.data.clone()).map_err(|_| MetaError::Malformed)?;
     check(&meta, form)?;
     if snapshot.metadata != to_raft(&meta).metadata {
-        return Err(MetaFault::Message.into());
+        return Err(MetaError::Message.into());
     }
     Ok(meta)
 }

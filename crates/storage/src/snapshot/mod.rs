@@ -49,7 +49,7 @@ mod table;
 pub use clear::{clear_region, overlaps};
 pub use content::Content;
 pub use disk_files::DiskFiles;
-pub use error::{MetaFault, SnapshotError};
+pub use error::{MetaError, SnapshotError};
 pub use files::{FileStamp, FileStore};
 pub use generate::{Generated, Generator};
 pub use install::{

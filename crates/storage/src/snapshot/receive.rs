@@ -266,24 +266,24 @@ impl<F: FileStore> Receiver<F> {
     /// so that it is sent again. Returns the stamp of each file.
     fn verify_parts(&mut self) -> Result<Vec<Option<FileStamp>>, SnapshotError> {
         let files = self.guard.manager.files();
-        let (mut stamps, mut first_fault) = (Vec::new(), None);
+        let (mut stamps, mut first_error) = (Vec::new(), None);
         for (part, file) in self.parts.iter_mut().zip(&self.meta.files) {
             match check_part(files, part, file) {
                 Ok(()) => stamps.push(files.stamp(&part.name)?),
                 Err(
-                    fault @ (SnapshotError::FileChecksum { .. } | SnapshotError::FileLength { .. }),
+                    cause @ (SnapshotError::FileChecksum { .. } | SnapshotError::FileLength { .. }),
                 ) => {
                     *part = open_part(files, part.name.clone(), SnapshotPart::default())?;
-                    first_fault.get_or_insert(fault);
+                    first_error.get_or_insert(cause);
                 }
                 Err(error) => return Err(error),
             }
         }
-        match first_fault {
+        match first_error {
             None => Ok(stamps),
-            Some(fault) => {
+            Some(cause) => {
                 self.sync()?;
-                Err(fault)
+                Err(cause)
             }
         }
     }

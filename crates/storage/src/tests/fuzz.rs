@@ -19,7 +19,7 @@ use strata_proto::stratapb::{
 use strata_raft::Storage as _;
 
 use crate::bootstrap::{ClusterSpec, layout_of_ident, read_ident, write_bootstrap};
-use crate::error::{Error, RecordFault};
+use crate::error::{Error, RecordError};
 use crate::record::{self, RecordKind};
 use crate::{
     Cf, Direction, Durability, Engine, Engines, MemEngine, PeerStorage, PeerStorageOptions,
@@ -109,7 +109,7 @@ where
             let again = record::encode(key, &other);
             assert_eq!(record::decode(kind, key, &again), Ok(other), "{kind}");
         }
-        Err(Error::CorruptRecord { fault, .. }) => assert_eq!(fault, RecordFault::Protobuf),
+        Err(Error::CorruptRecord { cause, .. }) => assert_eq!(cause, RecordError::Protobuf),
         Err(other) => panic!("{kind}: refused as {other}"),
     }
 }

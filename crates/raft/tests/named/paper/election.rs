@@ -217,7 +217,7 @@ fn ticks_until_campaign(node: &mut Node) -> usize {
     panic!("no campaign after {} ticks", 4 * ELECTION_TICKS);
 }
 
-fn hear_from_leader(node: &mut Node) {
+fn receive_from_leader(node: &mut Node) {
     let term = node.term();
     node.step(append(2, node.id, term, (0, 0), &[], 0));
     assert_eq!(node.role(), Role::Follower);
@@ -233,7 +233,7 @@ fn election_timeout_is_randomized(role: Role) {
     }
     for _ in 0..50 * ELECTION_TICKS {
         if role == Role::Follower {
-            hear_from_leader(&mut node);
+            receive_from_leader(&mut node);
         }
         seen.insert(ticks_until_campaign(&mut node));
         node.sent();

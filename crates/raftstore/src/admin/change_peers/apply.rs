@@ -22,7 +22,7 @@ impl<E: Engine> ApplyBatch<'_, E> {
     ) -> Result<RegionResponse, Error> {
         let region_id = peer.region.id;
         let region = change_region(&peer.region, changes)
-            .map_err(|fault| InvalidRequest::PeerChange { region_id, fault })?;
+            .map_err(|cause| InvalidRequest::PeerChange { region_id, cause })?;
         let own = find_peer_on(&peer.region, self.store_id).copied();
         peer.region = Arc::new(region.clone());
         self.changes.push(RegionChange::Conf {

@@ -6,7 +6,7 @@
 //!    is the admin command with the epoch and clock.
 //! 3. Every replica checks the epoch's `conf_ver` and `version`, and computes the same region
 //!    (`apply`). The RegionLocalState is added to the write batch, which is not synced (rule
-//!    `change-committed-for-good`). A removed replica writes its tombstone instead.
+//!    `commit-before-change`). A removed replica writes its tombstone instead.
 //! 4. The Raft core receives the new membership, and only then the applied index. The store FSM
 //!    updates `LocalRegions`, and the scheduler receives a report. A removed peer is destroyed
 //!    (`destroy`).
@@ -36,7 +36,7 @@ use strata_proto::raft_cmdpb::{ChangePeerRequest, ChangePeerV2Request};
 use strata_raft::{ConfChangeError, Membership};
 use strata_storage::{Engine, conf_state_of};
 
-use crate::error::{Error, InvalidRequest, PeerChangeFault};
+use crate::error::{Error, InvalidRequest, PeerChangeError};
 use crate::local_regions::{find_peer, find_peer_on, is_joint};
 use crate::message::store::StoreRequest;
 use crate::peer::Peer;
@@ -55,7 +55,7 @@ impl<E: Engine> Peer<E> {
         changes: &[PeerChange],
     ) -> Result<(), Error> {
         let region_id = self.region.id;
-        let invalid = |fault| InvalidRequest::PeerChange { region_id, fault };
+        let invalid = |cause| InvalidRequest::PeerChange { region_id, cause };
         let next = change_region(&self.region, changes).map_err(invalid)?;
         let simple = changes.len() == 1;
         let removes_leader = |change: &PeerChange| {
@@ -68,7 +68,7 @@ impl<E: Engine> Peer<E> {
         };
         if changes.iter().any(removes_leader) {
             let peer_id = self.peer.id;
-            return Err(invalid(PeerChangeFault::Leads { peer_id }).into());
+            return Err(invalid(PeerChangeError::Leads { peer_id }).into());
         }
         if !self.majority_is_caught_up(&next) {
             return Err(Error::ServerIsBusy {

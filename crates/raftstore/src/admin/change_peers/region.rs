@@ -13,7 +13,7 @@
 
 use strata_proto::metapb::{Peer, PeerRole, Region, RegionEpoch};
 
-use crate::error::PeerChangeFault;
+use crate::error::PeerChangeError;
 use crate::local_regions::{find_peer, find_peer_on, is_joint};
 use crate::request::{PeerChange, PeerChangeKind};
 
@@ -21,12 +21,12 @@ use crate::request::{PeerChange, PeerChangeKind};
 pub(crate) const MAX_PEER_CHANGES: usize = 32;
 
 /// Validates changes as far as possible without knowing their region.
-pub(crate) fn check_changes(changes: &[PeerChange]) -> Result<(), PeerChangeFault> {
+pub(crate) fn check_changes(changes: &[PeerChange]) -> Result<(), PeerChangeError> {
     if changes.is_empty() {
-        return Err(PeerChangeFault::NoChange);
+        return Err(PeerChangeError::NoChange);
     }
     if changes.len() > MAX_PEER_CHANGES {
-        return Err(PeerChangeFault::TooMany {
+        return Err(PeerChangeError::TooMany {
             changes: changes.len(),
             limit: MAX_PEER_CHANGES,
         });
@@ -34,11 +34,11 @@ pub(crate) fn check_changes(changes: &[PeerChange]) -> Result<(), PeerChangeFaul
     for (at, change) in changes.iter().enumerate() {
         let Peer { id, store_id, .. } = change.peer;
         if id == 0 || store_id == 0 {
-            return Err(PeerChangeFault::NoId);
+            return Err(PeerChangeError::NoId);
         }
         let same = |other: &PeerChange| other.peer.id == id || other.peer.store_id == store_id;
         if changes[..at].iter().any(same) {
-            return Err(PeerChangeFault::NamedTwice { peer_id: id });
+            return Err(PeerChangeError::NamedTwice { peer_id: id });
         }
     }
     Ok(())
@@ -49,33 +49,37 @@ pub(crate) fn check_changes(changes: &[PeerChange]) -> Result<(), PeerChangeFaul
 pub(crate) fn change_region(
     region: &Region,
     changes: &[PeerChange],
-) -> Result<Region, PeerChangeFault> {
+) -> Result<Region, PeerChangeError> {
     if changes.is_empty() {
         return leave_joint(region);
     }
     check_changes(changes)?;
     if is_joint(region) {
-        return Err(PeerChangeFault::AlreadyJoint);
+        return Err(PeerChangeError::AlreadyJoint);
     }
     let joint = changes.len() > 1;
     let mut next = region.clone();
     for change in changes {
-        make_change(&mut next, change, joint)?;
+        apply_change(&mut next, change, joint)?;
     }
     if joint && !is_joint(&next) {
         // Only learners changed. A joint membership is recorded in the voters' roles, so the region
         // would not show that Raft has entered one.
-        return Err(PeerChangeFault::OnlyLearners);
+        return Err(PeerChangeError::OnlyLearners);
     }
     let votes = |peer: &Peer| matches!(peer.role(), PeerRole::Voter | PeerRole::IncomingVoter);
     if !next.peers.iter().any(votes) {
-        return Err(PeerChangeFault::NoVoterLeft);
+        return Err(PeerChangeError::NoVoterLeft);
     }
     raise_conf_ver(&mut next, changes.len() as u64);
     Ok(next)
 }
 
-fn make_change(next: &mut Region, change: &PeerChange, joint: bool) -> Result<(), PeerChangeFault> {
+fn apply_change(
+    next: &mut Region,
+    change: &PeerChange,
+    joint: bool,
+) -> Result<(), PeerChangeError> {
     use PeerChangeKind::{AddLearner, AddVoter, Remove};
     let Peer {
         id: peer_id,
@@ -83,14 +87,14 @@ fn make_change(next: &mut Region, change: &PeerChange, joint: bool) -> Result<()
         ..
     } = change.peer;
     if let Some(other) = find_peer_on(next, store_id).filter(|other| other.id != peer_id) {
-        return Err(PeerChangeFault::OtherPeerOnStore {
+        return Err(PeerChangeError::OtherPeerOnStore {
             store_id,
             peer_id: other.id,
         });
     }
     let known = find_peer(next, peer_id);
     if let Some(other) = known.filter(|known| known.store_id != store_id) {
-        return Err(PeerChangeFault::OtherStore {
+        return Err(PeerChangeError::OtherStore {
             peer_id,
             store_id: other.store_id,
         });
@@ -109,16 +113,16 @@ fn make_change(next: &mut Region, change: &PeerChange, joint: bool) -> Result<()
         (AddVoter, None | Some(PeerRole::Learner)) => voter,
         (AddLearner, None) => PeerRole::Learner,
         (AddLearner, Some(PeerRole::Voter)) => demoted,
-        (Remove, None) => return Err(PeerChangeFault::NoSuchPeer { peer_id }),
+        (Remove, None) => return Err(PeerChangeError::NoSuchPeer { peer_id }),
         (Remove, Some(PeerRole::Voter)) if joint => {
-            return Err(PeerChangeFault::VoterRemovedInJoint { peer_id });
+            return Err(PeerChangeError::VoterRemovedInJoint { peer_id });
         }
         (Remove, Some(_)) => {
             next.peers.retain(|peer| peer.id != peer_id);
             return Ok(());
         }
         (AddVoter | AddLearner, Some(_)) => {
-            return Err(PeerChangeFault::NothingToDo { peer_id });
+            return Err(PeerChangeError::NothingToDo { peer_id });
         }
     };
     match next.peers.iter_mut().find(|peer| peer.id == peer_id) {
@@ -133,9 +137,9 @@ fn make_change(next: &mut Region, change: &PeerChange, joint: bool) -> Result<()
     Ok(())
 }
 
-fn leave_joint(region: &Region) -> Result<Region, PeerChangeFault> {
+fn leave_joint(region: &Region) -> Result<Region, PeerChangeError> {
     if !is_joint(region) {
-        return Err(PeerChangeFault::NotJoint);
+        return Err(PeerChangeError::NotJoint);
     }
     let mut next = region.clone();
     let mut changed = 0;
@@ -238,12 +242,12 @@ mod tests {
         assert_eq!(shown(&joint), (roles, 6));
         assert_eq!(
             change_region(&joint, &[change(Remove, 2)]),
-            Err(PeerChangeFault::AlreadyJoint)
+            Err(PeerChangeError::AlreadyJoint)
         );
         let left = change_region(&joint, &[]).unwrap();
         let roles = vec![(1, Learner), (2, Voter), (3, Voter), (4, Learner)];
         assert_eq!(shown(&left), (roles, 8));
-        assert_eq!(change_region(&left, &[]), Err(PeerChangeFault::NotJoint));
+        assert_eq!(change_region(&left, &[]), Err(PeerChangeError::NotJoint));
     }
 
     #[test]
@@ -252,39 +256,39 @@ mod tests {
         let refused = |changes: &[PeerChange]| change_region(&start, changes).unwrap_err();
         assert_eq!(
             refused(&[change(Remove, 9)]),
-            PeerChangeFault::NoSuchPeer { peer_id: 9 }
+            PeerChangeError::NoSuchPeer { peer_id: 9 }
         );
         assert_eq!(
             refused(&[change(AddVoter, 1)]),
-            PeerChangeFault::NothingToDo { peer_id: 1 }
+            PeerChangeError::NothingToDo { peer_id: 1 }
         );
         assert_eq!(
             refused(&[change(AddVoter, 4), change(Remove, 1)]),
-            PeerChangeFault::VoterRemovedInJoint { peer_id: 1 }
+            PeerChangeError::VoterRemovedInJoint { peer_id: 1 }
         );
         assert_eq!(
             refused(&[change(AddLearner, 4), change(AddLearner, 5)]),
-            PeerChangeFault::OnlyLearners
+            PeerChangeError::OnlyLearners
         );
         assert_eq!(
             refused(&[change(AddLearner, 1), change(AddLearner, 2)]),
-            PeerChangeFault::NoVoterLeft
+            PeerChangeError::NoVoterLeft
         );
         assert_eq!(
             refused(&[change(AddVoter, 4), change(Remove, 4)]),
-            PeerChangeFault::NamedTwice { peer_id: 4 }
+            PeerChangeError::NamedTwice { peer_id: 4 }
         );
-        assert_eq!(refused(&[change(AddVoter, 0)]), PeerChangeFault::NoId);
+        assert_eq!(refused(&[change(AddVoter, 0)]), PeerChangeError::NoId);
         let mut elsewhere = change(AddVoter, 3);
         elsewhere.peer.store_id = 8;
-        let known = PeerChangeFault::OtherStore {
+        let known = PeerChangeError::OtherStore {
             peer_id: 3,
             store_id: 3,
         };
         assert_eq!(refused(&[elsewhere]), known);
         let mut second = change(AddVoter, 8);
         second.peer.store_id = 3;
-        let known = PeerChangeFault::OtherPeerOnStore {
+        let known = PeerChangeError::OtherPeerOnStore {
             store_id: 3,
             peer_id: 3,
         };
@@ -292,11 +296,11 @@ mod tests {
         let alone = region(&[(1, Voter)]);
         assert_eq!(
             change_region(&alone, &[change(Remove, 1)]),
-            Err(PeerChangeFault::NoVoterLeft)
+            Err(PeerChangeError::NoVoterLeft)
         );
         let many: Vec<_> = (10..10 + MAX_PEER_CHANGES as u64 + 1)
             .map(|id| change(AddVoter, id))
             .collect();
-        assert!(matches!(refused(&many), PeerChangeFault::TooMany { .. }));
+        assert!(matches!(refused(&many), PeerChangeError::TooMany { .. }));
     }
 }

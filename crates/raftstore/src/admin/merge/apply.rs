@@ -1,5 +1,5 @@
 //! Applies the steps of a merge. No batch is synced, because a lost step is replayed from the log
-//! (rule `change-committed-for-good`).
+//! (rule `commit-before-change`).
 
 use std::sync::Arc;
 
@@ -13,7 +13,7 @@ use strata_storage::{Cf, Engine, RecordKind, keys, live_region_state, record, wr
 use super::leftover::tombstone_of_source;
 use crate::apply::{ApplyBatch, ApplyPeer};
 use crate::error::Error;
-use crate::fault::{ApplyFault, ReadFault};
+use crate::fatal::{ApplyError, ReadError};
 use crate::local_regions::range_version;
 use crate::message::apply::{MergeApplied, RegionChange};
 use crate::request::RegionResponse;
@@ -24,7 +24,7 @@ impl<E: Engine> ApplyBatch<'_, E> {
         &mut self,
         peer: &mut ApplyPeer,
         command: &MergeCommand,
-    ) -> Result<Result<RegionResponse, Error>, ApplyFault> {
+    ) -> Result<Result<RegionResponse, Error>, ApplyError> {
         let (region_id, step) = (peer.region.id, command.step());
         let attempt = command.attempt.unwrap_or_default();
         let status = peer.merge.as_deref().copied().unwrap_or_default();
@@ -69,10 +69,10 @@ impl<E: Engine> ApplyBatch<'_, E> {
         peer: &mut ApplyPeer,
         attempt: &MergeAttempt,
         command: &MergeCommand,
-    ) -> Result<(), ApplyFault> {
+    ) -> Result<(), ApplyError> {
         let source = self.frozen_source(attempt)?;
         let source = source.filter(|source| source.start_key == command.source_start_key);
-        let source = source.ok_or(ApplyFault::SourceMissing {
+        let source = source.ok_or(ApplyError::SourceMissing {
             region_id: peer.region.id,
             source_id: attempt.source_id,
         })?;
@@ -104,7 +104,7 @@ impl<E: Engine> ApplyBatch<'_, E> {
     }
 
     /// Reads this store's replica of the source, if it is frozen for the attempt.
-    fn frozen_source(&mut self, attempt: &MergeAttempt) -> Result<Option<Region>, ReadFault> {
+    fn frozen_source(&mut self, attempt: &MergeAttempt) -> Result<Option<Region>, ReadError> {
         let key = keys::region_state(attempt.source_id);
         let Some(stored) = self.overlay.get(self.kv, Cf::Raft, &key)? else {
             return Ok(None);

@@ -2,7 +2,7 @@
 //! regions.
 //!
 //! The batch is not synced: after a crash, the split is replayed from the log, whose commit index
-//! is synced (rule `change-committed-for-good`). No data is moved. Each new region starts with the
+//! is synced (rule `commit-before-change`). No data is moved. Each new region starts with the
 //! old region's clock and a copy of its client sessions, so that an operation can be retried in
 //! whichever region now holds its key.
 
@@ -21,7 +21,7 @@ use super::region::split_region;
 use crate::apply::sessions::{SessionContext, SessionId, SessionTable};
 use crate::apply::{ApplyBatch, ApplyPeer, clock_of};
 use crate::error::{Error, InvalidRequest};
-use crate::fault::{ApplyFault, ReadFault};
+use crate::fatal::{ApplyError, ReadError};
 use crate::local_regions::find_peer_on;
 use crate::message::apply::{RegionChange, SplitApplied};
 use crate::request::RegionResponse;
@@ -37,11 +37,11 @@ impl<E: Engine> ApplyBatch<'_, E> {
         &mut self,
         peer: &mut ApplyPeer,
         split: &BatchSplitRequest,
-    ) -> Result<Result<RegionResponse, Error>, ApplyFault> {
+    ) -> Result<Result<RegionResponse, Error>, ApplyError> {
         let region_id = peer.region.id;
         let mut parts = match split_region(&peer.region, split) {
             Ok(parts) => parts,
-            Err(fault) => return Ok(Err(InvalidRequest::Split { region_id, fault }.into())),
+            Err(cause) => return Ok(Err(InvalidRequest::Split { region_id, cause }.into())),
         };
         let response = RegionResponse::Regions(parts.clone());
         let rest = parts.pop().expect("a split leaves the old region");
@@ -68,7 +68,7 @@ impl<E: Engine> ApplyBatch<'_, E> {
         peer: &mut ApplyPeer,
         part: Region,
         sessions: &[(SessionId, ClientSession)],
-    ) -> Result<Option<(Arc<Region>, PeerMeta)>, ApplyFault> {
+    ) -> Result<Option<(Arc<Region>, PeerMeta)>, ApplyError> {
         let own = find_peer_on(&part, self.store_id).copied();
         let own = own.unwrap_or_else(|| {
             panic!(
@@ -80,11 +80,11 @@ impl<E: Engine> ApplyBatch<'_, E> {
         let found = self
             .overlay
             .get(self.kv, Cf::Raft, &key)
-            .map_err(ReadFault::from)?;
+            .map_err(ReadError::from)?;
         let found: Option<RegionLocalState> = found
             .map(|stored| record::decode(RecordKind::RegionLocalState, &key, &stored))
             .transpose()
-            .map_err(ReadFault::from)?;
+            .map_err(ReadError::from)?;
         if let Some(found) = found {
             // The new region can only have a tombstone here. Before the old region arrived on this
             // store, one message created the new region's peer and a later message destroyed it.

@@ -10,7 +10,7 @@
 //!    split is applied, because the new epoch would make them fail.
 //! 3. Every replica checks the epoch's `conf_ver` and `version`, and writes the records of all
 //!    resulting regions in one batch (`apply`), which is not synced (rule
-//!    `change-committed-for-good`).
+//!    `commit-before-change`).
 //! 4. The old region's peer adopts and publishes its smaller range, so that it serves no key that
 //!    another region may write (`old`). The store FSM then adds all parts to `LocalRegions` in one
 //!    change, and tells the shards to create the new peers (`new`).

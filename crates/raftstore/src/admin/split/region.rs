@@ -18,7 +18,7 @@ use strata_proto::metapb::{Peer, Region, RegionEpoch};
 use strata_proto::raft_cmdpb::{BatchSplitRequest, SplitRequest};
 use strata_storage::{keys, memcomparable};
 
-use crate::error::{Error, InvalidRequest, SplitFault};
+use crate::error::{Error, InvalidRequest, SplitError};
 use crate::level::SPLIT_LEVEL;
 use crate::local_regions::{SYSTEM_REGION_ID, is_joint};
 use crate::options::StoreOptions;
@@ -32,16 +32,16 @@ pub(crate) fn check_split_form(
     region_id: u64,
     split_keys: &[Bytes],
 ) -> Result<(), Error> {
-    let invalid = |fault| InvalidRequest::Split { region_id, fault };
+    let invalid = |cause| InvalidRequest::Split { region_id, cause };
     if region_id == SYSTEM_REGION_ID {
-        return Err(invalid(SplitFault::SystemRegion).into());
+        return Err(invalid(SplitError::SystemRegion).into());
     }
     if options.cluster_level.get() < SPLIT_LEVEL {
-        return Err(invalid(SplitFault::NotYet).into());
+        return Err(invalid(SplitError::NotYet).into());
     }
     check_split_keys(split_keys).map_err(invalid)?;
     if let Some(key) = split_keys.iter().find(|key| !keys::may_be_boundary(key)) {
-        return Err(invalid(SplitFault::NotEncoded { key: key.clone() }).into());
+        return Err(invalid(SplitError::NotEncoded { key: key.clone() }).into());
     }
     let limit_bytes = memcomparable::encoded_len(options.max_key_bytes);
     match split_keys.iter().find(|key| key.len() > limit_bytes) {
@@ -55,19 +55,19 @@ pub(crate) fn check_split_form(
 }
 
 /// Validates split keys as far as possible without knowing their region.
-fn check_split_keys(keys: &[Bytes]) -> Result<(), SplitFault> {
+fn check_split_keys(keys: &[Bytes]) -> Result<(), SplitError> {
     if keys.is_empty() {
-        return Err(SplitFault::NoKey);
+        return Err(SplitError::NoKey);
     }
     if keys.len() > MAX_SPLIT_KEYS {
-        return Err(SplitFault::TooMany {
+        return Err(SplitError::TooMany {
             keys: keys.len(),
             limit: MAX_SPLIT_KEYS,
         });
     }
     match keys.windows(2).find(|pair| pair[0] >= pair[1]) {
         None => Ok(()),
-        Some(pair) => Err(SplitFault::NotAscending {
+        Some(pair) => Err(SplitError::NotAscending {
             key: pair[1].clone(),
         }),
     }
@@ -85,7 +85,7 @@ pub(crate) fn prepare_split(
     region: &Region,
     keys: &[Bytes],
     ids: Range<u64>,
-) -> Result<BatchSplitRequest, SplitFault> {
+) -> Result<BatchSplitRequest, SplitError> {
     // Check the keys before the IDs, so that a caller can validate split keys by sending a request
     // without IDs.
     check_split(region, keys)?;
@@ -98,9 +98,9 @@ fn split_request(
     region: &Region,
     keys: &[Bytes],
     ids: Range<u64>,
-) -> Result<BatchSplitRequest, SplitFault> {
+) -> Result<BatchSplitRequest, SplitError> {
     if ids.end.saturating_sub(ids.start) < split_ids(region, keys.len()) {
-        return Err(SplitFault::Ids);
+        return Err(SplitError::Ids);
     }
     let mut ids = ids;
     let requests = keys.iter().map(|key| SplitRequest {
@@ -118,19 +118,19 @@ fn split_request(
 }
 
 /// Checks that a region can be split at these keys.
-fn check_split(region: &Region, keys: &[Bytes]) -> Result<(), SplitFault> {
+fn check_split(region: &Region, keys: &[Bytes]) -> Result<(), SplitError> {
     if region.id == SYSTEM_REGION_ID {
-        return Err(SplitFault::SystemRegion);
+        return Err(SplitError::SystemRegion);
     }
     if is_joint(region) {
-        return Err(SplitFault::Joint);
+        return Err(SplitError::Joint);
     }
     check_split_keys(keys)?;
     let inside = |key: &Bytes| {
         *key > region.start_key && (region.end_key.is_empty() || *key < region.end_key)
     };
     match keys.iter().find(|key| !inside(key)) {
-        Some(key) => Err(SplitFault::NotInside { key: key.clone() }),
+        Some(key) => Err(SplitError::NotInside { key: key.clone() }),
         None => Ok(()),
     }
 }
@@ -139,7 +139,7 @@ fn check_split(region: &Region, keys: &[Bytes]) -> Result<(), SplitFault> {
 pub(crate) fn split_region(
     region: &Region,
     split: &BatchSplitRequest,
-) -> Result<Vec<Region>, SplitFault> {
+) -> Result<Vec<Region>, SplitError> {
     let keys: Vec<Bytes> = split
         .requests
         .iter()
@@ -174,11 +174,11 @@ pub(crate) fn split_region(
 }
 
 /// Returns a new peer for each of the region's peers, on the same store and with the same role.
-fn new_peers(region: &Region, request: &SplitRequest) -> Result<Vec<Peer>, SplitFault> {
+fn new_peers(region: &Region, request: &SplitRequest) -> Result<Vec<Peer>, SplitError> {
     let ids = &request.new_peer_ids;
     let missing = request.new_region_id <= SYSTEM_REGION_ID || ids.contains(&0);
     if missing || ids.len() != region.peers.len() {
-        return Err(SplitFault::Ids);
+        return Err(SplitError::Ids);
     }
     let peers = region.peers.iter().zip(ids);
     Ok(peers.map(|(peer, id)| Peer { id: *id, ..*peer }).collect())
@@ -208,7 +208,7 @@ mod tests {
         }
     }
 
-    fn split(keys: &[&'static str]) -> Result<Vec<Region>, SplitFault> {
+    fn split(keys: &[&'static str]) -> Result<Vec<Region>, SplitError> {
         let keys: Vec<Bytes> = keys
             .iter()
             .map(|key| Bytes::from_static(key.as_bytes()))
@@ -251,36 +251,36 @@ mod tests {
     #[test]
     fn invalid_split_is_refused() {
         let key = |key: &'static str| Bytes::from_static(key.as_bytes());
-        assert_eq!(split(&[]), Err(SplitFault::NoKey));
+        assert_eq!(split(&[]), Err(SplitError::NoKey));
         for outside in ["a", "c", "t", "x"] {
-            let fault = SplitFault::NotInside { key: key(outside) };
-            assert_eq!(split(&[outside]), Err(fault));
+            let cause = SplitError::NotInside { key: key(outside) };
+            assert_eq!(split(&[outside]), Err(cause));
         }
         for wrong in [["g", "g"], ["m", "g"]] {
-            let fault = SplitFault::NotAscending { key: key("g") };
-            assert_eq!(split(&wrong), Err(fault));
+            let cause = SplitError::NotAscending { key: key("g") };
+            assert_eq!(split(&wrong), Err(cause));
         }
         let many: Vec<Bytes> = (0..1000).map(|n| format!("d{n:04}").into()).collect();
-        let too_many = SplitFault::TooMany {
+        let too_many = SplitError::TooMany {
             keys: 1000,
             limit: MAX_SPLIT_KEYS,
         };
         assert_eq!(check_split_keys(&many), Err(too_many));
         assert_eq!(
             split_request(&region(), &many[..2], 5..12),
-            Err(SplitFault::Ids)
+            Err(SplitError::Ids)
         );
         let request = split_request(&region(), &many[..1], 100..104).unwrap();
         let system = Region { id: 1, ..region() };
         assert_eq!(
             split_region(&system, &request),
-            Err(SplitFault::SystemRegion)
+            Err(SplitError::SystemRegion)
         );
         let mut joint = region();
         joint.peers[1].role = PeerRole::DemotingVoter.into();
-        assert_eq!(split_region(&joint, &request), Err(SplitFault::Joint));
+        assert_eq!(split_region(&joint, &request), Err(SplitError::Joint));
         let mut fewer = region();
         fewer.peers.pop();
-        assert_eq!(split_region(&fewer, &request), Err(SplitFault::Ids));
+        assert_eq!(split_region(&fewer, &request), Err(SplitError::Ids));
     }
 }

@@ -20,7 +20,7 @@ fn apply_admin(
     cmd_type: AdminCmdType,
     (conf_ver, version): (u64, u64),
     is_conf_change: bool,
-) -> Result<ApplyOutput, ApplyFault> {
+) -> Result<ApplyOutput, ApplyError> {
     let peer = |id| Peer {
         id,
         store_id: id,
@@ -107,8 +107,8 @@ fn admin_command_takes_effect_only_if_the_whole_epoch_matches() {
 fn admin_command_in_the_wrong_kind_of_entry_stops_the_store_even_with_a_stale_epoch() {
     for cmd_type in COMMANDS {
         let is_conf_change = cmd_type != AdminCmdType::ChangePeerV2;
-        let fault = apply_admin(cmd_type, (0, 0), is_conf_change).err();
+        let cause = apply_admin(cmd_type, (0, 0), is_conf_change).err();
         let (region_id, index) = (REGION, 6);
-        assert_eq!(fault, Some(ApplyFault::UnknownEntry { region_id, index }));
+        assert_eq!(cause, Some(ApplyError::UnknownEntry { region_id, index }));
     }
 }

@@ -210,7 +210,7 @@ fn apply_one(
     (shard, kv): &mut (ApplyShard, MemEngine),
     region_id: u64,
     entry: &Entry,
-) -> Result<ApplyOutput, ApplyFault> {
+) -> Result<ApplyOutput, ApplyError> {
     let task = ApplyTask::Entries(EntriesTask {
         region_id,
         entries: vec![entry.clone()],
@@ -250,7 +250,7 @@ fn fuzz_replicas_handle_arbitrary_entries_identically() {
                     assert_eq!(first, second);
                     let known = matches!(
                         first,
-                        ApplyFault::CorruptEntry { .. } | ApplyFault::UnknownEntry { .. }
+                        ApplyError::CorruptEntry { .. } | ApplyError::UnknownEntry { .. }
                     );
                     assert!(known, "{first}");
                     // A real process would stop here.

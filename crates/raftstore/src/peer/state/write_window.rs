@@ -262,8 +262,8 @@ mod tests {
             }
             for _ in 0..served(at).min(index - applied) {
                 applied += 1;
-                let (came, began) = proposed.pop_front().unwrap();
-                run.longest = run.longest.max(ms(at - came));
+                let (arrived, began) = proposed.pop_front().unwrap();
+                run.longest = run.longest.max(ms(at - arrived));
                 run.longest_in_flight = run.longest_in_flight.max(ms(at - began));
             }
             window.on_applied(applied, ms(at));

@@ -33,7 +33,7 @@ use strata_proto::metapb::Region;
 use strata_proto::raft_serverpb::RaftMessage;
 use strata_proto::stratapb::{MergeStatus, SnapshotMeta};
 use strata_raft::Ready;
-use strata_storage::snapshot::{MetaFault, SnapshotError, begin_install, check_install};
+use strata_storage::snapshot::{MetaError, SnapshotError, begin_install, check_install};
 use strata_storage::{Engine, write_region_state};
 
 use crate::admin::merge::leftover::tombstone_of_source;
@@ -123,7 +123,7 @@ impl<E: Engine> Peer<E> {
     /// Checks that a snapshot is for this peer and newer than its state, and returns its region.
     fn check_snapshot(&self, message: &RaftMessage) -> Result<Region, SnapshotError> {
         let meta = meta_of(message)?;
-        let region = meta.region.as_ref().ok_or(MetaFault::Region)?;
+        let region = meta.region.as_ref().ok_or(MetaError::Region)?;
         // The snapshot must list this peer on this store, because startup finds the peer by its
         // store ID.
         let own = find_peer_on(region, self.peer.store_id);
@@ -329,5 +329,5 @@ fn meta_of(message: &RaftMessage) -> Result<SnapshotMeta, SnapshotError> {
 }
 
 fn decode(data: Bytes) -> Result<SnapshotMeta, SnapshotError> {
-    prost::Message::decode(data).map_err(|_| MetaFault::Malformed.into())
+    prost::Message::decode(data).map_err(|_| MetaError::Malformed.into())
 }

@@ -21,7 +21,7 @@ use strata_proto::metapb::{Peer, Region};
 use strata_proto::raft_serverpb::RaftMessage;
 use strata_proto::stratapb::SnapshotMeta;
 use strata_storage::snapshot::{
-    FileStore, MetaFault, SnapshotError, SnapshotManager, SnapshotRef, check_install, from_raft,
+    FileStore, MetaError, SnapshotError, SnapshotManager, SnapshotRef, check_install, from_raft,
     overlaps,
 };
 use strata_storage::supersedes;
@@ -122,7 +122,7 @@ pub(crate) fn check_offer(
     meta: &SnapshotMeta,
     to_peer: &Peer,
 ) -> Result<(), SnapshotError> {
-    let region = meta.region.as_ref().ok_or(MetaFault::Region)?;
+    let region = meta.region.as_ref().ok_or(MetaError::Region)?;
     let region_id = region.id;
     let absent = SnapshotError::NoSuchRegion { region_id };
     if find_peer_on(region, to_peer.store_id).is_none_or(|own| own.id != to_peer.id) {

@@ -16,16 +16,16 @@ fn damaged(change: impl Fn(&mut strata_proto::stratapb::SnapshotChunk)) -> Snaps
         }
         ControlFlow::Continue(())
     });
-    let End::Refused(error, fault) = end else {
+    let End::Refused(error, cause) = end else {
         panic!("{end:?}");
     };
-    let SendFault::Refused { kind, .. } = &fault else {
-        panic!("{fault:?}");
+    let SendError::Refused { kind, .. } = &cause else {
+        panic!("{cause:?}");
     };
     assert_eq!(*kind, SnapshotRefusalKind::DamagedFrame);
     nothing_is_complete(&manager);
     let mut retry = SendRetry::new(&options(), Duration::ZERO);
-    assert!(retry.on_fault(Duration::ZERO, &fault).is_some());
+    assert!(retry.on_error(Duration::ZERO, &cause).is_some());
     let again = completes(&snapshot, &manager);
     assert_eq!(again, chunks_of(snapshot.meta()) - 5, "the first five stay");
     error
@@ -95,12 +95,12 @@ fn bad_input_end_frame_before_the_last_chunk_is_refused() {
 }
 
 /// Offers a snapshot to a follower whose check fails with `error`, and returns the sender's error.
-fn unwanted(error: SnapshotError) -> SendFault {
+fn unwanted(error: SnapshotError) -> SendError {
     offer_unwanted(error).unwrap_err()
 }
 
 /// Offers a snapshot to a follower whose check fails with `error`, and returns the sender's result.
-fn offer_unwanted(error: SnapshotError) -> Result<(), SendFault> {
+fn offer_unwanted(error: SnapshotError) -> Result<(), SendError> {
     let (snapshot, manager) = (snapshot(), manager(&MemFiles::new()));
     let (mut sender, mut receiver) = (new_sender(&snapshot), new_receiver(&manager));
     let offer = sender.next_frame().unwrap().unwrap();
@@ -117,9 +117,9 @@ fn offer_unwanted(error: SnapshotError) -> Result<(), SendFault> {
 
 #[test]
 fn bad_input_snapshot_of_an_absent_region_is_refused() {
-    let fault = unwanted(SnapshotError::NoSuchRegion { region_id: REGION });
-    assert!(is_abandoned(&fault), "{fault}");
-    assert!(fault.to_string().contains("region 7"), "{fault}");
+    let cause = unwanted(SnapshotError::NoSuchRegion { region_id: REGION });
+    assert!(is_abandoned(&cause), "{cause}");
+    assert!(cause.to_string().contains("region 7"), "{cause}");
 }
 
 #[test]
@@ -159,10 +159,10 @@ fn snapshot_refused_for_lack_of_a_slot_can_be_retried() {
     let mut slots = ReceiveSlots::new(1);
     let other = slots.enter(8, LEADER, TERM).unwrap();
     let refused = slots.enter(REGION, LEADER, TERM).unwrap_err();
-    let fault = unwanted(refused.error);
-    assert!(!is_abandoned(&fault), "{fault}");
-    let SendFault::Refused { kind, .. } = fault else {
-        panic!("{fault}");
+    let cause = unwanted(refused.error);
+    assert!(!is_abandoned(&cause), "{cause}");
+    let SendError::Refused { kind, .. } = cause else {
+        panic!("{cause}");
     };
     assert_eq!(kind, SnapshotRefusalKind::Busy);
     slots.leave(other);
@@ -181,10 +181,10 @@ fn second_stream_for_a_region_is_refused_until_the_first_closes() {
         &mut new_receiver(&manager),
         keep_running,
     );
-    let End::Refused(SnapshotError::Busy { region_id: REGION }, fault) = end else {
+    let End::Refused(SnapshotError::Busy { region_id: REGION }, cause) = end else {
         panic!("{end:?}");
     };
-    assert!(!is_abandoned(&fault), "{fault}");
+    assert!(!is_abandoned(&cause), "{cause}");
     first.close().unwrap();
     assert_eq!(
         completes(&snapshot, &manager),
@@ -201,10 +201,10 @@ fn bad_input_misaddressed_or_malformed_offers_are_refused() {
         change(&mut message);
         let mut sender = SnapshotSender::new(snapshot.clone(), message, &options(), Duration::ZERO);
         let end = run(&mut sender, &mut new_receiver(&manager), keep_running);
-        let End::Refused(error, fault) = end else {
+        let End::Refused(error, cause) = end else {
             panic!("{end:?}");
         };
-        assert!(is_abandoned(&fault), "{fault}");
+        assert!(is_abandoned(&cause), "{cause}");
         assert!(manager.list().is_empty());
         error
     };
@@ -295,7 +295,7 @@ fn bad_input_unexpected_responses_end_the_stream() {
             last = sender.handle(MS, reply);
             while last.is_ok() && sender.next_frame().unwrap().is_some() {}
         }
-        assert!(matches!(last, Err(SendFault::Unexpected(_))), "{last:?}");
+        assert!(matches!(last, Err(SendError::Unexpected(_))), "{last:?}");
         assert!(!sender.is_done());
     };
     unexpected(vec![SnapshotReply::default()]);
@@ -329,10 +329,10 @@ fn bad_input_transfer_resumes_after_the_receivers_disk_was_full() {
             ControlFlow::Continue(())
         },
     );
-    let End::Refused(SnapshotError::DiskFull { .. }, fault) = end else {
+    let End::Refused(SnapshotError::DiskFull { .. }, cause) = end else {
         panic!("{end:?}");
     };
-    assert!(is_abandoned(&fault), "Raft retries later");
+    assert!(is_abandoned(&cause), "Raft retries later");
     assert_eq!(
         completes(&snapshot, &manager),
         chunks_of(snapshot.meta()) - 3

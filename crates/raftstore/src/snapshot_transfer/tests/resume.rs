@@ -86,7 +86,7 @@ fn only_the_corrupt_file_is_resent_after_a_checksum_mismatch() {
         &mut new_receiver(&manager),
         flip,
     );
-    let End::Refused(SnapshotError::FileChecksum { .. }, SendFault::Refused { kind, .. }) = end
+    let End::Refused(SnapshotError::FileChecksum { .. }, SendError::Refused { kind, .. }) = end
     else {
         panic!("{end:?}");
     };
@@ -113,9 +113,9 @@ fn sender_times_out_when_the_receiver_is_silent() {
     sender.handle(stall - MS, response).unwrap();
     sender.check_stall(stall * 2 - MS * 2).unwrap();
     assert_eq!(sender.stalls_at(), stall * 2 - MS);
-    let fault = sender.check_stall(stall * 2 - MS).unwrap_err();
-    assert!(matches!(fault, SendFault::Stalled { .. }));
-    assert!(!is_abandoned(&fault), "a stalled stream is retried");
+    let cause = sender.check_stall(stall * 2 - MS).unwrap_err();
+    assert!(matches!(cause, SendError::Stalled { .. }));
+    assert!(!is_abandoned(&cause), "a stalled stream is retried");
     // Time spent waiting for the rate limit does not count against the receiver.
     sender.reset_stall_timer(stall * 2);
     sender.check_stall(stall * 3 - MS).unwrap();

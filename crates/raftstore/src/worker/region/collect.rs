@@ -7,7 +7,7 @@ use strata_proto::raft_serverpb::PeerState;
 use strata_storage::snapshot::{Origin, SnapshotEngine, SnapshotInfo, SnapshotKey};
 use strata_storage::{Error, ReadView, read_apply_state, read_region_state};
 
-use super::{Shared, WorkerFault, fault};
+use super::{Shared, WorkerError, failure};
 use crate::options::StoreOptions;
 
 pub(super) struct Collector {
@@ -36,7 +36,7 @@ impl Collector {
         &mut self,
         now: Duration,
         shared: &Shared<E>,
-    ) -> Result<(), WorkerFault> {
+    ) -> Result<(), WorkerError> {
         let due = *self.next_gc.get_or_insert(now + self.gc_interval);
         if now < due {
             return Ok(());
@@ -85,7 +85,7 @@ impl Collector {
         let _ = shared.snapshots.retain(keep);
         match failed {
             Some((region_id, error)) if error.is_fatal() => {
-                Err(fault(region_id, "collecting snapshots", error))
+                Err(failure(region_id, "collecting snapshots", error))
             }
             _ => Ok(()),
         }

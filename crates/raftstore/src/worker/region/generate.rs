@@ -12,7 +12,7 @@ use strata_planted::planted;
 use strata_storage::Error;
 use strata_storage::snapshot::{Content, Generated, Generator, SnapshotEngine, SnapshotError};
 
-use super::{Shared, WorkerFault, fault};
+use super::{Shared, WorkerError, failure};
 use crate::message::job::JobDone;
 
 /// Interval between progress reports.
@@ -84,7 +84,7 @@ impl<E: SnapshotEngine> Generators<E> {
         shared: &Shared<E>,
         budget_bytes: usize,
         is_blocked: impl Fn(u64) -> bool,
-    ) -> Result<Option<JobDone>, WorkerFault> {
+    ) -> Result<Option<JobDone>, WorkerError> {
         for job in self.waiting.iter_mut().filter(|job| job.bytes.is_none()) {
             job.bytes = Some(estimate(shared, job.region_id)?);
         }
@@ -138,7 +138,7 @@ impl<E: SnapshotEngine> Generators<E> {
         now: Duration,
         shared: &Shared<E>,
         job: &Waiting,
-    ) -> Result<Option<JobDone>, WorkerFault> {
+    ) -> Result<Option<JobDone>, WorkerError> {
         let region_id = job.region_id;
         let generator = match Generator::begin(&shared.snapshots, shared.kv.snapshot(), region_id) {
             Ok(generator) => Box::new(generator),
@@ -155,7 +155,7 @@ impl<E: SnapshotEngine> Generators<E> {
     }
 }
 
-fn estimate<E: SnapshotEngine>(shared: &Shared<E>, region_id: u64) -> Result<u64, WorkerFault> {
+fn estimate<E: SnapshotEngine>(shared: &Shared<E>, region_id: u64) -> Result<u64, WorkerError> {
     let Some(entry) = shared.local_regions.entry(region_id) else {
         return Ok(0);
     };
@@ -167,7 +167,7 @@ fn estimate<E: SnapshotEngine>(shared: &Shared<E>, region_id: u64) -> Result<u64
                 // Ignore the error here. The job fails later, when it reads the damaged file.
                 Err(error) if error.damage().is_some() => 0,
                 Err(error) => {
-                    return Err(fault(region_id, "measuring a region", Error::from(error)));
+                    return Err(failure(region_id, "measuring a region", Error::from(error)));
                 }
             };
         }
@@ -175,14 +175,14 @@ fn estimate<E: SnapshotEngine>(shared: &Shared<E>, region_id: u64) -> Result<u64
     Ok(bytes)
 }
 
-fn failed(region_id: u64, error: SnapshotError) -> Result<Option<JobDone>, WorkerFault> {
+fn failed(region_id: u64, error: SnapshotError) -> Result<Option<JobDone>, WorkerError> {
     let is_fatal = match &error {
         SnapshotError::Storage(error) => error.is_fatal(),
         SnapshotError::SyncFailed { .. } => true,
         _ => false,
     };
     if is_fatal {
-        return Err(fault(region_id, "generating a snapshot", error));
+        return Err(failure(region_id, "generating a snapshot", error));
     }
     let result = Err(error);
     Ok(Some(JobDone::Generated { region_id, result }))

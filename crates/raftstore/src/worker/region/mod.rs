@@ -38,7 +38,7 @@ use write::Writer;
 /// An error that prevents a worker from continuing. If a step returns it, the process must stop.
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
 #[error("region {region_id}: {job}: {error}")]
-pub struct WorkerFault {
+pub struct WorkerError {
     /// The region.
     pub region_id: u64,
     /// What the worker was doing.
@@ -47,7 +47,7 @@ pub struct WorkerFault {
     pub error: SnapshotError,
 }
 
-impl WorkerFault {
+impl WorkerError {
     /// Returns whether the cause is a damaged file of the data engine, which fails only one job.
     pub(crate) fn is_damage(&self) -> bool {
         is_damage(&self.error)
@@ -58,8 +58,8 @@ fn is_damage(error: &SnapshotError) -> bool {
     matches!(error, SnapshotError::Storage(error) if error.damage().is_some())
 }
 
-fn fault(region_id: u64, job: &'static str, error: impl Into<SnapshotError>) -> WorkerFault {
-    WorkerFault {
+fn failure(region_id: u64, job: &'static str, error: impl Into<SnapshotError>) -> WorkerError {
+    WorkerError {
         region_id,
         job,
         error: error.into(),
@@ -190,7 +190,7 @@ impl<E: SnapshotEngine> RegionWorker<E> {
         &mut self,
         now: Duration,
         budget_bytes: usize,
-    ) -> Result<Option<JobDone>, WorkerFault> {
+    ) -> Result<Option<JobDone>, WorkerError> {
         self.collector.step(now, &self.shared)?;
         if let Some(done) = self.done.pop_front() {
             return Ok(Some(done));
@@ -215,7 +215,7 @@ impl<E: SnapshotEngine> RegionWorker<E> {
         Ok(None)
     }
 
-    fn inspect(&self, job: RegionJob) -> Result<JobDone, WorkerFault> {
+    fn inspect(&self, job: RegionJob) -> Result<JobDone, WorkerError> {
         match job {
             RegionJob::CheckGenerated { region_id, meta } => Ok(JobDone::GeneratedChecked {
                 region_id,
@@ -230,7 +230,7 @@ impl<E: SnapshotEngine> RegionWorker<E> {
         }
     }
 
-    fn measure(&self, region_id: u64, bytes_max: u64) -> Result<JobDone, WorkerFault> {
+    fn measure(&self, region_id: u64, bytes_max: u64) -> Result<JobDone, WorkerError> {
         let entry = self.shared.local_regions.entry(region_id);
         let region = entry.map(|entry| entry.region.clone()).unwrap_or_default();
         let measured = match region.id {
@@ -239,7 +239,7 @@ impl<E: SnapshotEngine> RegionWorker<E> {
                 Ok(measured) => measured,
                 Err(error) if error.damage().is_some() => Measured::default(),
                 Err(error) => {
-                    return Err(fault(region_id, "measuring a region", Error::from(error)));
+                    return Err(failure(region_id, "measuring a region", Error::from(error)));
                 }
             },
         };

@@ -27,7 +27,7 @@ use strata_storage::snapshot::{
 };
 use strata_storage::{Cf, Durability, Error, WriteBatch, keys, supersedes};
 
-use super::{Shared, WorkerFault, fault, is_damage};
+use super::{Shared, WorkerError, failure, is_damage};
 use crate::local_regions::range_version;
 use crate::message::job::{JobDone, RegionJob};
 
@@ -88,7 +88,7 @@ impl<E: SnapshotEngine> Writer<E> {
         &mut self,
         now: Duration,
         shared: &Shared<E>,
-    ) -> Result<Vec<JobDone>, WorkerFault> {
+    ) -> Result<Vec<JobDone>, WorkerError> {
         if let Some(installer) = self.installer.take() {
             return self.install(now, shared, installer);
         }
@@ -118,14 +118,14 @@ impl<E: SnapshotEngine> Writer<E> {
 
     /// For a planted fault: runs a deferred clear when the worker is idle.
     #[cfg(feature = "planted-faults")]
-    pub(super) fn clear_late(&mut self, shared: &Shared<E>) -> Result<(), WorkerFault> {
+    pub(super) fn clear_late(&mut self, shared: &Shared<E>) -> Result<(), WorkerError> {
         match self.late_clears.pop_front() {
             Some(region) => self.clear(shared, &[region]),
             None => Ok(()),
         }
     }
 
-    fn start_installs(&mut self, shared: &Shared<E>) -> Result<(), WorkerFault> {
+    fn start_installs(&mut self, shared: &Shared<E>) -> Result<(), WorkerError> {
         let mut bytes = 0;
         while let Some(&RegionJob::Install {
             region_id,
@@ -136,7 +136,7 @@ impl<E: SnapshotEngine> Writer<E> {
             && self.running().all(|id| id != region_id)
         {
             let files = (shared.snapshots.find_received(region_id, index, term))
-                .map_err(|error| fault(region_id, "installing a snapshot", error))?;
+                .map_err(|error| failure(region_id, "installing a snapshot", error))?;
             bytes += total_bytes(files.meta());
             if self.installer.is_some() && bytes > GROUP_BYTES_MAX {
                 break;
@@ -161,7 +161,7 @@ impl<E: SnapshotEngine> Writer<E> {
         now: Duration,
         shared: &Shared<E>,
         mut installer: Installer<E>,
-    ) -> Result<Vec<JobDone>, WorkerFault> {
+    ) -> Result<Vec<JobDone>, WorkerError> {
         let installing = installer
             .snapshots()
             .iter()
@@ -192,14 +192,14 @@ impl<E: SnapshotEngine> Writer<E> {
                 self.retry_reason = Some((region_id, error));
                 self.not_before = now + RETRY_WAIT;
             }
-            Err(error) => return Err(fault(region_id, "installing a snapshot", error)),
+            Err(error) => return Err(failure(region_id, "installing a snapshot", error)),
         }
         self.installer = Some(installer);
         Ok(Vec::new())
     }
 
-    fn clear(&mut self, shared: &Shared<E>, regions: &[Region]) -> Result<(), WorkerFault> {
-        let failed = |region_id, error| fault(region_id, "clearing a region", Error::from(error));
+    fn clear(&mut self, shared: &Shared<E>, regions: &[Region]) -> Result<(), WorkerError> {
+        let failed = |region_id, error| failure(region_id, "clearing a region", Error::from(error));
         let (mut last, mut last_id) = (WriteBatch::new(), 0);
         for region in regions {
             self.installed.remove(&region.id);

@@ -147,16 +147,16 @@ fn invalid_conf_change_is_refused_by_the_leader() {
     let own = peer_on(&cluster, region_id, leader).id;
     let peer = peer_on(&cluster, region_id, other).id;
     let none = refused(&mut cluster, region_id, &[]);
-    assert_eq!(none, PeerChangeFault::NoChange);
-    let leads = PeerChangeFault::Leads { peer_id: own };
+    assert_eq!(none, PeerChangeError::NoChange);
+    let leads = PeerChangeError::Leads { peer_id: own };
     let removed = refused(&mut cluster, region_id, &[change(Remove, own, leader)]);
     assert_eq!(removed, leads);
     let demoted = refused(&mut cluster, region_id, &[change(AddLearner, own, leader)]);
     assert_eq!(demoted, leads);
     let voter = refused(&mut cluster, region_id, &[change(AddVoter, peer, other)]);
-    assert_eq!(voter, PeerChangeFault::NothingToDo { peer_id: peer });
+    assert_eq!(voter, PeerChangeError::NothingToDo { peer_id: peer });
     let second = refused(&mut cluster, region_id, &[change(AddVoter, 990, third)]);
-    assert!(matches!(second, PeerChangeFault::OtherPeerOnStore { .. }));
+    assert!(matches!(second, PeerChangeError::OtherPeerOnStore { .. }));
     // The refused changes had no effect.
     let region = region_on(&cluster, leader, region_id).unwrap();
     assert_eq!(region.peers.len(), 3, "nothing has changed");
@@ -304,7 +304,7 @@ fn joint_conf_change_demotes_and_then_removes_the_leader() {
     );
 }
 
-/// Rule `change-committed-for-good`: the data engine is not flushed after a membership change. If a
+/// Rule `commit-before-change`: the data engine is not flushed after a membership change. If a
 /// power cut loses the change, each store reapplies it from its own log before acting on the old
 /// region.
 #[test]

@@ -7,7 +7,7 @@ use strata_proto::eraftpb::{HardState, Message, MessageType};
 use strata_proto::metapb::{self, PeerRole, Region, RegionEpoch};
 use strata_proto::raft_serverpb::{PeerState, RaftLocalState, RaftMessage};
 use strata_raftstore::{
-    CommandOutcome, Error, InvalidRequest, JobDone, PeerChange, PeerChangeFault, PeerChangeKind,
+    CommandOutcome, Error, InvalidRequest, JobDone, PeerChange, PeerChangeError, PeerChangeKind,
     RegionResponse, RequestBody, StoreEvent, StoreOptions, find_peer_on,
 };
 use strata_storage::{
@@ -56,9 +56,9 @@ fn changed(cluster: &mut Cluster, region_id: u64, changes: &[PeerChange]) -> Reg
     }
 }
 
-fn refused(cluster: &mut Cluster, region_id: u64, changes: &[PeerChange]) -> PeerChangeFault {
+fn refused(cluster: &mut Cluster, region_id: u64, changes: &[PeerChange]) -> PeerChangeError {
     match change_peers(cluster, region_id, changes) {
-        Err(Error::Invalid(InvalidRequest::PeerChange { fault, .. })) => fault,
+        Err(Error::Invalid(InvalidRequest::PeerChange { cause, .. })) => cause,
         other => panic!("not refused: {other:?}"),
     }
 }

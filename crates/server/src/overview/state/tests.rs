@@ -97,14 +97,14 @@ fn node_counts_as_an_earlier_version_only_if_it_rejects_summaries() {
 }
 
 /// Runs node 1 through a fault that begins at second 20, and after which only the nodes in
-/// `heard` send summaries. Returns the kinds of findings in each second of the fault.
-fn during(diagnosis: &Connectivity, heard: &[u64], state: &mut State) -> Vec<Vec<Kind>> {
+/// `reachable` send summaries. Returns the kinds of findings in each second of the fault.
+fn during(diagnosis: &Connectivity, reachable: &[u64], state: &mut State) -> Vec<Vec<Kind>> {
     run(state, 0..20, |second, id| id < 3 || second < 17);
     let kinds = (20..60).map(|second| {
         let mut own = summary(1);
         own.connectivity = Some(diagnosis.clone());
         state.on_summary(seconds(second), second * 1000, own);
-        run(state, second..second + 1, |_, id| heard.contains(&id));
+        run(state, second..second + 1, |_, id| reachable.contains(&id));
         state.findings.iter().map(|finding| finding.kind).collect()
     });
     kinds.collect()

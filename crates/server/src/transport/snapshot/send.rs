@@ -12,7 +12,7 @@ use strata_proto::stratapb::store_transport_client::StoreTransportClient;
 use strata_proto::stratapb::{
     SnapshotFrame, SnapshotRefusalKind, SnapshotReply, snapshot_frame::Frame, snapshot_reply::Reply,
 };
-use strata_raftstore::{SendFault, SendRetry, SnapshotSender};
+use strata_raftstore::{SendError, SendRetry, SnapshotSender};
 use strata_storage::snapshot::{FileStore, SnapshotRef, from_raft};
 use tokio::sync::{Notify, SemaphorePermit, mpsc};
 use tokio::time::{sleep, sleep_until, timeout};
@@ -86,7 +86,7 @@ pub(super) async fn run<F: FileStore>(
     let mut stopping = attached.stopping.clone();
     let sending = async {
         if !is_queued {
-            return Err(SendFault::Broken(
+            return Err(SendError::Broken(
                 "too many snapshots are queued".to_owned(),
             ));
         }
@@ -100,7 +100,7 @@ pub(super) async fn run<F: FileStore>(
             return;
         }
         _ = stopping.wait_for(|stops| *stops) => {
-            Err(SendFault::Broken("the node is stopping".to_owned()))
+            Err(SendError::Broken("the node is stopping".to_owned()))
         }
     };
     let seconds = format!("{:.1}", (link.now() - begun).as_secs_f64());
@@ -149,10 +149,10 @@ async fn send<F: FileStore>(
     attached: &Attached,
     to_store_id: u64,
     message: &RaftMessage,
-) -> Result<u64, SendFault> {
+) -> Result<u64, SendError> {
     let raft = message.message.clone().unwrap_or_default();
     let meta = from_raft(&raft.snapshot.unwrap_or_default(), F::FORM)?;
-    let snapshot = link.manager.find_generated(&meta).ok_or(SendFault::Gone)?;
+    let snapshot = link.manager.find_generated(&meta).ok_or(SendError::Gone)?;
     let total_bytes = snapshot.total_bytes();
     let now = link.now();
     let counts = &link.counts;
@@ -181,7 +181,7 @@ async fn send<F: FileStore>(
             return Ok(total_bytes);
         };
         let error = outgoing.diagnose(error).await;
-        let Some(pause) = outgoing.retry.on_fault(link.now(), &error) else {
+        let Some(pause) = outgoing.retry.on_error(link.now(), &error) else {
             return Err(error);
         };
         link.metrics.snapshot_streams_broken.inc();
@@ -215,17 +215,17 @@ impl<'a, F: FileStore> Outgoing<'a, F> {
         );
     }
 
-    fn check_leads(&self) -> Result<(), SendFault> {
+    fn check_leads(&self) -> Result<(), SendError> {
         if self.attached.store.leads(self.message.region_id, self.term) {
             return Ok(());
         }
-        Err(SendFault::Outdated { term: self.term })
+        Err(SendError::Outdated { term: self.term })
     }
 
     /// If the receiver found a corrupt file, checks whether the local copy is the cause.
-    async fn diagnose(&self, error: SendFault) -> SendFault {
+    async fn diagnose(&self, error: SendError) -> SendError {
         let kind = match &error {
-            SendFault::Refused { kind, .. } => *kind,
+            SendError::Refused { kind, .. } => *kind,
             _ => return error,
         };
         if kind != SnapshotRefusalKind::DamagedFile {
@@ -242,13 +242,13 @@ impl<'a, F: FileStore> Outgoing<'a, F> {
             Ok(()) => error,
             Err(damage) => {
                 self.link.manager.mark_damaged(self.snapshot.key());
-                SendFault::Files(damage)
+                SendError::Files(damage)
             }
         }
     }
 
     /// Opens one stream and sends frames until the receiver has the complete snapshot.
-    async fn stream(&mut self) -> Result<(), SendFault> {
+    async fn stream(&mut self) -> Result<(), SendError> {
         let (frames, mut replies) = self.open().await?;
         let link = self.link;
         let message = self.message.clone();
@@ -303,7 +303,7 @@ impl<'a, F: FileStore> Outgoing<'a, F> {
         &self,
         mut sender: SnapshotSender<F>,
         mut replies: Streaming<SnapshotReply>,
-    ) -> SendFault {
+    ) -> SendError {
         let listen = async {
             loop {
                 let result = response(replies.message().await);
@@ -312,7 +312,7 @@ impl<'a, F: FileStore> Outgoing<'a, F> {
                 }
             }
         };
-        let silent = |_| SendFault::Broken("the stream was closed".to_owned());
+        let silent = |_| SendError::Broken("the stream was closed".to_owned());
         let result = timeout(self.link.transport.handshake_time, listen).await;
         result.unwrap_or_else(silent)
     }
@@ -356,9 +356,9 @@ impl<'a, F: FileStore> Outgoing<'a, F> {
     /// Connects and performs the handshake.
     async fn open(
         &self,
-    ) -> Result<(mpsc::Sender<SnapshotFrame>, Streaming<SnapshotReply>), SendFault> {
+    ) -> Result<(mpsc::Sender<SnapshotFrame>, Streaming<SnapshotReply>), SendError> {
         let (link, store_id) = (self.link, self.to_store_id);
-        let broken = |reason: &str| SendFault::Broken(reason.to_owned());
+        let broken = |reason: &str| SendError::Broken(reason.to_owned());
         let config = &link.transport;
         let channel = connect(&link.connections, store_id)
             .await
@@ -392,10 +392,10 @@ impl<'a, F: FileStore> Outgoing<'a, F> {
     }
 }
 
-fn response(reply: Result<Option<SnapshotReply>, Status>) -> Result<SnapshotReply, SendFault> {
+fn response(reply: Result<Option<SnapshotReply>, Status>) -> Result<SnapshotReply, SendError> {
     match reply {
         Ok(Some(reply)) => Ok(reply),
-        Ok(None) => Err(SendFault::Broken("the store closed the stream".to_owned())),
-        Err(status) => Err(SendFault::Broken(one_line(status.message()))),
+        Ok(None) => Err(SendError::Broken("the store closed the stream".to_owned())),
+        Err(status) => Err(SendError::Broken(one_line(status.message()))),
     }
 }

@@ -103,13 +103,13 @@ fn crash_rule_hard_state_is_kept_after_a_power_cut() {
     );
 }
 
-fn start_fault(engines: &Engines<MemEngine>) -> StartFault {
+fn start_fault(engines: &Engines<MemEngine>) -> StartCheckError {
     match load(engines) {
-        Err(Error::StartCheck { region_id, fault }) => {
+        Err(Error::StartCheck { region_id, cause }) => {
             assert_eq!(region_id, REGION);
-            fault
+            cause
         }
-        other => panic!("expected a start fault, got {other:?}"),
+        other => panic!("expected a start check error, got {other:?}"),
     }
 }
 
@@ -126,23 +126,23 @@ fn crash_rule_start_check_refuses_inconsistent_state() {
     let log = &[(4, 4), (5, 5)];
     assert_eq!(
         check(apply_state((3, 3), (6, 5)), 5, hard, log),
-        StartFault::AppliedAboveLast {
+        StartCheckError::AppliedAboveLast {
             applied: 6,
             last: 5
         }
     );
     assert_eq!(
         check(apply_state((5, 5), (4, 4)), 5, hard, log),
-        StartFault::TruncatedAboveApplied {
+        StartCheckError::TruncatedAboveApplied {
             truncated: 5,
             applied: 4
         }
     );
     assert_eq!(
         check(apply_state((3, 3), (3, 3)), 5, hard_state(5, 0, 6), log),
-        StartFault::CommitAboveLast { commit: 6, last: 5 }
+        StartCheckError::CommitAboveLast { commit: 6, last: 5 }
     );
-    let missing = |index| StartFault::MissingEntry {
+    let missing = |index| StartCheckError::MissingEntry {
         index,
         truncated: 3,
         last: 6,
@@ -153,11 +153,11 @@ fn crash_rule_start_check_refuses_inconsistent_state() {
     assert_eq!(check(start, 6, hard, &[(4, 4), (5, 5)]), missing(6));
     assert_eq!(
         check(start, 4, hard, log),
-        StartFault::EntryAfterLast { index: 5, last: 4 }
+        StartCheckError::EntryAfterLast { index: 5, last: 4 }
     );
     assert_eq!(
         check(apply_state((3, 3), (4, 5)), 5, hard, log),
-        StartFault::TermMismatch {
+        StartCheckError::TermMismatch {
             index: 4,
             found: 4,
             expected: 5
@@ -165,7 +165,7 @@ fn crash_rule_start_check_refuses_inconsistent_state() {
     );
     assert_eq!(
         check(start, 5, hard_state(4, 0, 3), log),
-        StartFault::TermBehindLog {
+        StartCheckError::TermBehindLog {
             term: 4,
             last_term: 5
         }
@@ -208,9 +208,9 @@ fn crash_rule_new_split_region_opens_with_only_a_vote_or_no_raft_state() {
         applied_index: 6,
         ..first
     };
-    let fault = open(None, later).unwrap_err();
-    let missing = StartFault::MissingRaftState { applied: 6 };
-    assert!(matches!(fault, Error::StartCheck { fault, .. } if fault == missing));
+    let cause = open(None, later).unwrap_err();
+    let missing = StartCheckError::MissingRaftState { applied: 6 };
+    assert!(matches!(cause, Error::StartCheck { cause, .. } if cause == missing));
 }
 
 #[test]
@@ -219,18 +219,18 @@ fn crash_rule_start_check_detects_a_lost_engine() {
     write_kv(&engines, &apply_state((3, 3), (5, 5)));
     assert_eq!(
         start_fault(&engines),
-        StartFault::MissingRaftState { applied: 5 }
+        StartCheckError::MissingRaftState { applied: 5 }
     );
     let engines = MemEngine::new_pair();
     write_raft(&engines, 5, hard_state(5, 0, 3), &[(4, 4), (5, 5)]);
     let options = PeerStorageOptions::default();
     let error = PeerStorage::open(&engines, region(), PEER, &options).unwrap_err();
-    let fault = StartFault::MissingApplyState { last: 5 };
+    let cause = StartCheckError::MissingApplyState { last: 5 };
     assert_eq!(
         error,
         Error::StartCheck {
             region_id: REGION,
-            fault
+            cause
         }
     );
     assert_eq!(
@@ -306,11 +306,11 @@ fn bad_input_flipped_bit_in_state_record_is_detected() {
     let check = |engines: &Engines<MemEngine>, expected: RecordKind, expected_key: &[u8]| {
         let error = load(engines).unwrap_err();
         assert!(error.is_fatal());
-        let Error::CorruptRecord { kind, key, fault } = &error else {
+        let Error::CorruptRecord { kind, key, cause } = &error else {
             panic!("expected a corrupt record, got {error}");
         };
         assert_eq!((*kind, key), (expected, &hex::encode(expected_key)));
-        assert!(matches!(fault, RecordFault::Checksum { .. }));
+        assert!(matches!(cause, RecordError::Checksum { .. }));
     };
     for (kind, key) in kv_records {
         for bit in [0, 9, 33] {

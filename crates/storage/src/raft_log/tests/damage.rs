@@ -17,7 +17,7 @@ use super::{
 use crate::raft_log::codec::{
     FILE_HEADER_BYTES, FileHeader, RECORD_HEADER_BYTES, RecordBuilder, RecordHeader,
 };
-use crate::raft_log::recovery::{LogFault, RecoveryError};
+use crate::raft_log::recovery::{LogError, RecoveryError};
 
 /// Size of the used part of a file header.
 const HEADER_BYTES: usize = 44;
@@ -105,7 +105,7 @@ fn any_flipped_bit_in_a_live_file_header_is_refused() {
         for bit in 0..HEADER_BYTES * 8 {
             let damaged = dir.copy();
             damaged.flip_bit(file.number, bit);
-            assert_eq!(refusal(&damaged), (file.number, LogFault::Header));
+            assert_eq!(refusal(&damaged), (file.number, LogError::Header));
         }
     }
 }
@@ -126,7 +126,7 @@ fn corrupt_record_is_refused_unless_it_could_be_a_torn_write() {
                     let bit = (*at as usize + byte) * 8 + rng.random_range(0..8);
                     let damaged = dir.copy();
                     damaged.flip_bit(file.number, bit);
-                    let expected = (file.number, LogFault::Record(*at));
+                    let expected = (file.number, LogError::Record(*at));
                     assert_eq!(refusal(&damaged), expected, "byte {byte}");
                     damaged.lose(MARKER);
                     let is_newest = file.generation == files.last().unwrap().generation;
@@ -159,7 +159,7 @@ fn corrupt_unsynced_records_are_treated_as_torn() {
     drop(log);
     assert_eq!(all(&open(&dir)).len(), 3);
     dir.flip_bit(file.number, (at as usize + 40) * 8);
-    assert_eq!(refusal(&dir), (file.number, LogFault::Record(at)));
+    assert_eq!(refusal(&dir), (file.number, LogError::Record(at)));
 }
 
 #[test]
@@ -169,11 +169,11 @@ fn synced_marker_may_be_missing_but_not_corrupt() {
     for bit in 0..length * 8 {
         let damaged = dir.copy();
         damaged.flip_bit(MARKER, bit);
-        assert_eq!(refusal(&damaged), (MARKER, LogFault::SyncedMarker));
+        assert_eq!(refusal(&damaged), (MARKER, LogError::SyncedMarker));
     }
     let cut = dir.copy();
     cut.replace(MARKER, dir.bytes(MARKER)[..length - 1].to_vec());
-    assert_eq!(refusal(&cut), (MARKER, LogFault::SyncedMarker));
+    assert_eq!(refusal(&cut), (MARKER, LogError::SyncedMarker));
     cut.lose(MARKER);
     assert_eq!(all(&open(&cut)), states[states.len() - 1]);
     assert_eq!(
@@ -198,7 +198,7 @@ fn log_truncated_within_synced_records_is_refused() {
         for left in [*at as usize, *at as usize + length - 1] {
             let cut = dir.copy();
             cut.replace(file.number, bytes[..left].to_vec());
-            assert_eq!(refusal(&cut), (file.number, LogFault::Record(*at)));
+            assert_eq!(refusal(&cut), (file.number, LogError::Record(*at)));
             cut.lose(MARKER);
             assert_eq!(all(&open(&cut)).len(), position);
         }
@@ -213,7 +213,7 @@ fn corrupt_last_record_of_an_older_file_is_refused() {
     let files = live_files(&dir);
     let (at, _) = files[0].records[0];
     dir.flip_bit(files[0].number, (at as usize + 40) * 8);
-    assert_eq!(refusal(&dir), (files[0].number, LogFault::Record(at)));
+    assert_eq!(refusal(&dir), (files[0].number, LogError::Record(at)));
 }
 
 #[test]
@@ -225,7 +225,7 @@ fn missing_file_is_refused() {
         damaged.lose(lost.number);
         match files.get(position + 1) {
             Some(next) => {
-                let expected = (next.number, LogFault::Missing(lost.generation));
+                let expected = (next.number, LogError::Missing(lost.generation));
                 assert_eq!(refusal(&damaged), expected);
             }
             // The synced marker reveals the loss of the newest file. Without the marker, the log
@@ -233,7 +233,7 @@ fn missing_file_is_refused() {
             None => {
                 assert_eq!(
                     refusal(&damaged),
-                    (MARKER, LogFault::NewestMissing(lost.generation))
+                    (MARKER, LogError::NewestMissing(lost.generation))
                 );
                 damaged.lose(MARKER);
                 check_opened_or_refused(&damaged, &states);
@@ -250,7 +250,7 @@ fn two_files_with_the_same_generation_are_refused() {
         damaged.replace(900, damaged.bytes(file.number));
         assert_eq!(
             refusal(&damaged),
-            (900, LogFault::DuplicateGeneration(file.generation))
+            (900, LogError::DuplicateGeneration(file.generation))
         );
     }
 }
@@ -264,7 +264,7 @@ fn file_with_a_zeroed_header_is_refused() {
         bytes[..FILE_HEADER_BYTES as usize].fill(0);
         damaged.replace(file.number, bytes);
         // A blank header is refused even in the newest file, which no other header refers to.
-        assert_eq!(refusal(&damaged), (file.number, LogFault::Header));
+        assert_eq!(refusal(&damaged), (file.number, LogError::Header));
     }
 }
 
@@ -312,7 +312,7 @@ fn unparsable_record_with_a_valid_checksum_is_refused() {
     let sum = crc32fast::hash(&record[4..]).to_le_bytes();
     record[..4].copy_from_slice(&sum);
     dir.replace(file.number, bytes);
-    assert_eq!(refusal(&dir), (file.number, LogFault::Unparsable(at)));
+    assert_eq!(refusal(&dir), (file.number, LogError::Unparsable(at)));
 }
 
 /// A recycled file holds records of an earlier generation after the current ones.
@@ -370,12 +370,12 @@ fn file_without_a_valid_header_is_refused() {
         noise[0] |= 1;
         let damaged = dir.copy();
         damaged.replace(800, noise);
-        assert_eq!(refusal(&damaged), (800, LogFault::Header));
+        assert_eq!(refusal(&damaged), (800, LogError::Header));
         // A file is renamed into place only after its header is written, so a blank file is
         // corrupt.
         let blank = dir.copy();
         blank.replace(800, vec![0; length]);
-        assert_eq!(refusal(&blank), (800, LogFault::Header));
+        assert_eq!(refusal(&blank), (800, LogError::Header));
     }
 }
 
@@ -422,7 +422,7 @@ fn reading_a_corrupt_value_is_an_error() {
     let file = &live_files(&dir)[0];
     other.flip_bit(file.number, (file.records[0].0 as usize + 1_000) * 8);
     let at = file.records[0].0;
-    assert_eq!(refusal(&other), (file.number, LogFault::Record(at)));
+    assert_eq!(refusal(&other), (file.number, LogError::Record(at)));
     dir.damage_in_use(file.number, file.records[0].0 as usize + 1_000);
     let found = super::get(&log, &crate::keys::raft_log(1, 1));
     assert!(

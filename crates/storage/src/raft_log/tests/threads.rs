@@ -12,7 +12,7 @@ use crate::batch::WriteBatch;
 use crate::engine::{Cf, Durability};
 use crate::keys;
 use crate::raft_log::log::Log;
-use crate::raft_log::recovery::LogFault;
+use crate::raft_log::recovery::LogError;
 
 const THREADS: u64 = 8;
 
@@ -35,7 +35,7 @@ fn synced_marker_is_updated_when_file_rotation_synced_the_record() {
     log.make_durable().unwrap();
     let newest = *dir.numbers().last().unwrap();
     dir.lose(newest);
-    assert_eq!(refusal(&dir), (MARKER, LogFault::NewestMissing(2)));
+    assert_eq!(refusal(&dir), (MARKER, LogError::NewestMissing(2)));
 }
 
 #[test]

@@ -22,13 +22,13 @@ use super::{open, options};
 use crate::batch::WriteBatch;
 use crate::disk::DiskEngine;
 use crate::engine::{Cf, Durability, Engine, EngineError, EngineKind, Engines, ReadView};
-use crate::error::{Error, StartFault};
+use crate::error::{Error, StartCheckError};
 use crate::keys;
 use crate::peer_storage::{PeerStorage, PeerStorageOptions};
-use crate::raft_log::LogFault;
+use crate::raft_log::LogError;
 use crate::region_records::{write_apply_state, write_region_state};
 use crate::rocks::OpenError;
-use crate::wal::WalFault;
+use crate::wal::WalError;
 
 const BLOCK: u64 = 32 * 1024;
 
@@ -130,18 +130,18 @@ fn crash_rule_raft_wal_recovery_never_drops_synced_records_silently() {
         let byte = rng.random_range(FIRST_RECORD..end - RECORD);
         flip(&log, byte, 1 << rng.random_range(0..8));
         let record = byte - (byte - FIRST_RECORD) % RECORD;
-        assert_eq!(damage(dir.path()), (log, LogFault::Record(record)));
+        assert_eq!(damage(dir.path()), (log, LogError::Record(record)));
     }
     let dir = copy(original.path());
     let log = log_file(dir.path());
     flip(&log, 20, 1);
-    assert_eq!(damage(dir.path()), (log, LogFault::Header));
+    assert_eq!(damage(dir.path()), (log, LogError::Header));
 }
 
 /// Returns the file and the corruption for which the Raft engine in `dir` is refused.
-fn damage(dir: &Path) -> (PathBuf, LogFault) {
+fn damage(dir: &Path) -> (PathBuf, LogError) {
     match open_raft(dir).unwrap_err() {
-        OpenError::DamagedRaftLog(damage) => (damage.file, damage.fault),
+        OpenError::DamagedRaftLog(damage) => (damage.file, damage.cause),
         other => panic!("expected damage, got {other}"),
     }
 }
@@ -165,7 +165,7 @@ fn crash_rule_kv_wal_with_a_recyclable_record_type_is_refused() {
     let OpenError::DamagedWal { damage, .. } = &error else {
         panic!("expected damage, got {error}");
     };
-    assert_eq!((damage.offset, damage.fault), (0, WalFault::ForeignType(5)));
+    assert_eq!((damage.offset, damage.cause), (0, WalError::ForeignType(5)));
     assert!(error.to_string().contains("at offset 0"), "{error}");
     assert_eq!(before, fs::read(&log).unwrap(), "the log is as it was");
 }
@@ -342,12 +342,12 @@ fn bad_input_truncated_raft_wal_is_refused() {
     std::fs::remove_file(dirs.1.path().join("synced")).unwrap();
     let engines = open_both(&dirs).unwrap();
     let error = load(&engines).unwrap_err();
-    let Error::StartCheck { region_id, fault } = &error else {
-        panic!("expected a start fault, got {error}");
+    let Error::StartCheck { region_id, cause } = &error else {
+        panic!("expected a start check error, got {error}");
     };
     assert_eq!(*region_id, REGION);
-    let StartFault::AppliedAboveLast { applied, last } = *fault else {
-        panic!("expected applied above last, got {fault}");
+    let StartCheckError::AppliedAboveLast { applied, last } = *cause else {
+        panic!("expected applied above last, got {cause}");
     };
     assert_eq!(applied, LAST);
     assert!(last < LAST && last > 5);
@@ -414,7 +414,7 @@ fn bad_input_flipped_bit_in_kv_wal_causes_replay_or_refusal() {
     compact.delete_range(Cf::RaftLog, first, kept);
     engines.raft.write(&compact, Durability::Synced).unwrap();
     let error = load(&engines).unwrap_err();
-    let fault = StartFault::MissingEntry {
+    let cause = StartCheckError::MissingEntry {
         index: 6,
         truncated: 5,
         last: LAST,
@@ -423,7 +423,7 @@ fn bad_input_flipped_bit_in_kv_wal_causes_replay_or_refusal() {
         error,
         Error::StartCheck {
             region_id: REGION,
-            fault
+            cause
         }
     );
 

@@ -6,7 +6,7 @@ use strata_proto::raft_serverpb::RaftLocalState;
 use super::*;
 use crate::peer_storage::{PeerStorage, PeerStorageOptions};
 use crate::region_records::{read_raft_state, write_raft_state};
-use crate::{Error, StartFault};
+use crate::{Error, StartCheckError};
 use prost::Message;
 use strata_raft::Storage;
 
@@ -333,16 +333,16 @@ fn crash_between_the_two_install_batches_needs_recovery() {
     let node = follower();
     drop(transfer(&snapshot, &open(&node.files)));
     run_install(&node, 1);
-    let fault = load(&node).err();
+    let cause = load(&node).err();
     assert!(
         matches!(
-            fault,
+            cause,
             Some(Error::StartCheck {
-                fault: StartFault::AppliedAboveLast { .. },
+                cause: StartCheckError::AppliedAboveLast { .. },
                 ..
             })
         ),
-        "{fault:?}"
+        "{cause:?}"
     );
     recover(&node);
     load(&node).unwrap();

@@ -139,7 +139,7 @@ fn bad_input_wrong_file_length_in_metadata_is_detected() {
     let error = manager.receive(&meta).err().unwrap();
     assert!(matches!(
         error,
-        SnapshotError::BadMeta(MetaFault::Id { .. })
+        SnapshotError::BadMeta(MetaError::Id { .. })
     ));
     // With a matching ID, the file never completes, and the received data is kept for resuming.
     meta.id = snapshot_id(&meta);
@@ -164,7 +164,7 @@ fn bad_input_wrong_file_length_in_metadata_is_detected() {
     let error = manager.receive(&meta).err().unwrap();
     assert!(matches!(
         error,
-        SnapshotError::BadMeta(MetaFault::Length { .. })
+        SnapshotError::BadMeta(MetaError::Length { .. })
     ));
     assert_eq!(manager.list().len(), 1);
 }
@@ -173,61 +173,61 @@ fn bad_input_wrong_file_length_in_metadata_is_detected() {
 fn bad_input_inconsistent_metadata_is_refused() {
     let (_, _, snapshot) = sender();
     let manager = open(&MemFiles::new());
-    let fault = |change: fn(&mut SnapshotMeta)| {
+    let failure = |change: fn(&mut SnapshotMeta)| {
         let mut meta = snapshot.meta().clone();
         change(&mut meta);
         meta.id = snapshot_id(&meta);
         match manager.receive(&meta).err() {
-            Some(SnapshotError::BadMeta(fault)) => fault,
+            Some(SnapshotError::BadMeta(cause)) => cause,
             other => panic!("{other:?}"),
         }
     };
-    assert_eq!(fault(|meta| meta.region = None), MetaFault::Region);
+    assert_eq!(failure(|meta| meta.region = None), MetaError::Region);
     assert_eq!(
-        fault(|meta| meta.region.as_mut().unwrap().peers.clear()),
-        MetaFault::Region
+        failure(|meta| meta.region.as_mut().unwrap().peers.clear()),
+        MetaError::Region
     );
     assert_eq!(
-        fault(|meta| meta.region.as_mut().unwrap().end_key = Bytes::from_static(b"a")),
-        MetaFault::Range
+        failure(|meta| meta.region.as_mut().unwrap().end_key = Bytes::from_static(b"a")),
+        MetaError::Range
     );
     assert_eq!(
-        fault(|meta| meta.term = 0),
-        MetaFault::Position {
+        failure(|meta| meta.term = 0),
+        MetaError::Position {
             index: INDEX,
             term: 0
         }
     );
-    assert_eq!(fault(|meta| meta.conf_state = None), MetaFault::ConfState);
+    assert_eq!(failure(|meta| meta.conf_state = None), MetaError::ConfState);
     assert!(matches!(
-        fault(|meta| meta.form = 1),
-        MetaFault::Form { found: 1, .. }
+        failure(|meta| meta.form = 1),
+        MetaError::Form { found: 1, .. }
     ));
-    let file = |name: &str| MetaFault::File(name.to_owned());
+    let file = |name: &str| MetaError::File(name.to_owned());
     assert_eq!(
-        fault(|meta| meta.files[0].name = "../x".into()),
+        failure(|meta| meta.files[0].name = "../x".into()),
         file("../x")
     );
     assert_eq!(
-        fault(|meta| meta.files[1].name = "default".into()),
+        failure(|meta| meta.files[1].name = "default".into()),
         file("default")
     );
-    assert_eq!(fault(|meta| meta.files.swap(0, 1)), file("default"));
+    assert_eq!(failure(|meta| meta.files.swap(0, 1)), file("default"));
     assert_eq!(
-        fault(|meta| meta.files[5].name = "system".into()),
+        failure(|meta| meta.files[5].name = "system".into()),
         file("system")
     );
     assert!(matches!(
-        fault(|meta| meta.files[3].length = 0),
-        MetaFault::Length { .. }
+        failure(|meta| meta.files[3].length = 0),
+        MetaError::Length { .. }
     ));
     let mut raft = to_raft(snapshot.meta());
     raft.metadata.as_mut().unwrap().index += 1;
     let error = from_raft(&raft, MemFiles::FORM).unwrap_err();
-    assert_eq!(error, SnapshotError::BadMeta(MetaFault::Message));
+    assert_eq!(error, SnapshotError::BadMeta(MetaError::Message));
     raft.data = Bytes::from_static(&[0xff; 9]);
     let error = from_raft(&raft, MemFiles::FORM).unwrap_err();
-    assert_eq!(error, SnapshotError::BadMeta(MetaFault::Malformed));
+    assert_eq!(error, SnapshotError::BadMeta(MetaError::Malformed));
     assert!(names(manager.files()).is_empty());
 }
 

@@ -58,11 +58,11 @@ fn corrupt_session_record_stops_the_store() {
         proposals: vec![],
         committed: Duration::ZERO,
     };
-    let fault = replica
+    let cause = replica
         .shard
         .apply(&replica.kv, vec![ApplyTask::Entries(task)])
         .unwrap_err();
-    assert!(fault.to_string().contains("session"), "{fault}");
+    assert!(cause.to_string().contains("session"), "{cause}");
 }
 
 /// A replica that received the region in a snapshot knows every session and its last response.

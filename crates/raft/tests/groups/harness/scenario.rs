@@ -1,7 +1,7 @@
 //! The test API of MIT 6.824, on top of a simulated group.
 //!
 //! A scenario starts with `begin`, injects faults and states how many servers must agree.
-//! [`Lab::end`] then runs the shared checkers. Each scenario has a baseline from published runs of
+//! [`Scenario::end`] then runs the shared checkers. Each scenario has a baseline from published runs of
 //! the original test: a minimum duration and, in some cases, a limit on RPCs per committed command.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -70,7 +70,7 @@ struct Pending {
 }
 
 /// A running scenario.
-pub struct Lab {
+pub struct Scenario {
     /// The simulated group.
     pub group: Group,
     title: &'static str,
@@ -81,7 +81,7 @@ pub struct Lab {
     background: Vec<Pending>,
 }
 
-impl Lab {
+impl Scenario {
     /// Starts `servers` servers for the scenario called `title`. The title determines the seed.
     pub fn begin(title: &'static str, servers: u64, baseline: Baseline) -> Self {
         let options = Options::new(servers, seed_for(title));
@@ -506,21 +506,21 @@ impl Lab {
     }
 }
 
-impl Drop for Lab {
+impl Drop for Scenario {
     fn drop(&mut self) {
         if std::thread::panicking() {
             eprintln!(
-                "failed at {:?}; repeat with RAFT_LAB_SEED={}",
+                "failed at {:?}; repeat with RAFT_GROUP_SEED={}",
                 self.group.now, self.group.options.seed
             );
         }
     }
 }
 
-/// Returns a scenario's seed, which is `RAFT_LAB_SEED` if set, or else a hash of its title.
+/// Returns a scenario's seed, which is `RAFT_GROUP_SEED` if set, or else a hash of its title.
 fn seed_for(title: &str) -> u64 {
     let fixed = super::service::digest(0, title.as_bytes());
-    std::env::var("RAFT_LAB_SEED")
+    std::env::var("RAFT_GROUP_SEED")
         .ok()
         .and_then(|seed| seed.parse().ok())
         .unwrap_or(fixed)

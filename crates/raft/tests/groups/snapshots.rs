@@ -4,8 +4,8 @@
 //! These scenarios may not use more RPCs per committed command than the better of two published
 //! runs of the original tests.
 
-use crate::harness::lab::{Baseline, Lab};
 use crate::harness::options::SNAPSHOT_INTERVAL;
+use crate::harness::scenario::{Baseline, Scenario};
 
 /// What happens to the server that falls behind.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -23,12 +23,12 @@ fn run_snapshot_rounds(
     reliable: bool,
     baseline: Baseline,
 ) {
-    let mut lab = Lab::begin_with_snapshots(title, 3, baseline);
-    lab.group.network.unreliable = !reliable;
-    lab.one(3, true);
-    let mut leader = lab.check_one_leader();
+    let mut scenario = Scenario::begin_with_snapshots(title, 3, baseline);
+    scenario.group.network.unreliable = !reliable;
+    scenario.one(3, true);
+    let mut leader = scenario.check_one_leader();
     for round in 0..30 {
-        let next = lab.after(leader, 1);
+        let next = scenario.after(leader, 1);
         let (sender, victim) = if round % 3 == 1 {
             (next, leader)
         } else {
@@ -36,27 +36,27 @@ fn run_snapshot_rounds(
         };
         match victim_does {
             Victim::Stays => {}
-            Victim::Disconnects => lab.disconnect(victim),
-            Victim::Crashes => lab.crash(victim),
+            Victim::Disconnects => scenario.disconnect(victim),
+            Victim::Crashes => scenario.crash(victim),
         }
         if victim_does != Victim::Stays {
-            lab.one(2, true);
+            scenario.one(2, true);
         }
-        let burst = SNAPSHOT_INTERVAL / 2 + lab.random(SNAPSHOT_INTERVAL);
-        (0..burst).for_each(|_| _ = lab.start(sender));
+        let burst = SNAPSHOT_INTERVAL / 2 + scenario.random(SNAPSHOT_INTERVAL);
+        (0..burst).for_each(|_| _ = scenario.start(sender));
         let alive = if victim_does == Victim::Stays { 3 } else { 2 };
-        lab.one(alive, true);
-        lab.check_limits();
+        scenario.one(alive, true);
+        scenario.check_limits();
         if victim_does == Victim::Crashes {
-            lab.group.start(victim);
+            scenario.group.start(victim);
         }
         if victim_does != Victim::Stays {
-            lab.connect(victim);
-            lab.one(3, true);
-            leader = lab.check_one_leader();
+            scenario.connect(victim);
+            scenario.one(3, true);
+            leader = scenario.check_one_leader();
         }
     }
-    lab.end();
+    scenario.end();
 }
 
 /// The logs are compacted, but no server falls behind.
@@ -120,19 +120,19 @@ fn snapshots_survive_a_crash_and_restart_of_all_servers() {
     let title = "(2D): crash and restart all servers";
     // Two runs were published, with 255 calls for 59 commands and 268 for 58. Use the stricter
     // limit.
-    let mut lab = Lab::begin_with_snapshots(title, 3, Baseline::limited(19.5, 255, 59));
-    lab.one(3, true);
+    let mut scenario = Scenario::begin_with_snapshots(title, 3, Baseline::limited(19.5, 255, 59));
+    scenario.one(3, true);
     for _ in 0..5 {
-        let count = SNAPSHOT_INTERVAL / 2 + lab.random(SNAPSHOT_INTERVAL);
-        (0..count).for_each(|_| _ = lab.one(3, true));
-        let before = lab.one(3, true);
-        (1..=3).for_each(|id| lab.crash(id));
+        let count = SNAPSHOT_INTERVAL / 2 + scenario.random(SNAPSHOT_INTERVAL);
+        (0..count).for_each(|_| _ = scenario.one(3, true));
+        let before = scenario.one(3, true);
+        (1..=3).for_each(|id| scenario.crash(id));
         for id in 1..=3 {
-            lab.group.start(id);
-            lab.connect(id);
+            scenario.group.start(id);
+            scenario.connect(id);
         }
-        let after = lab.one(3, true);
+        let after = scenario.one(3, true);
         assert!(after > before, "index {after} after {before}");
     }
-    lab.end();
+    scenario.end();
 }

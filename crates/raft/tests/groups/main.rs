@@ -9,7 +9,7 @@
 //! * `schedule`, `random_schedule`, `safety_properties`: thousands of seeded schedules.
 //! * `planted_faults`: tests that a broken server, disk, network or service is detected.
 //!
-//! To reproduce a run: `RAFT_LAB_SEED=n cargo test -p strata-raft --test lab NAME`.
+//! To reproduce a run: `RAFT_GROUP_SEED=n cargo test -p strata-raft --test groups NAME`.
 
 mod agreement;
 mod checkers;

@@ -5,37 +5,37 @@ use std::time::Duration;
 
 use strata_raft::{Index, PeerId};
 
-use crate::harness::lab::{Baseline, Lab, RAFT_ELECTION_TIMEOUT};
+use crate::harness::scenario::{Baseline, RAFT_ELECTION_TIMEOUT, Scenario};
 use crate::harness::service::CommandId;
 
 /// Figure 8 of the paper, repeated a thousand times: a leader crashes right after it accepts a
 /// command, usually before the command commits.
 #[test]
 fn commits_survive_the_leader_crashes_of_figure_8() {
-    let mut lab = Lab::begin("(2C): Figure 8", 5, Baseline::seconds(29.5));
-    lab.one(1, true);
+    let mut scenario = Scenario::begin("(2C): Figure 8", 5, Baseline::seconds(29.5));
+    scenario.one(1, true);
     for _ in 0..1_000 {
-        let leader = start_anywhere(&mut lab);
-        figure_8_pause(&mut lab);
+        let leader = start_anywhere(&mut scenario);
+        figure_8_pause(&mut scenario);
         if let Some(leader) = leader {
-            lab.crash(leader);
+            scenario.crash(leader);
         }
-        let up = (1..=5).filter(|id| lab.group.is_up(*id)).count();
-        let revived = lab.any();
-        if up < 3 && !lab.group.is_up(revived) {
-            lab.restart_and_connect(revived);
+        let up = (1..=5).filter(|id| scenario.group.is_up(*id)).count();
+        let revived = scenario.any();
+        if up < 3 && !scenario.group.is_up(revived) {
+            scenario.restart_and_connect(revived);
         }
     }
-    lab.heal();
-    lab.one(5, true);
-    lab.end();
+    scenario.heal();
+    scenario.one(5, true);
+    scenario.end();
 }
 
 /// Proposes a command on every server, and returns the last connected server that accepted it.
-fn start_anywhere(lab: &mut Lab) -> Option<PeerId> {
+fn start_anywhere(scenario: &mut Scenario) -> Option<PeerId> {
     let mut leader = None;
     for id in 1..=5 {
-        if lab.start(id).is_some() && lab.is_connected(id) {
+        if scenario.start(id).is_some() && scenario.is_connected(id) {
             leader = Some(id);
         }
     }
@@ -43,36 +43,36 @@ fn start_anywhere(lab: &mut Lab) -> Option<PeerId> {
 }
 
 /// Sleeps for up to 12 ms or, one time in ten, for up to half an election timeout.
-fn figure_8_pause(lab: &mut Lab) {
-    let longest = if lab.random(10) == 0 { 500 } else { 13 };
-    let pause = lab.random(longest);
-    lab.sleep_ms(pause);
+fn figure_8_pause(scenario: &mut Scenario) {
+    let longest = if scenario.random(10) == 0 { 500 } else { 13 };
+    let pause = scenario.random(longest);
+    scenario.sleep_ms(pause);
 }
 
 /// Figure 8 with disconnected leaders, over a network that drops, delays and reorders messages.
 #[test]
 fn commits_survive_figure_8_on_an_unreliable_network() {
-    let mut lab = Lab::begin("(2C): Figure 8 (unreliable)", 5, Baseline::seconds(44.5));
-    lab.group.network.unreliable = true;
-    lab.one(1, true);
+    let mut scenario = Scenario::begin("(2C): Figure 8 (unreliable)", 5, Baseline::seconds(44.5));
+    scenario.group.network.unreliable = true;
+    scenario.one(1, true);
     for round in 0..1_000 {
         if round == 200 {
-            lab.group.network.long_reordering = true;
+            scenario.group.network.long_reordering = true;
         }
-        let leader = start_anywhere(&mut lab);
-        figure_8_pause(&mut lab);
-        if let (Some(leader), true) = (leader, lab.random(2) == 0) {
-            lab.disconnect(leader);
+        let leader = start_anywhere(&mut scenario);
+        figure_8_pause(&mut scenario);
+        if let (Some(leader), true) = (leader, scenario.random(2) == 0) {
+            scenario.disconnect(leader);
         }
-        let up = (1..=5).filter(|id| lab.is_connected(*id)).count();
-        let back = lab.any();
+        let up = (1..=5).filter(|id| scenario.is_connected(*id)).count();
+        let back = scenario.any();
         if up < 3 {
-            lab.connect(back);
+            scenario.connect(back);
         }
     }
-    lab.heal();
-    lab.one(5, true);
-    lab.end();
+    scenario.heal();
+    scenario.one(5, true);
+    scenario.end();
 }
 
 /// Three clients write while servers crash, restart and disconnect.
@@ -111,13 +111,13 @@ impl ChurnClient {
     }
 
     /// Takes the client's next step, if it is due. Returns the command if the client saw it commit.
-    fn poll(&mut self, lab: &mut Lab) -> Option<(Index, CommandId)> {
-        let now = lab.group.now;
+    fn poll(&mut self, scenario: &mut Scenario) -> Option<(Index, CommandId)> {
+        let now = scenario.group.now;
         if now < self.next_at {
             return None;
         }
         let Some((index, command)) = self.waits_for else {
-            let taken: Vec<_> = (1..=5).filter_map(|id| lab.start(id)).collect();
+            let taken: Vec<_> = (1..=5).filter_map(|id| scenario.start(id)).collect();
             self.waits_for = taken.last().map(|(index, command, _)| (*index, *command));
             self.delays = POLL_DELAYS_MS.iter();
             let idle = 79 + self.number * 17;
@@ -125,7 +125,7 @@ impl ChurnClient {
             self.next_at = now + Duration::from_millis(pause);
             return None;
         };
-        let (count, found) = lab.n_committed(index);
+        let (count, found) = scenario.n_committed(index);
         if count > 0 {
             self.waits_for = None;
             return (found == Some(command)).then_some((index, command));
@@ -138,44 +138,44 @@ impl ChurnClient {
     }
 }
 
-fn sleep_with_clients(lab: &mut Lab, clients: &mut [ChurnClient], span: Duration) {
-    let end = lab.group.now + span;
-    while lab.group.now < end {
+fn sleep_with_clients(scenario: &mut Scenario, clients: &mut [ChurnClient], span: Duration) {
+    let end = scenario.group.now + span;
+    while scenario.group.now < end {
         for client in clients.iter_mut() {
-            if let Some((index, command)) = client.poll(lab) {
-                lab.acknowledge(index, command);
+            if let Some((index, command)) = client.poll(scenario) {
+                scenario.acknowledge(index, command);
             }
         }
-        lab.sleep_ms(1);
+        scenario.sleep_ms(1);
     }
 }
 
 fn run_churn(title: &'static str, unreliable: bool) {
-    let mut lab = Lab::begin(title, 5, Baseline::seconds(16.3));
-    lab.group.network.unreliable = unreliable;
+    let mut scenario = Scenario::begin(title, 5, Baseline::seconds(16.3));
+    scenario.group.network.unreliable = unreliable;
     let mut clients: Vec<_> = (0..3).map(ChurnClient::new).collect();
     for _ in 0..20 {
-        if lab.random(1_000) < 200 {
-            let id = lab.any();
-            lab.disconnect(id);
+        if scenario.random(1_000) < 200 {
+            let id = scenario.any();
+            scenario.disconnect(id);
         }
-        if lab.random(1_000) < 500 {
-            let id = lab.any();
-            if !lab.group.is_up(id) {
-                lab.group.start(id);
+        if scenario.random(1_000) < 500 {
+            let id = scenario.any();
+            if !scenario.group.is_up(id) {
+                scenario.group.start(id);
             }
-            lab.connect(id);
+            scenario.connect(id);
         }
-        if lab.random(1_000) < 200 {
-            let id = lab.any();
-            lab.crash(id);
+        if scenario.random(1_000) < 200 {
+            let id = scenario.any();
+            scenario.crash(id);
         }
-        sleep_with_clients(&mut lab, &mut clients, RAFT_ELECTION_TIMEOUT * 7 / 10);
+        sleep_with_clients(&mut scenario, &mut clients, RAFT_ELECTION_TIMEOUT * 7 / 10);
     }
-    sleep_with_clients(&mut lab, &mut clients, RAFT_ELECTION_TIMEOUT);
-    lab.group.network.unreliable = false;
-    lab.heal();
-    sleep_with_clients(&mut lab, &mut clients, RAFT_ELECTION_TIMEOUT);
-    lab.one(5, true);
-    lab.end();
+    sleep_with_clients(&mut scenario, &mut clients, RAFT_ELECTION_TIMEOUT);
+    scenario.group.network.unreliable = false;
+    scenario.heal();
+    sleep_with_clients(&mut scenario, &mut clients, RAFT_ELECTION_TIMEOUT);
+    scenario.one(5, true);
+    scenario.end();
 }

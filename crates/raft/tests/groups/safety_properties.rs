@@ -6,7 +6,7 @@
 //! `checkers`. At the end of a schedule, all faults are healed, and all members must agree on a new
 //! command.
 //!
-//! A failing seed is printed. `RAFT_LAB_SEED=n` runs only that seed, and `RAFT_LAB_SEEDS=n` runs
+//! A failing seed is printed. `RAFT_GROUP_SEED=n` runs only that seed, and `RAFT_LAB_SEEDS=n` runs
 //! `n` seeds.
 
 use crate::random_schedule::{Run, isolate_slow_leader, run_schedule};
@@ -20,7 +20,7 @@ impl Drop for SeedReporter {
     fn drop(&mut self) {
         if std::thread::panicking() {
             eprintln!(
-                "seed {} failed; repeat with RAFT_LAB_SEED={}",
+                "seed {} failed; repeat with RAFT_GROUP_SEED={}",
                 self.0, self.0
             );
         }
@@ -33,7 +33,7 @@ fn number(name: &str) -> Option<u64> {
 
 /// Runs `schedule` with `seeds` seeds and returns their total coverage.
 fn run_seeds(schedule: Schedule, seeds: u64) -> Coverage {
-    let range = match number("RAFT_LAB_SEED") {
+    let range = match number("RAFT_GROUP_SEED") {
         Some(seed) => seed..seed + 1,
         None => 0..number("RAFT_LAB_SEEDS").unwrap_or(seeds),
     };
@@ -51,7 +51,7 @@ fn run_seeds(schedule: Schedule, seeds: u64) -> Coverage {
 
 /// Asserts a minimum coverage, because a schedule that makes no progress would prove nothing.
 fn assert_covers(total: Coverage, wanted: Coverage) {
-    if number("RAFT_LAB_SEED").is_none() && number("RAFT_LAB_SEEDS").is_none() {
+    if number("RAFT_GROUP_SEED").is_none() && number("RAFT_LAB_SEEDS").is_none() {
         assert!(total.covers(&wanted), "{total:?} is less than {wanted:?}");
     }
 }

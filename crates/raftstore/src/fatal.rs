@@ -4,26 +4,26 @@ use strata_storage::raw_value;
 
 /// The engine failed, or data on disk is corrupt.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum ReadFault {
+pub enum ReadError {
     /// The engine failed or a record is corrupt.
     #[error(transparent)]
     Storage(#[from] strata_storage::Error),
     /// A raw value is corrupt.
-    #[error("region {region_id}: raw value is corrupt: {fault}")]
+    #[error("region {region_id}: raw value is corrupt: {cause}")]
     RawValue {
         /// The region.
         region_id: u64,
         /// The decoding error.
-        fault: raw_value::RawValueError,
+        cause: raw_value::RawValueError,
     },
 }
 
-impl ReadFault {
+impl ReadError {
     /// Describes the damaged file that caused the error, in which case the store continues.
     pub(crate) fn damage(&self) -> Option<&str> {
         match self {
-            ReadFault::Storage(error) => error.damage(),
-            ReadFault::RawValue { .. } => None,
+            ReadError::Storage(error) => error.damage(),
+            ReadError::RawValue { .. } => None,
         }
     }
 
@@ -33,19 +33,19 @@ impl ReadFault {
     }
 }
 
-impl From<strata_storage::EngineError> for ReadFault {
+impl From<strata_storage::EngineError> for ReadError {
     fn from(error: strata_storage::EngineError) -> Self {
-        ReadFault::Storage(error.into())
+        ReadError::Storage(error.into())
     }
 }
 
 /// An error that prevents entries from being applied: the data is corrupt, or a newer version wrote
 /// it.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum ApplyFault {
+pub enum ApplyError {
     /// An engine failed, or data on disk is corrupt.
     #[error(transparent)]
-    Read(#[from] ReadFault),
+    Read(#[from] ReadError),
     /// The system region's records cannot be read.
     #[error(transparent)]
     System(#[from] crate::system::SystemViewError),
@@ -83,11 +83,11 @@ pub enum ApplyFault {
     },
 }
 
-impl ApplyFault {
-    /// See [`ReadFault::damage`].
+impl ApplyError {
+    /// See [`ReadError::damage`].
     pub(crate) fn damage(&self) -> Option<&str> {
         match self {
-            ApplyFault::Read(fault) => fault.damage(),
+            ApplyError::Read(cause) => cause.damage(),
             _ => None,
         }
     }
