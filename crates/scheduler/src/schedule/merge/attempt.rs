@@ -177,3 +177,45 @@ impl Attempt {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::directory::RegionDirectory;
+    use crate::directory::tests::region;
+    use crate::reports::Reports;
+    use crate::stores::Stores;
+
+    /// A deposed leader of region 1 may have an older directory than the attempt.
+    #[test]
+    fn target_is_released_only_if_the_directory_has_a_newer_source() {
+        let (source, target) = (region(2, "", "m", 5, 5), region(3, "m", "", 5, 5));
+        let attempt = Attempt::new(Duration::ZERO, &source, &target);
+        let expecting = RegionHeartbeatRequest {
+            strata_merge: Some(Box::new(MergeStatus {
+                expects: Some(attempt.id),
+                ..MergeStatus::default()
+            })),
+            ..RegionHeartbeatRequest::default()
+        };
+        for (conf_ver, version, expected) in [
+            (4, 5, Step::Freeze),
+            (5, 4, Step::Freeze),
+            (5, 5, Step::Freeze),
+            (6, 5, Step::Release),
+            (5, 6, Step::Release),
+        ] {
+            let known = region(2, "", "m", conf_ver, version);
+            let cluster = ClusterState {
+                directory: RegionDirectory::new([known, target.clone()]),
+                system: None,
+                stores: Stores::new(Default::default(), None),
+                reports: Reports::new(Duration::ZERO, Duration::MAX),
+                loads: Default::default(),
+                census: Default::default(),
+            };
+            let step = attempt.next_step(Duration::ZERO, &cluster, None, Some(&expecting));
+            assert_eq!(step.ok(), Some(expected), "epoch {conf_ver}, {version}");
+        }
+    }
+}
