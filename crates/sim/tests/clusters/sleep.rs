@@ -239,6 +239,22 @@ fn blocked_shard_loses_its_leaders() {
 }
 
 #[test]
+fn sleeping_leaders_leave_a_hung_disk_without_any_request() {
+    for (seed, hung) in seeds_or(0..6).zip((1..=3).cycle()) {
+        let mut cluster = asleep(30, seed);
+        let led = terms(&cluster, hung);
+        assert!(led.len() > 1, "seed {seed}");
+        let (disk, never) = (&mut cluster.store_mut(hung).disk, 86_400 * SECOND);
+        (disk.sync, disk.read, disk.worker) = ((never, never), (never, never), (never, never));
+        let have_left = |cluster: &Cluster| {
+            (led.iter()).all(|(id, _)| cluster.leader_of(*id).is_some_and(|store| store != hung))
+        };
+        assert!(cluster.run_until(10 * SECOND, have_left), "seed {seed}");
+        assert!(puts_within(&mut cluster, hung % 3 + 1, "a", SECOND));
+    }
+}
+
+#[test]
 fn request_replaces_a_leader_whose_store_sends_only_pulses() {
     let mut cluster = asleep(6, 7);
     let (region_id, stuck) = (cluster.region_of(b"a").id, leader_at(&mut cluster, "a"));
