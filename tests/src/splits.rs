@@ -150,8 +150,12 @@ async fn change_regions(
 ) -> Result<(), String> {
     if let Some(region_id) = to_merge {
         match client.admin().merge_region(*region_id, |_| {}).await {
-            // An earlier attempt has merged the region.
-            Err(error) if error.to_string().contains("does not exist") => {}
+            // Either an earlier attempt has merged the region, or the scheduler does not know it
+            // yet. The round does not count, because it proves no merge.
+            Err(error) if error.to_string().contains("does not exist") => {
+                *region_id = split_one(client, random).await?;
+                return Err(error.to_string());
+            }
             merged => drop(merged.map_err(|error| error.to_string())?),
         }
         *region_id = split_one(client, random).await?;

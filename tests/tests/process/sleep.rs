@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use strata_tests::{Cluster, ClusterOptions, eventually};
+use strata_tests::{Cluster, ClusterOptions, eventually, eventually_sync};
 
 const REGIONS: u64 = 300;
 
@@ -51,4 +51,15 @@ async fn sleeping_regions_fail_over_and_fall_asleep_again() {
     cluster.wait_ready().await;
     wait_until_asleep(&cluster, killed).await;
     cluster.assert_replicas_equal().await;
+
+    // No client wakes the regions, but their lost majority is still reported.
+    wait_until_asleep(&cluster, 1).await;
+    cluster.kill(2);
+    cluster.kill(3);
+    eventually_sync("a finding about all regions", || {
+        let why = cluster.page(1, "/why").map_err(|error| error.to_string())?;
+        let expected = format!("{} regions have no majority", REGIONS + 1);
+        why.body.contains(&expected).then_some(()).ok_or(why.body)
+    })
+    .await;
 }

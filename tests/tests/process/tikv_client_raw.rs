@@ -2,6 +2,7 @@
 
 use std::io::{BufRead, BufReader};
 use std::process::{Child, Command, Stdio};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use strata_tests::{
     Cluster, ClusterOptions, DEADLINE, STABLE_LEADERS, Splits, reserve_consecutive, strata_binary,
@@ -135,8 +136,11 @@ async fn tikv_client_raw_calls_work_while_regions_split_and_merge() {
     let client = RawClient::new_with_config(cluster.endpoints(), config.with_timeout(DEADLINE));
     let client = client.await.unwrap();
     let all_keys = Vec::from_iter((0..=255u8).map(|first| Key::from(vec![first])));
+    let is_done = AtomicBool::new(false);
     let calls = async {
         for round in 0u64.. {
+            // The last round starts after the merges, with the routes that they have outdated.
+            let is_last = is_done.load(Ordering::Relaxed);
             let value = round.to_be_bytes().to_vec();
             let pairs = all_keys.iter().map(|key| (key.clone(), value.clone()));
             client.batch_put(pairs).await.unwrap();
@@ -146,12 +150,15 @@ async fn tikv_client_raw_calls_work_while_regions_split_and_merge() {
             let key = all_keys[round as usize % all_keys.len()].clone();
             client.delete(key.clone()).await.unwrap();
             assert_eq!(client.get(key).await.unwrap(), None);
+            if is_last {
+                break;
+            }
         }
     };
-    tokio::select! {
-        () = calls => {}
-        () = splits.wait_for(5) => {}
-    }
+    tokio::join!(calls, async {
+        splits.wait_for(5).await;
+        is_done.store(true, Ordering::Relaxed);
+    });
 }
 
 /// Runs the README's example against a cluster on other ports.
