@@ -174,8 +174,8 @@ def is_worse(figure, other, factor=1.0):
 
 
 def is_comparable(part, other):
-    """Ratios depend on the number of cores and on etcd's version."""
-    return (part["machine"]["cores"] == other["machine"]["cores"]
+    """Ratios depend on the processor, the number of cores and etcd's version."""
+    return (all(part["machine"][name] == other["machine"][name] for name in ("cpu", "cores"))
             and part["versions"]["etcd"] == other["versions"]["etcd"])
 
 

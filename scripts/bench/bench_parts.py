@@ -193,8 +193,8 @@ def counted(cluster, kind, *words, **more):
 
 
 def large_gets(run):
-    """Gets over millions of keys on both systems. Requests to etcd go to its leader."""
-    keys = run.pick(3_000_000, 100_000)
+    """Gets over a million keys on both systems. Requests to etcd go to its leader."""
+    keys = run.pick(1_000_000, 100_000)
     rows = []
     for made in run.both():
         with made as cluster:

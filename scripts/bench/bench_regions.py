@@ -11,6 +11,7 @@ from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from typing import Any, NamedTuple
 
+from bench import commit
 from bench_clusters import (
     NODES,
     ONE_REGION,
@@ -205,7 +206,8 @@ def published(run: Run, name: str, targets: list[list[str]], *after: str) -> lis
     if run.updates_page:
         block = re.compile(rf"(<!--data:{name}-->\n).*?(<!--data:end-->)", re.DOTALL)
         page = PAGE.read_text(encoding="utf-8")
-        text = "\n".join([*lines, "", *(f"{line}\n" for line in after), ""])
+        text = "\n".join([f"At commit `{commit()}`:", "", *lines, "",
+                          *(f"{line}\n" for line in after), ""])
         PAGE.write_text(block.sub(lambda found: found[1] + text + found[2], page), encoding="utf-8")
     return lines
 

@@ -67,6 +67,8 @@ def dead_follower(cluster, keys):
     wait_for("the log to be compacted",
              lambda: cluster.page(leader, region_id)["truncated_index"] > applied, SNAPSHOT_WAIT)
     cluster.wait_until_quiet()
+    # A store whose disk was slow during the fill has handed over its leaders.
+    leader = wait_for("a leader", cluster.leader)
     return {"region_id": region_id, "leader": leader, "follower": follower,
             "idle_resident_bytes": idle_bytes}
 

@@ -237,7 +237,7 @@ def blocks(results):
     first = next(iter(parts.values()))
     machine = first["machine"]
     stamp = [
-        f"All figures were measured on {first['date']} at commit `{first['commit']}` with "
+        f"The figures were measured on {first['date']} at commit `{first['commit']}` with "
         f"`SECONDS={first['seconds']}`, against {first['versions']['etcd'].lower().replace(' version:', '')},",
         f"on {machine['cores']} cores ({machine['cpu'] or machine['architecture']}) with "
         f"{machine['memory_bytes'] / (1 << 30):.0f} GiB of memory, Linux {machine['kernel'].split('-')[0]} "

@@ -39,7 +39,7 @@ RUN_SECONDS_MAX = 900
 # A path that takes longer prints the times of its phases.
 SLOW_SECONDS = 20
 MEMORY_DISK = "/dev/shm"
-# On a smaller disk a node changes its settings (crates/server/src/disk/volume.rs).
+# On a smaller disk a node changes its settings (crates/server/src/config/volume.rs).
 DISK_BYTES_MIN = 4 << 30
 
 
