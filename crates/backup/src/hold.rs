@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep};
 use crate::cluster::{Cluster, RETRY_PAUSE};
 use crate::{Error, Result};
 
-/// TTL of the service safe point, and so how long a killed command still blocks garbage collection.
+/// TTL of the service safe point. A killed command blocks garbage collection for up to this long.
 const HOLD_TTL: Duration = Duration::from_secs(300);
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(5);
 /// Timeout for releasing the hold. A failed release is harmless, because the hold expires anyway.

@@ -236,8 +236,9 @@ fn salvage_recovers_a_write_beyond_a_followers_commit_index() {
     assert!(unapplied > 0);
 }
 
-/// The power fails at each change of a replica's part in a merge, and once the merged region has
-/// taken writes. A follower alone may lack the last writes, so the clients pause before that.
+/// Cuts the power after each change of a replica's merge status, and after writes to the merged
+/// region. A follower may lack the latest writes, so the test first waits for the replicas to
+/// converge.
 #[test]
 fn salvage_of_any_store_keeps_both_regions_in_every_state_of_a_merge() {
     let mut reached = BTreeSet::new();
@@ -256,7 +257,8 @@ fn salvage_of_any_store_keeps_both_regions_in_every_state_of_a_merge() {
             assert!(cluster.run_until(limit, |cluster| cluster.why_unconverged().is_none()));
         };
         write(&mut cluster, "before");
-        // For each store: whether the target expects, and the source exists, is frozen or is sealed.
+        // For each store: whether the target expects the merge and, if the source still exists,
+        // whether the source is frozen and whether it is sealed.
         let states = |cluster: &Cluster| {
             [1, 2, 3].map(|id| {
                 let kv = &cluster.store(id).engines.kv;

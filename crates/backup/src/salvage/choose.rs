@@ -54,8 +54,8 @@ pub(super) fn choose(
 ) -> (Vec<Part<'_>>, Vec<KeyRange>) {
     let mut replicas = Vec::from_iter(replicas);
     replicas.sort_by_key(|replica| (Reverse(replica.progress()), replica.quality));
-    // Maps the start of each uncovered range to its end and to the progress of the best replica
-    // that could not read it.
+    // The ranges that have no chosen replica yet, by start key. Each value holds the end key, and
+    // the progress of the most advanced replica on which the range was unreadable.
     let mut gaps = BTreeMap::from([(Bytes::new(), (Bytes::new(), None))]);
     let mut chosen = Vec::new();
     for replica in replicas {

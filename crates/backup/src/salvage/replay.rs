@@ -3,8 +3,9 @@
 //! A follower learns late that an entry is committed, and persists the commit index later still. So
 //! entries beyond the stored commit index may have been acknowledged, and are applied too.
 //!
-//! A target can absorb its source only while that is frozen on disk. Frozen regions are therefore
-//! replayed last, because their logs may end in a thaw that was never committed.
+//! In a merge, the target can absorb the source only while the source is frozen on disk. The
+//! source's log may end in a `Thaw` that was never committed, and replaying it would unfreeze the
+//! source. Frozen regions are therefore replayed last.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -38,8 +39,8 @@ const BATCH_ENTRIES_MAX: usize = 1024;
 type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
 
 /// Replays the logs of `stores[place]`, and returns that store's replicas of user regions. Corrupt
-/// data affects as few replicas as possible instead of failing the salvage, because this store may
-/// hold the last copy of the others.
+/// data does not fail the salvage, and affects as few replicas as possible, because this store may
+/// hold the last copy of its other regions.
 pub(super) fn replay<E: SnapshotEngine>(
     place: usize,
     stores: &[Survivor<'_, E>],
@@ -214,8 +215,8 @@ fn replay_region<E: SnapshotEngine>(
         }
         next += entries.len() as u64;
         // Stop before an uncommitted entry that changes the epoch if a later leader may have
-        // replaced it. Its higher epoch would get this replica chosen over those with the later
-        // leader's writes.
+        // replaced it. Applying it would raise this replica's epoch, so the salvage would prefer
+        // this replica to those that have the later leader's writes.
         let is_doubtful =
             |entry: &Entry| is_superseded && entry.index > commit && changes_epoch(entry);
         if let Some(doubtful) = entries.iter().position(is_doubtful) {
