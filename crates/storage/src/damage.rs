@@ -1,9 +1,9 @@
 //! The record that an engine is damaged: a file has failed its checksum or is missing
 //! (rule `damage-is-recorded`).
 //!
-//! The record is the file `DAMAGED` in the engine's directory. It survives restarts, and goes away
-//! with the engine when that is replaced. Earlier releases and RocksDB ignore it. Only the first
-//! damage is kept, because the remedy is the same for any number of files.
+//! The record is the file `DAMAGED` in the engine's directory. It survives restarts, and is removed
+//! when the engine is replaced. Earlier releases and RocksDB ignore it. Only the first damage is
+//! kept, because the remedy is the same for any number of files.
 
 use std::fs::File;
 use std::io::{self, Read as _, Write as _};
@@ -44,7 +44,8 @@ impl Damage {
         }
     }
 
-    /// Returns an empty record, whose first damage replaces the record in `dir`.
+    /// Returns an empty record without loading the file in `dir`. The first call of `record`
+    /// overwrites that file.
     pub(crate) fn replacing(dir: &Path) -> Self {
         Damage {
             description: Arc::default(),
@@ -58,14 +59,15 @@ impl Damage {
     }
 
     /// Records damage, unless some is already recorded. The description should name the file. The
-    /// record survives the end of the process at once, and a power cut shortly afterwards.
+    /// record is written immediately, so it survives a process crash. It is synced in the
+    /// background, and only then survives a power cut.
     pub fn record(&self, description: impl AsRef<str>) {
         let description = one_line(description.as_ref());
         if self.description.set(description.clone()).is_ok()
             && let Some(dir) = &self.dir
         {
-            // If the disk refuses the record, this process still knows of the damage, and the next
-            // one detects it again.
+            // If the write fails, this process still has the record in memory, and the next process
+            // detects the damage again.
             let _ = write(dir, &description);
         }
     }

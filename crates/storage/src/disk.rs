@@ -108,8 +108,8 @@ impl DiskEngine {
             .map_or(Ok(Vec::new()), RocksEngine::live_tables)
     }
 
-    /// Verifies the checksums of one of these files, past the block cache. A file that a compaction
-    /// has replaced meanwhile passes. The directory `scratch` is created and removed.
+    /// Verifies the checksums of one SST file, bypassing the block cache. Succeeds if a compaction
+    /// has replaced the file in the meantime. The directory `scratch` is created and removed.
     ///
     /// # Errors
     /// If the file is damaged or cannot be read.

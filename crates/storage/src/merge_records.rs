@@ -1,8 +1,9 @@
 //! The records of regions that take part in a merge.
 //!
-//! A region's record names the attempt that it expects or is frozen for, and a frozen region has
-//! the state `Merging`. The seal is in the apply state instead, because a replica may apply it
-//! after the target has replaced the source's record with a tombstone.
+//! The `RegionLocalState` of a target identifies the merge attempt that the target expects. That of
+//! a source identifies the attempt for which the source is frozen, and has the state `Merging`. The
+//! seal is stored in the apply state instead, because the source's replica may apply `Seal` after
+//! the target has replaced the source's `RegionLocalState` with a tombstone.
 
 use strata_proto::metapb::Region;
 use strata_proto::raft_serverpb::{PeerState, RegionLocalState};
@@ -13,7 +14,7 @@ use crate::error::Error;
 use crate::region_records::{read_apply_state, read_region_state};
 use crate::snapshot::overlaps;
 
-/// Returns the record of a live replica with the given part in a merge.
+/// Returns the record of a live replica with the given merge status.
 #[must_use]
 pub fn live_region_state(region: &Region, merge: &MergeStatus) -> RegionLocalState {
     let recorded = MergeStatus {
@@ -33,7 +34,7 @@ pub fn live_region_state(region: &Region, merge: &MergeStatus) -> RegionLocalSta
     }
 }
 
-/// Combines a replica's record and apply state into its part in a merge.
+/// Combines a replica's record and apply state into its merge status.
 #[must_use]
 pub fn merge_status(recorded: Option<MergeStatus>, apply: &RaftApplyState) -> MergeStatus {
     let recorded = recorded.unwrap_or_default();
@@ -44,8 +45,8 @@ pub fn merge_status(recorded: Option<MergeStatus>, apply: &RaftApplyState) -> Me
     }
 }
 
-/// Reads a replica's region and its part in a merge from a consistent view. Returns `None` if the
-/// replica is absent or has a tombstone.
+/// Reads a replica's region and merge status from a consistent view. Returns `None` if the replica
+/// is absent or has a tombstone.
 ///
 /// # Errors
 /// Engine errors and `CorruptRecord`.
@@ -62,9 +63,10 @@ pub fn read_live_region(
     Ok(record.region.map(|region| (region, status)))
 }
 
-/// Returns whether `newer` proves that `older` was merged away: it is another region with a higher
-/// version that covers the last key of `older`. A region keeps that key for as long as it exists.
-/// Any other overlap proves nothing, because `newer` may have been split off from `older`.
+/// Returns whether `newer` proves that `older` was merged into another region. This is the case if
+/// `newer` has a different ID and a higher version, and covers the last key of `older`, because a
+/// region keeps its last key for as long as it exists. Any other overlap proves nothing, because
+/// `newer` may have been split off from `older`.
 #[must_use]
 pub fn supersedes(newer: &Region, older: &Region) -> bool {
     let version = |region: &Region| region.region_epoch.unwrap_or_default().version;

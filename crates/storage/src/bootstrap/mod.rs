@@ -62,8 +62,8 @@ const FIXED_BOUNDARIES: [[u8; 4]; 5] = [
     [0xff; 4],
 ];
 
-/// Returns whether a region boundary must never be removed: it is one that every cluster starts
-/// with, or the bound of any API v2 keyspace.
+/// Returns whether a region boundary must never be removed. This applies to the boundaries that
+/// every cluster starts with, and to the start and end of each API v2 keyspace.
 #[must_use]
 pub fn is_fixed_boundary(boundary: &[u8]) -> bool {
     let Some(prefix) = boundary.first_chunk::<4>() else {

@@ -82,8 +82,9 @@ pub fn read_ident<E: ReadView>(engines: &Engines<E>) -> Result<Option<StoreIdent
     let raft = read_one(&engines.raft, EngineKind::Raft)?;
     match (kv, raft) {
         (None, None) => Ok(None),
-        // Only the Raft engine has an identity. That is normal after an interrupted bootstrap, but
-        // such a store is not admitted and has no log. Otherwise the data engine was lost.
+        // Only the Raft engine has an identity. An interrupted bootstrap also leaves this state,
+        // but before the store is admitted or has a log. If it is admitted or has a log, the data
+        // engine was lost.
         (None, Some(ident)) if ident.admitted || has_log(&engines.raft)? => {
             Err(Error::Ident(IdentError::Missing {
                 engine: EngineKind::Kv,

@@ -1,8 +1,8 @@
-//! Tells a damaged store from other reasons why it cannot be opened.
+//! Determines whether a store failed to open because of damage, or for another reason.
 //!
 //! A node may replace a damaged store, so only positive evidence counts: a failed checksum, or a
-//! file that is missing among others. An engine that is missing as a whole may be on an unmounted
-//! disk, and an I/O error says nothing about the data.
+//! missing file in an engine whose other files exist. An engine that is missing as a whole may be
+//! on an unmounted disk, and an I/O error says nothing about the data.
 
 use std::path::Path;
 
@@ -14,11 +14,11 @@ use crate::error::{Error, RecordError};
 use crate::raft_log::LogError;
 use crate::rocks::{OpenError, VerifyError, reports_corruption};
 
-/// The directory in the Raft engine's that holds the scratch files while a table is verified.
+/// The subdirectory of the Raft engine that holds scratch files while a table is verified.
 const SCRATCH_DIR: &str = "verify.tmp";
 
-/// Verifies the tables of the Raft engine in `dir`, if an earlier process has met damage in one.
-/// Opening the engine reads too little to find it again.
+/// Verifies the tables of the Raft engine in `dir`, if an earlier process recorded damage there.
+/// Opening the engine does not read enough of the tables to detect the damage again.
 pub(super) fn check_recorded_damage(raft: &DiskEngine, dir: &Path) -> Result<(), Error> {
     if Damage::load(dir).get().is_none() {
         return Ok(());
@@ -101,7 +101,8 @@ fn missing_file(error: &str) -> Option<&str> {
     (name.ends_with(".sst") || name.starts_with("MANIFEST-")).then_some(name)
 }
 
-/// Removes RocksDB's suspicion of the manifest from an error that names a table.
+/// If an error names a table, removes the sentence in which RocksDB suggests that the manifest may
+/// be corrupt.
 fn without_blame(error: &str) -> String {
     match error.split_once(" The file ") {
         Some((cause, _)) if cause.contains(".sst") => cause.trim_end().to_owned(),

@@ -5,13 +5,14 @@
 //! DATA/damaged-N   the files of store N, as a data directory that salvage can read
 //! ```
 //! 1. Once the cluster has removed the store, [`begin_rebuild`] writes `REBUILD`.
-//! 2. At the next startup, [`resume_rebuild`] moves the store's files, and records that it has. A
-//!    crash before that record repeats the step.
+//! 2. At the next startup, [`resume_rebuild`] moves the store's files, and records the move in
+//!    `REBUILD`. If the node crashes before that write, the next startup repeats this step.
 //! 3. The directory is now new, and the node joins the cluster.
 //! 4. [`delete_damaged_copy`] is called once the cluster has rebuilt every replica.
 //!
-//! `REBUILD` stays, because the node's command line may name the first store. It has a spare copy,
-//! so that one damaged file does not prevent every later start.
+//! `REBUILD` is kept afterwards, because the node's command line may still specify the original
+//! store's ID. The file has a spare copy, so that one damaged file does not prevent every later
+//! start.
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
@@ -29,8 +30,8 @@ use crate::snapshot::SNAPSHOT_DIR;
 const REBUILD_FILE: &str = "REBUILD";
 const SPARE_FILE: &str = "REBUILD.spare";
 const RECORD_BYTES_MAX: u64 = 1 << 20;
-/// Everything that belongs to one store. `IDENT` is moved last, so that no version takes a
-/// directory with only some of these for a new one.
+/// The files and directories that belong to one store. `IDENT` is moved last, so that after an
+/// interrupted move, no release mistakes the data directory for a new one.
 const STORE_ENTRIES: [&str; 5] = ["raft", "raftdb", "kv", SNAPSHOT_DIR, IDENT_FILE];
 
 /// A locked data directory whose store cannot be opened.
@@ -58,9 +59,9 @@ impl DamagedDir {
     }
 }
 
-/// Returns whether the store's files can be moved within the directory. That is not the case if an
-/// engine is a mount point or a symbolic link, because the new engine would be on another disk.
-/// Nor is it if the directory's own disk has been unmounted.
+/// Returns whether the store's files can be moved within the directory. Returns false if an engine
+/// is a mount point or a symbolic link, because the new engine would be on another disk. Also
+/// returns false if the directory's own disk has been unmounted.
 #[must_use]
 pub fn can_set_aside(path: &Path) -> bool {
     let Ok(dir) = fs::metadata(path.join(FORMAT_FILE)).and(fs::metadata(path)) else {

@@ -39,7 +39,8 @@ impl MemEngine {
         Self::with_state(self.shared.kind, durable, intact)
     }
 
-    /// Scans `[start, end)` forward for a checker, which neither sees nor records corruption.
+    /// Scans `[start, end)` forward on behalf of a checker. The scan ignores simulated corruption,
+    /// and records no damage.
     ///
     /// # Errors
     /// The errors of [`ReadView::scan`](crate::ReadView::scan), except `Corruption`.

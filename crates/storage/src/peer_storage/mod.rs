@@ -292,7 +292,7 @@ impl<E: Engine> PeerStorage<E> {
         self.cache.shrink(bytes_max, applied);
     }
 
-    /// Frees the memory that only a replica with writes in flight needs.
+    /// Frees memory that is needed only while writes are in flight.
     pub fn shrink_to_fit(&mut self) {
         self.evict_applied(0);
         self.unpersisted.shrink_to_fit();

@@ -21,8 +21,8 @@ const VALUE_OVERHEAD_BYTES: u64 = 48;
 /// A region's queue of entry locations is shrunk when its capacity exceeds its length by this
 /// factor.
 const CAPACITY_RATIO_MAX: usize = 4;
-/// For `CAPACITY_RATIO_MAX`, shorter queues count as having this length, so they are not shrunk
-/// repeatedly.
+/// Minimum queue length that the `CAPACITY_RATIO_MAX` check assumes, so that short queues are not
+/// shrunk repeatedly.
 const QUEUE_LEN_MIN: usize = 16;
 
 /// The location of a value on disk.

@@ -15,8 +15,8 @@
 //!   ready for reuse. Only the oldest file is collected: dropping a deletion from a newer file
 //!   could resurrect a put in an older one.
 //! * Reclaim: garbage is collected without waiting for appends, until nothing is left to scan. The
-//!   spare files above a limit are then removed. Recovery expects a file until a newer header marks
-//!   it as obsolete, so a new generation starts before the first removal.
+//!   spare files above a limit are then removed. Recovery reports a removed file as missing unless
+//!   a newer header marks it as obsolete, so a new generation starts before the first removal.
 //! * Open: all recovered data is synced before it is read. The newest header and any possibly
 //!   unsynced records are rewritten first: if a sync failed in an earlier process, the page cache
 //!   may hold them as clean pages although they are not on disk.

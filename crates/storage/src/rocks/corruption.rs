@@ -8,8 +8,8 @@
 //! RocksDB would then retry the compaction every second, and stall writes when level 0 is full, so
 //! the compactions of the table's column family are suspended until the next restart.
 //!
-//! Damage to the Raft engine still ends the process. It is recorded first, so that the next startup
-//! finds it, instead of running into the same block again.
+//! Damage to the Raft engine still ends the process. The damage is recorded first, so that the next
+//! process detects it at startup, instead of failing later on the same block.
 
 use std::ffi::{CStr, c_void};
 use std::sync::Arc;
@@ -75,8 +75,9 @@ impl Detector {
         }
     }
 
-    /// Prevents a damaged engine from stalling writes before its compactions are suspended again.
-    /// Its level 0 may have outgrown the limit while they were suspended.
+    /// Disables RocksDB's write stops if the engine is damaged. Level 0 may have outgrown its limit
+    /// while the previous process had compactions suspended. Writes would then stall after a
+    /// restart, until compactions are suspended again.
     pub(super) fn lift_write_stops(&self, family: &mut Options) {
         if self.damage.get().is_some() {
             family.set_level_zero_stop_writes_trigger(i32::MAX);
@@ -148,8 +149,8 @@ impl Inner {
         tables.find(|table| error.contains(&table.name))
     }
 
-    /// Suspends the compactions of the column family in which one has failed, or of all families if
-    /// the error names no table. This also ends their write stalls.
+    /// After a failed compaction, suspends compactions in the affected column family, or in all
+    /// families if the error names no table. This also ends the write stalls of those families.
     pub(super) fn suspend_failed_compactions(&self) {
         let Some(error) = self.detector.failed_compaction.lock().take() else {
             return;
@@ -159,7 +160,7 @@ impl Inner {
             if let Some(handle) = self.families.get(cf)
                 && family.as_ref().is_none_or(|name| name == cf.name())
             {
-                // After an error, the compaction fails again, and this is repeated.
+                // If this call fails, the compaction fails again, which triggers another attempt.
                 let _ = (self.db).set_options_cf(handle, &[("disable_auto_compactions", "true")]);
             }
         }

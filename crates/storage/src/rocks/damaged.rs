@@ -164,7 +164,8 @@ mod tests {
             put(&engine, Cf::Default, &key, &value(), Durability::Unsynced);
         }
         engine.compact(Cf::Default).unwrap();
-        // With a small base level, a table that overlaps the last level is ingested into the one above it.
+        // With a small base level, RocksDB ingests a table that overlaps the last level (6) into
+        // level 5.
         let base = [("max_bytes_for_level_base", "500000")];
         engine.inner.db.set_options(&base).unwrap();
         let (newer, format) = (dir.path().join("newer"), Options::default());

@@ -261,7 +261,8 @@ impl RocksEngine {
             .db
             .ingest_external_file_cf_opts(handle, &options, vec![path]);
         ingested.map_err(|error| match error.kind() {
-            // An ingestion reads the tables that it may overlap before it changes anything.
+            // One of the engine's own tables is damaged. RocksDB reads the tables that the new file
+            // may overlap before it changes anything, so this is a read error.
             _ if is_damage(error.as_ref())
                 && self.inner.table_named_in(error.as_ref()).is_some() =>
             {

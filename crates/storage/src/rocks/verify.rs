@@ -153,7 +153,8 @@ fn manifest(table_bytes: u64) -> Vec<u8> {
     const NEXT_FILE: u64 = 3;
     const SEQUENCE: u64 = 4;
     const NEW_FILE: u64 = 7;
-    /// The length and bytes of an internal key: an empty user key, a value, and sequence number 0.
+    /// The length and bytes of an internal key: an empty user key, the type tag of a put, and
+    /// sequence number 0.
     const KEY: [u8; 9] = [8, 1, 0, 0, 0, 0, 0, 0, 0];
     let counters = [LOG_NUMBER, 0, NEXT_FILE, 3, SEQUENCE, LAST_SEQUENCE];
     let (level, number) = (0, 1);
@@ -244,7 +245,8 @@ mod tests {
                 "byte {at} of {end}: {found:?}"
             );
         }
-        // RocksDB ignores a filter whose short list of partitions is corrupt, which does no harm.
+        // A flipped bit in a filter's short list of partitions goes unnoticed. This is harmless,
+        // because RocksDB then ignores the filter.
         let places = Vec::from_iter(unnoticed.iter().map(|(at, _)| *at));
         assert!(places.len() <= 2, "bytes {places:?} of {end}");
         drop(engine);

@@ -225,7 +225,7 @@ impl<F: FileStore> SnapshotManager<F> {
         Receiver::open(guard?, Arc::new(meta.clone())).map(Offered::Receive)
     }
 
-    /// Returns how much of an offered snapshot is already on disk. Blocks.
+    /// Returns how much of an offered snapshot is already on disk. Blocks on file I/O.
     #[must_use]
     pub fn received_bytes(&self, meta: &SnapshotMeta) -> u64 {
         if check(meta, F::FORM).is_err() {

@@ -82,7 +82,7 @@ fn failed_compaction_of_the_raft_engine_refuses_startup() {
         };
         let mut batch = WriteBatch::new();
         batch.put(Cf::RaftLog, keys::raft_log(2, 1), "entry");
-        // The write fails if the compaction already has.
+        // Ignore the result: the write fails if the compaction has already failed.
         let _ = dir.engines().raft.write(&batch, Durability::Synced);
         std::thread::sleep(std::time::Duration::from_millis(20));
         while dir.engines().raft.pressure().compactions > 0 {

@@ -2,8 +2,8 @@
 
 use super::*;
 
-/// Rule 1: an entry is applied only after it is synced locally. An applied index above the
-/// persisted index violates this invariant and stops the process.
+/// Rule `apply-after-sync`: an entry is applied only after it is synced locally. An applied index
+/// above the persisted index violates this invariant and stops the process.
 #[test]
 #[should_panic(expected = "applied 6 is above persisted 5")]
 fn crash_rule_entry_applied_before_it_is_synced_panics() {
@@ -19,8 +19,8 @@ fn crash_rule_entry_applied_before_it_is_synced_panics() {
     storage.set_apply_state(apply_state((3, 3), (6, 5)));
 }
 
-/// Rule 1: entries are synced first, and then applied without a sync. Whatever a power cut removes
-/// from either engine, the startup check passes and no synced entry is lost.
+/// Rule `apply-after-sync`: entries are synced first, and then applied without a sync. Whatever a
+/// power cut removes from either engine, the startup check passes and no synced entry is lost.
 #[test]
 fn crash_rule_synced_and_applied_entries_survive_power_cuts() {
     for seed in 0..300 {
@@ -68,8 +68,8 @@ fn crash_rule_synced_and_applied_entries_survive_power_cuts() {
     }
 }
 
-/// Rule 4: a replica first reads its region's hard state and log, even if a message creates it and
-/// the data engine has no record of it.
+/// Rule `vote-read-first`: a replica first reads its region's hard state and log, even if a message
+/// creates it and the data engine has no record of it.
 #[test]
 fn crash_rule_hard_state_is_kept_after_a_power_cut() {
     let engines = MemEngine::new_pair();
@@ -113,7 +113,8 @@ fn start_fault(engines: &Engines<MemEngine>) -> StartCheckError {
     }
 }
 
-/// Rule 8: each kind of missing state is refused, with an error that gives the region and indexes.
+/// Rule `start-check`: each kind of missing state is refused, with an error that gives the region
+/// and indexes.
 #[test]
 fn crash_rule_start_check_refuses_inconsistent_state() {
     let check = |apply: RaftApplyState, last: u64, hard: HardState, log: &[(u64, u64)]| {
@@ -249,8 +250,8 @@ fn crash_rule_start_check_raises_commit_to_applied() {
     assert_eq!(load(&engines).unwrap().hard_state().commit, 5);
 }
 
-/// Rule 9: after a failed sync, all writes fail with a fatal error. After a restart, the batch is
-/// either completely present or absent.
+/// Rule `failed-write-ends-the-process`: after a failed sync, all writes fail with a fatal error.
+/// After a restart, the batch is either completely present or absent.
 #[test]
 fn crash_rule_failed_sync_blocks_further_writes() {
     let (engines, mut storage) = three_four_five();

@@ -142,8 +142,8 @@ impl RocksEngine {
         }
         let mut known = surveys.by_table.lock();
         let mut previous = std::mem::take(&mut *known);
-        // Resample the tables that the deletions overlap. The flushed table alone would not reveal
-        // the deletions, because it also spans all other recent writes.
+        // Resample the tables that the deletions overlap. Sampling only the newly flushed table
+        // would not reveal the deletions, because its range also covers all other recent writes.
         let turn = previous
             .values()
             .filter_map(|survey| survey.stale_turn)

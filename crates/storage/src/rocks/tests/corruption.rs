@@ -129,7 +129,7 @@ fn compaction_records_a_corrupt_block_and_writes_continue() {
         std::thread::sleep(Duration::from_millis(10));
     }
     (0..LEVEL0_FILES_MAX).for_each(|_| add_table(&engine));
-    // Instead of RocksDB, the store's throttle limits how fast level 0 grows.
+    // RocksDB does not stop writes. Only the store's throttle limits how fast level 0 grows.
     let pressure = engine.pressure();
     assert_eq!((pressure.is_stopped, pressure.percent), (false, 100));
     drop(engine);

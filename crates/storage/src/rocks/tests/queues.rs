@@ -198,7 +198,8 @@ fn scans_over_tombstones_never_miss_a_concurrently_written_key() {
         });
         let mut moves = 0;
         while !readers.iter().all(|reader| reader.is_finished()) {
-            // Move once per scan, so that the writer neither finishes early nor floods the readers.
+            // Move the key once per scan, so that the writer neither finishes early nor floods the
+            // readers.
             if moves > scans.load(Ordering::Relaxed) {
                 std::thread::yield_now();
                 continue;

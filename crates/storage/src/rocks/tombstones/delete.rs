@@ -1,7 +1,7 @@
 //! Deletes ranges of user data with as few range tombstones as possible.
 //!
-//! 1. A batch's ranges are merged and deleted first. Changes that a later range covers are dropped,
-//!    so the result does not depend on batch boundaries.
+//! 1. A batch's ranges are merged and deleted first. A put or delete is dropped if a later range
+//!    deletion in the batch covers its key, so the result does not depend on batch boundaries.
 //! 2. The keys in each range are looked up and deleted individually. The search has limits on keys,
 //!    bytes and skipped tombstones. It may read from disk, so `write_at_once` declines such a
 //!    batch.

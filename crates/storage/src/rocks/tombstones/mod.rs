@@ -1,8 +1,8 @@
 //! Keeps deleted keys from slowing down reads and further deletions.
 //!
-//! RocksDB keeps a tombstone for each deletion until a compaction drops it. Queues suffer from both kinds:
-//! a scan from the prefix steps over the point tombstone of every consumed key, and overlapping range
-//! tombstones take quadratic time and memory.
+//! RocksDB keeps a tombstone for each deletion until a compaction drops it. Both kinds of tombstone
+//! slow down queues: a scan from the prefix steps over the point tombstone of every consumed key,
+//! and overlapping range tombstones take quadratic time and memory.
 //!
 //! [`delete`] turns small range deletions into point deletions. [`empty_ranges`] records the ranges
 //! that contain only tombstones in a [`range_map`], and [`scan`] skips them. None of this changes
