@@ -522,7 +522,7 @@ pub trait Engine: ReadView + Clone + Send + Sync + 'static {
 
     /// Compacts the tables in which `find_garbage` found much deleted or expired data, one table at
     /// a time while `proceed` returns true. Expiry is judged by the published region clocks.
-    /// Returns the range of each compaction.
+    /// Returns the range that each compaction has rewritten.
     ///
     /// # Errors
     /// The errors of [`ReadView::scan`].

@@ -19,7 +19,7 @@ use parking_lot::Mutex;
 
 use super::GARBAGE_PART;
 use super::sample::{Sample, Sampler};
-use super::tables::{Table, compaction_input_bytes};
+use super::tables::{Table, compaction_inputs};
 use crate::batch::{Change, WriteBatch};
 use crate::engine::{Cf, Direction, Engine as _, EngineError, ReadView as _};
 use crate::expiry::{ExpiredRange, may_drop};
@@ -210,9 +210,10 @@ impl RocksEngine {
             // entirely.
             let overlapping = tables.iter().filter(|t| t.range().overlaps(&survey.range));
             let cost = overlapping.map(|t| t.bytes).fold(survey.bytes, u64::max);
-            let input = compaction_input_bytes(&tables, &survey.range);
+            let inputs = compaction_inputs(&tables, &survey.range);
+            let input_bytes: u64 = inputs.iter().map(|input| input.bytes).sum();
             let fits = |freed| {
-                input.saturating_sub(freed) + self.pressure().memtable_bytes
+                input_bytes.saturating_sub(freed) + self.pressure().memtable_bytes
                     <= self.free_bytes() / 2
             };
             if !is_worthwhile(garbage(survey), cost) || !fits(garbage(survey)) {
@@ -224,7 +225,12 @@ impl RocksEngine {
                 let handle = self.inner.handle(survey.cf)?;
                 let (first, last) = (Some(&table.start), Some(&table.end));
                 self.inner.db.compact_range_cf(handle, first, last);
-                compacted.push(table.range());
+                // The compaction has dropped the garbage of all its inputs, not only of this table.
+                let ranges = inputs.iter().map(|input| input.range());
+                compacted.push(ranges.fold(table.range(), |hull, range| KeyRange {
+                    start: hull.start.min(range.start),
+                    end: hull.end.max(range.end),
+                }));
             }
         }
         Ok(compacted)

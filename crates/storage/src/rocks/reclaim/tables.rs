@@ -23,9 +23,9 @@ impl Table {
     }
 }
 
-/// Returns the size of the tables that a compaction of `range` rewrites: those that overlap it,
-/// plus the level 0 and base level tables that they pull in.
-pub(super) fn compaction_input_bytes(tables: &[Table], range: &KeyRange) -> u64 {
+/// Returns the tables that a compaction of `range` rewrites: those that overlap it, plus the level 0
+/// and base level tables that they pull in.
+pub(super) fn compaction_inputs<'a>(tables: &'a [Table], range: &KeyRange) -> Vec<&'a Table> {
     let level_0 = || {
         tables
             .iter()
@@ -44,11 +44,7 @@ pub(super) fn compaction_input_bytes(tables: &[Table], range: &KeyRange) -> u64 
         t.range()
             .overlaps(if t.level <= base { &hull } else { range })
     };
-    tables
-        .iter()
-        .filter(is_input)
-        .map(|table| table.bytes)
-        .sum()
+    tables.iter().filter(is_input).collect()
 }
 
 impl RocksEngine {

@@ -73,6 +73,20 @@ fn reclaiming_expired_values_does_not_resurrect_older_versions() {
     assert_eq!(reclaim(&engine, 200), 0);
 }
 
+/// Regions are measured again only within the reported range.
+#[test]
+fn reported_range_covers_every_rewritten_table() {
+    let (_directory, engine) = default_engine();
+    write_table(&engine, 0..2000, 1000, |_| Some(100));
+    engine.compact(Cf::Raw).unwrap();
+    write_table(&engine, 500..1500, 1000, |_| Some(100));
+    engine.find_garbage(100, &mut || true).unwrap();
+    engine.publish_expiry_clocks(Arc::new(|_, _| Some(100)));
+    let ranges = engine.compact_garbage(&mut || true).unwrap();
+    assert_eq!((ranges.len(), megabytes(&engine)), (1, 0));
+    assert!(ranges[0].contains(&key(0)) && ranges[0].contains(&key(1999)));
+}
+
 #[test]
 fn small_amount_of_garbage_causes_no_compaction() {
     let (_directory, engine) = default_engine();
