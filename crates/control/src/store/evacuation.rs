@@ -108,7 +108,8 @@ pub(super) struct Pass {
     pub(super) is_cut_short: bool,
 }
 
-/// Transfers the leaders of the `selected` regions to `targets`, until `end` at the latest.
+/// Transfers the leaders of the `selected` regions to `targets`, until `end` at the latest. A
+/// region must still be selected before each attempt.
 pub(super) async fn transfer_leaders(
     context: &Context,
     targets: &BTreeSet<u64>,
@@ -132,11 +133,17 @@ pub(super) async fn transfer_leaders(
             Reverse((led.region.id == SYSTEM_REGION_ID, is_read, written_ms))
         });
     }
+    let selected = &selected;
     let plan = spread_leaders(led.iter().map(|led| &*led.region), targets);
     let transfers = async {
         let mut transfers = stream::iter(plan)
             .take_while(|_| std::future::ready(context.now() < end))
-            .map(|(region_id, targets)| transfer_leader(context, region_id, targets, end))
+            .map(|(region_id, targets)| {
+                let is_selected = move || {
+                    (context.local_region(region_id)).is_some_and(|local| selected(&local))
+                };
+                transfer_leader(context, region_id, targets, is_selected, end)
+            })
             .buffer_unordered(CONCURRENT_TRANSFERS);
         while let Some(target) = transfers.next().await {
             moved += usize::from(target.is_some());
@@ -157,9 +164,13 @@ async fn transfer_leader(
     context: &Context,
     region_id: u64,
     targets: Vec<u64>,
+    is_selected: impl Fn() -> bool,
     deadline: Duration,
 ) -> Option<u64> {
     for to_store_id in targets {
+        if !is_selected() {
+            break;
+        }
         let request = Request {
             header: RequestHeader {
                 region_id,

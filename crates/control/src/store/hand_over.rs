@@ -198,6 +198,9 @@ async fn transfer_all(
     selected: impl Fn(&LocalRegion) -> bool,
     end: Duration,
 ) -> Option<bool> {
+    // Once the node stops, leave its leaders to the evacuation, which checks whether the targets
+    // are stopping too.
+    let selected = |local: &LocalRegion| !context.is_leaving() && selected(local);
     let pass = transfer_leaders(context, targets, &selected, end).await;
     let regions = context.host.local_regions();
     (!pass.is_cut_short).then(|| !regions.iter().any(|local| local.leads() && selected(local)))

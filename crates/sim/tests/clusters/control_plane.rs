@@ -191,6 +191,27 @@ fn no_leader_moves_when_the_whole_cluster_stops() {
     });
 }
 
+/// Transfers to the frozen store time out, and the next target has begun to stop by then.
+#[test]
+fn hand_over_in_progress_gives_no_leaders_to_a_store_that_stops_too() {
+    scenario(|cluster| {
+        let full = (1..=3).max_by_key(|id| leaders_on(cluster, *id)).unwrap();
+        let (frozen, stopping) = (full % 3 + 1, (full + 1) % 3 + 1);
+        cluster.fill_disk(full);
+        wait(cluster, |cluster| {
+            cluster.control_of(full).unwrap().is_disk_short()
+        });
+        cluster.run_for(ms(400));
+        cluster.pause_store(frozen, 3 * SECOND);
+        cluster.run_for(ms(350));
+        assert!(leaders_on(cluster, full) > 0, "the hand-over has ended");
+        cluster.restart_gracefully(stopping, SECOND, KNOWN_LEVEL);
+        cluster.restart_gracefully(full, SECOND, KNOWN_LEVEL);
+        wait(cluster, |cluster| !cluster.store(full).is_up());
+        assert_eq!(cluster.counters().leaders_evacuated, 0);
+    });
+}
+
 #[test]
 fn store_with_a_hung_disk_hands_over_the_regions_with_writes() {
     scenario(|cluster| {
