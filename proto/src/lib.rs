@@ -14,6 +14,9 @@ pub mod codec;
 /// unknown.
 pub const KNOWN_LEADER_ONLY: &str = "strata-known-leader-only";
 
+/// The start of every message with which a node refuses a caller.
+pub const PERMISSION_DENIED: &str = "permission denied";
+
 macro_rules! package {
     ($(#[$doc:meta])* $name:ident) => {
         $(#[$doc])*

@@ -84,6 +84,12 @@ calls! {
     MergeRegion(MergeRegionRequest) -> MergeRegionResponse;
     /// Updates the marker of an incomplete restore.
     Restore(UpdateRestore) -> UpdateRestoreResponse;
+    /// Changes the access policy, and sends it to all stores.
+    ChangeAccess(ChangeAccessRequest) -> ChangeAccessResponse;
+    /// Returns the access policy.
+    GetAccess(GetAccessRequest) -> GetAccessResponse;
+    /// Has a store adopt an access policy. Unlike the other calls, every store serves it itself.
+    SyncAccess(SyncAccessRequest) -> StoreAccess;
     /// Allocates unused IDs.
     AllocId(AllocIdRequest) -> AllocIdResponse;
     /// Returns one store.

@@ -4,12 +4,15 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
+use futures::channel::oneshot;
 use slog::Logger;
 use strata_proto::metapb::Region;
+use strata_proto::stratapb::{ClusterDecisions, StoreAccess, SyncAccessRequest};
 use strata_raftstore::{LocalRegion, SYSTEM_REGION_ID};
 use strata_scheduler::Settings;
 use strata_txn::GcOptions;
 
+use crate::calls::CallError;
 use crate::host::Host;
 use crate::membership::Cluster;
 use crate::pulses::Pulses;
@@ -61,6 +64,34 @@ impl Context {
     /// Returns whether the node has begun to shut down.
     pub(crate) fn is_leaving(&self) -> bool {
         self.pulses.health().stopping
+    }
+
+    /// Merges decisions into this store's copy, on a thread that may wait for the disk.
+    pub(crate) async fn adopt(&self, decisions: ClusterDecisions) -> Result<(), String> {
+        let (cluster, (done, merged)) = (self.cluster.clone(), oneshot::channel());
+        let merge = move || drop(done.send(cluster.merge(&decisions)));
+        self.host.run_blocking(Box::new(merge)).await;
+        merged.await.map_err(|_| "the node is stopping")?
+    }
+
+    /// Adopts an access policy, and returns this store's state under it.
+    pub(crate) async fn sync_access(
+        &self,
+        request: &SyncAccessRequest,
+    ) -> Result<StoreAccess, CallError> {
+        let (cluster_id, store_id) = (self.cluster.cluster_id, self.cluster.store_id);
+        if (request.cluster_id, request.store_id) != (cluster_id, store_id) {
+            return Err(CallError::invalid(
+                "another store is running at its address",
+            ));
+        }
+        let adopted = self.adopt(request.decisions.clone().unwrap_or_default());
+        adopted.await.map_err(CallError::Invalid)?;
+        Ok(StoreAccess {
+            store_id,
+            version: self.cluster.access_version(),
+            ..self.host.access_state()
+        })
     }
 
     /// Returns this store's peer of a region, if there is one.

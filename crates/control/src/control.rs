@@ -324,6 +324,13 @@ impl Control {
                 (Call::Coordinate(request), Origin::Forwarded) => {
                     cluster.check_coordinate(request)?;
                 }
+                (Call::SyncAccess(request), _) => {
+                    return self
+                        .context
+                        .sync_access(request)
+                        .await
+                        .map(Reply::SyncAccess);
+                }
                 (Call::Join(request), _) if request.is_restart => {
                     return Ok(Reply::Join(cluster.on_restart(request)));
                 }

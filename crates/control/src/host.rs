@@ -8,7 +8,7 @@ use event_listener::Event;
 use futures::future::{BoxFuture, Either, select};
 use strata_proto::pdpb::RegionHeartbeatRequest;
 use strata_proto::raft_serverpb::RaftMessage;
-use strata_proto::stratapb::{GcState, Pulse, SplitRegionRequest};
+use strata_proto::stratapb::{GcState, Pulse, SplitRegionRequest, StoreAccess};
 use strata_raftstore::{
     Error, KeySample, LocalRegions, RegionResponse, Request, Shortages, SnapshotSpace, WallOffset,
 };
@@ -87,6 +87,10 @@ pub trait Host: Clock + 'static {
     /// Returns the description of the data engine's recorded damage, which names the file.
     fn damage(&self) -> Option<String>;
 
+    /// Returns the node's name, whether it requires TLS, and its recent callers that the store's
+    /// policy refuses once it is enabled.
+    fn access_state(&self) -> StoreAccess;
+
     /// Returns the statistics of the Raft log's syncs.
     fn log_syncs(&self) -> LogSyncs;
 
@@ -160,6 +164,8 @@ pub enum Observation<'a> {
     RegionsReported(Vec<RegionHeartbeatRequest>),
     /// An operator has finished or was cancelled.
     OperatorEnded(&'a EndedOperator),
+    /// The leader of region 1 has changed the access policy.
+    AccessChanged,
     /// A timestamp was allocated, and nobody has received it yet.
     Timestamp(Timestamp),
     /// The safe points were read or written, and nobody has received them yet.

@@ -16,12 +16,13 @@
 //! | 7 | pulses between stores, and the decisions that rely on them |
 //! | 8 | idle regions sleep |
 //! | 9 | region merges |
+//! | 10 | region 1's access policy, with users and keyspaces; the owners of sessions |
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 /// The highest level that this binary supports.
-pub const KNOWN_LEVEL: u64 = 9;
+pub const KNOWN_LEVEL: u64 = 10;
 /// Minimum level for writing the empty key. Older stores refuse such writes when they apply them.
 pub const EMPTY_KEY_LEVEL: u64 = 1;
 /// Minimum level for region splits. Older binaries do not know the command.
@@ -44,6 +45,8 @@ pub const PULSE_LEVEL: u64 = 7;
 pub const SLEEP_LEVEL: u64 = 8;
 /// Minimum level for region merges. Older versions do not know the commands.
 pub const MERGE_LEVEL: u64 = 9;
+/// Minimum level for users and keyspaces. Older versions would not enforce them.
+pub const ACCESS_LEVEL: u64 = 10;
 
 /// The cluster level as known to this store. Clones share the value, which rises while the store
 /// runs.

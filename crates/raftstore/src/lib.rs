@@ -62,9 +62,9 @@ pub use fatal::{ApplyError, ReadError};
 pub use gate::{Gate, GateAction, ReadOutcome, serve_task};
 pub use held_logs::{HELD_LOG_BYTES_MAX, HeldLogs};
 pub use level::{
-    CLIENT_CLUSTER_ID_LEVEL, ClusterLevel, EMPTY_KEY_LEVEL, KNOWN_LEVEL, MEMBERSHIP_LEVEL,
-    MERGE_LEVEL, PULSE_LEVEL, RESTORE_LEVEL, ROLLBACK_POINTER_LEVEL, SLEEP_LEVEL, SPLIT_LEVEL,
-    TRANSACTION_LEVEL,
+    ACCESS_LEVEL, CLIENT_CLUSTER_ID_LEVEL, ClusterLevel, EMPTY_KEY_LEVEL, KNOWN_LEVEL,
+    MEMBERSHIP_LEVEL, MERGE_LEVEL, PULSE_LEVEL, RESTORE_LEVEL, ROLLBACK_POINTER_LEVEL, SLEEP_LEVEL,
+    SPLIT_LEVEL, TRANSACTION_LEVEL,
 };
 pub use liveness::Liveness;
 pub use local_regions::{
@@ -90,6 +90,7 @@ pub use options::StoreOptions;
 pub use peer::Peer;
 pub use request::changes::{Changes, RegionSnapshot, family_cf};
 pub use request::dump::dump;
+pub use request::key_ranges::KeyRanges;
 pub use request::pending::{Expiry, PendingRequest, ReadBody, ReadClass, ReadTask};
 pub use request::serve::{Served, serve};
 pub use request::{

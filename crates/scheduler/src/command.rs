@@ -4,8 +4,8 @@ use bytes::Bytes;
 use prost::Message;
 use strata_proto::metapb::{Region, Store};
 use strata_proto::stratapb::{
-    AllocateIds, DecideVersion1, PutStore, ReportRegion, ReportRegions, ReserveTimestamps,
-    StoreList, SystemRequest, SystemResponse, Version1Use, system_request::Body,
+    AccessPolicy, AllocateIds, DecideVersion1, PutStore, ReportRegion, ReportRegions,
+    ReserveTimestamps, StoreList, SystemRequest, SystemResponse, Version1Use, system_request::Body,
 };
 
 /// Why a command had no effect.
@@ -46,6 +46,12 @@ pub fn put_store(store: Store) -> Bytes {
 /// The response contains the resulting list.
 pub(crate) fn replace_stores(list: StoreList) -> Bytes {
     request(Body::ReplaceStores(list))
+}
+
+/// Builds a command that replaces the access policy. It is refused unless `policy` is the next
+/// version. Requires [`ACCESS_LEVEL`](strata_raftstore::ACCESS_LEVEL).
+pub fn replace_access(policy: AccessPolicy) -> Bytes {
+    request(Body::ReplaceAccess(policy))
 }
 
 /// Builds a command that records a region whose range or peers changed.

@@ -56,8 +56,8 @@ pub use agent::{Action, Agent};
 pub use boundary::keep_until_ms;
 pub use cluster_id::client_cluster_id;
 pub use command::{
-    CommandError, Response, allocate_ids, decide_v1_mode, put_store, read_response, report_region,
-    report_regions, reserve_timestamps,
+    CommandError, Response, allocate_ids, decide_v1_mode, put_store, read_response, replace_access,
+    report_region, report_regions, reserve_timestamps,
 };
 pub use directory::{RegionDirectory, ReportRefused, ReportVerdict};
 pub use gc::{read_gc_state, update_gc};
@@ -69,7 +69,7 @@ pub use level::{decisions, is_removed_store, level_of, record_of, set_level};
 pub use lookup::{choose_leader, substitute_leader};
 pub use machine::SchedulerMachine;
 pub use oracle::{OracleError, TimestampOracle, TimestampRound, TimestampStep};
-pub use records::{FIRST_ID, SYSTEM_REGION_ID, SystemState};
+pub use records::{FIRST_ID, SYSTEM_REGION_ID, SystemState, read_access};
 pub use reports::{Reports, StoreReport};
 pub use restore::update_restore;
 pub use schedule::{EndedOperator, MoveProgress, OperatorOutcome, Settings, spread_leaders};

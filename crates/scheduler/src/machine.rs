@@ -9,15 +9,16 @@ use bytes::Bytes;
 use prost::Message;
 use strata_proto::metapb::{Region, Store, StoreState};
 use strata_proto::stratapb::{
-    StoreList, SystemRequest, SystemResponse, UpdateGc, Version1Use, system_request::Body,
+    AccessPolicy, StoreList, SystemRequest, SystemResponse, UpdateGc, Version1Use,
+    system_request::Body,
 };
 use strata_raftstore::{SystemStateMachine, SystemView, SystemViewError, SystemWrites};
 
 use crate::directory::{Change, ReportVerdict};
 use crate::records::{
-    FIRST_ID, GC_KEY, NEXT_ID_KEY, STORE_LIST_KEY, TIMESTAMP_KEY, V1_MODE_KEY, has_ranges,
-    load_directory, load_neighbours, range_key, read_number, read_store_list, read_v1_mode,
-    region_key, store_key,
+    ACCESS_KEY, FIRST_ID, GC_KEY, NEXT_ID_KEY, STORE_LIST_KEY, TIMESTAMP_KEY, V1_MODE_KEY,
+    has_ranges, load_directory, load_neighbours, range_key, read_access, read_number,
+    read_store_list, read_v1_mode, region_key, store_key,
 };
 use crate::{gc, restore};
 
@@ -52,6 +53,7 @@ impl SchedulerMachine {
             Some(Body::UpdateGc(update)) => update_gc(view, update, writes),
             Some(Body::UpdateRestore(update)) => restore::apply(view, update, writes),
             Some(Body::ReplaceStores(list)) => replace_stores(view, list, writes),
+            Some(Body::ReplaceAccess(policy)) => replace_access(view, &policy, writes),
             Some(Body::ReportRegion(command)) => self.report_region(view, command.region, writes),
             Some(Body::DecideVersion1(command)) => decide_v1_mode(view, command.wish(), writes),
             Some(Body::ReportRegions(command)) => {
@@ -202,6 +204,18 @@ fn replace_stores(
         stores,
         ..Default::default()
     })
+}
+
+fn replace_access(
+    view: &dyn SystemView,
+    policy: &AccessPolicy,
+    writes: &mut SystemWrites,
+) -> Result<SystemResponse, SystemViewError> {
+    if policy.version.checked_sub(1) != Some(read_access(view)?.version) {
+        return Ok(refused("the access policy has changed meanwhile"));
+    }
+    writes.put(ACCESS_KEY, policy.encode_to_vec());
+    Ok(SystemResponse::default())
 }
 
 fn update_gc(
@@ -422,6 +436,20 @@ pub(crate) mod tests {
             .run(command::report_regions(vec![parts[1].clone()]))
             .unwrap();
         assert_eq!(replica.state().directory.by_id(2), None);
+    }
+
+    #[test]
+    fn access_policy_is_replaced_only_by_its_next_version() {
+        let mut replica = Replica::new();
+        for (version, is_next) in [(0, false), (2, false), (1, true), (1, false), (2, true)] {
+            let policy = AccessPolicy {
+                version,
+                ..AccessPolicy::default()
+            };
+            let result = replica.run(command::replace_access(policy));
+            assert_eq!(result.is_ok(), is_next, "version {version}");
+        }
+        assert_eq!(read_access(&replica.records).unwrap().version, 2);
     }
 
     #[test]

@@ -7,6 +7,7 @@
 //! | `v` | the API v1 mode, 8 bytes big-endian |
 //! | `g` | the GC state, since cluster level 4 |
 //! | `b` | the marker of an incomplete restore, since cluster level 5 |
+//! | `a` | the access policy, since cluster level 10 |
 //! | `s` + store ID | `metapb.Store`; ignored once `m` exists |
 //! | `m` | the store list, since cluster level 3 |
 //! | `r` + region ID | `metapb.Region` as reported; empty if the region no longer exists |
@@ -25,7 +26,7 @@ use std::ops::ControlFlow;
 use bytes::Bytes;
 use prost::Message;
 use strata_proto::metapb::{Region, Store};
-use strata_proto::stratapb::{RestoreMarker, StoreList, Version1Use};
+use strata_proto::stratapb::{AccessPolicy, RestoreMarker, StoreList, Version1Use};
 pub use strata_raftstore::SYSTEM_REGION_ID;
 use strata_raftstore::{SystemView, SystemViewError};
 
@@ -40,6 +41,7 @@ pub(crate) const V1_MODE_KEY: &[u8] = b"v";
 pub(crate) const STORE_LIST_KEY: &[u8] = b"m";
 pub(crate) const GC_KEY: &[u8] = b"g";
 pub(crate) const RESTORE_KEY: &[u8] = b"b";
+pub(crate) const ACCESS_KEY: &[u8] = b"a";
 const STORE_PREFIX: u8 = b's';
 const REGION_PREFIX: u8 = b'r';
 const RANGE_PREFIX: u8 = b'k';
@@ -137,6 +139,15 @@ pub(crate) fn read_restore(
         .map(RestoreMarker::decode)
         .transpose();
     marker.map_err(|error| SystemViewError(format!("the restore marker: {error}")))
+}
+
+/// Reads the access policy, which is empty until it is first changed.
+///
+/// # Errors
+/// The view failed, or the record cannot be decoded.
+pub fn read_access(view: &dyn SystemView) -> Result<AccessPolicy, SystemViewError> {
+    let policy = AccessPolicy::decode(view.get(ACCESS_KEY)?.unwrap_or_default());
+    policy.map_err(|error| SystemViewError(format!("the access policy: {error}")))
 }
 
 pub(crate) fn read_store_list(view: &dyn SystemView) -> Result<Option<StoreList>, SystemViewError> {

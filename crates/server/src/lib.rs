@@ -17,8 +17,8 @@
 //! | `overview`, `host` | the summaries behind `strata why`; the control plane's host |
 //! | `rpc` | the port, deadlines, forwarding and memory budgets |
 //! | `transport`, `findings`, `load` | streams between stores; diagnoses; the key heat map |
-//! | `connections`, `security`, `disk`, `scrub`, `metrics` | channels to other nodes, TLS, measurements |
-//! | `config`, `protocol`, `wall_clock` | settings, gRPC's framing rules, the time of day |
+//! | `connections`, `security`, `disk`, `scrub`, `metrics` | channels to other nodes, TLS and roles, measurements |
+//! | `config`, `protocol`, `wall_clock`, `warning_limit` | settings, gRPC's framing rules, the time of day, the rate of warnings |
 
 pub mod config;
 mod connections;
@@ -38,6 +38,7 @@ mod services;
 mod tikv;
 mod transport;
 mod wall_clock;
+mod warning_limit;
 
 pub mod node;
 

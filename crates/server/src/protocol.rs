@@ -7,6 +7,7 @@
 //! without TLS.
 
 use http_body_util::Full;
+use tonic::Status;
 use tonic::body::Body;
 use tonic::codegen::http::{Request, Response, StatusCode, Version, header};
 
@@ -37,6 +38,11 @@ pub(crate) fn refuse<B>(request: &Request<B>) -> Option<Response<Body>> {
         let reason = "a gRPC call requires HTTP/2";
         refusal(StatusCode::HTTP_VERSION_NOT_SUPPORTED, reason)
     })
+}
+
+/// Returns the error for a call of a method that does not exist.
+pub(crate) fn unknown_method() -> Status {
+    Status::unimplemented("this version does not support the method")
 }
 
 /// Builds a plain HTTP error response with one line of text.

@@ -26,7 +26,7 @@ use rustls::{ClientConnection, Connection, ServerConnection};
 use tokio::io::ReadBuf;
 use tokio::net::TcpStream;
 
-use crate::credentials::TlsError;
+use crate::credentials::{TlsError, owner_name};
 
 /// Maximum bytes of one write that are encrypted at a time.
 const AHEAD_BYTES_MAX: usize = 64 << 10;
@@ -100,6 +100,10 @@ impl Secure {
         let session = self.session.lock();
         let shown = session.tls.peer_certificates();
         shown.is_some_and(|chain| !chain.is_empty())
+    }
+
+    pub(crate) fn remote_name(&self) -> Option<String> {
+        owner_name(self.session.lock().tls.peer_certificates()?.first()?)
     }
 
     /// Waits for the next byte and returns it without consuming it. Returns `None` at end of

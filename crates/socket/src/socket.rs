@@ -35,6 +35,15 @@ impl Socket {
         }
     }
 
+    /// Returns the name in the remote side's certificate: its common name, or else its first URI or
+    /// DNS name.
+    pub fn remote_name(&self) -> Option<String> {
+        match self {
+            Socket::Plain(_) => None,
+            Socket::Secure(socket) => socket.remote_name(),
+        }
+    }
+
     /// Waits for the first byte and returns it without consuming it, or `None` if the remote side
     /// has closed.
     ///

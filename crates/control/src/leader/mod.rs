@@ -8,6 +8,7 @@
 //! * Every change to region 1 is a command of the scheduler's state machine, which only
 //!   `Leader::execute` proposes.
 
+mod access;
 mod coordinate;
 mod lookup;
 mod replace;
@@ -28,13 +29,14 @@ use event_listener::Event;
 use futures::channel::oneshot;
 use parking_lot::Mutex;
 use slog::warn;
-use strata_proto::stratapb::RestoreMarker;
+use strata_proto::stratapb::{AccessPolicy, RestoreMarker};
 use strata_raftstore::{
     Error, Now, RegionResponse, Request, RequestBody, RequestHeader, SYSTEM_REGION_ID, SystemView,
+    SystemViewError,
 };
 use strata_scheduler::{
     LeaderState, OracleError, Response, SystemState, TimestampOracle, TimestampRound,
-    TimestampStep, read_response,
+    TimestampStep, read_access, read_response,
 };
 use strata_txn::{Coordinator, Timestamp};
 
@@ -58,6 +60,10 @@ pub struct Leader {
     context: Arc<Context>,
     state: Mutex<LeaderState>,
     restore: Mutex<Option<RestoreMarker>>,
+    /// The newest access policy that this leader has read or written.
+    access: Mutex<Arc<AccessPolicy>>,
+    /// Held while the access policy is changed, so that concurrent changes do not fail each other.
+    changing_access: futures::lock::Mutex<()>,
     verifications: Mutex<replace::Verifications>,
     oracle: Mutex<TimestampOracle>,
     /// Held while a new upper bound for timestamps is written to region 1, so that one write serves
@@ -80,10 +86,16 @@ impl Leader {
 
     fn from_state(context: Arc<Context>, term: u64, view: &dyn SystemView) -> Option<Self> {
         let (options, now) = (&context.options, context.now());
-        let system = SystemState::load(view, &options.layout).inspect_err(|error| {
+        let load = || {
+            Ok((
+                SystemState::load(view, &options.layout)?,
+                read_access(view)?,
+            ))
+        };
+        let loaded = load().inspect_err(|error: &SystemViewError| {
             warn!(context.logger, "cannot read the scheduler's state"; "reason" => %error);
         });
-        let system = system.ok()?;
+        let (system, access) = loaded.ok()?;
         let window_ms = options.timestamp_window.as_millis() as u64;
         let oracle = TimestampOracle::new(term, window_ms, system.reserved_until_ms, now);
         let store_id = context.cluster.store_id;
@@ -91,6 +103,8 @@ impl Leader {
             term,
             coordinator: Coordinator::new(options.gc, now),
             restore: Mutex::new(system.restore),
+            access: Mutex::new(Arc::new(access)),
+            changing_access: futures::lock::Mutex::new(()),
             verifications: Mutex::default(),
             state: Mutex::new(LeaderState::new(
                 store_id,

@@ -36,6 +36,7 @@ impl Leader {
     pub(super) fn on_reports(self: &Arc<Self>, reports: RegionReports) -> RegionReportsReply {
         let (now, members) = (self.context.now(), self.members());
         let known = self.context.cluster.decisions();
+        let access = self.access_newer_than(reports.access_version);
         let outcome = self.state.lock().on_reports(now, reports, members, &known);
         self.reported.notify(usize::MAX);
         if !outcome.fresh.is_empty() {
@@ -43,7 +44,10 @@ impl Leader {
         }
         self.start_updates(outcome.updates, outcome.decisions.in_use);
         RegionReportsReply {
-            decisions: Some(outcome.decisions),
+            decisions: Some(ClusterDecisions {
+                access,
+                ..outcome.decisions
+            }),
             term: self.term,
             ..outcome.reply
         }

@@ -42,6 +42,11 @@ impl Leader {
             Call::MovePeer(call) => Reply::MovePeer(self.move_peer(call, deadline).await?),
             Call::MergeRegion(call) => Reply::MergeRegion(self.merge_region(call, deadline).await?),
             Call::Restore(update) => Reply::Restore(self.update_restore(update).await?),
+            Call::ChangeAccess(call) => {
+                Reply::ChangeAccess(self.change_access(call, deadline).await?)
+            }
+            Call::GetAccess(call) => Reply::GetAccess(self.get_access(call, deadline).await?),
+            Call::SyncAccess(call) => Reply::SyncAccess(self.context.sync_access(&call).await?),
             Call::AllocId(call) => Reply::AllocId(self.allocate_ids(call.count, deadline).await?),
             Call::GetStore(call) => Reply::GetStore(self.get_store(call.store_id)),
             Call::GetAllStores(call) => Reply::GetAllStores(self.get_all_stores(&call)),

@@ -140,7 +140,11 @@ impl Leader {
             outlived = rival;
         }
         info!(self.context.logger, "a store joined"; "address" => &store.address);
-        let decisions = self.decisions();
+        // The new store must enforce the access policy from its first request.
+        let decisions = ClusterDecisions {
+            access: self.access_newer_than(0),
+            ..self.decisions()
+        };
         let mut records = decisions.stores.iter().flat_map(|list| &list.records);
         let joined = records
             .find(|record| record.incarnation == incarnation)

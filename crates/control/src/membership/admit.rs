@@ -63,7 +63,7 @@ impl Cluster {
                 cluster_id: self.cluster_id,
                 ..StoreIdent::default()
             }),
-            decisions: Some((*self.decisions()).clone()),
+            decisions: Some(self.decisions_for(0)),
         }
     }
 

@@ -1,6 +1,6 @@
 //! This store's copy of region 1's cluster-wide decisions: the cluster level, the store list with
-//! the client-facing cluster ID, the removed stores, and whether API v1 keys are raw or
-//! transactional.
+//! the client-facing cluster ID, the removed stores, whether API v1 keys are raw or
+//! transactional, and the access policy.
 //!
 //! Decisions arrive in handshakes with other stores, and in the scheduler's responses to this
 //! store's reports. The level only increases, and a removed store stays removed.
@@ -17,16 +17,35 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use strata_proto::metapb::NodeState;
-use strata_proto::stratapb::{ClusterDecisions, Version1Use};
+use strata_proto::stratapb::{AccessPolicy, ClusterDecisions, Version1Use};
 use strata_raftstore::ClusterLevel;
 use strata_scheduler::{REMOVED_STORES_MAX, client_cluster_id, find_record};
 
 use super::{Cluster, write_decisions};
 
 impl Cluster {
-    /// Returns this store's copy of the decisions.
+    /// Returns this store's copy of the decisions, without the access policy.
     pub fn decisions(&self) -> Arc<ClusterDecisions> {
         self.decisions.lock().clone()
+    }
+
+    /// Returns the decisions for a store that has this version of the access policy.
+    pub(crate) fn decisions_for(&self, access_version: u64) -> ClusterDecisions {
+        let access = self.access();
+        ClusterDecisions {
+            access: (access.version > access_version).then(|| (*access).clone()),
+            ..(*self.decisions()).clone()
+        }
+    }
+
+    /// Returns this store's copy of the access policy.
+    pub fn access(&self) -> Arc<AccessPolicy> {
+        self.access.lock().clone()
+    }
+
+    /// Returns the version of that copy, without taking a lock.
+    pub fn access_version(&self) -> u64 {
+        self.access_version.load(Ordering::Acquire)
     }
 
     /// Returns the cluster level in use, which is shared with the store.
@@ -85,9 +104,11 @@ impl Cluster {
             return Ok(());
         }
         let _writing = self.writing.lock();
-        let Some(next) = self.merged(remote)? else {
+        let Some(mut next) = self.merged(remote)? else {
             return Ok(());
         };
+        let access = next.access.take();
+        let access = access.map_or_else(|| self.access(), Arc::new);
         let known = self.decisions();
         assert!(
             next.level >= known.level
@@ -98,7 +119,14 @@ impl Cluster {
         if next.level > 0 {
             self.records.mark_level(next.level)?;
         }
-        write_decisions(&*self.records, &next)?;
+        let record = ClusterDecisions {
+            access: (access.version > 0).then(|| (*access).clone()),
+            ..next.clone()
+        };
+        write_decisions(&*self.records, &record)?;
+        let access_version = access.version;
+        *self.access.lock() = access;
+        self.access_version.store(access_version, Ordering::Release);
         // Publish the decisions last, so that whoever sees them also sees their effects.
         self.follow_decisions(&next);
         *self.decisions.lock() = Arc::new(next);
@@ -106,7 +134,8 @@ impl Cluster {
         Ok(())
     }
 
-    /// Returns the result of a merge, or `None` if it changes nothing.
+    /// Returns the result of a merge, or `None` if it changes nothing. The result includes the
+    /// access policy only if that is newer than this store's.
     fn merged(&self, remote: &ClusterDecisions) -> Result<Option<ClusterDecisions>, String> {
         let (store_id, known) = (self.store_id, self.decisions());
         let version =
@@ -126,7 +155,8 @@ impl Cluster {
                 Err("the store list belongs to another cluster".to_owned())
             }
             Standing::Unlisted | Standing::Listed => {
-                let next = merge_decisions(&known, remote, self.process.level())?;
+                let mut next = merge_decisions(&known, remote, self.process.level())?;
+                (next.access).take_if(|access| access.version <= self.access_version());
                 Ok((next != *known).then_some(next))
             }
         }
@@ -220,5 +250,8 @@ pub(super) fn merge_decisions(
             .max_by_key(|list| list.version)
             .cloned(),
         is_new_cluster: local.is_new_cluster && remote.is_new_cluster,
+        access: (remote.access.iter().chain(&local.access))
+            .max_by_key(|access| access.version)
+            .cloned(),
     })
 }

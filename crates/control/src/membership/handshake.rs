@@ -43,6 +43,7 @@ impl Cluster {
             wall_ms,
             level: self.process.level(),
             decisions: Some((*self.decisions()).clone()),
+            access_version: self.access_version(),
         }
     }
 
@@ -53,7 +54,6 @@ impl Cluster {
             let met = self.meet(hello.store_id, hello.incarnation, &hello.decisions);
             met.map_err(|error| error.to_string())
         });
-        let decisions = (*self.decisions()).clone();
         if let Err(refusal) = accepted {
             // No store connects to a removed store, so one that was down during its removal can
             // learn of it only from a refusal.
@@ -61,7 +61,7 @@ impl Cluster {
                 hello.cluster_id == self.cluster_id && self.was_removed(hello.store_id);
             return StoreReply {
                 refusal,
-                decisions: is_removed.then_some(decisions),
+                decisions: is_removed.then(|| (*self.decisions()).clone()),
                 ..StoreReply::default()
             };
         }
@@ -72,7 +72,7 @@ impl Cluster {
             refusal: String::new(),
             wall_ms,
             level: self.process.level(),
-            decisions: Some(decisions),
+            decisions: Some(self.decisions_for(hello.access_version)),
         }
     }
 

@@ -23,14 +23,14 @@ mod join;
 mod records;
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, AtomicI32};
+use std::sync::atomic::{AtomicBool, AtomicI32, AtomicU64};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use event_listener::Event;
 use parking_lot::Mutex;
 use strata_proto::metapb::Store;
-use strata_proto::stratapb::{ClusterDecisions, StoreIdent, Version1Use};
+use strata_proto::stratapb::{AccessPolicy, ClusterDecisions, StoreIdent, Version1Use};
 use strata_raftstore::ClusterLevel;
 use strata_scheduler::level_of;
 
@@ -74,7 +74,11 @@ pub struct Cluster {
     /// Serializes changes to `decisions` and `admission` while they are synced. Network threads lock
     /// those two fields, so neither may stay locked during a sync.
     writing: Mutex<()>,
+    /// The decisions without the access policy, which is too large to copy with them.
     decisions: Mutex<Arc<ClusterDecisions>>,
+    access: Mutex<Arc<AccessPolicy>>,
+    /// The version of `access`, which every call reads.
+    access_version: AtomicU64,
     level_in_use: ClusterLevel,
     /// The API v1 mode that this store asks region 1 to adopt.
     requested_v1: AtomicI32,
@@ -102,6 +106,7 @@ impl Cluster {
         if decisions.v1() == Version1Use::Undecided && ident.api_v1 == BOOTSTRAPPED_RAW {
             decisions.set_v1(Version1Use::Raw);
         }
+        let access = decisions.access.take().unwrap_or_default();
         process.store.id = ident.store_id;
         addresses.insert(ident.store_id, process.store.address.clone());
         let member = |(id, address)| (id, Member::new(address));
@@ -112,6 +117,8 @@ impl Cluster {
             writing: Mutex::default(),
             level_in_use: ClusterLevel::default(),
             decisions: Mutex::new(Arc::new(decisions)),
+            access_version: AtomicU64::new(access.version),
+            access: Mutex::new(Arc::new(access)),
             requested_v1: AtomicI32::default(),
             client_id: OnceLock::new(),
             members: Mutex::new(addresses.into_iter().map(member).collect()),

@@ -139,9 +139,8 @@ pub(super) async fn transfer_leaders(
         let mut transfers = stream::iter(plan)
             .take_while(|_| std::future::ready(context.now() < end))
             .map(|(region_id, targets)| {
-                let is_selected = move || {
-                    (context.local_region(region_id)).is_some_and(|local| selected(&local))
-                };
+                let is_selected =
+                    move || (context.local_region(region_id)).is_some_and(|local| selected(&local));
                 transfer_leader(context, region_id, targets, is_selected, end)
             })
             .buffer_unordered(CONCURRENT_TRANSFERS);

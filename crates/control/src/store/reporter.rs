@@ -4,7 +4,6 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use futures::channel::oneshot;
 use strata_proto::pdpb::StoreStats;
 use strata_proto::stratapb::{RegionReports, RegionReportsReply, StoreCondition, Version1Use};
 use strata_raftstore::{RegionsStamp, Request, RequestHeader, SLEEP_LEVEL};
@@ -128,6 +127,7 @@ impl Reporter<'_> {
             }),
             store: Some(store.clone()),
             followed_level: known.level,
+            access_version: cluster.access_version(),
             is_new_cluster: known.is_new_cluster,
             wished_v1: requested_v1.into(),
             ..message
@@ -144,10 +144,7 @@ impl Reporter<'_> {
         // A leader that runs version 0.1.0 sends no decisions.
         let decisions = reply.decisions.clone().unwrap_or_default();
         if decisions != *context.cluster.decisions() {
-            let (cluster, (done, merged)) = (context.cluster.clone(), oneshot::channel());
-            let merge = move || drop(done.send(cluster.merge(&decisions)));
-            context.host.run_blocking(Box::new(merge)).await;
-            merged.await.ok()?.ok()?;
+            context.adopt(decisions).await.ok()?;
         }
         Some(reply)
     }

@@ -6,6 +6,8 @@
 //!   session's next number is executed, and its full response is retained. An operation that
 //!   repeats the last number is a retry, and receives the retained response. Any other number is
 //!   refused, as is an unknown session.
+//! * Ownership: with access control, a session belongs to the client user who opened it. For any
+//!   other caller, it does not exist.
 //! * Size limit: a region retains at most a few megabytes of responses. Above that limit, sessions
 //!   with responses are evicted in expiry order. A client that retries an operation of an evicted
 //!   session is told that the outcome is unknown.
@@ -126,6 +128,7 @@ struct SessionState {
     last_used_ms: u64,
     last_used_index: u64,
     ttl_ms: u64,
+    owner: u64,
     /// Encoded size of the retained response.
     response_bytes: u64,
 }
@@ -137,6 +140,7 @@ impl SessionState {
             last_used_ms: record.last_used_ms,
             last_used_index: record.last_used_index,
             ttl_ms: record.ttl_ms,
+            owner: record.owner,
             response_bytes: record
                 .last_answer
                 .as_ref()
@@ -185,6 +189,7 @@ impl SessionTable {
                 last_used_ms: at.clock_ms,
                 last_used_index: at.index,
                 ttl_ms: command.ttl_ms,
+                owner: command.owner,
             },
         );
         at.metrics.sessions_opened.increment();
@@ -215,7 +220,8 @@ impl SessionTable {
             let record = reopened(at, operation);
             sessions.put(at, id, &record);
         }
-        let Some(state) = sessions.by_id.get(&id).copied() else {
+        let state = sessions.by_id.get(&id).copied();
+        let Some(state) = state.filter(|state| state.owner == operation.owner) else {
             return Ok(Admission::Respond(CommandOutcome::SessionExpired));
         };
         let (sequence, last_sequence) = (operation.sequence, state.last_sequence);
@@ -271,6 +277,7 @@ impl SessionTable {
             last_used_ms: at.clock_ms,
             last_used_index: at.index,
             ttl_ms: state.ttl_ms,
+            owner: state.owner,
         };
         sessions.put(at, id, &record);
         if max_answers_bytes > 0 {
@@ -520,6 +527,7 @@ fn reopened<E>(at: &SessionContext<'_, E>, operation: &SessionOperation) -> Clie
         last_used_ms: at.clock_ms,
         last_used_index: at.index,
         ttl_ms: u64::MAX,
+        owner: operation.owner,
     }
 }
 

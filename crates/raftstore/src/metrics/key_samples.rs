@@ -219,6 +219,7 @@ mod tests {
             limit: 1,
             key_only: false,
             reverse: true,
+            within: None,
         });
         for _ in 0..SAMPLED_EVERY * 10 {
             samples.note(&region(), &body);

@@ -100,6 +100,7 @@ mod tests {
             session_id: vec![7; 100].into(),
             sequence: u64::MAX,
             max_answers_bytes: 0,
+            owner: 0,
         };
         for (session, body) in [
             (None, Body::OpenSession(OpenSessionCommand::default())),

@@ -8,6 +8,7 @@ pub(crate) mod changes;
 pub(crate) mod check;
 mod copies;
 pub(crate) mod dump;
+pub(crate) mod key_ranges;
 pub(crate) mod limits;
 pub(crate) mod pending;
 pub(crate) mod serve;
@@ -23,6 +24,7 @@ use strata_proto::stratapb::{DataCommand, DumpPage, MergeCommand, RawSpace};
 
 use crate::error::Error;
 use crate::request::changes::{Changes, RegionSnapshot};
+use crate::request::key_ranges::KeyRanges;
 use crate::system::SystemView;
 
 /// One request to one region.
@@ -175,6 +177,8 @@ pub enum ReadCommand {
         key_only: bool,
         /// Whether to scan in descending order.
         reverse: bool,
+        /// If set, all other keys are skipped, and do not count towards the limit.
+        within: Option<KeyRanges>,
     },
     /// Reads the pairs in several ranges, one range after another. Response:
     /// [`RegionResponse::Pairs`].
@@ -189,6 +193,8 @@ pub enum ReadCommand {
         key_only: bool,
         /// Whether to scan each range in descending order.
         reverse: bool,
+        /// If set, all other keys are skipped, and do not count towards the limit.
+        within: Option<KeyRanges>,
     },
     /// Computes the XOR of each pair's CRC-64/XZ, taken over the key and then the value. Expiry is
     /// evaluated against the region clock. Response: [`RegionResponse::Checksum`].

@@ -25,6 +25,7 @@ use crate::fatal::ReadError;
 use crate::request::changes::RegionSnapshot;
 use crate::request::copies::Copies;
 use crate::request::dump::dump;
+use crate::request::key_ranges::KeyRanges;
 use crate::request::pending::{Expiry, ReadBody};
 use crate::request::{ReadCommand, RegionResponse};
 use crate::system::SnapshotSystemView;
@@ -169,11 +170,13 @@ impl<V: ReadView> Reader<'_, V> {
                 limit,
                 key_only,
                 reverse,
+                within,
             } => {
                 let scan = RawScan {
                     space: *space,
                     limit: *limit,
                     key_only: *key_only,
+                    within: within.as_ref(),
                 };
                 self.scan(&scan, start, end, *reverse, &mut pairs)?;
             }
@@ -183,11 +186,13 @@ impl<V: ReadView> Reader<'_, V> {
                 each_limit,
                 key_only,
                 reverse,
+                within,
             } => {
                 let scan = RawScan {
                     space: *space,
                     limit: *each_limit,
                     key_only: *key_only,
+                    within: within.as_ref(),
                 };
                 for (start, end) in ranges {
                     self.scan(&scan, start, end, *reverse, &mut pairs)?;
@@ -232,13 +237,30 @@ impl<V: ReadView> Reader<'_, V> {
 
     fn scan(
         &self,
-        scan: &RawScan,
+        scan: &RawScan<'_>,
         start: &[u8],
         end: &[u8],
         reverse: bool,
         pairs: &mut Pairs,
     ) -> Result<(), ReadError> {
         let (lower, upper) = if reverse { (end, start) } else { (start, end) };
+        let mut left = scan.limit;
+        let mut scan_part = |part| self.scan_part(scan, part, reverse, &mut left, pairs);
+        match scan.within {
+            None => scan_part((lower, upper)),
+            Some(ranges) => ranges.clip(lower, upper, reverse).try_for_each(scan_part),
+        }
+    }
+
+    /// Scans `[lower, upper)` until `left`, the number of pairs that are still wanted, is 0.
+    fn scan_part(
+        &self,
+        scan: &RawScan<'_>,
+        (lower, upper): (&[u8], &[u8]),
+        reverse: bool,
+        left: &mut u32,
+        pairs: &mut Pairs,
+    ) -> Result<(), ReadError> {
         let Some((lower, upper)) = clip(self.region, scan.space, lower, upper) else {
             return Ok(());
         };
@@ -247,8 +269,7 @@ impl<V: ReadView> Reader<'_, V> {
         } else {
             Direction::Forward
         };
-        let mut left = scan.limit;
-        if left == 0 {
+        if *left == 0 || pairs.overflowed {
             return Ok(());
         }
         self.visit(scan.space, &lower, &upper, direction, &mut |key, value| {
@@ -258,9 +279,9 @@ impl<V: ReadView> Reader<'_, V> {
             } else {
                 pairs.copies.copy(value)
             };
-            left -= 1;
+            *left -= 1;
             let flow = pairs.push(key, value, self.bytes_max);
-            if left == 0 {
+            if *left == 0 {
                 ControlFlow::Break(())
             } else {
                 flow
@@ -384,7 +405,8 @@ impl<V: ReadView> Reader<'_, V> {
     }
 }
 
-struct RawScan {
+struct RawScan<'a> {
+    within: Option<&'a KeyRanges>,
     space: RawSpace,
     limit: u32,
     key_only: bool,

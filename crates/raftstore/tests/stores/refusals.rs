@@ -240,6 +240,7 @@ fn scan_that_starts_in_another_region_is_refused() {
             limit,
             key_only,
             reverse,
+            within: None,
         };
         let many = ReadCommand::BatchScan {
             space,
@@ -247,6 +248,7 @@ fn scan_that_starts_in_another_region_is_refused() {
             each_limit: limit,
             key_only,
             reverse,
+            within: None,
         };
         let of_one = cluster.call(region_id, RequestBody::Read(one));
         let of_many = cluster.call(region_id, RequestBody::Read(many));
@@ -319,6 +321,7 @@ fn malformed_requests_are_refused_as_invalid() {
             limit: 1,
             key_only: false,
             reverse,
+            within: None,
         })
     };
     assert_eq!(refuse(scan("b", "a", false)), InvalidRequest::RangeInverted);
@@ -407,6 +410,7 @@ fn oversized_response_is_refused_instead_of_truncated() {
             limit,
             key_only: false,
             reverse,
+            within: None,
         }
     };
     let batch_scan = |each_limit, key_only| ReadCommand::BatchScan {
@@ -415,6 +419,7 @@ fn oversized_response_is_refused_instead_of_truncated() {
         each_limit,
         key_only,
         reverse: false,
+        within: None,
     };
     let batch_get = |keys: &[&str]| ReadCommand::BatchGet {
         space: RawSpace::RawV1,
@@ -517,6 +522,7 @@ fn empty_key_is_writable_only_after_the_cluster_level_is_raised() {
         limit: 9,
         key_only: false,
         reverse: false,
+        within: None,
     };
     let found = cluster.call(region_id, RequestBody::Read(scan));
     let Ok(RegionResponse::Pairs(pairs)) = found else {

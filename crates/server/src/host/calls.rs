@@ -11,8 +11,7 @@ use strata_proto::pdpb::{
 use strata_proto::stratapb::VerifyStoreRequest;
 use strata_proto::stratapb::store_transport_client::StoreTransportClient;
 use strata_proto::stratapb::strata_client::StrataClient;
-use strata_raftstore::MEMBERSHIP_LEVEL;
-use strata_raftstore::MERGE_LEVEL;
+use strata_raftstore::{ACCESS_LEVEL, MEMBERSHIP_LEVEL, MERGE_LEVEL};
 use tokio::time::timeout;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
@@ -44,9 +43,13 @@ pub(super) async fn send(
             | Call::Restore(_)
     );
     let is_merge = matches!(call, Call::MergeRegion(_));
+    let is_access = matches!(call, Call::ChangeAccess(_) | Call::GetAccess(_));
     let failed = |status: Status| match status.code() {
         Code::Unimplemented if is_merge => CallError::Invalid(format!(
             "merges need cluster level {MERGE_LEVEL}: upgrade store {store_id}"
+        )),
+        Code::Unimplemented if is_access => CallError::Invalid(format!(
+            "users and keyspaces need cluster level {ACCESS_LEVEL}: upgrade store {store_id}"
         )),
         Code::Unimplemented if needs_membership => CallError::Invalid(format!(
             "this needs cluster level {MEMBERSHIP_LEVEL}: upgrade store {store_id}"
@@ -87,6 +90,9 @@ pub(super) async fn send(
         MovePeer => tools.move_peer,
         MergeRegion => tools.merge_region,
         Restore => tools.restore,
+        ChangeAccess => tools.change_access,
+        GetAccess => tools.get_access,
+        SyncAccess => stores.sync_access,
         AllocId => pd.alloc_id,
         GetStore => pd.get_store,
         GetAllStores => pd.get_all_stores,

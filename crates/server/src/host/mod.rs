@@ -12,7 +12,7 @@ use strata_control::{
 };
 use strata_proto::pdpb::RegionHeartbeatRequest;
 use strata_proto::stratapb::strata_client::StrataClient;
-use strata_proto::stratapb::{Pulse, SplitRegionRequest};
+use strata_proto::stratapb::{Pulse, SplitRegionRequest, StoreAccess};
 use strata_raftstore::{Error, KeySample, LocalRegions, RegionResponse, Request, StoreHandle};
 use strata_socket::dial;
 use strata_storage::Cf;
@@ -32,6 +32,7 @@ use crate::load::Load;
 use crate::metrics::ServerMetrics;
 use crate::rpc::forwarding::{call_error, forwarding};
 use crate::rpc::store_call;
+use crate::security::Callers;
 use crate::transport::RaftTransport;
 use crate::wall_clock::wall_clock_ms;
 
@@ -45,6 +46,7 @@ pub(crate) struct NodeHost {
     pub(crate) transport: Arc<RaftTransport>,
     pub(crate) disk: DiskSpace,
     pub(crate) metrics: Arc<ServerMetrics>,
+    pub(crate) callers: Arc<Callers>,
     pub(crate) load: Arc<Load>,
     pub(crate) watchers: Watchers,
     /// Has one permit, which the thread that compacts deleted values holds.
@@ -101,6 +103,7 @@ impl Host for NodeHost {
                 metrics.wall_clock_ahead.set(ahead_ms as f64 / 1000.0);
                 metrics.wall_clock_steps.inc_by(has_jumped.into());
             }
+            Observation::AccessChanged => metrics.access_changes.inc(),
             Observation::OperatorEnded(_)
             | Observation::Timestamp(_)
             | Observation::SafePoints(_) => {}
@@ -192,6 +195,10 @@ impl Host for NodeHost {
 
     fn damage(&self) -> Option<String> {
         self.store.damage().get()
+    }
+
+    fn access_state(&self) -> StoreAccess {
+        self.callers.state()
     }
 
     fn log_syncs(&self) -> LogSyncs {

@@ -31,6 +31,7 @@ use crate::findings::GroupReport;
 use crate::metrics::{ServerMetrics, render_txn};
 use crate::overview::{Overview, Replicas, report};
 use crate::pd::PdService;
+use crate::protocol;
 use crate::services::tools::ToolService;
 use crate::transport::SnapshotStreams;
 
@@ -106,8 +107,7 @@ pub(crate) async fn unknown(request: axum::extract::Request) -> Response {
         .get(header::CONTENT_TYPE)
         .is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"));
     if is_grpc {
-        return tonic::Status::unimplemented("this version does not support the method")
-            .into_http::<axum::body::Body>();
+        return protocol::unknown_method().into_http::<axum::body::Body>();
     }
     refuse(StatusCode::NOT_FOUND, "page not found")
 }

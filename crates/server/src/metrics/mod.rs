@@ -137,6 +137,10 @@ pub(crate) struct ServerMetrics {
     pub(crate) connections_failed: IntCounter,
     /// Connections closed because too many were open.
     pub(crate) connections_refused: IntCounter,
+    /// Calls that access control refused.
+    pub(crate) access_refusals: IntCounter,
+    /// Changes of the access policy that this node has made as the scheduler's leader.
+    pub(crate) access_changes: IntCounter,
     /// Requests that waited for memory before they were read.
     pub(crate) request_memory_waits: IntCounter,
     /// Reads that waited for memory for their responses.
@@ -277,6 +281,15 @@ impl ServerMetrics {
             connections_refused: counter(
                 "strata_connections_refused_total",
                 "Connections closed because too many were open.",
+            ),
+            access_refusals: counter(
+                "strata_access_refusals_total",
+                "Calls refused for lack of a role or a grant, or in a disabled keyspace. The log \
+                 names the user.",
+            ),
+            access_changes: counter(
+                "strata_access_changes_total",
+                "Changes of users, grants and keyspaces made while this node led the scheduler.",
             ),
             request_memory_waits: counter(
                 "strata_request_memory_waits_total",

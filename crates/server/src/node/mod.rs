@@ -55,7 +55,7 @@ use crate::node::open::Opened;
 use crate::overview::{Overview, Sources};
 use crate::rpc::listener::{self, PortServer};
 use crate::scrub::Scrubber;
-use crate::security::{self, CertificateMonitor};
+use crate::security::{self, Callers, CertificateMonitor};
 use crate::tikv::txn_service;
 use crate::transport::{
     Attached, AttachedStore, NodeTransport, RaftTransport, SnapshotLink, SnapshotStreams,
@@ -234,6 +234,8 @@ impl Node {
             info!(logger, "truncated an incomplete write that a crash left at the end of the Raft log";
                 "place" => %place);
         }
+        let refusals = metrics.access_refusals.clone();
+        let callers = Callers::new(cluster.clone(), security.clone(), refusals, logger.clone());
         let connector = Connector {
             config: config.transport.clone(),
             security,
@@ -278,6 +280,7 @@ impl Node {
             transport: transport.clone(),
             disk: DiskSpace::new(&options.data_dir),
             metrics,
+            callers,
             load: Arc::default(),
             watchers: broadcast::Sender::new(config.scheduler.watch_queue_messages as usize),
             compaction: Arc::new(Semaphore::new(1)),
@@ -378,6 +381,7 @@ impl Node {
     ) -> Result<(), NodeError> {
         let server = PortServer {
             services: self.services(),
+            callers: Some(self.host.callers.clone()),
             security: self.host.connections.connector.security.clone(),
             server: self.config.server.clone(),
             transport: self.config.transport.clone(),

@@ -167,6 +167,7 @@ impl Node {
             forwarded_hosts: Some(ForwardedHosts::new(connections.clone())),
             exchange: Some(exchange),
             access: Access::All,
+            caller: None,
         }
     }
 }

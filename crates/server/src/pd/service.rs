@@ -13,6 +13,7 @@ use strata_proto::KNOWN_LEADER_ONLY;
 use strata_proto::pdpb::pd_client::PdClient;
 use strata_proto::pdpb::pd_server::Pd;
 use strata_proto::pdpb::*;
+use strata_proto::stratapb::Role;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 use tokio_stream::StreamExt as _;
@@ -25,6 +26,7 @@ use super::timestamps::{self, TsoStream, not_leading};
 use crate::connections::Connections;
 use crate::rpc::deadline::{election_time, scheduler_time, scheduler_time_within};
 use crate::rpc::forwarding::{self, marked, origin, status};
+use crate::security::Caller;
 
 /// Maximum duration of a call that splits regions, as in PD.
 const SPLIT_TIME_MAX: Duration = Duration::from_secs(60);
@@ -84,6 +86,36 @@ impl PdService {
         Ok(found.map(|found| match is_exact {
             true => found,
             false => response::with_leader(found, self.control.cluster().store_id),
+        }))
+    }
+
+    /// Reads the safe points in place of a request that would move them.
+    async fn read_gc_state<Q>(
+        &self,
+        header: Option<RequestHeader>,
+        request: Request<Q>,
+    ) -> Result<GetGcStateResponse, Status> {
+        let request = request.map(|_| GetGcStateRequest::default());
+        let read = self.at_leader(header, request, calls::GetGcState, SAFE_POINT_TIME_MAX);
+        Ok(read.await?.into_inner())
+    }
+
+    async fn advance_safe_point(
+        &self,
+        request: Request<AdvanceSafePointRequest>,
+    ) -> Result<Response<AdvanceSafePointResponse>, Status> {
+        let (header, target) = (request.get_ref().header.clone(), request.get_ref().target);
+        if may_move_safe_points(&request)? {
+            let advance = calls::AdvanceSafePoint;
+            return (self.at_leader(header, request, advance, SAFE_POINT_TIME_MAX)).await;
+        }
+        let GetGcStateResponse { header, gc_state } = self.read_gc_state(header, request).await?;
+        let point = gc_state.unwrap_or_default().txn_safe_point.min(target);
+        Ok(Response::new(AdvanceSafePointResponse {
+            header,
+            old_safe_point: point,
+            new_safe_point: point,
+            blocker_description: "only administrators move the safe point".to_owned(),
         }))
     }
 
@@ -148,6 +180,12 @@ impl PdService {
         let logger = self.logger.clone();
         Ok(timestamps::forward(responses, lost, ends_at, logger))
     }
+}
+
+/// Returns whether a caller's GC takes effect. All applications share the safe points, so one client
+/// could otherwise shorten the history of the others.
+fn may_move_safe_points<Q>(request: &Request<Q>) -> Result<bool, Status> {
+    Ok((Caller::of(request.extensions())?.permissions()).has_role(Role::Admin))
 }
 
 #[tonic::async_trait]
@@ -359,6 +397,15 @@ impl Pd for PdService {
         request: Request<UpdateGcSafePointRequest>,
     ) -> Result<Response<UpdateGcSafePointResponse>, Status> {
         let header = request.get_ref().header.clone();
+        if !may_move_safe_points(&request)? {
+            // Clients treat any other value as a failure.
+            let new_safe_point = request.get_ref().safe_point;
+            let header = self.read_gc_state(header, request).await?.header;
+            return Ok(Response::new(UpdateGcSafePointResponse {
+                header,
+                new_safe_point,
+            }));
+        }
         self.at_leader(
             header,
             request,
@@ -395,28 +442,14 @@ impl Pd for PdService {
         &self,
         request: Request<AdvanceSafePointRequest>,
     ) -> Result<Response<AdvanceSafePointResponse>, Status> {
-        let header = request.get_ref().header.clone();
-        self.at_leader(
-            header,
-            request,
-            calls::AdvanceSafePoint,
-            SAFE_POINT_TIME_MAX,
-        )
-        .await
+        self.advance_safe_point(request).await
     }
 
     async fn advance_gc_safe_point(
         &self,
         request: Request<AdvanceSafePointRequest>,
     ) -> Result<Response<AdvanceSafePointResponse>, Status> {
-        let header = request.get_ref().header.clone();
-        self.at_leader(
-            header,
-            request,
-            calls::AdvanceSafePoint,
-            SAFE_POINT_TIME_MAX,
-        )
-        .await
+        self.advance_safe_point(request).await
     }
 
     async fn get_cluster_info(

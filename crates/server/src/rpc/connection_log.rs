@@ -3,20 +3,18 @@
 
 use std::io;
 use std::net::SocketAddr;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
-use parking_lot::Mutex;
 use slog::{Logger, debug, warn};
 
-/// Minimum time between two warnings of one kind: anyone who can reach the port can cause them.
-const WARNING_INTERVAL: Duration = Duration::from_secs(10);
+use crate::warning_limit::WarningLimit;
 
 /// Limits the rate of warnings across all connections of a port.
 #[derive(Default)]
 pub(crate) struct ConnectionLog {
-    handshakes: RateLimit,
-    evictions: RateLimit,
-    refusals: RateLimit,
+    handshakes: WarningLimit,
+    evictions: WarningLimit,
+    refusals: WarningLimit,
 }
 
 impl ConnectionLog {
@@ -49,23 +47,10 @@ impl ConnectionLog {
     }
 }
 
-/// Allows one warning per interval, by remembering the time of the last one.
-#[derive(Default)]
-struct RateLimit(Mutex<Option<Instant>>);
-
-impl RateLimit {
-    fn allows(&self, now: Instant) -> bool {
-        let mut last = self.0.lock();
-        let allows = last.is_none_or(|last| now.duration_since(last) >= WARNING_INTERVAL);
-        if allows {
-            *last = Some(now);
-        }
-        allows
-    }
-}
-
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::*;
 
     #[test]

@@ -10,8 +10,8 @@ use strata_control::{CallError, Control, Origin, SystemCall};
 use tonic::metadata::{MetadataMap, MetadataValue};
 use tonic::{Code, Request, Response, Status};
 
-/// Marks a call that one node forwards to another.
-const FORWARDED: &str = "strata-forwarded";
+use crate::security::FORWARDED;
+
 /// The metadata key with which a refusal names the store that leads region 1.
 const LEADER: &str = "strata-leader";
 /// The words by which clients and other nodes recognize [`CallError::NotLeader`].

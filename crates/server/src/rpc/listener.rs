@@ -23,6 +23,7 @@ use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
 use hyper_util::service::TowerToHyperService;
 use slog::{Logger, debug, o, warn};
+use strata_proto::stratapb::Role;
 use strata_proto::tikvpb::tikv_server::{Tikv, TikvServer};
 use strata_socket::{BufferedSocket, Security};
 use tokio::net::{TcpListener, TcpStream};
@@ -39,7 +40,7 @@ use super::slots::{Eviction, Slot, Slots};
 use crate::config::options::NodeError;
 use crate::config::{Config, ServerConfig, TransportConfig};
 use crate::metrics::ServerMetrics;
-use crate::security::{Access, Admitted, admit};
+use crate::security::{Access, Admitted, Caller, Callers, admit};
 use crate::transport::PREFACE;
 
 /// Maximum size of an HTTP/2 frame. A snapshot chunk needs only a few such frames.
@@ -91,7 +92,9 @@ pub async fn serve_port<T: Tikv>(
             forwarded_hosts: None,
             exchange: None,
             access: Access::All,
+            caller: None,
         },
+        callers: None,
         security: None,
         server: config.server.clone(),
         transport: config.transport.clone(),
@@ -109,6 +112,8 @@ pub async fn serve_port<T: Tikv>(
 /// Accepts connections and serves `services` on each.
 pub(crate) struct PortServer<T> {
     pub(crate) services: PortServices<T>,
+    /// If set, each request is checked against the access policy.
+    pub(crate) callers: Option<Arc<Callers>>,
     pub(crate) security: Option<Arc<Security>>,
     pub(crate) server: ServerConfig,
     pub(crate) transport: TransportConfig,
@@ -163,7 +168,7 @@ impl<T: Tikv> PortServer<T> {
     ) {
         let _ = stream.set_nodelay(true);
         let mut services = self.services.clone();
-        let security = self.security.clone();
+        let (security, callers) = (self.security.clone(), self.callers.clone());
         let (stream_window, connection_window) = services.memory.windows();
         let mut builder = Builder::new(TokioExecutor::new());
         builder
@@ -214,15 +219,28 @@ impl<T: Tikv> PortServer<T> {
                 socket,
                 first,
                 access,
+                name,
             } = admitted;
             slot.set_access(access);
+            // Only a connection with a certificate can be open when access control is enabled.
+            let has_certificate = socket.has_certificate();
+            let caller = callers.map(|callers| callers.connect(name));
+            let revoked = revoked(caller.clone().filter(|_| has_certificate));
+            tokio::pin!(revoked);
             if first == PREFACE[0]
                 && let Some(exchange) = services.exchange
             {
-                exchange.serve(socket, access).await;
+                let refusal = access
+                    .limit()
+                    .map(str::to_owned)
+                    .or_else(|| (caller.as_ref()?.open_stream(Role::Node, "Raft messages")).err());
+                tokio::select! {
+                    () = exchange.serve(socket, refusal) => {}
+                    () = revoked => {}
+                }
                 return;
             }
-            services.access = access;
+            (services.access, services.caller) = (access, caller);
             if access != Access::All {
                 builder
                     .http2()
@@ -238,6 +256,7 @@ impl<T: Tikv> PortServer<T> {
                     metrics.connections_failed.inc();
                     return;
                 }
+                () = revoked => return,
                 _ = stopping.changed() => {
                     connection.as_mut().graceful_shutdown();
                     socket.drive(connection).await
@@ -261,6 +280,14 @@ impl<T: Tikv> PortServer<T> {
                 () = evicted => {}
             }
         });
+    }
+}
+
+/// Completes when a connection must be closed, because its caller may no longer use its streams.
+async fn revoked(caller: Option<Arc<Caller>>) {
+    match caller {
+        Some(caller) => caller.lose_streams().await,
+        None => std::future::pending().await,
     }
 }
 

@@ -30,7 +30,7 @@ use super::request_memory::{NotAdmitted, RequestMemory};
 use super::response_memory::{Held, keep_until_sent};
 use super::wire;
 use crate::protocol;
-use crate::security::Access;
+use crate::security::{Access, Caller};
 use crate::transport::ExchangeServer;
 
 /// Path prefix of TiKV's service.
@@ -99,6 +99,8 @@ pub(crate) struct PortServices<T> {
     pub(crate) exchange: Option<ExchangeServer>,
     /// What the connection may access.
     pub(crate) access: Access,
+    /// If set, checks each request against the access policy.
+    pub(crate) caller: Option<Arc<Caller>>,
 }
 
 impl<T> Clone for PortServices<T> {
@@ -112,6 +114,7 @@ impl<T> Clone for PortServices<T> {
             forwarded_hosts: self.forwarded_hosts.clone(),
             exchange: self.exchange.clone(),
             access: self.access,
+            caller: self.caller.clone(),
         }
     }
 }
@@ -140,6 +143,10 @@ where
         let of_router = |response: http::Response<_>| response.map(EitherBody::Right);
         let ready = |response| std::future::ready(Ok(of_call(response))).boxed();
         if let Some(refusal) = self.access.refuse(&request) {
+            return ready(refusal);
+        }
+        if let Some(refusal) = (self.caller.as_ref()).and_then(|caller| caller.admit(&mut request))
+        {
             return ready(refusal);
         }
         if !protocol::is_call(request.uri().path()) {
@@ -177,6 +184,9 @@ where
             }
             (Destination::Here, _) => self.unary(self.tikv.clone(), request, |response| response),
             (Destination::At(channel), _) => {
+                if let Some(caller) = &self.caller {
+                    caller.sign(request.headers_mut());
+                }
                 let response = forward(channel, request.map(CallBody::new));
                 async move { Ok(of_call(response.await)) }.boxed()
             }

@@ -1,11 +1,15 @@
 //! Access control for connections.
 //!
-//! * TLS with a client certificate has full access.
+//! * TLS with a client certificate may send any request. While access control is enabled, `caller`
+//!   checks each against the `rules`.
 //! * TLS without a client certificate can read only the probe and metrics pages.
-//! * Plaintext has full access if the node has no certificates, or while the cluster is migrating
-//!   to TLS. Otherwise it gets an error that says to use TLS.
+//! * Plaintext may do the same, as an unknown user, if the node has no certificates or while the
+//!   cluster is migrating to TLS. Otherwise it gets an error that says to use TLS.
 
+mod caller;
 mod monitor;
+mod recent;
+pub(crate) mod rules;
 
 use std::io;
 use std::sync::Arc;
@@ -21,10 +25,9 @@ use crate::config::options::NodeError;
 use crate::config::{SecurityConfig, Switch};
 use crate::protocol;
 
+pub(crate) use caller::{Caller, Callers, FORWARDED};
 pub(crate) use monitor::CertificateMonitor;
-
-/// The pages served to clients without a certificate.
-const PAGES: [&str; 3] = ["/healthz", "/readyz", "/metrics"];
+use rules::OPEN_PAGES;
 
 /// Loads the node's certificates, if any are configured.
 ///
@@ -65,6 +68,8 @@ pub(crate) struct Admitted {
     /// The first byte. It is not consumed, so `socket` still yields it.
     pub(crate) first: u8,
     pub(crate) access: Access,
+    /// The name in the client's certificate.
+    pub(crate) name: Option<String>,
 }
 
 /// Waits for the first application byte, after a TLS handshake if the client starts one. Returns
@@ -100,6 +105,7 @@ pub(crate) async fn admit(
         }
     }
     Ok(Some(Admitted {
+        name: socket.remote_name(),
         socket,
         first,
         access,
@@ -110,7 +116,7 @@ pub(crate) async fn admit(
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Access {
     All,
-    /// Only the [`PAGES`].
+    /// Only the [`OPEN_PAGES`].
     Pages,
     Nothing,
 }
@@ -133,7 +139,7 @@ impl Access {
     /// Returns an error response if the connection may not make this request.
     pub(crate) fn refuse<B>(self, request: &http::Request<B>) -> Option<http::Response<CallBody>> {
         let limit = self.limit()?;
-        if self == Access::Pages && PAGES.contains(&request.uri().path()) {
+        if self == Access::Pages && OPEN_PAGES.contains(&request.uri().path()) {
             return None;
         }
         if protocol::has_grpc_type(request) {
@@ -166,7 +172,7 @@ mod tests {
             access.refuse(&request).map(|refusal| refusal.status())
         };
         let (forbidden, ok) = (http::StatusCode::FORBIDDEN, http::StatusCode::OK);
-        for page in PAGES {
+        for page in OPEN_PAGES {
             assert_eq!(status(Access::Pages, page, None), None);
             assert_eq!(status(Access::Nothing, page, None), Some(forbidden));
         }

@@ -24,6 +24,7 @@ use crate::config::ServerConfig;
 use crate::metrics::ServerMetrics;
 use crate::rpc::deadline::request_time;
 use crate::rpc::store_call::{call, unexpected};
+use crate::security::Caller;
 use crate::tikv::convert;
 use crate::tikv::refusal::{Refusal, outcome_of, refuse, refuse_outcome};
 
@@ -41,16 +42,18 @@ impl ClerkService {
     /// Proposes a command to the region and waits for its outcome.
     async fn execute_command(
         &self,
-        metadata: &MetadataMap,
+        (metadata, caller): (&MetadataMap, &Caller),
         context: Option<&Context>,
         command: DataCommand,
     ) -> Result<CommandOutcome, Refusal> {
         convert::check_cluster(context, self.cluster.client_cluster_id())?;
         let deadline = self.store.now() + request_time(metadata, &self.config);
-        let request = StoreRequest {
+        let mut request = StoreRequest {
             header: convert::header(context, deadline),
             body: RequestBody::Write(vec![command]),
         };
+        let admitted = caller.permissions().admit_raw(&mut request.body);
+        admitted.map_err(|denied| Refusal::Text(caller.refuse("clerk", &denied)))?;
         let response = call(&self.store, request)
             .await
             .map_err(|error| refuse(error, self.store_id))?;
@@ -71,7 +74,8 @@ impl Clerk for ClerkService {
         &self,
         request: Request<OpenSessionRequest>,
     ) -> Result<Response<OpenSessionResponse>, Status> {
-        let (metadata, _, message) = request.into_parts();
+        let (metadata, extensions, message) = request.into_parts();
+        let caller = Caller::of(&extensions)?;
         let timer = self
             .metrics
             .call("open_session", region_of(message.context.as_ref()));
@@ -80,7 +84,7 @@ impl Clerk for ClerkService {
             body: Some(Body::OpenSession(OpenSessionCommand::default())),
         };
         let outcome = self
-            .execute_command(&metadata, message.context.as_ref(), command)
+            .execute_command((&metadata, caller), message.context.as_ref(), command)
             .await;
         let opened = outcome.and_then(|outcome| match outcome {
             CommandOutcome::SessionOpened(id) => Ok(id),
@@ -107,14 +111,16 @@ impl Clerk for ClerkService {
         &self,
         request: Request<ExecuteRequest>,
     ) -> Result<Response<ExecuteResponse>, Status> {
-        let (metadata, _, message) = request.into_parts();
+        let (metadata, extensions, message) = request.into_parts();
+        let caller = Caller::of(&extensions)?;
         let timer = self
             .metrics
             .call("execute", region_of(message.context.as_ref()));
         let context = message.context.as_ref();
         let outcome = match message.command {
             Some(command) if command.session.is_some() => {
-                self.execute_command(&metadata, context, command).await
+                self.execute_command((&metadata, caller), context, command)
+                    .await
             }
             _ => Err(Refusal::text("the request has no session")),
         };

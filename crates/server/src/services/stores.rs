@@ -75,6 +75,14 @@ impl StoreTransport for TransportService {
         serve(&self.control, request, calls::ReplaceStore, time).await
     }
 
+    async fn sync_access(
+        &self,
+        request: Request<SyncAccessRequest>,
+    ) -> Result<Response<StoreAccess>, Status> {
+        let time = request_time(request.metadata(), &self.config);
+        serve(&self.control, request, calls::SyncAccess, time).await
+    }
+
     async fn share(&self, request: Request<NodeSummary>) -> Result<Response<ShareReply>, Status> {
         let summary = request.into_inner();
         overview::check(self.control.cluster(), &summary).map_err(Status::invalid_argument)?;

@@ -30,6 +30,7 @@ use crate::rpc::deadline::{election_time, request_time, scheduler_time_within};
 use crate::rpc::forwarding::{forwarding, marked, origin, serve, status};
 use crate::rpc::store_call::call;
 use crate::scrub::Scrubber;
+use crate::security::Caller;
 
 /// Number of report batches buffered for a slow watcher.
 const BATCHES_IN_STREAM: usize = 4;
@@ -246,6 +247,32 @@ impl Strata for ToolService {
     ) -> Result<Response<UpdateRestoreResponse>, Status> {
         let time = election_time(request.metadata());
         serve(&self.control, request, calls::Restore, time).await
+    }
+
+    async fn change_access(
+        &self,
+        mut request: Request<ChangeAccessRequest>,
+    ) -> Result<Response<ChangeAccessResponse>, Status> {
+        if origin(request.metadata()) == Origin::Direct {
+            let caller = Caller::of(request.extensions())?.name().to_owned();
+            let message = request.get_mut();
+            if let None | Some(change_access_request::Change::PutKeyspace(_)) = message.change {
+                return Err(Status::invalid_argument(
+                    "this version does not support the change",
+                ));
+            }
+            message.caller = caller;
+        }
+        let time = election_time(request.metadata());
+        serve(&self.control, request, calls::ChangeAccess, time).await
+    }
+
+    async fn get_access(
+        &self,
+        request: Request<GetAccessRequest>,
+    ) -> Result<Response<GetAccessResponse>, Status> {
+        let time = election_time(request.metadata());
+        serve(&self.control, request, calls::GetAccess, time).await
     }
 
     async fn verify_store(

@@ -36,6 +36,7 @@ use crate::rpc::deadline::request_time;
 use crate::rpc::request_memory::RequestMemory;
 use crate::rpc::response_memory::{Held, ResponseMemory};
 use crate::rpc::store_call::call;
+use crate::security::Caller;
 
 pub(crate) use batch::serve as serve_batch;
 use raw_calls::RawCall;
@@ -65,13 +66,18 @@ impl TikvService {
     /// Builds the store request for a call. Returns `None` if there is nothing to execute.
     fn request<C: RawCall>(
         &self,
+        caller: &Caller,
         call: C,
         time: Duration,
     ) -> Result<Option<StoreRequest>, Refusal> {
         convert::check_cluster(call.context(), self.cluster.client_cluster_id())?;
         let header = convert::header(call.context(), self.store.now() + time);
-        let body = call.into_request_body(self.max_key_bytes)?;
-        Ok(body.map(|body| StoreRequest { header, body }))
+        let Some(mut body) = call.into_request_body(self.max_key_bytes)? else {
+            return Ok(None);
+        };
+        let admitted = caller.permissions().admit_raw(&mut body);
+        admitted.map_err(|denied| Refusal::Denied(caller.refuse(C::NAME, &denied)))?;
+        Ok(Some(StoreRequest { header, body }))
     }
 
     /// Serves a unary call.
@@ -79,11 +85,12 @@ impl TikvService {
         &self,
         request: Request<C>,
     ) -> Result<Response<C::Response>, Status> {
-        let (metadata, _, message) = request.into_parts();
+        let (metadata, extensions, message) = request.into_parts();
+        let caller = Caller::of(&extensions)?;
         let region_id = message.context().map_or(0, |context| context.region_id);
         let timer = self.metrics.call(C::NAME, region_id);
         let mut held = None;
-        let result = match self.request(message, request_time(&metadata, &self.config)) {
+        let result = match self.request(caller, message, request_time(&metadata, &self.config)) {
             Err(refusal) => Err(refusal),
             Ok(None) => Ok(C::Response::default()),
             Ok(Some(request)) => {
@@ -285,15 +292,23 @@ impl Tikv for TikvService {
         &self,
         request: Request<UnsafeDestroyRangeRequest>,
     ) -> RpcResult<UnsafeDestroyRangeResponse> {
-        let (metadata, _, message) = request.into_parts();
-        let call = |deadline| self.txn.destroy_range(message.clone(), deadline);
+        const NAME: &str = "unsafe_destroy_range";
+        let (metadata, extensions, message) = request.into_parts();
+        let (caller, is_v2) = (
+            Caller::of(&extensions)?,
+            convert::is_api_v2(message.context.as_ref()),
+        );
+        let admitted =
+            caller
+                .permissions()
+                .admit_deletion(is_v2, &message.start_key, &message.end_key);
+        let message = &message;
+        let call = |deadline| async move {
+            admitted.map_err(|denied| strata_txn::Refusal::Abort(caller.refuse(NAME, &denied)))?;
+            self.txn.destroy_range(message.clone(), deadline).await
+        };
         let ((), region_error, error) = self
-            .unary_other(
-                "unsafe_destroy_range",
-                &metadata,
-                message.context.as_ref(),
-                call,
-            )
+            .unary_other(NAME, &metadata, message.context.as_ref(), call)
             .await;
         // Move a region error into the error string, because Go clients check only that.
         let error = region_error.map_or(error, |region_error| region_error.message);

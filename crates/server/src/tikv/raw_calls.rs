@@ -194,6 +194,7 @@ impl RawCall for RawScanRequest {
             limit: self.limit,
             key_only: self.key_only,
             reverse: self.reverse,
+            within: None,
         })
     }
 
@@ -215,6 +216,7 @@ impl RawCall for RawBatchScanRequest {
             each_limit: self.each_limit,
             key_only: self.key_only,
             reverse: self.reverse,
+            within: None,
         })
     }
 

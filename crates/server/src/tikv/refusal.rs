@@ -20,6 +20,18 @@ pub(crate) enum Refusal {
     /// Like `Text`, but never reported in a `KvPair`. A response without an `error` field carries
     /// it as a region error instead.
     TextAlone(String),
+    /// Access control has refused the call. A response carries this in its `error` field and as a
+    /// [`final_error`], because the Java client retries the former, and some responses lack it.
+    Denied(String),
+}
+
+/// Builds the only region error that every published client returns at once, with its message.
+pub(crate) fn final_error(message: String) -> errorpb::Error {
+    errorpb::Error {
+        message,
+        raft_entry_too_large: Some(errorpb::RaftEntryTooLarge::default()),
+        ..errorpb::Error::default()
+    }
 }
 
 /// Returns the outcome under which a call with this result is counted in the metrics.
@@ -62,6 +74,7 @@ impl Refusal {
         match self {
             Refusal::Region(error) => (Some(*error), String::new()),
             Refusal::Text(text) | Refusal::TextAlone(text) => (None, text),
+            Refusal::Denied(text) => (Some(final_error(text.clone())), text),
         }
     }
 
@@ -81,6 +94,7 @@ impl Refusal {
                 };
                 (None, vec![pair])
             }
+            Refusal::Denied(text) => (Some(final_error(text)), Vec::new()),
             Refusal::TextAlone(message) => {
                 let error = errorpb::Error {
                     message,

@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use strata_access::Grants;
 use strata_proto::errorpb;
 use strata_proto::kvrpcpb::Context;
 use strata_raftstore::Error;
@@ -13,11 +14,12 @@ use strata_txn::{
 use tonic::metadata::MetadataMap;
 use tonic::{Response, Status};
 
-use super::refusal::{Refusal, deadline_as_busy, outcome_of, refuse};
+use super::refusal::{Refusal, deadline_as_busy, final_error, outcome_of, refuse};
 use super::{TikvService, convert};
 use crate::metrics::Outcome;
 use crate::rpc::deadline::request_time;
 use crate::rpc::response_memory::Held;
+use crate::security::Caller;
 
 /// A command's response, its outcome in the metrics, and the memory that it holds until it is sent.
 ///
@@ -34,6 +36,28 @@ fn is_read(command: &Command) -> bool {
     )
 }
 
+/// Checks the keys of a command. Returns the grants to which it is limited, or why it is refused.
+fn admit(caller: &Caller, command: &Command) -> Result<Option<Grants>, String> {
+    let (permissions, is_v2) = (
+        caller.permissions(),
+        convert::is_api_v2(context_of(command)),
+    );
+    match permissions.admit_txn(is_v2, command) {
+        Ok(()) => Ok(permissions.grants(is_v2).cloned()),
+        Err(denied) => Err(caller.refuse(call_name(command).unwrap_or_default(), &denied)),
+    }
+}
+
+/// Builds the response to a command that access control has refused.
+fn denial(command: &Command, reason: String) -> Output {
+    let refused = Refused::new(command, TxnRefusal::Abort(reason.clone()));
+    refused.into_response(|refusal| match refusal {
+        TxnRefusal::Abort(_) => Err(reason),
+        // Clients ignore the key errors of this command.
+        _ => Ok(final_error(reason)),
+    })
+}
+
 /// Implements the unary RPC for each command.
 macro_rules! unary_commands {
     ($($call:ident($request:ident) -> $response:ident as $command:ident;)*) => {$(
@@ -48,9 +72,10 @@ macro_rules! unary_commands {
             Self: 'async_trait,
         {
             Box::pin(async move {
-                let (metadata, _, message) = request.into_parts();
+                let (metadata, extensions, message) = request.into_parts();
                 let command = strata_txn::Request::$command(message);
-                Ok(self.unary_command(&metadata, command).await?.map(|output| match output {
+                let caller = $crate::security::Caller::of(&extensions)?;
+                Ok(self.unary_command(&metadata, caller, command).await?.map(|output| match output {
                     strata_txn::Response::$command(response) => response,
                     other => unreachable!("{} returned {other:?}", stringify!($call)),
                 }))
@@ -64,6 +89,7 @@ impl TikvService {
     pub(super) async fn unary_command(
         &self,
         metadata: &MetadataMap,
+        caller: &Caller,
         command: Command,
     ) -> Result<Response<Output>, Status> {
         let name = call_name(&command).expect("the command is transactional");
@@ -72,7 +98,7 @@ impl TikvService {
             context_of(&command).map_or(0, |context| context.region_id),
         );
         let (output, outcome, held) = self
-            .execute_command(command, request_time(metadata, &self.config), false)
+            .execute_command(caller, command, request_time(metadata, &self.config), false)
             .await;
         timer.finish(outcome);
         let output =
@@ -88,10 +114,15 @@ impl TikvService {
     /// keep waiting after the deadline.
     pub(super) async fn execute_command(
         &self,
+        caller: &Caller,
         command: Command,
         time: Duration,
         in_stream: bool,
     ) -> Executed {
+        let grants = match admit(caller, &command) {
+            Ok(grants) => grants,
+            Err(reason) => return (Some(denial(&command, reason)), Outcome::Failed, None),
+        };
         let (deadline, refused) = (self.store.now() + time, Refused::later(&command));
         let decides = match &command {
             Command::Prewrite(prewrite) => prewrite.use_async_commit || prewrite.try_one_pc,
@@ -104,13 +135,13 @@ impl TikvService {
         };
         let result = match self.check_cluster(context_of(&command)) {
             Err(refusal) => Err(refused(refusal)),
-            Ok(()) if is_read(&command) => match self.read(command, deadline).await {
+            Ok(()) if is_read(&command) => match self.read(grants, command, deadline).await {
                 Ok(result) => result,
                 Err(busy) => Err(refused(TxnRefusal::Store(Box::new(busy)))),
             },
             Ok(()) => self
                 .txn
-                .execute_as(call, command, deadline)
+                .execute_within(grants, call, command, deadline)
                 .await
                 .map(|output| (output, None)),
         };
@@ -151,11 +182,14 @@ impl TikvService {
     /// available before the deadline.
     async fn read(
         &self,
+        grants: Option<Grants>,
         command: Command,
         deadline: Duration,
     ) -> Result<Result<(Output, Option<Held>), Refused>, Error> {
+        let execute =
+            |command| (self.txn).execute_within(grants.clone(), Call::Unary, command, deadline);
         let left = || deadline.saturating_sub(self.store.now());
-        let bytes = match self.txn.execute(command.clone(), deadline).await {
+        let bytes = match execute(command.clone()).await {
             Err(refused) => return Ok(Err(refused)),
             Ok(output) => match self.responses.try_hold(output.encoded_len()) {
                 Ok(held) => return Ok(Ok((output, held))),
@@ -163,7 +197,7 @@ impl TikvService {
             },
         };
         let held = Box::pin(self.responses.hold(bytes, left())).await?;
-        let result = self.txn.execute(command, deadline).await;
+        let result = execute(command).await;
         Ok(result.map(|output| (output, Some(held))))
     }
 

@@ -30,7 +30,6 @@ use super::frames::{
 };
 use super::handshake::{HANDSHAKE_BYTES_MAX, HandshakeAcceptor, refusal};
 use crate::metrics::ServerMetrics;
-use crate::security::Access;
 
 /// The allowed range of `transport.keepalive`.
 const KEEPALIVE_MIN: Duration = Duration::from_millis(100);
@@ -66,12 +65,12 @@ struct AcceptedStream {
 
 impl ExchangeServer {
     /// Serves a connection that starts with the preface: completes the handshake, then delivers
-    /// messages until the stream ends or the node stops. A connection without full access is
-    /// refused.
-    pub(crate) async fn serve(self, socket: Socket, access: Access) {
+    /// messages until the stream ends or the node stops. If `denied` is set, the handshake is
+    /// refused with that reason.
+    pub(crate) async fn serve(self, socket: Socket, denied: Option<String>) {
         let mut stopping = self.stopping.clone();
         let ended = tokio::select! {
-            ended = self.take(socket, access) => ended,
+            ended = self.take(socket, denied) => ended,
             _ = stopping.changed() => return,
         };
         match ended {
@@ -86,9 +85,9 @@ impl ExchangeServer {
         }
     }
 
-    async fn take(&self, socket: Socket, access: Access) -> Result<(), FrameError> {
+    async fn take(&self, socket: Socket, denied: Option<String>) -> Result<(), FrameError> {
         let time_limit = self.handshake_time;
-        let stream = timeout(time_limit, self.handshake(socket, access))
+        let stream = timeout(time_limit, self.handshake(socket, denied))
             .await
             .map_err(|_| FrameError::Silent(time_limit))??;
         let Some(stream) = stream else {
@@ -102,15 +101,15 @@ impl ExchangeServer {
     async fn handshake(
         &self,
         socket: Socket,
-        access: Access,
+        denied: Option<String>,
     ) -> Result<Option<AcceptedStream>, FrameError> {
         let (from, mut socket) = socket.into_split();
         let mut frames = FrameReader::new(from);
         frames.preface().await?;
         let hello = StoreHello::decode(frames.next(HANDSHAKE_BYTES_MAX).await?)?;
-        let reply = match access.limit() {
+        let reply = match denied {
             None => self.acceptor.accept(&hello).await,
-            Some(limit) => refusal(limit),
+            Some(reason) => refusal(&reason),
         };
         let accepted = reply.refusal.is_empty();
         if accepted && hello.wall_ms > 0 {

@@ -151,6 +151,7 @@ impl ClientOperation {
                     limit,
                     key_only: false,
                     reverse,
+                    within: None,
                 })
             }
             Self::DeleteRange { start, end } => command(Body::DeleteRange(DeleteRangeCommand {

@@ -10,7 +10,7 @@ use strata_control::membership::Records;
 use strata_control::{
     Call, CallError, Clock, DiskUsage, Host, LogSyncs, Observation, Origin, Reply, StoreInput,
 };
-use strata_proto::stratapb::{Pulse, SplitRegionRequest};
+use strata_proto::stratapb::{Pulse, SplitRegionRequest, StoreAccess};
 use strata_raftstore::{
     Error, KeySample, LocalRegions, LocalRegionsCell, MAX_SPLIT_KEYS, RegionResponse, Request,
     RequestBody, RequestHeader, StoreEvent, StoreMetrics,
@@ -200,6 +200,15 @@ impl Host for SimHost {
 
     fn damage(&self) -> Option<String> {
         self.damage.get()
+    }
+
+    /// Describes a node with TLS, whose user is named after its store.
+    fn access_state(&self) -> StoreAccess {
+        StoreAccess {
+            user: format!("store-{}", self.id),
+            requires_tls: true,
+            ..StoreAccess::default()
+        }
     }
 
     fn log_syncs(&self) -> LogSyncs {

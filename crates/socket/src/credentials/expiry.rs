@@ -15,7 +15,7 @@ const WARNING_SECONDS: u64 = 14 * 24 * 3600;
 /// two-week rule alone, it would always be due.
 const WARNING_LIFETIME_DIVISOR: u64 = 5;
 
-type Fields = TbsCertificateInner<Raw>;
+pub(super) type Fields = TbsCertificateInner<Raw>;
 
 /// The validity period of one certificate.
 pub(super) struct Lifetime {
@@ -74,7 +74,7 @@ pub(super) fn lifetimes(
     }
 }
 
-fn parse(der: &CertificateDer<'_>) -> Option<Fields> {
+pub(super) fn parse(der: &CertificateDer<'_>) -> Option<Fields> {
     let certificate = CertificateInner::<Raw>::from_der(der).ok()?;
     Some(certificate.tbs_certificate().clone())
 }

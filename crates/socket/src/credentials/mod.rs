@@ -9,6 +9,7 @@
 mod defect;
 mod expiry;
 mod files;
+mod name;
 #[cfg(test)]
 mod tests;
 mod tls_error;
@@ -24,6 +25,7 @@ use rustls::pki_types::UnixTime;
 use defect::Defect;
 pub use files::{CertificateFiles, CredentialsError};
 use files::{Configs, Loaded, Stamps};
+pub(crate) use name::owner_name;
 pub(crate) use tls_error::TlsError;
 
 /// A client checks for changed files when it opens a connection, but at most this often.
@@ -113,6 +115,11 @@ impl Credentials {
             expiry_warning: expiry::warning(&loaded.lifetimes, now),
             expires_at: loaded.lifetimes.iter().map(|life| life.not_after).min(),
         }
+    }
+
+    /// Returns the name in the certificate in use. See [`Socket::remote_name`](crate::Socket::remote_name).
+    pub fn name(&self) -> Option<String> {
+        owner_name(self.loaded().chain.first()?)
     }
 
     /// Returns the configurations for a new connection. A client has no reload thread, so it

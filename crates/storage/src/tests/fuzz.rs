@@ -136,6 +136,7 @@ fn session() -> ClientSession {
         last_used_ms: 9,
         last_used_index: 8,
         ttl_ms: 600_000,
+        owner: 0,
     }
 }
 

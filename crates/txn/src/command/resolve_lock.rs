@@ -46,6 +46,8 @@ pub(crate) enum Source {
     Client,
     /// A client's GC, which may also wrongly assume that the transactions have ended.
     ClientGc,
+    /// A client that may only read the keys, and must not abort a live transaction.
+    ReadOnlyClient,
 }
 
 /// The locks of one step.
@@ -113,6 +115,10 @@ pub(crate) fn resolve(
         };
         let is_rollback = resolution == Resolution::Rollback;
         let is_allowed = match (source, resolution) {
+            (Source::ReadOnlyClient, _) => {
+                guard.defer(key, &lock);
+                false
+            }
             (Source::Store, _) | (_, Resolution::Release(_)) => true,
             _ if is_rollback && planted!(ResolveTrustsCaller) => true,
             (Source::ClientGc, Resolution::Rollback) => {

@@ -5,12 +5,13 @@ use std::ops::ControlFlow::{Break, Continue};
 use bytes::Bytes;
 use prost::Message;
 use strata_proto::kvrpcpb::KvPair;
+use strata_raftstore::KeyRanges;
 use strata_storage::Direction;
 
 use super::ResponseSize;
 use super::get::locked_pair;
 use crate::error::Result;
-use crate::mvcc::{ReadAt, Reader, Visibility, scan_versions};
+use crate::mvcc::{ReadAt, Reader, Span, Visibility, scan_versions};
 
 /// The keys in `[start, end)`; an empty `end` is unbounded.
 pub(crate) struct Scan {
@@ -19,6 +20,8 @@ pub(crate) struct Scan {
     pub direction: Direction,
     pub limit: usize,
     pub key_only: bool,
+    /// If set, all other keys are skipped, and do not count towards the limit.
+    pub within: Option<KeyRanges>,
 }
 
 /// Returns the first `limit` pairs. A blocking lock replaces its key's value, and counts towards
@@ -29,15 +32,43 @@ pub(crate) fn scan(
     read: &ReadAt,
     bytes_max: usize,
 ) -> Result<Vec<KvPair>> {
-    if scan.limit == 0 {
+    let mut size = ResponseSize::new(reader, bytes_max);
+    let mut scan_part = |(start, end): (&[u8], &[u8]), limit| {
+        scan_span(
+            reader,
+            (scan, reader.span(start, end), limit),
+            read,
+            &mut size,
+        )
+    };
+    let Some(ranges) = &scan.within else {
+        return scan_part((&scan.start, &scan.end), scan.limit);
+    };
+    let mut pairs = Vec::new();
+    for part in ranges.clip(
+        &scan.start,
+        &scan.end,
+        scan.direction == Direction::Backward,
+    ) {
+        pairs.append(&mut scan_part(part, scan.limit - pairs.len())?);
+    }
+    Ok(pairs)
+}
+
+/// Returns the first `limit` pairs in one part of a scan.
+fn scan_span(
+    reader: &Reader<'_>,
+    (scan, mut span, limit): (&Scan, Span, usize),
+    read: &ReadAt,
+    size: &mut ResponseSize,
+) -> Result<Vec<KvPair>> {
+    if limit == 0 {
         return Ok(Vec::new());
     }
-    let mut span = reader.span(&scan.start, &scan.end);
-    let mut size = ResponseSize::new(reader, bytes_max);
     let mut add = |pairs: &mut Vec<KvPair>, pair: KvPair| {
         size.add(pair.encoded_len())?;
         pairs.push(pair);
-        Ok(if pairs.len() < scan.limit {
+        Ok(if pairs.len() < limit {
             Continue(())
         } else {
             Break(())
@@ -65,7 +96,7 @@ pub(crate) fn scan(
             )
         },
     )?;
-    if let Some(last) = values.get(scan.limit - 1) {
+    if let Some(last) = values.get(limit - 1) {
         span.stop_at(&last.key, scan.direction);
     }
     let mut pairs = Vec::new();
@@ -88,6 +119,6 @@ pub(crate) fn scan(
         Direction::Backward => b.key.cmp(&a.key),
     });
     pairs.dedup_by(|later, earlier| later.key == earlier.key);
-    pairs.truncate(scan.limit);
+    pairs.truncate(limit);
     Ok(pairs)
 }

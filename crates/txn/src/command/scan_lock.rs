@@ -4,32 +4,38 @@ use std::ops::ControlFlow::{Break, Continue};
 
 use prost::Message;
 use strata_proto::kvrpcpb::{LockInfo, ScanLockRequest};
+use strata_raftstore::KeyRanges;
 use strata_storage::Direction;
 
 use super::ResponseSize;
 use crate::error::Result;
 use crate::mvcc::Reader;
 
+/// Returns the first locks in `within` that are shown. Other locks do not count towards the limit.
 pub(crate) fn scan_lock(
     reader: &Reader<'_>,
     request: &ScanLockRequest,
+    (within, is_shown): (&KeyRanges, &dyn Fn(&LockInfo) -> bool),
     bytes_max: usize,
 ) -> Result<Vec<LockInfo>> {
     let (mut locks, mut size) = (Vec::new(), ResponseSize::new(reader, bytes_max));
-    let span = reader.span(&request.start_key, &request.end_key);
-    reader.locks(&span, Direction::Forward, |key, lock| {
-        let lock = lock?;
-        if lock.start_ts.0 > request.max_version {
-            return Ok(Continue(()));
+    let is_full = |locks: &[LockInfo]| request.limit > 0 && locks.len() == request.limit as usize;
+    for (start, end) in within.clip(&request.start_key, &request.end_key, false) {
+        reader.locks(&reader.span(start, end), Direction::Forward, |key, lock| {
+            let info = lock?.into_info(key);
+            if info.lock_version <= request.max_version && is_shown(&info) {
+                size.add(info.encoded_len())?;
+                locks.push(info);
+            }
+            Ok(if is_full(&locks) {
+                Break(())
+            } else {
+                Continue(())
+            })
+        })?;
+        if is_full(&locks) {
+            break;
         }
-        let info = lock.into_info(key);
-        size.add(info.encoded_len())?;
-        locks.push(info);
-        Ok(if locks.len() == request.limit as usize {
-            Break(())
-        } else {
-            Continue(())
-        })
-    })?;
+    }
     Ok(locks)
 }

@@ -4,10 +4,11 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use strata_access::Grants;
 use strata_proto::kvrpcpb::{ApiVersion, Context, IsolationLevel};
 use strata_proto::metapb::Region;
 use strata_proto::stratapb::Version1Use;
-use strata_raftstore::{InvalidRequest, RequestHeader, TRANSACTION_LEVEL};
+use strata_raftstore::{InvalidRequest, KeyRanges, RequestHeader, TRANSACTION_LEVEL};
 use strata_storage::{keys, memcomparable};
 
 use super::TxnService;
@@ -45,6 +46,8 @@ pub(crate) struct Target {
     pub header: RequestHeader,
     pub api: Api,
     pub call: Call,
+    /// The keys to which the caller is limited, if any.
+    pub grants: Option<Grants>,
     /// The read options, without a timestamp.
     pub read: ReadAt,
 }
@@ -60,8 +63,22 @@ impl Target {
             },
             api,
             call: Call::Unary,
+            grants: None,
             read: ReadAt::default(),
         }
+    }
+
+    pub(super) fn may_read(&self, key: &[u8]) -> bool {
+        (self.grants.as_ref()).is_none_or(|grants| grants.readable.contains(key))
+    }
+
+    pub(super) fn may_write(&self, key: &[u8]) -> bool {
+        (self.grants.as_ref()).is_none_or(|grants| grants.writable.contains(key))
+    }
+
+    /// Returns the keys that the caller may read.
+    pub(super) fn readable(&self) -> Option<KeyRanges> {
+        self.grants.as_ref().map(|grants| grants.readable.clone())
     }
 
     pub(crate) fn deadline(&self) -> Duration {
@@ -113,6 +130,7 @@ impl TxnService {
             },
             api,
             call: Call::Unary,
+            grants: None,
             read: ReadAt {
                 ts: Timestamp::ZERO,
                 ignores_locks,

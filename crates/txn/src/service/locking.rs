@@ -108,7 +108,10 @@ impl TxnService {
     ) -> bool {
         let matches = |wanted: &Wanted| {
             let overlaps = match keys {
-                [] => wanted.region_id == target.header.region_id,
+                [] => {
+                    wanted.region_id == target.header.region_id
+                        && wanted.keys.iter().all(|key| target.may_write(key))
+                }
                 _ => wanted
                     .keys
                     .iter()

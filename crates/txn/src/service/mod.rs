@@ -10,10 +10,11 @@
 //! its latches, is therefore owned by the store's reply callback.
 //!
 //! Other modules validate requests (`admit`), synchronize with region 1 (`sync`), build error
-//! responses (`wire`), call other stores (`remote`), and determine the outcome of other clients'
-//! transactions (`settle`).
+//! responses (`wire`), call other stores (`remote`), determine the outcome of other clients'
+//! transactions (`settle`), and keep a client within its grants (`granted`).
 
 mod admit;
+mod granted;
 mod locking;
 mod ranges;
 mod reads;
@@ -28,6 +29,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
+use strata_access::Grants;
 use strata_proto::deadlock::WaitForEntry;
 
 pub(crate) use admit::Target;
@@ -111,9 +113,27 @@ impl TxnService {
         request: Request,
         deadline: Duration,
     ) -> BoxFuture<'_, Result<Response, Refused>> {
+        self.execute_within(None, call, request, deadline)
+    }
+
+    /// Like [`TxnService::execute_as`], for a caller that may be limited to `grants`. The command
+    /// must have passed [`Permissions::admit_txn`](strata_access::Permissions::admit_txn).
+    ///
+    /// # Panics
+    /// If the command is not transactional.
+    pub fn execute_within(
+        &self,
+        grants: Option<Grants>,
+        call: Call,
+        request: Request,
+        deadline: Duration,
+    ) -> BoxFuture<'_, Result<Response, Refused>> {
         let (respond, refuse) = (wire::error_responder(&request), Refused::later(&request));
         let is_read = wire::is_read(&request);
-        let running = self.dispatch(call, request, deadline);
+        let running = match grants {
+            None => self.dispatch(call, None, request, deadline),
+            Some(grants) => Box::pin(self.dispatch_granted(call, grants, request, deadline)),
+        };
         Box::pin(async move {
             match running.await {
                 Ok(response) => Ok(response),
@@ -138,6 +158,7 @@ impl TxnService {
     fn dispatch(
         &self,
         call: Call,
+        grants: Option<Grants>,
         request: Request,
         deadline: Duration,
     ) -> BoxFuture<'_, Result<Response>> {
@@ -147,7 +168,7 @@ impl TxnService {
                     $(Request::$command(mut request) => Box::pin(async move {
                         let context = request.context.take().unwrap_or_default();
                         let mut target = self.admit(context, deadline).await?;
-                        target.call = call;
+                        (target.call, target.grants) = (call, grants);
                         self.$method(&target, request).await.map(Response::$command)
                     }),)*
                     other => panic!("{other:?} is not a transactional command"),

@@ -97,7 +97,7 @@ impl TxnService {
         let (keys, resolutions) = (self.distinct_keys(target, keys)?, Arc::new(resolutions));
         if !keys.is_empty() {
             return self
-                .resolve_keys(target, &keys, &resolutions, source, current_ts)
+                .resolve_for_caller(target, &keys, &resolutions, source, current_ts)
                 .await;
         }
         let (mut next, mut has_rolled_back) = (Some(Bytes::new()), false);
@@ -117,13 +117,31 @@ impl TxnService {
             );
             let found = found.await?;
             drop(snapshot);
-            let keys: Vec<Bytes> = found.locks.into_iter().map(|lock| lock.key).collect();
+            let keys = found.locks.into_iter().map(|lock| lock.key);
+            let keys: Vec<Bytes> = keys.filter(|key| target.may_read(key)).collect();
             has_rolled_back |= self
-                .resolve_keys(target, &keys, &resolutions, source, current_ts)
+                .resolve_for_caller(target, &keys, &resolutions, source, current_ts)
                 .await?;
             next = found.next;
         }
         Ok(has_rolled_back)
+    }
+
+    /// Like [`TxnService::resolve_keys`], but ignores the caller's outcomes and time unless it may
+    /// write all keys.
+    async fn resolve_for_caller(
+        &self,
+        target: &Target,
+        keys: &[Bytes],
+        resolutions: &Arc<Resolutions>,
+        mut source: Source,
+        mut current_ts: Timestamp,
+    ) -> Result<bool> {
+        if !keys.iter().all(|key| target.may_write(key)) {
+            (source, current_ts) = (Source::ReadOnlyClient, self.current_ts(target).await?);
+        }
+        self.resolve_keys(target, keys, resolutions, source, current_ts)
+            .await
     }
 
     /// Like [`TxnService::resolve`], for keys that are sorted and distinct.

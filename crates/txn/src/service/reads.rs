@@ -9,10 +9,11 @@ use futures::future::BoxFuture;
 use strata_planted::planted;
 use strata_proto::kvrpcpb::*;
 use strata_proto::metapb::Region;
-use strata_raftstore::ReadClass;
+use strata_raftstore::{KeyRanges, ReadClass};
 use strata_storage::{Direction, memcomparable};
 
 use super::admit::{check_in_region, not_in_region};
+use super::granted::is_hidden;
 use super::steps::{Snapshot, class_of};
 use super::{Target, TxnService};
 use crate::command::{get, inspect, scan, scan_lock};
@@ -47,7 +48,10 @@ impl TxnService {
                 .await
                 .is_none()
             {
-                return Err(locked(blocker.lock).into());
+                return Err(match target.may_read(&blocker.lock.key) {
+                    true => locked(blocker.lock).into(),
+                    false => Error::unavailable("a write in the region has not completed"),
+                });
             }
         }
         match early {
@@ -193,6 +197,7 @@ impl TxnService {
             direction,
             limit: request.limit as usize,
             key_only: request.key_only,
+            within: target.readable(),
         };
         let bytes_max = match request.strata_max_response_bytes as usize {
             0 => self.options.max_response_bytes,
@@ -219,12 +224,17 @@ impl TxnService {
         let snapshot = self
             .snapshot_at(target, keys, Timestamp(request.max_version))
             .await?;
-        let bytes_max = self.options.max_response_bytes;
+        let (bytes_max, grants) = (self.options.max_response_bytes, target.grants.clone());
+        let within = target.readable().unwrap_or_else(KeyRanges::all);
         let locks = self.compute(
             &snapshot,
             ReadClass::Scan,
             target.deadline(),
-            move |reader| scan_lock::scan_lock(reader, &request, bytes_max),
+            move |reader| {
+                let is_shown =
+                    |lock: &LockInfo| grants.as_ref().is_none_or(|of| !is_hidden(of, lock));
+                scan_lock::scan_lock(reader, &request, (&within, &is_shown), bytes_max)
+            },
         );
         Ok(ScanLockResponse {
             locks: locks.await?,

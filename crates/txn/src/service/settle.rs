@@ -174,7 +174,7 @@ impl TxnService {
         }
     }
 
-    async fn primary_status(
+    pub(super) async fn primary_status(
         &self,
         request: &CheckTxnStatusRequest,
         target: &Target,

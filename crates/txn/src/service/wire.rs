@@ -107,6 +107,13 @@ macro_rules! commands {
             }
         }
 
+        pub(super) fn context_mut(request: &mut Request) -> &mut Context {
+            match request {
+                $(Request::$command(request) => request.context.get_or_insert_default(),)*
+                other => panic!("{other:?} is not a transactional command"),
+            }
+        }
+
         // For responses whose fields are all listed, `..Default::default()` is redundant.
         #[allow(clippy::needless_update)]
         pub(super) fn error_responder(request: &Request) -> Responder {

@@ -212,6 +212,7 @@ fn open(max_sessions: u32) -> DataCommand {
         body: Some(Body::OpenSession(OpenSessionCommand {
             ttl_ms: TTL_MS,
             max_sessions,
+            owner: 0,
         })),
     }
 }

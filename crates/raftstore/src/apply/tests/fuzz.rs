@@ -107,6 +107,7 @@ fn bodies() -> Vec<Body> {
         Body::OpenSession(OpenSessionCommand {
             ttl_ms: 1_000,
             max_sessions: 4,
+            owner: 0,
         }),
         Body::System(SystemCommand { request: value }),
     ]

@@ -17,6 +17,7 @@ fn scans_respect_their_bounds_limit_and_direction() {
             limit,
             key_only,
             reverse,
+            within: None,
         };
         match cluster.call(region_id, RequestBody::Read(read)) {
             Ok(RegionResponse::Pairs(pairs)) => pairs
@@ -163,6 +164,7 @@ fn api_v1_and_v2_keys_are_stored_separately() {
             limit: 10,
             key_only: false,
             reverse: false,
+            within: None,
         })
     };
     for (space, expected) in [

@@ -27,6 +27,7 @@ use crate::rpc::request_body::{PREFIX_BYTES, Prefix, RequestBody};
 use crate::rpc::request_memory::Reservation;
 use crate::rpc::response_memory::{Held, holding};
 use crate::rpc::wire;
+use crate::security::Caller;
 use crate::tikv::TikvService;
 
 const ENCODING: &str = "grpc-encoding";
@@ -46,6 +47,10 @@ pub(crate) fn serve(
     offload: Offload,
     request: Request<Body>,
 ) -> Response<Body> {
+    let caller = match Caller::of(request.extensions()) {
+        Ok(caller) => caller.clone(),
+        Err(status) => return status.into_http(),
+    };
     let header = |name| request.headers().get(name).map(HeaderValue::as_bytes);
     let is_gzip = match header(ENCODING) {
         None | Some(b"identity") => false,
@@ -71,16 +76,15 @@ pub(crate) fn serve(
         is_gzip,
     };
     let messages = stream::try_unfold(reader, Reader::next);
-    let responses = CommandStream::new(service, offload.clone(), messages.boxed()).and_then(
-        move |(message, held)| {
+    let responses = CommandStream::new(service, caller, offload.clone(), messages.boxed())
+        .and_then(move |(message, held)| {
             let is_large = held.iter().map(Held::bytes).sum::<usize>() >= LARGE_MESSAGE_BYTES;
             let encode = move || Ok(holding(encode(&message, compresses), held));
             match compresses || is_large {
                 true => Either::Left(offload.run(async move { encode() }).boxed()),
                 false => Either::Right(ready(encode())),
             }
-        },
-    );
+        });
     let mut response = wire::response(responses);
     if compresses {
         response

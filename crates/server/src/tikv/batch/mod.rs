@@ -56,6 +56,7 @@ use crate::metrics::Outcome;
 use crate::rpc::offload::Offload;
 use crate::rpc::request_memory::Reservation;
 use crate::rpc::response_memory::Held;
+use crate::security::Caller;
 
 use framing::Received;
 pub(crate) use framing::serve;
@@ -93,6 +94,7 @@ type Outgoing = (BatchCommandsResponse, Vec<Held>);
 /// One stream. Polling it reads commands and yields response messages.
 struct CommandStream<M> {
     service: Arc<TikvService>,
+    caller: Arc<Caller>,
     offload: Offload,
     messages: M,
     /// Set once the stream stops accepting messages.
@@ -169,10 +171,11 @@ impl<M> CommandStream<M> {
         }
     }
 
-    fn new(service: Arc<TikvService>, offload: Offload, messages: M) -> Self {
+    fn new(service: Arc<TikvService>, caller: Arc<Caller>, offload: Offload, messages: M) -> Self {
         CommandStream {
             stopping: WatchStream::new(service.stopping.clone()),
             service,
+            caller,
             offload,
             messages,
             closing: None,
@@ -335,11 +338,12 @@ impl<M> CommandStream<M> {
         start: Start,
     ) -> Work {
         let (service, responses) = (self.service.clone(), self.responses.clone());
+        let caller = self.caller.clone();
         let region_id = region_of(message.context());
         self.spawn(id, async move {
             let time = start.time_left(message.context());
             let mut held = None;
-            let result = match service.request(message, time) {
+            let result = match service.request(&caller, message, time) {
                 Err(refusal) => Err(refusal),
                 Ok(None) => Ok(C::Response::default()),
                 Ok(Some(request)) => {
@@ -363,13 +367,15 @@ impl<M> CommandStream<M> {
 
     fn transactional(&mut self, id: u64, command: Request, start: Start) -> Work {
         let (service, responses) = (self.service.clone(), self.responses.clone());
+        let caller = self.caller.clone();
         let (name, context) = (
             call_name(&command).unwrap_or_default(),
             context_of(&command),
         );
         let (region_id, time) = (region_of(context), start.time_left(context));
         self.spawn(id, async move {
-            let (response, outcome, held) = service.execute_command(command, time, true).await;
+            let (response, outcome, held) =
+                service.execute_command(&caller, command, time, true).await;
             responses.add(CommandResponse {
                 id,
                 region_id,
@@ -403,7 +409,7 @@ impl<M> CommandStream<M> {
         };
         let requested = requested_timeout(message.context());
         let time = start.time_left(message.context());
-        let request = match self.service.request(message, time) {
+        let request = match self.service.request(&self.caller, message, time) {
             Ok(Some(request)) => request,
             Ok(None) => {
                 self.responses.add(reply(Ok(C::Response::default())));

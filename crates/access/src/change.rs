@@ -1,0 +1,281 @@
+//! Validates a change of the policy, and builds the next version.
+//!
+//! Invariants
+//! * Any two granted prefixes are equal or disjoint. A client's transaction stays within one grant,
+//!   so its locks name only keys that all users of that grant may see.
+//! * A keyspace's ID never passes to a keyspace with another name.
+//! * While access control is enabled, the last administrator stays.
+
+use prost::Message;
+use strata_proto::keyspacepb::{KeyspaceMeta, KeyspaceState};
+use strata_proto::stratapb::change_access_request::Change;
+use strata_proto::stratapb::{
+    AccessPolicy, AddUser, ChangeGrant, Grant, Role, User, change_grant, grant,
+};
+
+use crate::policy::{
+    DEFAULT_KEYSPACE, KEYSPACE_ID_MAX, check_keyspace_name, check_user_name, find_keyspace,
+    role_name, shown, user_position,
+};
+
+/// Maximum size of the encoded policy, which must fit in a handshake beside the store list.
+const POLICY_BYTES_MAX: usize = 512 << 10;
+/// Maximum number of grants per user. A scan may visit each of them.
+const GRANTS_MAX: usize = 256;
+const PREFIX_BYTES_MAX: usize = 1024;
+
+/// Why a change is refused.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ChangeError {
+    /// The change is malformed, or would violate an invariant or a limit.
+    #[error("{0}")]
+    Invalid(String),
+    /// The user, grant or keyspace does not exist.
+    #[error("{0}")]
+    NotFound(String),
+}
+
+use ChangeError::{Invalid, NotFound};
+
+/// Returns the next version of the policy, or `None` if it is already as requested. `now_seconds`
+/// is the time since 1970.
+///
+/// # Errors
+/// The change is refused.
+pub fn apply(
+    policy: &AccessPolicy,
+    change: &Change,
+    now_seconds: i64,
+) -> Result<Option<AccessPolicy>, ChangeError> {
+    let mut next = policy.clone();
+    match change {
+        Change::AddUser(user) => add_user(&mut next, user)?,
+        Change::RemoveUser(name) => remove_user(&mut next, name)?,
+        Change::Grant(change) => grant(&mut next, change)?,
+        Change::Revoke(change) => revoke(&mut next, change)?,
+        Change::Enable(enabled) => next.enabled = *enabled,
+        Change::PutKeyspace(keyspace) => put_keyspace(&mut next, keyspace, now_seconds)?,
+    }
+    if next == *policy {
+        return Ok(None);
+    }
+    // Only additions count against the limit, so that a full policy can still be managed.
+    let is_addition = matches!(change, Change::AddUser(_) | Change::Grant(_))
+        || next.keyspaces.len() > policy.keyspaces.len();
+    if is_addition && next.encoded_len() > POLICY_BYTES_MAX {
+        return Err(Invalid(format!(
+            "users, grants and keyspaces may take at most {} KiB: remove some users or grants",
+            POLICY_BYTES_MAX >> 10
+        )));
+    }
+    next.version += 1;
+    Ok(Some(next))
+}
+
+/// Describes a valid change in one line, for the log.
+#[must_use]
+pub fn describe(change: &Change) -> String {
+    match change {
+        Change::AddUser(user) => format!("add {} {:?}", role_name(user.role()), user.name),
+        Change::RemoveUser(name) => format!("remove user {name:?}"),
+        Change::Grant(change) => {
+            let access = if change.read_only { " read-only" } else { "" };
+            format!("grant {}{access} to {:?}", keys_of(change), change.user)
+        }
+        Change::Revoke(change) => format!("revoke {} from {:?}", keys_of(change), change.user),
+        Change::Enable(true) => "enable access control".to_owned(),
+        Change::Enable(false) => "disable access control".to_owned(),
+        Change::PutKeyspace(keyspace) => format!(
+            "set keyspace {:?} with ID {} to {}",
+            keyspace.name,
+            keyspace.id,
+            keyspace.state().as_str_name()
+        ),
+    }
+}
+
+fn keys_of(change: &ChangeGrant) -> String {
+    match &change.keys {
+        Some(change_grant::Keys::Prefix(prefix)) => format!("prefix {}", shown(prefix)),
+        Some(change_grant::Keys::Keyspace(name)) => format!("keyspace {name:?}"),
+        None => "no keys".to_owned(),
+    }
+}
+
+fn add_user(policy: &mut AccessPolicy, user: &AddUser) -> Result<(), ChangeError> {
+    let AddUser { name, role } = user;
+    check_user_name(name).map_err(Invalid)?;
+    Role::try_from(*role).map_err(|_| Invalid(format!("role {role} is not supported")))?;
+    match user_position(policy, name) {
+        Ok(position) if policy.users[position].role == *role => Ok(()),
+        Ok(position) => Err(Invalid(format!(
+            "user {name:?} already has the role {}: remove the user first",
+            role_name(policy.users[position].role())
+        ))),
+        Err(position) => {
+            let user = User {
+                name: name.clone(),
+                role: *role,
+                grants: Vec::new(),
+                id: policy.version + 1,
+            };
+            policy.users.insert(position, user);
+            Ok(())
+        }
+    }
+}
+
+fn existing_user(policy: &AccessPolicy, name: &str) -> Result<usize, ChangeError> {
+    check_user_name(name).map_err(Invalid)?;
+    user_position(policy, name).map_err(|_| NotFound(format!("user {name:?} does not exist")))
+}
+
+fn remove_user(policy: &mut AccessPolicy, name: &str) -> Result<(), ChangeError> {
+    let position = existing_user(policy, name)?;
+    let removed = policy.users.remove(position);
+    let is_admin = |user: &User| user.role() == Role::Admin;
+    if policy.enabled && is_admin(&removed) && !policy.users.iter().any(is_admin) {
+        return Err(Invalid(format!(
+            "{name:?} is the last administrator: add another first"
+        )));
+    }
+    Ok(())
+}
+
+/// Returns the keys that a change names, in the form in which the policy records them.
+fn recorded_keys(policy: &AccessPolicy, change: &ChangeGrant) -> Result<grant::Keys, ChangeError> {
+    match &change.keys {
+        Some(change_grant::Keys::Prefix(prefix)) if prefix.len() > PREFIX_BYTES_MAX => Err(
+            Invalid(format!("a prefix has at most {PREFIX_BYTES_MAX} bytes")),
+        ),
+        Some(change_grant::Keys::Prefix(prefix)) => Ok(grant::Keys::Prefix(prefix.clone())),
+        Some(change_grant::Keys::Keyspace(name)) => {
+            check_keyspace_name(name).map_err(Invalid)?;
+            let keyspace = find_keyspace(policy, name)
+                .ok_or_else(|| NotFound(format!("keyspace {name:?} does not exist")))?;
+            Ok(grant::Keys::KeyspaceId(keyspace.id))
+        }
+        None => Err(Invalid("a grant needs a prefix or a keyspace".to_owned())),
+    }
+}
+
+fn grant(policy: &mut AccessPolicy, change: &ChangeGrant) -> Result<(), ChangeError> {
+    let (name, position) = (&change.user, existing_user(policy, &change.user)?);
+    let keys = recorded_keys(policy, change)?;
+    if policy.users[position].role() != Role::Client {
+        return Err(Invalid(format!(
+            "{name:?} is not a client, and may already use all keys"
+        )));
+    }
+    if let grant::Keys::Prefix(prefix) = &keys {
+        check_not_nested(policy, prefix)?;
+    }
+    let (keys, read_only) = (Some(keys), change.read_only);
+    let grants = &mut policy.users[position].grants;
+    match grants.iter().position(|grant| grant.keys == keys) {
+        Some(known) => grants[known].read_only = read_only,
+        None if grants.len() < GRANTS_MAX => grants.push(Grant { keys, read_only }),
+        None => return Err(Invalid(format!("a user has at most {GRANTS_MAX} grants"))),
+    }
+    Ok(())
+}
+
+fn check_not_nested(policy: &AccessPolicy, prefix: &[u8]) -> Result<(), ChangeError> {
+    for user in &policy.users {
+        for grant in &user.grants {
+            if let Some(grant::Keys::Prefix(other)) = &grant.keys
+                && other != prefix
+                && (other.starts_with(prefix) || prefix.starts_with(other))
+            {
+                return Err(Invalid(format!(
+                    "prefix {} overlaps prefix {} of user {:?}: granted prefixes must be equal or \
+                     disjoint",
+                    shown(prefix),
+                    shown(other),
+                    user.name
+                )));
+            }
+        }
+    }
+    Ok(())
+}
+
+fn revoke(policy: &mut AccessPolicy, change: &ChangeGrant) -> Result<(), ChangeError> {
+    let position = existing_user(policy, &change.user)?;
+    let keys = Some(recorded_keys(policy, change)?);
+    let grants = &mut policy.users[position].grants;
+    let Some(known) = grants.iter().position(|grant| grant.keys == keys) else {
+        let (name, keys) = (&change.user, keys_of(change));
+        return Err(NotFound(format!("user {name:?} has no grant for {keys}")));
+    };
+    grants.remove(known);
+    Ok(())
+}
+
+fn put_keyspace(
+    policy: &mut AccessPolicy,
+    wanted: &KeyspaceMeta,
+    now_seconds: i64,
+) -> Result<(), ChangeError> {
+    use KeyspaceState::{Archived, Disabled, Enabled, Tombstone};
+    let (name, id) = (&wanted.name, wanted.id);
+    check_keyspace_name(name).map_err(Invalid)?;
+    let state =
+        KeyspaceState::try_from(wanted.state).map_err(|error| Invalid(error.to_string()))?;
+    if name == DEFAULT_KEYSPACE {
+        return Err(Invalid(format!("keyspace {name} cannot be changed")));
+    }
+    if !(1..=KEYSPACE_ID_MAX).contains(&id) {
+        return Err(Invalid(format!(
+            "a keyspace's ID must be from 1 to {KEYSPACE_ID_MAX}"
+        )));
+    }
+    if let Some(other) = find_keyspace(policy, name).filter(|other| other.id != id) {
+        return Err(Invalid(format!(
+            "keyspace {name:?} already exists, with ID {}",
+            other.id
+        )));
+    }
+    // Treat an unused ID like a deleted keyspace of this name, which a restore may bring back.
+    let position = (policy.keyspaces).binary_search_by_key(&id, |keyspace| keyspace.id);
+    let position = position.unwrap_or_else(|position| {
+        let unused = KeyspaceMeta {
+            id,
+            name: name.clone(),
+            state: Tombstone.into(),
+            created_at: now_seconds,
+            ..KeyspaceMeta::default()
+        };
+        policy.keyspaces.insert(position, unused);
+        position
+    });
+    let known = &mut policy.keyspaces[position];
+    if known.name != *name {
+        return Err(Invalid(format!(
+            "ID {id} belongs to keyspace {:?}, and IDs are never reused",
+            known.name
+        )));
+    }
+    match (known.state(), state) {
+        (before, after) if before == after => return Ok(()),
+        (Tombstone | Disabled, Enabled)
+        | (Enabled, Disabled)
+        | (Disabled, Archived)
+        | (Archived, Tombstone) => {}
+        (Enabled | Disabled, _) => {
+            return Err(Invalid(format!(
+                "keyspace {name:?} must be disabled before it is deleted"
+            )));
+        }
+        (Archived, _) => return Err(Invalid(format!("keyspace {name:?} is being deleted"))),
+        (Tombstone, _) => return Err(NotFound(format!("keyspace {name:?} does not exist"))),
+    }
+    (known.state, known.state_changed_at) = (state.into(), now_seconds);
+    if state == Tombstone {
+        let keys = Some(grant::Keys::KeyspaceId(id));
+        for user in &mut policy.users {
+            user.grants.retain(|grant| grant.keys != keys);
+        }
+    }
+    Ok(())
+}

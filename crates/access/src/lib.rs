@@ -1,0 +1,33 @@
+//! Who may use which keys: users, their grants, and named keyspaces.
+//!
+//! The [`AccessPolicy`](strata_proto::stratapb::AccessPolicy) is one record, which region 1
+//! replicates and every store copies. This crate holds the pure functions over it.
+//!
+//! | module | responsibility |
+//! |---|---|
+//! | `raw`, `txn` | the rule for each raw and transactional command |
+//! | `permissions` | what one caller may do under one version of the policy |
+//! | `lockout` | the changes that would lock out a store or the caller |
+//! | `change` | validates a change, and builds the next version |
+//! | `policy` | names, limits and lookups |
+//!
+//! The server decides who may call each RPC (`server/src/security/rules.rs`). The transaction layer
+//! hides the locks that name other keys (`txn/src/service/granted.rs`).
+
+mod change;
+mod lockout;
+mod permissions;
+mod policy;
+mod raw;
+mod txn;
+
+pub use change::{ChangeError, apply, describe};
+pub use lockout::{check_lockout, may_lock_out};
+pub use permissions::{Denied, Grants, Permissions};
+pub use policy::{
+    DEFAULT_KEYSPACE, KEYSPACE_ID_MAX, check_keyspace_name, check_user_name, find_keyspace,
+    find_user, keyspace_ranges, role_name,
+};
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,71 @@
+//! Refuses the changes that would lock out a store, or the caller who enables access control.
+
+use strata_proto::stratapb::{AccessPolicy, Role, StoreAccess};
+
+use crate::policy::{find_user, role_name};
+
+/// Returns whether the stores must be asked for their names before `next` replaces `known`: it
+/// enables access control, or removes a node's user while access control is enabled.
+#[must_use]
+pub fn may_lock_out(known: &AccessPolicy, next: &AccessPolicy) -> bool {
+    let nodes = |policy: &AccessPolicy| {
+        let users = policy.users.iter();
+        users.filter(|user| user.role() == Role::Node).count()
+    };
+    next.enabled && (!known.enabled || nodes(next) < nodes(known))
+}
+
+/// Checks that all `stores` and the `caller` can still work under the policy `next`.
+///
+/// # Errors
+/// The first obstacle, and how to remove it.
+pub fn check_lockout(
+    next: &AccessPolicy,
+    caller: &str,
+    stores: &[StoreAccess],
+) -> Result<(), String> {
+    if let Some(StoreAccess {
+        store_id, error, ..
+    }) = stores.iter().find(|store| !store.error.is_empty())
+    {
+        return Err(format!(
+            "every store must confirm this change, but store {store_id} did not respond ({error}): \
+             start it, or remove it with `strata store forget`"
+        ));
+    }
+    if let Some(store) = stores.iter().find(|store| !store.requires_tls) {
+        return Err(format!(
+            "store {} accepts plaintext connections: configure TLS on every node, without \
+             security.transition",
+            store.store_id
+        ));
+    }
+    let needs = stores
+        .iter()
+        .map(|store| {
+            (
+                format!("store {}", store.store_id),
+                &*store.user,
+                Role::Node,
+            )
+        })
+        .chain([("you".to_owned(), caller, Role::Admin)]);
+    let mut missing = Vec::<(&str, String)>::new();
+    for (who, name, role) in needs {
+        if name.is_empty() {
+            return Err(format!(
+                "this would lock out {who}: the certificate has no valid common name, URI or DNS name"
+            ));
+        }
+        let has_role = find_user(next, name).is_some_and(|user| user.role() >= role);
+        if !has_role && missing.iter().all(|(known, _)| *known != name) {
+            let role = role_name(role);
+            missing.push((name, format!("{who} (user {name:?} needs the role {role})")));
+        }
+    }
+    let missing = Vec::from_iter(missing.into_iter().map(|(_, text)| text));
+    match missing.is_empty() {
+        true => Ok(()),
+        false => Err(format!("this would lock out {}", missing.join(", "))),
+    }
+}

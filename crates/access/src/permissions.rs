@@ -1,0 +1,265 @@
+//! What one caller may do under one version of the policy.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use strata_proto::PERMISSION_DENIED;
+use strata_proto::keyspacepb::KeyspaceState;
+use strata_proto::stratapb::grant::Keys;
+use strata_proto::stratapb::{AccessPolicy, Grant, Role};
+use strata_raftstore::KeyRanges;
+
+use crate::policy::{closed_keyspace, find_user, keyspace_ranges, prefix_range, role_name, shown};
+
+/// Why a call is refused. The text names no key except those in the request.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{PERMISSION_DENIED}: {0}")]
+pub struct Denied(pub String);
+
+/// The keys that a client may use in one API version. Each grant has its own range.
+#[derive(Clone, Debug, Default)]
+pub struct Grants {
+    /// The keys that the client may read.
+    pub readable: KeyRanges,
+    /// Those that it may also write.
+    pub writable: KeyRanges,
+}
+
+impl Grants {
+    fn new(ranges: Vec<((Bytes, Bytes), &Grant)>) -> Self {
+        let writable = ranges.iter().filter(|(_, grant)| !grant.read_only);
+        Grants {
+            writable: KeyRanges::new(writable.map(|(range, _)| range.clone())),
+            readable: KeyRanges::new(ranges.into_iter().map(|(range, _)| range)),
+        }
+    }
+}
+
+/// A caller's role and grants.
+#[derive(Debug)]
+pub struct Permissions {
+    policy: Arc<AccessPolicy>,
+    /// Empty if the caller has no name.
+    name: String,
+    /// `None` for an unknown user.
+    role: Option<Role>,
+    /// The owner of the caller's sessions, which is 0 unless the caller is a client.
+    pub(crate) session_owner: u64,
+    /// The grants in API v1 and v2, or `None` if the caller may use all keys.
+    grants: Option<[Grants; 2]>,
+}
+
+impl Permissions {
+    /// Looks up a caller. While access control is disabled, everyone has the highest role.
+    #[must_use]
+    pub fn new(policy: Arc<AccessPolicy>, name: &str) -> Self {
+        let user = find_user(&policy, name);
+        let role = match policy.enabled {
+            true => user.map(|user| user.role()),
+            false => Some(Role::Node),
+        };
+        let client = user.filter(|_| role == Some(Role::Client));
+        let (mut v1, mut v2) = (Vec::new(), Vec::new());
+        for grant in client.iter().flat_map(|client| &client.grants) {
+            match &grant.keys {
+                Some(Keys::Prefix(prefix)) => v1.push((prefix_range(prefix), grant)),
+                Some(Keys::KeyspaceId(id)) if closed_keyspace(&policy, *id).is_none() => {
+                    v2.extend(keyspace_ranges(*id).map(|range| (range, grant)));
+                }
+                Some(Keys::KeyspaceId(_)) | None => {}
+            }
+        }
+        Permissions {
+            name: name.to_owned(),
+            session_owner: client.map_or(0, |client| client.id),
+            grants: (role < Some(Role::Admin)).then(|| [v1, v2].map(Grants::new)),
+            role,
+            policy,
+        }
+    }
+
+    /// Returns the version of the policy.
+    #[must_use]
+    pub fn version(&self) -> u64 {
+        self.policy.version
+    }
+
+    /// Returns whether the caller has this role or a higher one.
+    #[must_use]
+    pub fn has_role(&self, role: Role) -> bool {
+        self.role >= Some(role)
+    }
+
+    /// Checks that the caller has this role or a higher one.
+    ///
+    /// # Errors
+    /// The caller has a lower role, or is unknown.
+    pub fn check_role(&self, role: Role) -> Result<(), Denied> {
+        match self.has_role(role) {
+            true => Ok(()),
+            false => Err(self.denied(format!("does not have the role {}", role_name(role)))),
+        }
+    }
+
+    /// Returns the caller's grants in an API version, or `None` if the caller may use all keys.
+    #[must_use]
+    pub fn grants(&self, is_api_v2: bool) -> Option<&Grants> {
+        Some(&self.grants.as_ref()?[usize::from(is_api_v2)])
+    }
+
+    pub(crate) fn denied(&self, reason: impl std::fmt::Display) -> Denied {
+        let name = &self.name;
+        Denied(match self.role {
+            Some(_) => format!("user {name:?} {reason}"),
+            None if name.is_empty() => "the caller has no certificate with a valid name".to_owned(),
+            None => format!("user {name:?} does not exist"),
+        })
+    }
+
+    /// Returns the checks of keys in an API version.
+    pub(crate) fn keys(&self, is_api_v2: bool) -> KeyChecks<'_> {
+        KeyChecks {
+            permissions: self,
+            grants: self.grants(is_api_v2),
+            is_api_v2,
+        }
+    }
+}
+
+/// Checks a caller's use of the keys of one API version.
+pub(crate) struct KeyChecks<'a> {
+    permissions: &'a Permissions,
+    grants: Option<&'a Grants>,
+    is_api_v2: bool,
+}
+
+impl<'a> KeyChecks<'a> {
+    pub(crate) fn read<'k>(&self, keys: impl IntoIterator<Item = &'k Bytes>) -> Result<(), Denied> {
+        self.inside(self.grants.map(|grants| &grants.readable), "read", keys)
+    }
+
+    pub(crate) fn write<'k>(
+        &self,
+        keys: impl IntoIterator<Item = &'k Bytes>,
+    ) -> Result<(), Denied> {
+        self.inside(self.grants.map(|grants| &grants.writable), "write", keys)
+    }
+
+    /// Like [`KeyChecks::write`], for a command that may add data. Nobody may add data to a
+    /// disabled or deleted keyspace, even while access control is disabled.
+    pub(crate) fn add<'k>(
+        &self,
+        keys: impl IntoIterator<Item = &'k Bytes> + Clone,
+    ) -> Result<(), Denied> {
+        self.write(keys.clone())?;
+        match self.is_api_v2 {
+            true => keys.into_iter().try_for_each(|key| self.check_open(key)),
+            false => Ok(()),
+        }
+    }
+
+    /// Like [`KeyChecks::add`], for the keys that a lock names, which must lie in one grant.
+    pub(crate) fn lock<'k>(
+        &self,
+        primary: &'k Bytes,
+        keys: impl Iterator<Item = &'k Bytes> + Clone,
+    ) -> Result<(), Denied> {
+        self.add(keys.clone().chain([primary]))?;
+        let Some(Grants { writable, .. }) = self.grants else {
+            return Ok(());
+        };
+        let (grant, mut keys) = (writable.position(primary), keys);
+        match keys.find(|key| writable.position(key) != grant) {
+            None => Ok(()),
+            Some(key) => Err(self.permissions.denied(format!(
+                "may not write keys {} and {} in one transaction, because they lie in different \
+                 grants",
+                shown(primary),
+                shown(key)
+            ))),
+        }
+    }
+
+    pub(crate) fn read_range(&self, start: &[u8], end: &[u8]) -> Result<(), Denied> {
+        self.covered(
+            self.grants.map(|grants| &grants.readable),
+            "read",
+            start,
+            end,
+        )
+    }
+
+    pub(crate) fn write_range(&self, start: &[u8], end: &[u8]) -> Result<(), Denied> {
+        self.covered(
+            self.grants.map(|grants| &grants.writable),
+            "write",
+            start,
+            end,
+        )
+    }
+
+    /// Returns the ranges to which a scan is limited. A scan may leave the grants, because clients
+    /// continue unbounded scans through all regions. It fails only if the caller has no grant at
+    /// all, so that a revocation does not look like an empty result.
+    pub(crate) fn scan(&self) -> Result<Option<&'a KeyRanges>, Denied> {
+        match self.grants {
+            Some(grants) if grants.readable.is_empty() => {
+                Err(self.permissions.denied(match self.is_api_v2 {
+                    true => "has no grant for an enabled keyspace",
+                    false => "has no grant for a prefix",
+                }))
+            }
+            grants => Ok(grants.map(|grants| &grants.readable)),
+        }
+    }
+
+    fn inside<'k>(
+        &self,
+        ranges: Option<&KeyRanges>,
+        verb: &str,
+        keys: impl IntoIterator<Item = &'k Bytes>,
+    ) -> Result<(), Denied> {
+        match ranges.and_then(|ranges| keys.into_iter().find(|key| !ranges.contains(key))) {
+            None => Ok(()),
+            Some(key) => {
+                self.check_open(key)?;
+                let reason = format!("may not {verb} key {}", shown(key));
+                Err(self.permissions.denied(reason))
+            }
+        }
+    }
+
+    fn covered(
+        &self,
+        ranges: Option<&KeyRanges>,
+        verb: &str,
+        start: &[u8],
+        end: &[u8],
+    ) -> Result<(), Denied> {
+        match ranges.is_none_or(|ranges| ranges.covers(start, end)) {
+            true => Ok(()),
+            false => Err(self.permissions.denied(format!(
+                "may not {verb} all keys from {} to {}",
+                shown(start),
+                shown(end)
+            ))),
+        }
+    }
+
+    fn check_open(&self, key: &[u8]) -> Result<(), Denied> {
+        let closed = match *key {
+            [_, high, middle, low, ..] if self.is_api_v2 && self.permissions.role.is_some() => {
+                let id = u32::from_be_bytes([0, high, middle, low]);
+                closed_keyspace(&self.permissions.policy, id)
+            }
+            _ => None,
+        };
+        closed.map_or(Ok(()), |keyspace| {
+            let state = match keyspace.state() {
+                KeyspaceState::Disabled => "disabled",
+                _ => "deleted",
+            };
+            Err(Denied(format!("keyspace {} is {state}", keyspace.id)))
+        })
+    }
+}

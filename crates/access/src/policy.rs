@@ -1,0 +1,115 @@
+//! The names and limits in a policy, and lookups in it.
+
+use bytes::Bytes;
+use strata_proto::keyspacepb::{KeyspaceMeta, KeyspaceState};
+use strata_proto::stratapb::{AccessPolicy, Role, User};
+
+/// The keyspace with ID 0. It always exists, and is not recorded in the policy.
+pub const DEFAULT_KEYSPACE: &str = "DEFAULT";
+/// The highest ID of a keyspace. Region boundaries are encoded keys only in keyspaces below 65,536,
+/// and a keyspace ends where the next one starts.
+pub const KEYSPACE_ID_MAX: u32 = 0xfffe;
+const USER_NAME_BYTES_MAX: usize = 255;
+const KEYSPACE_NAME_BYTES_MAX: usize = 64;
+
+/// Checks that a user's name is one line of text, which a certificate and an HTTP header can carry.
+///
+/// # Errors
+/// What a valid name looks like.
+pub fn check_user_name(name: &str) -> Result<(), String> {
+    let is_valid = (1..=USER_NAME_BYTES_MAX).contains(&name.len())
+        && !name.contains(char::is_control)
+        && name.trim() == name;
+    is_valid.then_some(()).ok_or_else(|| {
+        format!(
+            "a user's name must have 1 to {USER_NAME_BYTES_MAX} bytes, no control characters, and \
+             no space at either end"
+        )
+    })
+}
+
+/// Checks that a keyspace's name has only the characters that PD accepts.
+///
+/// # Errors
+/// What a valid name looks like.
+pub fn check_keyspace_name(name: &str) -> Result<(), String> {
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_');
+    let is_valid =
+        (1..=KEYSPACE_NAME_BYTES_MAX).contains(&name.len()) && name.bytes().all(is_allowed);
+    is_valid.then_some(()).ok_or_else(|| {
+        format!(
+            "a keyspace's name must have 1 to {KEYSPACE_NAME_BYTES_MAX} ASCII letters, digits, \
+             hyphens or underscores"
+        )
+    })
+}
+
+/// Returns a role's name on the command line.
+#[must_use]
+pub fn role_name(role: Role) -> &'static str {
+    match role {
+        Role::Client => "client",
+        Role::Admin => "admin",
+        Role::Node => "node",
+    }
+}
+
+/// Returns a user's position in the policy, or else the position at which to insert it.
+pub(crate) fn user_position(policy: &AccessPolicy, name: &str) -> Result<usize, usize> {
+    (policy.users).binary_search_by(|user| user.name.as_str().cmp(name))
+}
+
+/// Returns the user with this name.
+#[must_use]
+pub fn find_user<'a>(policy: &'a AccessPolicy, name: &str) -> Option<&'a User> {
+    Some(&policy.users[user_position(policy, name).ok()?])
+}
+
+/// Returns the keyspace with this name, which may be `DEFAULT`, unless it has been deleted.
+#[must_use]
+pub fn find_keyspace(policy: &AccessPolicy, name: &str) -> Option<KeyspaceMeta> {
+    if name == DEFAULT_KEYSPACE {
+        return Some(KeyspaceMeta {
+            name: name.to_owned(),
+            ..KeyspaceMeta::default()
+        });
+    }
+    let mut named = (policy.keyspaces.iter()).filter(|keyspace| keyspace.name == name);
+    (named.find(|keyspace| keyspace.state() != KeyspaceState::Tombstone)).cloned()
+}
+
+/// Returns the keyspace with this ID if it is disabled or deleted.
+pub(crate) fn closed_keyspace(policy: &AccessPolicy, id: u32) -> Option<&KeyspaceMeta> {
+    let position = (policy.keyspaces).binary_search_by_key(&id, |keyspace| keyspace.id);
+    Some(&policy.keyspaces[position.ok()?]).filter(|found| found.state() != KeyspaceState::Enabled)
+}
+
+/// Returns the ranges of a keyspace's raw and transactional keys, in that order.
+#[must_use]
+pub fn keyspace_ranges(id: u32) -> [(Bytes, Bytes); 2] {
+    let bound = |mode: u8, id: u32| {
+        let [_, high, middle, low] = id.to_be_bytes();
+        Bytes::copy_from_slice(&[mode, high, middle, low])
+    };
+    [b'r', b'x'].map(|mode| (bound(mode, id), bound(mode, id.saturating_add(1))))
+}
+
+/// Returns the range of the keys with a prefix. An empty end is unbounded.
+pub(crate) fn prefix_range(prefix: &Bytes) -> (Bytes, Bytes) {
+    let mut end = prefix.to_vec();
+    while end.pop_if(|last| *last == u8::MAX).is_some() {}
+    if let Some(last) = end.last_mut() {
+        *last += 1;
+    }
+    (prefix.clone(), end.into())
+}
+
+/// Formats a key or prefix for a message.
+pub(crate) fn shown(key: &[u8]) -> String {
+    const BYTES_MAX: usize = 128;
+    let rest = if key.len() > BYTES_MAX { "..." } else { "" };
+    format!(
+        "\"{}{rest}\"",
+        key[..key.len().min(BYTES_MAX)].escape_ascii()
+    )
+}

@@ -1,0 +1,149 @@
+//! Changes the access policy, and sends each version to all stores.
+//!
+//! A store that misses a version gets it in the response to its next report or handshake.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::{StreamExt, stream};
+use slog::info;
+use strata_access::{ChangeError, apply, check_lockout, describe, may_lock_out};
+use strata_proto::stratapb::{
+    AccessPolicy, ChangeAccessRequest, ChangeAccessResponse, ClusterDecisions, GetAccessRequest,
+    GetAccessResponse, StoreAccess, SyncAccessRequest,
+};
+use strata_raftstore::ACCESS_LEVEL;
+use strata_scheduler::{read_access, replace_access};
+
+use super::Leader;
+use crate::calls::{Call, CallError, SyncAccess, SystemCall};
+use crate::host::{Observation, within};
+
+/// Timeout for a store to adopt a policy.
+const SYNC_TIME: Duration = Duration::from_secs(3);
+/// Maximum number of stores that are called concurrently.
+const CONCURRENT_SYNCS: usize = 64;
+
+impl Leader {
+    /// Returns the policy for a store that has this version, unless that is the newest.
+    pub(super) fn access_newer_than(&self, version: u64) -> Option<AccessPolicy> {
+        let access = self.access.lock().clone();
+        (access.version > version).then(|| (*access).clone())
+    }
+
+    fn remember(&self, policy: AccessPolicy) -> Arc<AccessPolicy> {
+        let mut known = self.access.lock();
+        if policy.version > known.version {
+            *known = Arc::new(policy);
+        }
+        known.clone()
+    }
+
+    /// Reads the policy linearizably. It may be newer than the one in memory, because a write that
+    /// timed out can still commit.
+    async fn read_access(&self, deadline: Duration) -> Result<Arc<AccessPolicy>, CallError> {
+        let view = self.read(deadline).await.map_err(CallError::unavailable)?;
+        Ok(self.remember(read_access(&*view).map_err(CallError::unavailable)?))
+    }
+
+    pub(super) async fn get_access(
+        &self,
+        request: GetAccessRequest,
+        deadline: Duration,
+    ) -> Result<GetAccessResponse, CallError> {
+        let policy = self.read_access(deadline).await?;
+        let stores = match request.with_stores {
+            true => self.sync_stores(deadline).await,
+            false => Vec::new(),
+        };
+        let policy = Some((*policy).clone());
+        Ok(GetAccessResponse { policy, stores })
+    }
+
+    pub(super) async fn change_access(
+        &self,
+        request: ChangeAccessRequest,
+        deadline: Duration,
+    ) -> Result<ChangeAccessResponse, CallError> {
+        let unknown = || CallError::invalid("this version does not support the change");
+        let (caller, change) = (request.caller, request.change.ok_or_else(unknown)?);
+        if self.decisions().in_use < ACCESS_LEVEL {
+            return Err(CallError::Pending(format!(
+                "users and keyspaces need cluster level {ACCESS_LEVEL}: upgrade every node"
+            )));
+        }
+        let host = &*self.context.host;
+        let turn = within(host, deadline, self.changing_access.lock()).await;
+        let turn = turn.ok_or_else(|| CallError::unavailable("another change is in progress"))?;
+        let known = self.read_access(deadline).await?;
+        let next = apply(&known, &change, (host.wall_ms() / 1000) as i64);
+        let next = next.map_err(|error| match error {
+            ChangeError::Invalid(reason) => CallError::Invalid(reason),
+            ChangeError::NotFound(reason) => CallError::NotFound(reason),
+        })?;
+        if let Some(next) = next {
+            if may_lock_out(&known, &next) {
+                let stores = self.sync_stores(deadline).await;
+                check_lockout(&next, &caller, &stores).map_err(CallError::Invalid)?;
+            }
+            let written = self.write(replace_access(next.clone())).await;
+            written.map_err(CallError::Unavailable)?;
+            info!(self.context.logger, "access policy changed"; "change" => describe(&change),
+                "user" => ?caller, "version" => next.version);
+            host.observe(Observation::AccessChanged);
+            self.remember(next);
+        }
+        drop(turn);
+        let stores = self.sync_stores(deadline).await.into_iter();
+        let unconfirmed = stores.filter(|store| !store.error.is_empty());
+        Ok(ChangeAccessResponse {
+            unconfirmed: (unconfirmed.map(|store| (store.store_id, store.error))).collect(),
+        })
+    }
+
+    /// Sends the policy to all stores, and returns their states in the order of their IDs.
+    async fn sync_stores(&self, deadline: Duration) -> Vec<StoreAccess> {
+        let (context, cluster) = (&*self.context, &self.context.cluster);
+        // Leave time to respond, so that the caller learns which stores have not confirmed.
+        let until = context.now() + SYNC_TIME.min(context.host.time_until(deadline) * 3 / 4);
+        let decisions = ClusterDecisions {
+            access: self.access_newer_than(0),
+            ..self.decisions()
+        };
+        // This store's address book may not have the stores that have just joined.
+        let listed = decisions.stores.iter().flat_map(|list| &list.records);
+        let listed = listed.filter_map(|record| Some(record.store.as_ref()?.id));
+        let mut store_ids = Vec::from_iter(listed.chain(cluster.addresses().into_keys()));
+        store_ids.retain(|id| !decisions.left_out.contains(id));
+        store_ids.sort_unstable();
+        store_ids.dedup();
+        let decisions = &decisions;
+        let sync = |store_id| async move {
+            let request = SyncAccessRequest {
+                cluster_id: cluster.cluster_id,
+                store_id,
+                decisions: Some(decisions.clone()),
+            };
+            let synced = async {
+                if store_id == cluster.store_id {
+                    return context.sync_access(&request).await;
+                }
+                let time = context.host.time_until(until);
+                let reply = context.host.call(store_id, Call::SyncAccess(request), time);
+                reply.await.map(SyncAccess::response)
+            };
+            let error = match within(&*context.host, until, synced).await {
+                Some(Ok(state)) => return state,
+                Some(Err(error)) if !error.to_string().is_empty() => error.to_string(),
+                _ => "no response".to_owned(),
+            };
+            StoreAccess {
+                store_id,
+                error,
+                ..StoreAccess::default()
+            }
+        };
+        let states = stream::iter(store_ids).map(sync);
+        states.buffered(CONCURRENT_SYNCS).collect().await
+    }
+}

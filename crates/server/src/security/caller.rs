@@ -1,0 +1,235 @@
+//! The user at the other end of a connection, and the check of each request against its role.
+//!
+//! A node that forwards a TiKV call names the original caller in a header, and the receiving store
+//! checks the call as that caller's. All other calls are checked before they are forwarded.
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use parking_lot::Mutex;
+use prometheus::IntCounter;
+use slog::{Logger, warn};
+use strata_access::{Denied, Permissions, check_user_name};
+use strata_control::Cluster;
+use strata_proto::stratapb::{Role, StoreAccess};
+use strata_socket::Security;
+use tonic::body::Body;
+use tonic::codegen::http::{self, HeaderName, HeaderValue, StatusCode};
+use tonic::{Extensions, Status};
+
+use super::recent::{HighestRole, RecentCallers, Usage};
+use super::rules::{is_stream, need_of};
+use crate::protocol;
+use crate::warning_limit::WarningLimit;
+
+/// Marks a call for the leader of region 1 that one node forwards to another.
+pub(crate) const FORWARDED: &str = "strata-forwarded";
+static FORWARDED_HEADER: HeaderName = HeaderName::from_static(FORWARDED);
+/// Names the original caller of a forwarded TiKV call.
+static CALLER_HEADER: HeaderName = HeaderName::from_static("strata-caller");
+
+/// What all callers of a node share.
+pub(crate) struct Callers {
+    cluster: Arc<Cluster>,
+    security: Option<Arc<Security>>,
+    recent: RecentCallers,
+    refusals: IntCounter,
+    warnings: WarningLimit,
+    logger: Logger,
+}
+
+impl Callers {
+    pub(crate) fn new(
+        cluster: Arc<Cluster>,
+        security: Option<Arc<Security>>,
+        refusals: IntCounter,
+        logger: Logger,
+    ) -> Arc<Self> {
+        Arc::new(Callers {
+            cluster,
+            security,
+            recent: RecentCallers::default(),
+            refusals,
+            warnings: WarningLimit::default(),
+            logger,
+        })
+    }
+
+    /// Returns the caller of a new connection, given the name in its certificate.
+    pub(crate) fn connect(self: &Arc<Self>, name: Option<String>) -> Arc<Caller> {
+        let name = valid_name(name);
+        let usage = self.recent.connect(&name, Instant::now());
+        self.caller(name, usage, None)
+    }
+
+    fn caller(
+        self: &Arc<Self>,
+        name: String,
+        usage: Arc<Usage>,
+        forwarder: Option<Arc<Caller>>,
+    ) -> Arc<Caller> {
+        Arc::new(Caller {
+            callers: self.clone(),
+            name,
+            forwarder,
+            usage,
+            streams: HighestRole::default(),
+            permissions: Mutex::default(),
+        })
+    }
+
+    /// Returns what the leader of region 1 checks before access control is enabled.
+    pub(crate) fn state(&self) -> StoreAccess {
+        let security = self.security.as_ref();
+        StoreAccess {
+            user: valid_name(security.and_then(|security| security.credentials.name())),
+            requires_tls: security.is_some_and(|security| !security.allow_plaintext),
+            refused: self.recent.refused(&self.cluster.access(), Instant::now()),
+            ..StoreAccess::default()
+        }
+    }
+}
+
+/// Returns the name, or an empty one if no user can have it.
+fn valid_name(name: Option<String>) -> String {
+    (name.filter(|name| check_user_name(name).is_ok())).unwrap_or_default()
+}
+
+/// The caller of a connection, or of one forwarded call.
+pub(crate) struct Caller {
+    callers: Arc<Callers>,
+    /// Empty if the caller has no certificate, or no valid name in it.
+    name: String,
+    /// The caller of the connection, if it has forwarded this caller's call.
+    forwarder: Option<Arc<Caller>>,
+    usage: Arc<Usage>,
+    /// The role that the connection's streams need.
+    streams: HighestRole,
+    /// The result of the last lookup in the policy.
+    permissions: Mutex<Option<Arc<Permissions>>>,
+}
+
+impl Drop for Caller {
+    fn drop(&mut self) {
+        self.usage.touch(Instant::now());
+    }
+}
+
+impl Caller {
+    /// Returns the caller of a request.
+    ///
+    /// # Errors
+    /// The request has not passed [`Caller::admit`].
+    pub(crate) fn of(extensions: &Extensions) -> Result<&Arc<Caller>, Status> {
+        (extensions.get()).ok_or_else(|| Status::internal("the call has no caller"))
+    }
+
+    pub(crate) fn name(&self) -> &str {
+        &self.name
+    }
+
+    /// Returns what the caller may do under the store's current policy.
+    pub(crate) fn permissions(&self) -> Arc<Permissions> {
+        let (cluster, mut known) = (&self.callers.cluster, self.permissions.lock());
+        known.take_if(|known| known.version() < cluster.access_version());
+        let look_up = || {
+            let policy = cluster.access();
+            // A stream may have been opened before access control was enabled, by anyone.
+            let is_trusted = self.forwarder.as_ref().is_none_or(|forwarder| {
+                Permissions::new(policy.clone(), &forwarder.name).has_role(Role::Node)
+            });
+            let name = if is_trusted { &self.name[..] } else { "" };
+            Arc::new(Permissions::new(policy, name))
+        };
+        known.get_or_insert_with(look_up).clone()
+    }
+
+    /// Counts and logs a refusal, and returns its message.
+    pub(crate) fn refuse(&self, call: &str, denied: &Denied) -> String {
+        let Callers {
+            refusals,
+            warnings,
+            logger,
+            ..
+        } = &*self.callers;
+        refusals.inc();
+        if warnings.allows(Instant::now()) {
+            warn!(logger, "refused a call"; "user" => ?self.name, "call" => call,
+                "reason" => &denied.0);
+        }
+        denied.to_string()
+    }
+
+    /// Checks the caller's role, and returns the message of a refusal.
+    pub(crate) fn require(&self, role: Role, call: &str) -> Result<(), String> {
+        self.usage.needs.raise(role);
+        (self.permissions().check_role(role)).map_err(|denied| self.refuse(call, &denied))
+    }
+
+    /// Like [`Caller::require`], for a stream. See [`Caller::lose_streams`].
+    pub(crate) fn open_stream(&self, role: Role, call: &str) -> Result<(), String> {
+        self.require(role, call)?;
+        self.streams.raise(role);
+        // Check again, because `lose_streams` may have seen a new policy before this stream.
+        self.require(role, call)
+    }
+
+    /// Completes once the caller no longer has the role for a stream that it has opened.
+    pub(crate) async fn lose_streams(&self) {
+        let is_lost = |role| !self.permissions().has_role(role);
+        let cluster = &self.callers.cluster;
+        (cluster.wait_until(|_| self.streams.get().is_some_and(is_lost))).await;
+    }
+
+    /// Checks a request of this connection against the rule of its path, and attaches its caller.
+    /// Returns the response if the request is refused.
+    pub(crate) fn admit<B>(
+        self: &Arc<Self>,
+        request: &mut http::Request<B>,
+    ) -> Option<http::Response<Body>> {
+        let (is_call, path) = (protocol::has_grpc_type(request), request.uri().path());
+        let need = match need_of(path) {
+            Some(need) => need,
+            None if !self.callers.cluster.access().enabled => None,
+            // Clients probe for newer calls, and fall back only on this error.
+            None if is_call => return Some(protocol::unknown_method().into_http()),
+            None => return Some(protocol::refusal(StatusCode::NOT_FOUND, "page not found")),
+        };
+        match self.check(need, path, request.headers()) {
+            Ok(caller) => {
+                request.extensions_mut().insert(caller);
+                None
+            }
+            Err(reason) if is_call => Some(Status::permission_denied(reason).into_http()),
+            Err(reason) => Some(protocol::refusal(StatusCode::FORBIDDEN, &reason)),
+        }
+    }
+
+    fn check(
+        self: &Arc<Self>,
+        need: Option<Role>,
+        path: &str,
+        headers: &http::HeaderMap,
+    ) -> Result<Arc<Caller>, String> {
+        let original = headers.get(&CALLER_HEADER);
+        let is_forwarded = original.is_some() || headers.contains_key(&FORWARDED_HEADER);
+        match if is_forwarded { Some(Role::Node) } else { need } {
+            Some(role) if is_stream(path) => self.open_stream(role, path)?,
+            Some(role) => self.require(role, path)?,
+            None => {}
+        }
+        let Some(original) = original else {
+            return Ok(self.clone());
+        };
+        let name = valid_name(String::from_utf8(original.as_bytes().to_vec()).ok());
+        let caller = (self.callers).caller(name, self.usage.clone(), Some(self.clone()));
+        need.map_or(Ok(()), |role| caller.require(role, path))?;
+        Ok(caller)
+    }
+
+    /// Names this caller in a call that is forwarded to another store.
+    pub(crate) fn sign(&self, headers: &mut http::HeaderMap) {
+        let name = HeaderValue::from_bytes(self.name.as_bytes());
+        headers.insert(&CALLER_HEADER, name.unwrap_or(HeaderValue::from_static("")));
+    }
+}

@@ -1,0 +1,139 @@
+//! Remembers who has called this node recently, so that an operator can see whom access control
+//! would refuse before enabling it.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicI32, Ordering};
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+use strata_access::{find_user, role_name};
+use strata_proto::stratapb::{AccessPolicy, RefusedCaller, Role};
+
+/// How long a name is remembered after its last connection has closed.
+const RECENT: Duration = Duration::from_secs(24 * 3600);
+/// Beyond this many names, the oldest one without a connection is forgotten.
+const NAMES_MAX: usize = 4096;
+/// Maximum number of names in a report.
+const REPORTED_MAX: usize = 256;
+
+/// The highest role that something has needed so far.
+#[derive(Default)]
+pub(super) struct HighestRole(AtomicI32);
+
+impl HighestRole {
+    pub(super) fn raise(&self, role: Role) {
+        // Read first, so that calls do not contend for the cache line.
+        if self.get() < Some(role) {
+            self.0.fetch_max(role as i32 + 1, Ordering::SeqCst);
+        }
+    }
+
+    pub(super) fn get(&self) -> Option<Role> {
+        Role::try_from(self.0.load(Ordering::SeqCst) - 1).ok()
+    }
+}
+
+/// What the connections of one name have done. Each of them holds a reference.
+pub(super) struct Usage {
+    pub(super) needs: HighestRole,
+    last_seen: Mutex<Instant>,
+}
+
+impl Usage {
+    pub(super) fn touch(&self, now: Instant) {
+        *self.last_seen.lock() = now;
+    }
+
+    /// Returns when the last connection was closed, or `None` if one is open.
+    fn closed_at(self: &Arc<Self>) -> Option<Instant> {
+        (Arc::strong_count(self) == 1).then(|| *self.last_seen.lock())
+    }
+}
+
+/// The usage of each name.
+#[derive(Default)]
+pub(super) struct RecentCallers(Mutex<BTreeMap<String, Arc<Usage>>>);
+
+impl RecentCallers {
+    /// Registers a connection.
+    pub(super) fn connect(&self, name: &str, now: Instant) -> Arc<Usage> {
+        let mut names = self.0.lock();
+        if names.len() >= NAMES_MAX && !names.contains_key(name) {
+            let closed = names
+                .iter()
+                .filter_map(|(name, of)| Some((of.closed_at()?, name)));
+            if let Some(oldest) = closed.min().map(|(_, name)| name.clone()) {
+                names.remove(&oldest);
+            }
+        }
+        let usage = names.entry(name.to_owned()).or_insert_with(|| {
+            Arc::new(Usage {
+                needs: HighestRole::default(),
+                last_seen: Mutex::new(now),
+            })
+        });
+        usage.clone()
+    }
+
+    /// Returns the recent callers that have made a call for which `policy` gives them no role, and
+    /// the clients without a grant.
+    pub(super) fn refused(&self, policy: &AccessPolicy, now: Instant) -> Vec<RefusedCaller> {
+        let mut names = self.0.lock();
+        names.retain(|_, usage| (usage.closed_at()).is_none_or(|at| now < at + RECENT));
+        let refusal = |(name, usage): (&String, &Arc<Usage>)| {
+            let needed = usage.needs.get()?;
+            let role = role_name(needed);
+            let reason = match find_user(policy, name) {
+                None if name.is_empty() => "has no certificate with a valid name".to_owned(),
+                None => format!("is not a user, and needs the role {role}"),
+                Some(user) if user.role() < needed => format!("needs the role {role}"),
+                Some(user) if user.role() == Role::Client && user.grants.is_empty() => {
+                    "has no grant".to_owned()
+                }
+                Some(_) => return None,
+            };
+            let name = name.clone();
+            Some(RefusedCaller { name, reason })
+        };
+        names
+            .iter()
+            .filter_map(refusal)
+            .take(REPORTED_MAX)
+            .collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn refused(recent: &RecentCallers, now: Instant) -> Vec<String> {
+        let refused = recent.refused(&AccessPolicy::default(), now);
+        refused.into_iter().map(|caller| caller.name).collect()
+    }
+
+    #[test]
+    fn caller_is_listed_while_connected_and_for_a_day_afterwards() {
+        let (recent, start) = (RecentCallers::default(), Instant::now());
+        let _only_reads_metrics = recent.connect("prometheus", start);
+        let open = recent.connect("open", start);
+        open.needs.raise(Role::Client);
+        recent.connect("closed", start).needs.raise(Role::Client);
+        assert_eq!(refused(&recent, start + RECENT / 2), ["closed", "open"]);
+        assert_eq!(refused(&recent, start + RECENT), ["open"]);
+    }
+
+    #[test]
+    fn many_names_displace_only_the_oldest_closed_ones() {
+        let (recent, start) = (RecentCallers::default(), Instant::now());
+        let _open = recent.connect("open", start);
+        for n in 0..NAMES_MAX as u64 + 1 {
+            recent.connect(&n.to_string(), start + Duration::from_secs(n));
+        }
+        let names = recent.0.lock();
+        assert_eq!(names.len(), NAMES_MAX);
+        let kept = ["open", "0", "1", "2"].map(|name| names.contains_key(name));
+        assert_eq!(kept, [true, false, false, true]);
+    }
+}

@@ -1,0 +1,214 @@
+//! Who may call each RPC and read each page. While access control is enabled, a path that is not
+//! listed here does not exist.
+
+use strata_proto::stratapb::Role;
+
+/// The lowest role that may use a path, or `None` if anyone may.
+pub(crate) type Need = Option<Role>;
+
+const ANYONE: Need = None;
+const CLIENT: Need = Some(Role::Client);
+const ADMIN: Need = Some(Role::Admin);
+const NODE: Need = Some(Role::Node);
+
+/// The rules of the RPCs, by service.
+#[rustfmt::skip]
+const CALLS: &[(&str, Need, &[&str])] = &[
+    // The handlers also check the keys of each command, unary or batched (`strata_access`).
+    ("/tikvpb.Tikv/", CLIENT, &[
+        "RawGet", "RawPut", "RawBatchGet", "RawGetKeyTTL", "RawBatchPut", "RawDelete",
+        "RawBatchDelete", "RawDeleteRange", "RawScan", "RawBatchScan", "RawCompareAndSwap",
+        "RawChecksum", "KvGet", "KvScan", "KvBatchGet", "KvPrewrite", "KvCommit", "KvCleanup",
+        "KvBatchRollback", "KvPessimisticLock", "KVPessimisticRollback", "KvTxnHeartBeat",
+        "KvCheckTxnStatus", "KvCheckSecondaryLocks", "KvScanLock", "KvResolveLock", "KvGC",
+        "KvDeleteRange", "UnsafeDestroyRange", "GetStoreSafeTS", "BatchCommands",
+    ]),
+    ("/stratapb.Clerk/", CLIENT, &["OpenSession", "Execute"]),
+    ("/tikvpb.Tikv/", ADMIN, &[
+        "SplitRegion", "MvccGetByKey", "MvccGetByStartTs", "GetLockWaitInfo",
+    ]),
+    ("/pdpb.PD/", CLIENT, &[
+        "GetMembers", "Tso", "GetStore", "GetAllStores", "GetRegion", "GetPrevRegion",
+        "GetRegionByID", "QueryRegion", "ScanRegions", "BatchScanRegions", "GetClusterInfo",
+        "GetGCSafePoint", "GetGCState",
+        // These succeed for a client, but move no safe point.
+        "UpdateGCSafePoint", "AdvanceTxnSafePoint", "AdvanceGCSafePoint",
+    ]),
+    ("/pdpb.PD/", ADMIN, &[
+        "AllocID", "SplitRegions", "ScatterRegion", "SplitAndScatterRegions", "GetOperator",
+        "UpdateServiceGCSafePoint",
+    ]),
+    ("/keyspacepb.Keyspace/", CLIENT, &["LoadKeyspace"]),
+    ("/etcdserverpb.KV/", CLIENT, &["Range"]),
+    ("/etcdserverpb.Cluster/", CLIENT, &["MemberList"]),
+    ("/grpc.health.v1.Health/", ANYONE, &["Check", "Watch"]),
+    ("/stratapb.Bulk/", ADMIN, &["Dump", "Load"]),
+    ("/stratapb.Strata/", ADMIN, &[
+        "WatchRegions", "TransferLeader", "SplitRegion", "MergeRegion", "Status", "ForgetStore",
+        "ChangeCluster", "Scheduling", "MovePeer", "SetApiV1", "Restore", "VerifyStore",
+        "ChangeAccess", "GetAccess", "ChangeKeyspace",
+    ]),
+    ("/stratapb.StoreTransport/", NODE, &[
+        "SendSnapshot", "ReportRegions", "Share", "Join", "Coordinate", "ReplaceStore",
+        "SyncAccess",
+    ]),
+];
+
+/// The streams that are checked only when they are opened. Their connection is closed if its caller
+/// loses the role.
+const STREAMS: [&str; 5] = [
+    "/pdpb.PD/Tso",
+    "/pdpb.PD/QueryRegion",
+    "/stratapb.Strata/WatchRegions",
+    "/stratapb.Strata/VerifyStore",
+    "/stratapb.StoreTransport/SendSnapshot",
+];
+
+/// The pages that need no certificate.
+pub(super) const OPEN_PAGES: [&str; 3] = ["/healthz", "/readyz", "/metrics"];
+
+/// The rules of the HTTP routes. A segment in braces matches any segment.
+#[rustfmt::skip]
+const PAGES: &[(Need, &[&str])] = &[
+    (ANYONE, &OPEN_PAGES),
+    (CLIENT, &["/pd/api/v1/members", "/pd/api/v1/version", "/pd/api/v1/health"]),
+    (ADMIN, &[
+        "/", "/nodes/{id}", "/regions/{id}", "/find", "/page.css", "/page.js", "/why", "/status",
+        "/debug/regions", "/debug/regions/{id}", "/config", "/pd/api/v1/regions",
+        "/pd/api/v1/stores", "/pd/api/v1/config",
+    ]),
+];
+
+/// Returns the rule of a path, or `None` if it has none.
+pub(crate) fn need_of(path: &str) -> Option<Need> {
+    let call = CALLS.iter().find_map(|(service, need, methods)| {
+        methods
+            .contains(&path.strip_prefix(service)?)
+            .then_some(*need)
+    });
+    call.or_else(|| {
+        let mut rules = PAGES.iter();
+        let rule = rules.find(|(_, routes)| routes.iter().any(|route| matches(route, path)));
+        rule.map(|(need, _)| *need)
+    })
+}
+
+pub(super) fn is_stream(path: &str) -> bool {
+    STREAMS.contains(&path)
+}
+
+fn matches(route: &str, path: &str) -> bool {
+    let mut segments = path.split('/');
+    let is_next = |wanted: &str| {
+        (segments.next()).is_some_and(|segment| segment == wanted || wanted.starts_with('{'))
+    };
+    route.split('/').all(is_next) && segments.next().is_none()
+}
+
+#[cfg(test)]
+pub(crate) mod tests {
+    use std::collections::BTreeSet;
+    use std::path::Path;
+
+    use super::*;
+
+    /// Returns the contents of all files in a directory, relative to this crate.
+    fn sources(dir: &str) -> Vec<String> {
+        let package = std::env::var_os("CARGO_MANIFEST_DIR").unwrap();
+        let entries = std::fs::read_dir(Path::new(&package).join(dir)).unwrap();
+        let read = |entry: std::io::Result<std::fs::DirEntry>| {
+            std::fs::read_to_string(entry.unwrap().path()).ok()
+        };
+        entries.filter_map(read).collect()
+    }
+
+    /// Returns the path of each RPC in the protocol's files, and whether it involves a stream.
+    pub(crate) fn declared_calls() -> Vec<(String, bool)> {
+        let mut calls = Vec::new();
+        for source in sources("../../proto/proto") {
+            let (mut package, mut service) = ("", "");
+            for line in source.lines() {
+                let mut words = line.split([' ', ';', '(']).filter(|word| !word.is_empty());
+                match (words.next(), words.next()) {
+                    (Some("package"), Some(name)) => package = name,
+                    (Some("service"), Some(name)) => service = name,
+                    (Some("rpc"), Some(name)) => {
+                        calls.push((
+                            format!("/{package}.{service}/{name}"),
+                            line.contains("(stream "),
+                        ));
+                    }
+                    _ => {}
+                }
+            }
+        }
+        calls
+    }
+
+    /// Returns each route that the HTTP router is given.
+    pub(crate) fn declared_routes() -> Vec<String> {
+        let routes = |source: &String| {
+            let calls = source.split(".route(").skip(1);
+            Vec::from_iter(calls.map(|call| call.split('"').nth(1).unwrap().to_owned()))
+        };
+        sources("src/http").iter().flat_map(routes).collect()
+    }
+
+    #[test]
+    fn every_rpc_has_exactly_one_rule() {
+        let declared = declared_calls().into_iter().map(|(path, _)| path);
+        let health = ["Check", "Watch"].map(|name| format!("/grpc.health.v1.Health/{name}"));
+        let mut declared = Vec::from_iter(declared.chain(health));
+        let mut listed = Vec::from_iter(CALLS.iter().flat_map(|(service, _, methods)| {
+            methods
+                .iter()
+                .map(move |method| format!("{service}{method}"))
+        }));
+        declared.sort();
+        listed.sort();
+        assert_eq!(listed, declared);
+    }
+
+    #[test]
+    fn every_route_has_exactly_one_rule() {
+        let mut declared = declared_routes();
+        let mut listed =
+            Vec::from_iter(PAGES.iter().flat_map(|(_, routes)| routes.iter().copied()));
+        declared.sort();
+        listed.sort_unstable();
+        assert_eq!(listed, declared);
+    }
+
+    /// `BatchCommands` checks each of its commands instead.
+    #[test]
+    fn every_stream_ends_when_its_caller_loses_the_role() {
+        let streams = declared_calls()
+            .into_iter()
+            .filter(|(_, is_stream)| *is_stream);
+        let unwatched = streams
+            .map(|(path, _)| path)
+            .filter(|path| !is_stream(path));
+        assert_eq!(
+            BTreeSet::from_iter(unwatched),
+            ["/tikvpb.Tikv/BatchCommands".to_owned()].into()
+        );
+    }
+
+    #[test]
+    fn bad_input_similar_paths_have_no_rule() {
+        assert_eq!(need_of("/nodes/7"), Some(ADMIN));
+        for path in [
+            "",
+            "/healthz/",
+            "//metrics",
+            "/metrics/../why",
+            "/nodes/7/8",
+            "/pdpb.PD/",
+            "/pdpb.PD/tso",
+            "/pdpb.PD/Tso/",
+            "//pdpb.PD/Tso",
+        ] {
+            assert_eq!(need_of(path), None, "{path}");
+        }
+    }
+}

@@ -1,0 +1,240 @@
+//! Runs the commands of a client that may use only the keys of its grants.
+//!
+//! A client resolves the locks that it meets, which takes it to each key that a lock names. A lock
+//! is **hidden** from a client unless the client may write all those keys. That applies to
+//! transactions that span grants, which only administrators can start, and to every lock that a
+//! read-only user meets. The store deals with a hidden lock itself, as the client would have:
+//!
+//! | command | the transaction has ended or expired | it is alive |
+//! |---|---|---|
+//! | read | is repeated | pushes `min_commit_ts`, or else waits |
+//! | prewrite, lock request | gets a region error, and the client retries | gets a write conflict |
+//! | status check of an async commit | is repeated | sees the lock of a two-phase commit |
+//!
+//! A write does not wait, because its transaction may hold a lock that the other one needs.
+//!
+//! Invariants
+//! * No response names a key outside the grants.
+//! * Expiry is judged by a timestamp from region 1, never by one that a read-only user sends.
+
+use std::time::Duration;
+
+use strata_access::Grants;
+use strata_proto::kvrpcpb::write_conflict::Reason;
+use strata_proto::kvrpcpb::{Action, CheckTxnStatusRequest, KeyError, LockInfo, WriteConflict};
+
+use super::wire::{context_mut, context_of, is_read};
+use super::{Call, Target, TxnService, groups};
+use crate::error::{Error, Refusal, Result, retryable_conflict};
+use crate::host::{Request, Response};
+use crate::timestamp::Timestamp;
+
+/// How long a read waits for a hidden lock. The client then gets a region error, and retries.
+const HIDDEN_LOCK_WAIT: Duration = Duration::from_secs(3);
+/// Minimum and maximum pause between the attempts of such a read.
+const PAUSE_MIN: Duration = Duration::from_millis(1);
+const PAUSE_MAX: Duration = Duration::from_millis(100);
+
+/// Returns whether a client with these grants must not see a lock.
+pub(super) fn is_hidden(grants: &Grants, lock: &LockInfo) -> bool {
+    let mut keys = [&lock.key, &lock.primary_lock]
+        .into_iter()
+        .chain(&lock.secondaries);
+    !keys.all(|key| grants.writable.contains(key))
+}
+
+impl TxnService {
+    pub(super) async fn dispatch_granted(
+        &self,
+        call: Call,
+        grants: Grants,
+        mut request: Request,
+        deadline: Duration,
+    ) -> Result<Response> {
+        let now = self.host.now();
+        let until = now + HIDDEN_LOCK_WAIT.min(deadline.saturating_sub(now) / 2);
+        let context = context_of(&request).cloned().unwrap_or_default();
+        let own_target = || self.admit(context.clone(), deadline);
+        let attempt = |request| self.dispatch(call, Some(grants.clone()), request, deadline);
+        let result = async {
+            if let Request::CheckTxnStatus(check) = &mut request {
+                check.strata_settles = false;
+                if !grants.writable.contains(&check.primary_key) {
+                    let current_ts = self.current_ts(&own_target().await?).await?;
+                    check.current_ts = check.current_ts.min(current_ts.0);
+                    // This store cannot tell whether the primary key's prewrite is still in flight.
+                    (check.rollback_if_not_exist, check.force_sync_commit) = (false, false);
+                }
+            } else if !is_read(&request) {
+                let conflict = conflict_of(&request);
+                let mut result = attempt(request).await;
+                let locks = hidden_locks(&grants, &mut result);
+                let Some(conflict) = conflict.filter(|_| !locks.is_empty()) else {
+                    return result;
+                };
+                let alive = self.settle_hidden(&own_target().await?, locks).await?;
+                return Err(alive.first().map_or_else(
+                    || Error::unavailable("a lock was resolved: try again"),
+                    |lock| conflict_with(conflict, lock),
+                ));
+            }
+            let mut pause = PAUSE_MIN;
+            loop {
+                let mut result = attempt(request.clone()).await;
+                let locks = hidden_locks(&grants, &mut result);
+                if locks.is_empty() {
+                    return result;
+                }
+                let target = own_target().await?;
+                let alive = self.settle_hidden(&target, locks).await?;
+                if !alive.is_empty() && !is_read(&request) {
+                    return result;
+                }
+                let is_passable = self.push(&target, &alive, &mut request).await?;
+                if self.host.now() >= until {
+                    return Err(Error::unavailable("a key is locked: try again"));
+                }
+                if !is_passable {
+                    self.host.sleep_until(self.host.now() + pause).await;
+                    pause = PAUSE_MAX.min(pause * 2);
+                }
+            }
+        };
+        let mut result = result.await;
+        conceal(&grants, &mut result);
+        result
+    }
+
+    /// Resolves the locks whose transactions have ended or expired. Returns one lock of each other
+    /// transaction.
+    async fn settle_hidden(
+        &self,
+        target: &Target,
+        mut locks: Vec<LockInfo>,
+    ) -> Result<Vec<LockInfo>> {
+        locks.sort_unstable_by(|a, b| a.key.cmp(&b.key));
+        locks.dedup_by(|a, b| a.key == b.key);
+        let (current_ts, mut alive) = (self.current_ts(target).await?, Vec::new());
+        for group in groups(&mut locks) {
+            let outcome = self.settle(group, current_ts, &|| target.clone()).await?;
+            alive.extend(outcome.is_none().then(|| group[0].clone()));
+        }
+        Ok(alive)
+    }
+
+    /// Makes live transactions commit after a read's timestamp, so that the read can ignore their
+    /// locks. Returns whether that has succeeded for all of them.
+    async fn push(&self, target: &Target, alive: &[LockInfo], read: &mut Request) -> Result<bool> {
+        let caller_start_ts = match read {
+            Request::Get(get) => get.version,
+            Request::BatchGet(get) => get.version,
+            Request::Scan(scan) => scan.version,
+            _ => return Ok(alive.is_empty()),
+        };
+        for lock in alive {
+            let check = CheckTxnStatusRequest {
+                primary_key: lock.primary_lock.clone(),
+                lock_ts: lock.lock_version,
+                caller_start_ts,
+                current_ts: self.synced.newest_ts().0,
+                verify_is_primary: true,
+                ..CheckTxnStatusRequest::default()
+            };
+            if self.primary_status(&check, target).await?.action() != Action::MinCommitTsPushed {
+                return Ok(false);
+            }
+            context_mut(read).resolved_locks.push(lock.lock_version);
+        }
+        Ok(true)
+    }
+}
+
+/// Returns the part of a write conflict that a command knows, if it is one that acquires locks.
+fn conflict_of(request: &Request) -> Option<WriteConflict> {
+    let (start_ts, primary, for_update_ts) = match request {
+        Request::Prewrite(of) => (of.start_version, &of.primary_lock, of.for_update_ts),
+        Request::PessimisticLock(of) => (of.start_version, &of.primary_lock, of.for_update_ts),
+        _ => return None,
+    };
+    let reason = match Timestamp(for_update_ts) {
+        Timestamp::ZERO => Reason::Optimistic,
+        _ => Reason::PessimisticRetry,
+    };
+    Some(WriteConflict {
+        start_ts,
+        primary: primary.clone(),
+        reason: reason.into(),
+        ..WriteConflict::default()
+    })
+}
+
+fn conflict_with(conflict: WriteConflict, lock: &LockInfo) -> Error {
+    let conflict = WriteConflict {
+        conflict_ts: lock.lock_version,
+        key: lock.key.clone(),
+        ..conflict
+    };
+    let cause = format!("transaction {} holds it", lock.lock_version);
+    retryable_conflict(conflict, &cause).into()
+}
+
+/// Returns the key errors of a result. Only reads return them inside a response.
+fn key_errors(result: &mut Result<Response>) -> Vec<&mut KeyError> {
+    let pairs = match result {
+        Err(Error::Keys(errors)) => return errors.iter_mut().collect(),
+        Ok(Response::Get(get)) => return get.error.iter_mut().collect(),
+        Ok(Response::BatchGet(get)) => &mut get.pairs,
+        Ok(Response::Scan(scan)) => &mut scan.pairs,
+        _ => return Vec::new(),
+    };
+    (pairs
+        .iter_mut()
+        .filter_map(|pair| pair.error.as_deref_mut()))
+    .collect()
+}
+
+/// Returns the hidden locks that the caller would try to resolve.
+fn hidden_locks(grants: &Grants, result: &mut Result<Response>) -> Vec<LockInfo> {
+    let is_hidden = |lock: &&LockInfo| is_hidden(grants, lock);
+    if let Ok(Response::CheckTxnStatus(status)) = result {
+        let async_locks = status.lock_info.iter().filter(|lock| lock.use_async_commit);
+        return async_locks.filter(is_hidden).cloned().collect();
+    }
+    let errors = key_errors(result);
+    let locks = errors.iter().filter_map(|error| error.locked.as_ref());
+    locks.filter(is_hidden).cloned().collect()
+}
+
+/// Removes the keys outside the grants from a result.
+fn conceal(grants: &Grants, result: &mut Result<Response>) {
+    // A client that acts on such a lock cannot do harm, because the store verifies every outcome
+    // at the real primary key (`command::guard`).
+    let conceal_lock = |lock: &mut LockInfo| {
+        if is_hidden(grants, lock) {
+            (lock.use_async_commit, lock.secondaries) = (false, Vec::new());
+            if !grants.readable.contains(&lock.primary_lock) {
+                lock.primary_lock = lock.key.clone();
+            }
+        }
+    };
+    for error in key_errors(result) {
+        error.locked.iter_mut().for_each(conceal_lock);
+        let mismatch = error.primary_mismatch.iter_mut();
+        (mismatch.flat_map(|of| &mut of.lock_info)).for_each(conceal_lock);
+        if let Some(deadlock) = &mut error.deadlock {
+            (deadlock.wait_chain).retain(|wait| grants.readable.contains(&wait.key));
+            if !grants.readable.contains(&deadlock.deadlock_key) {
+                (deadlock.deadlock_key, deadlock.deadlock_key_hash) = Default::default();
+            }
+        }
+    }
+    match result {
+        Ok(Response::CheckTxnStatus(status)) => status.lock_info.iter_mut().for_each(conceal_lock),
+        Ok(Response::CheckSecondaryLocks(check)) => check.locks.iter_mut().for_each(conceal_lock),
+        // The reason may name a key of another transaction, whose region did not respond.
+        Err(Error::Refused(Refusal::Unavailable(reason))) => {
+            *reason = "the command is waiting for a lock or for region 1: try again".to_owned();
+        }
+        _ => {}
+    }
+}
