@@ -29,6 +29,7 @@ use tonic::transport::Channel;
 
 use super::*;
 
+mod access;
 mod batch;
 mod forward;
 mod fuzz;
@@ -169,7 +170,8 @@ impl TestNode {
         options.check().unwrap();
         let metrics = Arc::new(ServerMetrics::new());
         let logger = Logger::root(slog::Discard, slog::o!());
-        let mut node = Node::start(&options, opened, None, metrics, logger)
+        let security = security::open(&options.config.security, &address, &logger).unwrap();
+        let mut node = Node::start(&options, opened, security, metrics, logger)
             .await
             .unwrap();
         node.start_overview(&options, None).unwrap();

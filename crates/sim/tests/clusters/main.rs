@@ -4,6 +4,7 @@
 //! All of them are in one test binary, because compiling the simulator for each file would take
 //! longer than the tests.
 
+mod access;
 #[path = "../common/mod.rs"]
 mod common;
 mod control_plane;

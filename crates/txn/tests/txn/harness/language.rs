@@ -18,7 +18,7 @@
 //! resolve START COMMIT KEY...       --txns=START:COMMIT,...
 //! delete_range, destroy_range       --start= --end=; the former also --notify-only
 //! any of these                      --region=KEY --store= --timeout= --api= --isolation= --stale --resolved=
-//!                                   --committed= --streamed
+//!                                   --committed= --streamed --read=PREFIX,... --write=PREFIX,... (grants)
 //!
 //! write START COMMIT MUTATION...    prewrites and commits each key
 //! advance MILLISECONDS              moves the clock
@@ -34,8 +34,10 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use strata_access::Grants;
 use strata_proto::kvrpcpb::prewrite_request::{ForUpdateTsConstraint, PessimisticAction};
 use strata_proto::kvrpcpb::*;
+use strata_raftstore::KeyRanges;
 use strata_txn::{Request, Timestamp};
 
 use super::Cluster;
@@ -127,6 +129,16 @@ impl<'a> Line<'a> {
 
     pub fn flag(&mut self, name: &str) -> bool {
         self.options.remove(name).is_some()
+    }
+
+    /// Returns the caller's grants, whose prefixes are single letters.
+    pub fn grants(&mut self) -> Option<Grants> {
+        let range = |prefix: &str| (bytes(prefix), Bytes::from(vec![prefix.as_bytes()[0] + 1]));
+        let (read, write) = (self.list("read", range), self.list("write", range));
+        (read.len() + write.len() > 0).then(|| Grants {
+            readable: KeyRanges::new([read, write.clone()].concat()),
+            writable: KeyRanges::new(write),
+        })
     }
 
     fn list<T>(&mut self, name: &str, item: impl Fn(&str) -> T) -> Vec<T> {

@@ -219,7 +219,7 @@ impl Cluster {
     ) -> Call<Result<Response, Refusal>> {
         self.spawn(respond(
             self.service(store_id),
-            strata_txn::Call::Unary,
+            (None, strata_txn::Call::Unary),
             request,
             self.now() + time,
         ))
@@ -251,9 +251,9 @@ impl Cluster {
             true => strata_txn::Call::Streamed,
             false => strata_txn::Call::Unary,
         };
-        let request = line.request(context);
+        let (grants, request) = (line.grants(), line.request(context));
         self.spawn(async move {
-            let result = respond(service, call, request, deadline).await;
+            let result = respond(service, (grants, call), request, deadline).await;
             result.map_or_else(|refusal| vec![render::refusal(refusal)], render::response)
         })
     }

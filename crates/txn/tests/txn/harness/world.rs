@@ -14,6 +14,7 @@ use futures::channel::oneshot;
 use futures::future::{BoxFuture, Either, ready, select};
 use parking_lot::Mutex;
 use prost::Message;
+use strata_access::Grants;
 use strata_proto::metapb::{Peer, Region, RegionEpoch};
 use strata_proto::stratapb::coordinate_request::Body;
 use strata_proto::stratapb::update_gc::Change;
@@ -483,9 +484,14 @@ impl Host for Node {
         deadline: Duration,
     ) -> BoxFuture<'_, Option<Response>> {
         Box::pin(async move {
-            respond(self.world.service(store_id), Call::Unary, request, deadline)
-                .await
-                .ok()
+            respond(
+                self.world.service(store_id),
+                (None, Call::Unary),
+                request,
+                deadline,
+            )
+            .await
+            .ok()
         })
     }
 }
@@ -493,12 +499,12 @@ impl Host for Node {
 /// Executes a request as the server does: an abort goes into the response, and other refusals are region errors.
 pub async fn respond(
     service: Arc<TxnService>,
-    call: Call,
+    (grants, call): (Option<Grants>, Call),
     request: Request,
     deadline: Duration,
 ) -> Result<Response, Refusal> {
     service
-        .execute_as(call, request, deadline)
+        .execute_within(grants, call, request, deadline)
         .await
         .or_else(|refused| match refused.refusal.clone() {
             Refusal::Abort(text) => Ok(refused.into_response(|_| Err(text))),

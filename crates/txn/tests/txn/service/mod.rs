@@ -2,6 +2,7 @@
 
 mod admission;
 mod collection;
+mod granted;
 mod lock_waits;
 mod many_regions;
 mod ordering;

@@ -1,0 +1,154 @@
+//! Forwarded calls, open streams and the transport between stores.
+
+use prost::Message;
+use strata_proto::stratapb::{StoreHello, StoreReply};
+use strata_proto::tikvpb::batch_commands_request::request::Cmd;
+use strata_proto::tikvpb::batch_commands_response::response::Cmd as Reply;
+use strata_socket::{ReadHalf, WriteHalf, dial};
+use tokio::time::timeout;
+use tokio_stream::StreamExt as _;
+
+use super::*;
+use crate::transport::{FrameReader, PREFACE, put_frame};
+
+/// Returns a put for no region. A store that admits it responds with `RegionNotFound`.
+fn put(key: &'static str) -> RawPutRequest {
+    RawPutRequest {
+        key: key.into(),
+        value: "v".into(),
+        ..Default::default()
+    }
+}
+
+fn is_denied(response: &RawPutResponse) -> bool {
+    let error = response.region_error.as_ref().unwrap();
+    assert!(error.region_not_found.is_some() || error.raft_entry_too_large.is_some());
+    error.message.starts_with(PERMISSION_DENIED) && response.error == error.message
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn forwarded_call_is_checked_as_its_original_caller() {
+    let cluster = Secured::start_enabled(3).await;
+    for (user, key, denied) in [
+        ("app", "a/", false),
+        ("app", "b/", true),
+        ("admin", "b/", false),
+    ] {
+        let mut request = Request::new(put(key));
+        let target = cluster.nodes[1].address.parse().unwrap();
+        request.metadata_mut().insert("tikv-forwarded-host", target);
+        let mut tikv = TikvClient::new(cluster.channel(user, 1).await);
+        let response = tikv.raw_put(request).await.unwrap().into_inner();
+        assert_eq!(is_denied(&response), denied, "{user} {key}");
+    }
+    let (first, security) = (&cluster.nodes[0].address, cluster.security("admin"));
+    let metrics = strata_socket::http_get(first, "/metrics", TIMEOUT, Some(&security));
+    let (_, page) = metrics.await.unwrap();
+    assert!(
+        page.contains("strata_access_refusals_total 0\n"),
+        "store 1 has only forwarded"
+    );
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn changes_reach_streams_that_are_already_open() {
+    let cluster = Secured::start(1).await;
+    cluster.add_users().await;
+    let channel = cluster.channel("app", 1).await;
+    let mut batch = Batch::open(channel.clone()).await;
+    // Before access control is enabled, anyone may claim to forward an administrator's stream.
+    let (commands, queued) = tokio::sync::mpsc::channel(1);
+    let mut forged = Request::new(tokio_stream::wrappers::ReceiverStream::new(queued));
+    (forged.metadata_mut()).insert("strata-caller", "admin".parse().unwrap());
+    let forged = TikvClient::new(channel).batch_commands(forged).await;
+    let mut forged = forged.unwrap().into_inner();
+    let mut denies = async |key| {
+        batch.send([(1, Cmd::RawPut(put(key)))]).await;
+        match batch.responses(1).await.remove(&1) {
+            Some(Some(Reply::RawPut(response))) => is_denied(&response),
+            other => panic!("{other:?}"),
+        }
+    };
+    let mut pd = PdClient::new(cluster.channel("app", 1).await);
+    let request = TsoRequest {
+        count: 1,
+        ..Default::default()
+    };
+    let mut timestamps = until(async || {
+        let requests = tokio_stream::iter([request.clone()]).chain(tokio_stream::pending());
+        let mut stream = pd.tso(requests).await?.into_inner();
+        stream.message().await.map(|_| stream)
+    })
+    .await;
+    assert!(!denies("b/").await);
+
+    cluster.change(Change::Enable(true)).await;
+    assert!(denies("b/").await && !denies("a/").await);
+    let command = strata_proto::tikvpb::batch_commands_request::Request {
+        cmd: Some(Cmd::RawPut(put("b/"))),
+    };
+    let message = strata_proto::tikvpb::BatchCommandsRequest {
+        requests: vec![command],
+        request_ids: vec![1],
+    };
+    commands.send(message).await.unwrap();
+    let response = forged.message().await.unwrap().unwrap();
+    assert!(contains(&response.encode_to_vec(), PERMISSION_DENIED));
+    drop((commands, forged));
+
+    cluster
+        .change(Change::Revoke(prefix_grant("app", "a/")))
+        .await;
+    assert!(denies("a/").await);
+    assert!(
+        timestamps.message().now_or_never().is_none(),
+        "a client keeps its stream"
+    );
+    cluster.change(Change::RemoveUser("app".to_owned())).await;
+    assert!(
+        timeout(TIMEOUT, timestamps.message())
+            .await
+            .unwrap()
+            .is_err()
+    );
+    cluster.change(Change::Enable(false)).await;
+    assert!(!denies("b/").await);
+    drop(batch);
+    cluster.stop().await;
+}
+
+/// Opens a stream of Raft messages to store 1, with store 2's handshake. Returns the refusal.
+async fn handshake(cluster: &Secured, user: &str) -> (String, FrameReader<ReadHalf>, WriteHalf) {
+    let hello = StoreHello {
+        // Without pings, the stream would otherwise be closed for its silence.
+        keepalive_ms: 600_000,
+        ..cluster.nodes[1].cluster.hello(1, 0)
+    };
+    let security = cluster.security(user);
+    let socket = dial(&cluster.nodes[0].address, TIMEOUT, Some(&security));
+    let (from, mut to) = socket.await.unwrap().into_split();
+    let (mut bytes, mut frames) = (PREFACE.to_vec(), FrameReader::new(from));
+    put_frame(&mut bytes, &hello);
+    to.write_all(&bytes).await.unwrap();
+    to.flush().await.unwrap();
+    let reply = StoreReply::decode(frames.next(1 << 20).await.unwrap()).unwrap();
+    (reply.refusal, frames, to)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn only_a_node_may_send_raft_messages() {
+    let cluster = Secured::start(3).await;
+    cluster.add_users().await;
+    let (refusal, mut early, _open) = handshake(&cluster, "admin").await;
+    assert_eq!(refusal, "");
+    cluster.change(Change::Enable(true)).await;
+    let closed = async { while early.next(1 << 20).await.is_ok() {} };
+    timeout(TIMEOUT, closed).await.unwrap();
+    for user in ["stranger", "app", "admin"] {
+        let (refusal, ..) = handshake(&cluster, user).await;
+        assert!(refusal.starts_with(PERMISSION_DENIED), "{user}: {refusal}");
+    }
+    assert_eq!(handshake(&cluster, "node").await.0, "");
+    cluster.stop().await;
+}

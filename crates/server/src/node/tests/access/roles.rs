@@ -1,0 +1,191 @@
+//! Every RPC and page, called by every role; and the checks before a change.
+
+use strata_proto::stratapb::GetAccessRequest;
+use strata_socket::http_get;
+
+use super::*;
+use crate::security::rules::tests::{declared_calls, declared_routes};
+
+const USERS: [(&str, Option<Role>); 4] = [
+    ("stranger", None),
+    ("app", Some(Role::Client)),
+    ("admin", Some(Role::Admin)),
+    ("node", Some(Role::Node)),
+];
+
+/// States the rules a second time, by what each path can do.
+fn lowest_role(path: &str) -> Option<Role> {
+    let (service, method) = path.rsplit_once('/').unwrap();
+    let administers = [
+        "Split",
+        "Scatter",
+        "Operator",
+        "AllocID",
+        "Service",
+        "Mvcc",
+        "LockWaitInfo",
+    ];
+    match service {
+        _ if ["/healthz", "/readyz", "/metrics"].contains(&path) => None,
+        "/stratapb.StoreTransport" => Some(Role::Node),
+        "/stratapb.Strata" | "/stratapb.Bulk" => Some(Role::Admin),
+        "/pd/api/v1" if ["members", "version", "health"].contains(&method) => Some(Role::Client),
+        _ if !service.contains('.') => Some(Role::Admin),
+        _ if administers.iter().any(|word| method.contains(word)) => Some(Role::Admin),
+        _ => Some(Role::Client),
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn each_call_and_page_needs_its_role() {
+    let cluster = Secured::start_enabled(1).await;
+    let (calls, address) = (declared_calls(), &cluster.nodes[0].address);
+    assert!(calls.len() > 80, "{} calls", calls.len());
+    for (user, role) in USERS {
+        let (channel, security) = (cluster.channel(user, 1).await, cluster.security(user));
+        for (path, _) in &calls {
+            // No handler can decode this message, so a call that is admitted has no effect.
+            let opened = open_call(&channel, path, Request::new(vec![0xff])).await;
+            let refusal = opened
+                .err()
+                .filter(|status| status.code() == Code::PermissionDenied);
+            assert_eq!(refusal.is_some(), role < lowest_role(path), "{user} {path}");
+            assert!(refusal.is_none_or(|status| status.message().contains(user)));
+        }
+        for route in declared_routes() {
+            let path = route.replace("{id}", "1").replace("{name}", "DEFAULT");
+            let (status, page) = http_get(address, &path, TIMEOUT, Some(&security))
+                .await
+                .unwrap();
+            assert_eq!(
+                status == 403,
+                role < lowest_role(&path),
+                "{user} {path}: {page}"
+            );
+        }
+        let unknown = call(&channel, "/pdpb.PD/GetMinTS", Request::new(Vec::new())).await;
+        assert_eq!(unknown.unwrap_err().code(), Code::Unimplemented);
+        for header in ["strata-forwarded", "strata-caller"] {
+            let mut request = Request::new(Vec::new());
+            (request.metadata_mut()).insert(header, "admin".parse().unwrap());
+            let forwarded = call(&channel, "/pdpb.PD/GetClusterInfo", request).await;
+            assert_eq!(
+                forwarded.is_ok(),
+                role == Some(Role::Node),
+                "{user} {header}"
+            );
+        }
+    }
+    let metrics = cluster.security("stranger");
+    let (_, page) = http_get(address, "/metrics", TIMEOUT, Some(&metrics))
+        .await
+        .unwrap();
+    assert!(page.contains("strata_access_changes_total 10\n"), "{page}");
+    assert!(!page.contains("strata_access_refusals_total 0\n"), "{page}");
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn changes_that_would_lock_someone_out_are_refused() {
+    let cluster = Secured::start(1).await;
+    let refusal = async |user, change| cluster.try_change(user, change).await.unwrap_err();
+    let reason = refusal("admin", Change::Enable(true)).await;
+    assert!(
+        reason.contains(r#"store 1 (user "node" needs the role node)"#),
+        "{reason}"
+    );
+    assert!(
+        reason.contains(r#"you (user "admin" needs the role admin)"#),
+        "{reason}"
+    );
+    cluster.add_users().await;
+    let reason = refusal("app", Change::Enable(true)).await;
+    assert!(reason.contains(r#"you (user "app""#), "{reason}");
+
+    for user in ["reader", "idle", "stranger"] {
+        let mut pd = PdClient::new(cluster.channel(user, 1).await);
+        pd.get_members(GetMembersRequest::default()).await.unwrap();
+    }
+    let status = calls::GetAccess(GetAccessRequest { with_stores: true });
+    let status = cluster.nodes[0]
+        .control
+        .call(status, Origin::Direct, TIMEOUT);
+    let refused = status.await.unwrap().stores.remove(0).refused;
+    let refused = Vec::from_iter(
+        refused
+            .iter()
+            .map(|of| format!("{} {}", of.name, of.reason)),
+    );
+    let expected = [
+        "app needs the role admin",
+        "idle has no grant",
+        "stranger is not a user, and needs the role client",
+    ];
+    assert_eq!(refused, expected);
+
+    cluster
+        .try_change("admin", Change::Enable(true))
+        .await
+        .unwrap();
+    let version = cluster.nodes[0].cluster.access_version();
+    let remove = |name: &str| Change::RemoveUser(name.to_owned());
+    assert!(
+        refusal("admin", remove("node"))
+            .await
+            .contains("lock out store 1")
+    );
+    assert!(
+        refusal("node", remove("admin"))
+            .await
+            .contains("last administrator")
+    );
+    assert!(
+        refusal("app", Change::Enable(false))
+            .await
+            .starts_with(PERMISSION_DENIED)
+    );
+    assert_eq!(cluster.nodes[0].cluster.access_version(), version);
+    cluster.change(add_user("retired", Role::Node)).await;
+    cluster.change(remove("retired")).await;
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn access_control_cannot_be_enabled_without_tls() {
+    let served = TestNode::start().await;
+    timestamp(&served).await;
+    let mut tools = StrataClient::new(served.channel().await);
+    let request = ChangeAccessRequest {
+        caller: "admin".to_owned(),
+        change: Some(Change::Enable(true)),
+    };
+    let refusal = tools.change_access(request).await.unwrap_err();
+    assert!(refusal.message().contains("accepts plaintext"), "{refusal}");
+    served.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn gc_calls_of_a_client_succeed_but_move_no_safe_point() {
+    let cluster = Secured::start_enabled(1).await;
+    let target = cluster.timestamp().await;
+    for (user, is_applied) in [("app", false), ("admin", true)] {
+        let mut pd = PdClient::new(cluster.channel(user, 1).await);
+        let update = UpdateGcSafePointRequest {
+            safe_point: target,
+            ..Default::default()
+        };
+        let updated = pd.update_gc_safe_point(update).await.unwrap().into_inner();
+        assert_eq!(updated.header.unwrap().error, None);
+        assert_eq!(updated.new_safe_point, target);
+        let advance = AdvanceSafePointRequest {
+            target,
+            ..Default::default()
+        };
+        let advanced = pd.advance_txn_safe_point(advance.clone()).await.unwrap();
+        assert_eq!(advanced.get_ref().new_safe_point == target, is_applied);
+        pd.advance_gc_safe_point(advance).await.unwrap();
+        let read = pd.get_gc_safe_point(GetGcSafePointRequest::default()).await;
+        assert_eq!(read.unwrap().get_ref().safe_point == target, is_applied);
+    }
+    cluster.stop().await;
+}

@@ -1,0 +1,124 @@
+//! Every store learns the access policy, and keeps it while region 1 is unavailable.
+
+use strata_control::Call;
+use strata_proto::stratapb::change_access_request::Change;
+use strata_proto::stratapb::{AddUser, ChangeAccessRequest, Role};
+use strata_raftstore::{ACCESS_LEVEL, KNOWN_LEVEL};
+use strata_sim::{Cluster, ClusterOptions, Crash};
+
+use crate::common::{SECOND, ms, seeds_or, started_with};
+
+#[track_caller]
+fn wait(cluster: &mut Cluster, condition: impl Fn(&Cluster) -> bool) {
+    let seed = cluster.options.seed;
+    assert!(cluster.run_until(60 * SECOND, condition), "seed {seed}");
+}
+
+fn start(seed: u64, initial_level: u64) -> Cluster {
+    started_with(ClusterOptions {
+        scheduler: true,
+        initial_level,
+        ..ClusterOptions::new(3, seed)
+    })
+}
+
+/// Repeats a change until it has succeeded.
+fn request(cluster: &mut Cluster, change: Change) {
+    cluster.call_scheduler(Call::ChangeAccess(ChangeAccessRequest {
+        caller: "store-1".to_owned(),
+        change: Some(change),
+    }));
+}
+
+fn add_node_user(cluster: &mut Cluster, store_id: u64) {
+    let user = AddUser {
+        name: format!("store-{store_id}"),
+        role: Role::Node.into(),
+    };
+    request(cluster, Change::AddUser(user));
+}
+
+/// Returns the version of a running store's policy, and whether it is enabled.
+fn policy(cluster: &Cluster, id: u64) -> Option<(u64, bool)> {
+    let policy = cluster.control_of(id)?.cluster().access();
+    Some((policy.version, policy.enabled))
+}
+
+fn scenario(run: impl Fn(&mut Cluster)) {
+    for seed in seeds_or(0..4) {
+        let mut cluster = start(seed, KNOWN_LEVEL);
+        (1..=3).for_each(|id| add_node_user(&mut cluster, id));
+        wait(&mut cluster, Cluster::requests_have_ended);
+        wait(&mut cluster, |cluster| {
+            (1..=3).all(|id| policy(cluster, id) == Some((3, false)))
+        });
+        run(&mut cluster);
+        cluster.finish_clean();
+    }
+}
+
+#[test]
+fn enabling_waits_for_every_store_and_survives_a_power_cut() {
+    scenario(|cluster| {
+        cluster.crash_store(3, Crash::Kill);
+        request(cluster, Change::Enable(true));
+        cluster.run_for(10 * SECOND);
+        assert_eq!(policy(cluster, 1), Some((3, false)));
+        cluster.start_store(3);
+        wait(cluster, |cluster| {
+            (1..=3).all(|id| policy(cluster, id) == Some((4, true)))
+        });
+        (1..=3).for_each(|id| cluster.crash_store(id, Crash::PowerCut));
+        for id in 1..=3 {
+            cluster.start_store(id);
+            assert_eq!(policy(cluster, id), Some((4, true)), "store {id}");
+        }
+    });
+}
+
+#[test]
+fn store_that_missed_a_change_learns_it_without_region_1() {
+    scenario(|cluster| {
+        cluster.crash_store(3, Crash::Kill);
+        add_node_user(cluster, 4);
+        wait(cluster, |cluster| policy(cluster, 2) == Some((4, false)));
+        wait(cluster, Cluster::requests_have_ended);
+        cluster.crash_store(1, Crash::Kill);
+        // Without Raft messages, region 1 has no leader.
+        let filter = cluster.network.add_filter(|_| true);
+        cluster.run_for(3 * SECOND);
+        cluster.start_store(3);
+        assert_eq!(policy(cluster, 3), Some((3, false)));
+        wait(cluster, |cluster| policy(cluster, 3) == Some((4, false)));
+        assert_eq!(cluster.leader_of(1), None);
+        cluster.network.remove_filter(filter);
+    });
+}
+
+#[test]
+fn new_store_starts_with_the_policy() {
+    scenario(|cluster| {
+        add_node_user(cluster, 4);
+        request(cluster, Change::Enable(true));
+        wait(cluster, Cluster::requests_have_ended);
+        let id = cluster.join_store();
+        wait(cluster, |cluster| cluster.control_of(id).is_some());
+        assert_eq!(policy(cluster, id), Some((5, true)));
+    });
+}
+
+#[test]
+fn change_waits_until_every_store_is_upgraded() {
+    let mut cluster = start(0, ACCESS_LEVEL - 1);
+    add_node_user(&mut cluster, 1);
+    cluster.run_for(10 * SECOND);
+    assert_eq!(policy(&cluster, 1), Some((0, false)));
+    for id in 1..=3 {
+        cluster.restart_gracefully(id, ms(100), KNOWN_LEVEL);
+        cluster.run_for(5 * SECOND);
+    }
+    wait(&mut cluster, |cluster| {
+        policy(cluster, 1) == Some((1, false))
+    });
+    cluster.finish_clean();
+}
