@@ -42,6 +42,24 @@ fn transactional_seeds_reach_rare_situations_without_violations() {
     assert!(rows.is_empty(), "reached too rarely: {rows:?}");
 }
 
+#[test]
+fn transactions_stay_correct_when_stores_settle_the_locks_that_clients_meet() {
+    let mut counters = TxnCounters::default();
+    for seed in 0..seeds_with_hidden_locks() {
+        let mut plan = Plan::draw_txn(seed);
+        plan.txn.as_mut().expect("a transactional plan").hides_locks = true;
+        counters.add(&run(&plan).1);
+    }
+    println!("{counters:?}");
+    // Readers have pushed commits, although they have hardly seen a lock.
+    let pushed_by_stores = counters.commit_ts_expired.saturating_sub(counters.pushed);
+    assert!(pushed_by_stores >= REACHED_MIN, "{counters:?}");
+}
+
+fn seeds_with_hidden_locks() -> u64 {
+    std::env::var("HIDDEN_SEEDS").map_or(24, |count| count.parse().unwrap())
+}
+
 /// GC deletes a secondary key's commit record while a client recovers the async commit.
 #[test]
 fn async_commit_recovery_is_correct_during_gc() {

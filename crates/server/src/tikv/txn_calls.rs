@@ -141,7 +141,7 @@ impl TikvService {
             },
             Ok(()) => self
                 .txn
-                .execute_within(grants, call, command, deadline)
+                .execute_as(grants, call, command, deadline)
                 .await
                 .map(|output| (output, None)),
         };
@@ -187,7 +187,7 @@ impl TikvService {
         deadline: Duration,
     ) -> Result<Result<(Output, Option<Held>), Refused>, Error> {
         let execute =
-            |command| (self.txn).execute_within(grants.clone(), Call::Unary, command, deadline);
+            |command| (self.txn).execute_as(grants.clone(), Call::Unary, command, deadline);
         let left = || deadline.saturating_sub(self.store.now());
         let bytes = match execute(command.clone()).await {
             Err(refused) => return Ok(Err(refused)),

@@ -115,6 +115,7 @@ fn draw_settings(rng: &mut ChaCha8Rng) -> TxnSettings {
         lock_ttl_ms: one_of(rng, &[30, 100, 300, 1_000]),
         region_split_bytes: one_of(rng, &[2_000, LARGE, LARGE, LARGE]),
         slow_syncs: false,
+        hides_locks: false,
         pessimistic_percent: one_of(rng, &[0, 30, 30, 100]),
         two_phase_percent: one_of(rng, &[0, 30, 30, 100]),
         stopped_percent: one_of(rng, &[0, 3, 10, 25]),

@@ -147,7 +147,7 @@ impl SimBackend {
             &self.port,
             Callee::Store(store),
             timeout,
-            serve(self.form, request),
+            serve(self.form, true, request),
         )
         .await
         {
@@ -178,7 +178,7 @@ impl SimBackend {
                 &port,
                 Callee::Store(store),
                 ATTEMPT_TIMEOUT,
-                serve(form, request),
+                serve(form, true, request),
             )
             .await;
         }));

@@ -15,8 +15,8 @@ use strata_raftstore::{ReadClass, ReadJob, RegionResponse, ReplyFn};
 use strata_storage::{Cf, Direction, EngineError, ReadView, Visitor};
 use strata_txn::{Call, Host, Refusal, Request, Response, TxnOptions, TxnService};
 
-use super::system;
 use super::waits::LockRequests;
+use super::{grants, system};
 use crate::cluster::guard::guarded;
 use crate::cluster::{Cluster, ProcessEvent};
 use crate::tasks::rpc::{Callee, Endpoint, Handler, call};
@@ -31,6 +31,7 @@ pub(super) struct Node {
     pub host: Arc<SimHost>,
     pub service: TxnService,
     pub lock_requests: LockRequests,
+    hides_locks: bool,
 }
 
 impl Endpoint for Node {
@@ -52,7 +53,11 @@ pub(super) struct SimHost {
 
 /// Returns the handler for a transactional command. Its error is the refusal that the server would
 /// send as a region error.
-pub(super) fn serve(form: Call, request: Request) -> impl Handler<Node, Result<Response, Refusal>> {
+pub(super) fn serve(
+    form: Call,
+    is_client: bool,
+    request: Request,
+) -> impl Handler<Node, Result<Response, Refusal>> {
     move |node: Arc<Node>, deadline| -> BoxFuture<'static, _> {
         Box::pin(async move {
             let watched = node.watch(&request);
@@ -60,7 +65,12 @@ pub(super) fn serve(form: Call, request: Request) -> impl Handler<Node, Result<R
                 Request::CheckTxnStatus(check) => Some((check.lock_ts, check.primary_key.clone())),
                 _ => None,
             };
-            let refused = match node.service.execute_as(form, request, deadline).await {
+            let grants = (is_client && node.hides_locks).then(|| grants::narrowest(&request));
+            let refused = match node
+                .service
+                .execute_as(grants.flatten(), form, request, deadline)
+                .await
+            {
                 Ok(response) => {
                     node.check_waits(watched, &response);
                     // Check this rollback here: it writes no record, so the checks of stored
@@ -187,7 +197,13 @@ impl Host for SimHost {
     ) -> BoxFuture<'_, Option<Response>> {
         let (callee, timeout) = (Callee::Store(store_id), self.port.time_until(deadline));
         Box::pin(async move {
-            let result = call(&self.port, callee, timeout, serve(Call::Unary, request)).await;
+            let result = call(
+                &self.port,
+                callee,
+                timeout,
+                serve(Call::Unary, false, request),
+            )
+            .await;
             result.ok()?.ok()
         })
     }
@@ -257,6 +273,7 @@ impl Cluster {
             service: TxnService::new(host.clone(), options),
             host,
             lock_requests: LockRequests::default(),
+            hides_locks: self.txn().settings.hides_locks,
         });
         self.txn_mut().nodes.insert(id, node.clone());
         let collect = async move { node.service.collect_garbage().await };

@@ -16,6 +16,7 @@ mod backend;
 mod counters;
 mod faults;
 mod finish;
+mod grants;
 mod host;
 mod live;
 mod session;
@@ -102,6 +103,9 @@ pub struct TxnSettings {
     /// The behaviors of the published TiKV clients that the simulated clients imitate.
     #[serde(default)]
     pub tikv: TikvBehaviors,
+    /// Whether access control hides the locks of other transactions from the clients.
+    #[serde(default)]
+    pub hides_locks: bool,
 }
 
 /// The state of a transactional run.

@@ -4,7 +4,7 @@ use strata_control::Call;
 use strata_proto::stratapb::change_access_request::Change;
 use strata_proto::stratapb::{AddUser, ChangeAccessRequest, Role};
 use strata_raftstore::{ACCESS_LEVEL, KNOWN_LEVEL};
-use strata_sim::{Cluster, ClusterOptions, Crash};
+use strata_sim::{Cluster, ClusterOptions, Crash, Verdict};
 
 use crate::common::{SECOND, ms, seeds_or, started_with};
 
@@ -68,7 +68,7 @@ fn enabling_waits_for_every_store_and_survives_a_power_cut() {
         wait(cluster, |cluster| {
             (1..=3).all(|id| policy(cluster, id) == Some((4, true)))
         });
-        (1..=3).for_each(|id| cluster.crash_store(id, Crash::PowerCut));
+        (1..=3).for_each(|id| cluster.crash_store(id, Crash::Power));
         for id in 1..=3 {
             cluster.start_store(id);
             assert_eq!(policy(cluster, id), Some((4, true)), "store {id}");
@@ -85,7 +85,7 @@ fn store_that_missed_a_change_learns_it_without_region_1() {
         wait(cluster, Cluster::requests_have_ended);
         cluster.crash_store(1, Crash::Kill);
         // Without Raft messages, region 1 has no leader.
-        let filter = cluster.network.add_filter(|_| true);
+        let filter = cluster.network.add_filter(|_| Verdict::Drop);
         cluster.run_for(3 * SECOND);
         cluster.start_store(3);
         assert_eq!(policy(cluster, 3), Some((3, false)));

@@ -100,28 +100,16 @@ impl TxnService {
         request: Request,
         deadline: Duration,
     ) -> BoxFuture<'_, Result<Response, Refused>> {
-        self.execute_as(Call::Unary, request, deadline)
+        self.execute_as(None, Call::Unary, request, deadline)
     }
 
-    /// Like [`TxnService::execute`], for a command that may have arrived in a stream.
+    /// Like [`TxnService::execute`], for a command that may have arrived in a stream, from a caller
+    /// that may be limited to `grants`. In that case, the command must have passed
+    /// [`Permissions::admit_txn`](strata_access::Permissions::admit_txn).
     ///
     /// # Panics
     /// If the command is not transactional.
     pub fn execute_as(
-        &self,
-        call: Call,
-        request: Request,
-        deadline: Duration,
-    ) -> BoxFuture<'_, Result<Response, Refused>> {
-        self.execute_within(None, call, request, deadline)
-    }
-
-    /// Like [`TxnService::execute_as`], for a caller that may be limited to `grants`. The command
-    /// must have passed [`Permissions::admit_txn`](strata_access::Permissions::admit_txn).
-    ///
-    /// # Panics
-    /// If the command is not transactional.
-    pub fn execute_within(
         &self,
         grants: Option<Grants>,
         call: Call,

@@ -196,9 +196,8 @@ impl Secured {
 
     /// Returns all user data on the first store.
     fn data(&self) -> Vec<(Vec<u8>, Vec<u8>)> {
-        use Cf::*;
         let mut pairs = Vec::new();
-        for cf in [Raw, Raw2, Default, Lock, Write, Default2, Lock2, Write2] {
+        for cf in Cf::DATA {
             let mut visit = |key: &[u8], value: &[u8]| {
                 pairs.push((key.to_vec(), value.to_vec()));
                 ControlFlow::Continue(())

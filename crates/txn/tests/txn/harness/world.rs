@@ -504,7 +504,7 @@ pub async fn respond(
     deadline: Duration,
 ) -> Result<Response, Refusal> {
     service
-        .execute_within(grants, call, request, deadline)
+        .execute_as(grants, call, request, deadline)
         .await
         .or_else(|refused| match refused.refusal.clone() {
             Refusal::Abort(text) => Ok(refused.into_response(|_| Err(text))),
