@@ -8,11 +8,12 @@ use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use slog::{Logger, info, warn};
+use strata_proto::keyspacepb::KeyspaceMeta;
 use strata_proto::metapb::{Peer, Region};
 use strata_proto::pdpb::{GetAllStoresRequest, GetRegionByIdRequest, GetRegionRequest};
 use strata_proto::stratapb::{
-    Connectivity, CoordinateRequest, CoordinateResponse, Pulse, StoreHealth, Version1Use,
-    coordinate_request,
+    ChangeKeyspaceRequest, ChangeKeyspaceResponse, Connectivity, CoordinateRequest,
+    CoordinateResponse, Pulse, StoreHealth, Version1Use, coordinate_request,
 };
 use strata_raftstore::{Containment, Error, RegionsStamp, RequestHeader, TRANSACTION_LEVEL};
 use strata_scheduler::level_of;
@@ -21,6 +22,7 @@ use strata_txn::LedRegions;
 use crate::calls::{self, Call, CallError, Origin, Reply, SystemCall};
 use crate::context::{Context, Options};
 use crate::host::{Host, StoreInput, within};
+use crate::keyspaces::{self, Keyspaces, RegionLeaders};
 use crate::leader::{Leader, response};
 use crate::locator::{LeaderAt, Locator};
 use crate::membership::{BOOTSTRAPPING, Cluster, Dialer};
@@ -48,6 +50,7 @@ pub struct Control {
     peers: PeerConditions,
     wall_clocks: WallClocks,
     repair: RepairState,
+    keyspaces: Keyspaces,
     /// The last result of [`Control::led_regions`].
     led: parking_lot::Mutex<Option<(RegionsStamp, LedRegions)>>,
     /// Whether the store was admitted before this process started.
@@ -82,6 +85,7 @@ impl Control {
             containment: Default::default(),
             peers: PeerConditions::default(),
             repair: RepairState::default(),
+            keyspaces: Keyspaces::default(),
             led: Default::default(),
             was_admitted: context.cluster.is_admitted(),
             context,
@@ -408,6 +412,35 @@ impl Control {
     /// The other mode was decided, or region 1 did not decide in time.
     pub async fn set_api_v1(&self, wanted: Version1Use, time: Duration) -> Result<(), CallError> {
         store::set_api_v1(&self.context, wanted, self.context.now() + time).await
+    }
+
+    /// Works on a change of a keyspace for at most `time`. If the response says what the change is
+    /// waiting for, the same request continues it. `caller` is the user's name, for the log.
+    ///
+    /// # Errors
+    /// The change is refused, the cluster level is too low, or region 1 did not respond.
+    pub async fn change_keyspace(
+        &self,
+        leaders: &dyn RegionLeaders,
+        caller: &str,
+        request: ChangeKeyspaceRequest,
+        time: Duration,
+    ) -> Result<ChangeKeyspaceResponse, CallError> {
+        let deadline = self.context.now() + time;
+        let changed = (self.keyspaces).change(&self.locator, leaders, (caller, request), deadline);
+        changed.await
+    }
+
+    /// Returns the keyspace with this name. Asks region 1 only if this store does not know it.
+    ///
+    /// # Errors
+    /// The keyspace does not exist, or region 1 did not respond within `time`.
+    pub async fn load_keyspace(
+        &self,
+        name: &str,
+        time: Duration,
+    ) -> Result<KeyspaceMeta, CallError> {
+        keyspaces::load(&self.locator, name, self.context.now() + time).await
     }
 }
 

@@ -10,6 +10,7 @@
 //! | module | responsibility |
 //! |---|---|
 //! | `control` | [`Control`]: the entry points for calls, and the background tasks |
+//! | `keyspaces` | creating, loading and deleting keyspaces |
 //! | `store` | what every store does: reports, splits, evacuation, and watching its disk and clock |
 //! | `locator` | finding the leader of region 1, and forwarding calls to it |
 //! | `leader` | what the leader of region 1 does during its term |
@@ -22,6 +23,7 @@ pub mod calls;
 mod context;
 mod control;
 mod host;
+mod keyspaces;
 mod leader;
 mod locator;
 pub mod membership;
@@ -32,6 +34,7 @@ pub use calls::{Call, CallError, Origin, Reply, SystemCall};
 pub use context::Options;
 pub use control::Control;
 pub use host::{Clock, DiskUsage, Host, LogSyncs, Observation, StoreInput, within};
+pub use keyspaces::RegionLeaders;
 pub use leader::{Leader, Lookup, SPLIT_KEYS_MAX, query_response, response};
 pub use locator::LeaderAt;
 pub use membership::Cluster;

@@ -1,0 +1,325 @@
+//! Creates, disables, enables and deletes keyspaces, on the node that receives the call.
+//!
+//! Each step is idempotent, and the next one follows from the keyspace's record in region 1. Any
+//! node can therefore continue a change.
+//!
+//! Invariants
+//! * A keyspace is recorded only after its ID was found empty and its bounds were split.
+//! * Data is deleted only while its keyspace is ARCHIVED, a state that leads only to TOMBSTONE.
+//!
+//! A write that a store accepted before the keyspace was disabled may still be waiting when its
+//! region is deleted, and then stays. No other keyspace can see it, because IDs are never reused.
+
+mod data;
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use strata_access::{KEYSPACE_ID_MAX, apply, check_keyspace_name, find_keyspace, keyspace_ranges};
+use strata_proto::keyspacepb::{KeyspaceMeta, KeyspaceState};
+use strata_proto::pdpb::SplitRegionsRequest;
+use strata_proto::stratapb::change_access_request::Change;
+use strata_proto::stratapb::change_keyspace_request::Action;
+use strata_proto::stratapb::{
+    AccessPolicy, ChangeAccessRequest, ChangeKeyspaceRequest, ChangeKeyspaceResponse,
+    GetAccessRequest,
+};
+use strata_raftstore::ACCESS_LEVEL;
+use strata_storage::memcomparable;
+
+use crate::calls::{self, CallError};
+use crate::locator::Locator;
+use data::Data;
+pub use data::RegionLeaders;
+
+/// Maximum number of unrecorded IDs that a creation checks for data.
+const CANDIDATES_MAX: usize = 256;
+/// Pause before a failed step is retried.
+const RETRY_PAUSE: Duration = Duration::from_millis(200);
+/// No retry starts with less time than this, because its timeout would hide the real obstacle.
+const RETRY_TIME_MIN: Duration = Duration::from_millis(500);
+
+/// Runs the changes of keyspaces that this node receives.
+#[derive(Default)]
+pub(crate) struct Keyspaces {
+    /// By ID, the record under which each incomplete deletion began, and the key at which it
+    /// continues. Without it, the deletion starts again at the first region.
+    deletions: Mutex<BTreeMap<u32, (KeyspaceMeta, Bytes)>>,
+}
+
+impl Keyspaces {
+    /// Works on a change until it is complete or refused, or until the deadline.
+    pub(crate) async fn change(
+        &self,
+        locator: &Locator,
+        leaders: &dyn RegionLeaders,
+        (caller, request): (&str, ChangeKeyspaceRequest),
+        deadline: Duration,
+    ) -> Result<ChangeKeyspaceResponse, CallError> {
+        let action = Action::try_from(request.action)
+            .map_err(|_| CallError::invalid("this version does not support the change"))?;
+        check_keyspace_name(&request.name).map_err(CallError::Invalid)?;
+        if locator.context.cluster.level_in_use().get() < ACCESS_LEVEL {
+            return Err(CallError::Pending(format!(
+                "users and keyspaces need cluster level {ACCESS_LEVEL}: upgrade every node"
+            )));
+        }
+        let work = Work {
+            keyspaces: self,
+            data: Data {
+                locator,
+                leaders,
+                deadline,
+            },
+            caller,
+            action,
+            name: request.name,
+            id: request.id,
+            response: ChangeKeyspaceResponse::default(),
+        };
+        work.run().await
+    }
+}
+
+/// Returns a keyspace that has not been deleted. This store's copy of the policy suffices for a
+/// known name, so that clients can connect while region 1 is unavailable.
+pub(crate) async fn load(
+    locator: &Locator,
+    name: &str,
+    deadline: Duration,
+) -> Result<KeyspaceMeta, CallError> {
+    check_keyspace_name(name).map_err(CallError::NotFound)?;
+    let known = find_keyspace(&locator.context.cluster.access(), name);
+    if let Some(keyspace) = known {
+        return Ok(keyspace);
+    }
+    match read_policy(locator, deadline).await {
+        Ok(policy) => find_keyspace(&policy, name).ok_or_else(|| not_found(name)),
+        // The leader runs a version without keyspaces, so none can exist.
+        Err(CallError::Invalid(_)) => Err(not_found(name)),
+        Err(error) => Err(error),
+    }
+}
+
+async fn read_policy(locator: &Locator, deadline: Duration) -> Result<AccessPolicy, CallError> {
+    let call = calls::GetAccess(GetAccessRequest { with_stores: false });
+    let response = locator.call(call, deadline).await?;
+    Ok(response.policy.unwrap_or_default())
+}
+
+fn not_found(name: &str) -> CallError {
+    CallError::NotFound(format!("keyspace {name:?} does not exist"))
+}
+
+/// Returns the record of an ID, which may be a tombstone.
+fn record(policy: &AccessPolicy, id: u32) -> Option<&KeyspaceMeta> {
+    let position = (policy.keyspaces).binary_search_by_key(&id, |keyspace| keyspace.id);
+    Some(&policy.keyspaces[position.ok()?])
+}
+
+/// One call's work on a change.
+struct Work<'a> {
+    keyspaces: &'a Keyspaces,
+    data: Data<'a>,
+    caller: &'a str,
+    action: Action,
+    name: String,
+    /// The ID that the keyspace must have.
+    id: Option<u32>,
+    response: ChangeKeyspaceResponse,
+}
+
+impl Work<'_> {
+    async fn run(mut self) -> Result<ChangeKeyspaceResponse, CallError> {
+        let (locator, deadline) = (self.data.locator, self.data.deadline);
+        let host = &*locator.context.host;
+        let mut policy = read_policy(locator, deadline).await?;
+        loop {
+            let Err(error) = self.attempt(&policy).await else {
+                return Ok(self.response);
+            };
+            let (is_refusal, waits_for) = match &error {
+                CallError::Pending(reason) => (false, reason.clone()),
+                CallError::NotLeader(_) | CallError::Unreachable(_) | CallError::Unavailable(_) => {
+                    (false, format!("region 1: {error}"))
+                }
+                _ => (true, "another change is in progress".to_owned()),
+            };
+            if !is_refusal {
+                if host.time_until(deadline) < RETRY_PAUSE + RETRY_TIME_MIN {
+                    return Ok(self.incomplete(waits_for));
+                }
+                host.sleep(RETRY_PAUSE).await;
+            }
+            // A refusal is final only under an unchanged policy: a concurrent creation may have
+            // taken the chosen ID.
+            match read_policy(locator, deadline).await {
+                Ok(newer) if is_refusal && newer.version == policy.version => return Err(error),
+                Ok(newer) if host.now() < deadline => policy = newer,
+                _ => return Ok(self.incomplete(waits_for)),
+            }
+        }
+    }
+
+    fn incomplete(self, waits_for: String) -> ChangeKeyspaceResponse {
+        ChangeKeyspaceResponse {
+            waits_for,
+            ..self.response
+        }
+    }
+
+    async fn attempt(&mut self, policy: &AccessPolicy) -> Result<(), CallError> {
+        if self.action == Action::Delete
+            && let Some(known) = self.id.and_then(|id| record(policy, id))
+            && known.name == self.name
+            && known.state() == KeyspaceState::Tombstone
+        {
+            self.keyspaces.deletions.lock().remove(&known.id);
+            self.response.keyspace = Some(known.clone());
+            return Ok(());
+        }
+        let Some(keyspace) = find_keyspace(policy, &self.name) else {
+            return match self.action {
+                Action::Create => self.create(policy).await,
+                _ => Err(not_found(&self.name)),
+            };
+        };
+        let id = keyspace.id;
+        if let Some(wanted) = self.id.filter(|wanted| *wanted != id) {
+            return Err(CallError::Invalid(format!(
+                "keyspace {:?} already exists with ID {id}, not {wanted}",
+                self.name
+            )));
+        }
+        self.response.keyspace = Some(keyspace.clone());
+        match self.action {
+            Action::Create if keyspace.state() == KeyspaceState::Archived => Err(
+                CallError::Invalid(format!("keyspace {:?} is being deleted", self.name)),
+            ),
+            Action::Create => Ok(()),
+            Action::Disable => self.put(id, KeyspaceState::Disabled).await.map(drop),
+            Action::Enable => self.put(id, KeyspaceState::Enabled).await.map(drop),
+            Action::Delete => self.delete(keyspace).await,
+        }
+    }
+
+    fn change_to(&self, id: u32, state: KeyspaceState) -> Change {
+        Change::PutKeyspace(KeyspaceMeta {
+            id,
+            name: self.name.clone(),
+            state: state.into(),
+            ..KeyspaceMeta::default()
+        })
+    }
+
+    /// Records a state, sends it to all stores, and returns the keyspace's newest record.
+    async fn put(&mut self, id: u32, state: KeyspaceState) -> Result<KeyspaceMeta, CallError> {
+        let (locator, deadline) = (self.data.locator, self.data.deadline);
+        let call = calls::ChangeAccess(ChangeAccessRequest {
+            caller: self.caller.to_owned(),
+            change: Some(self.change_to(id, state)),
+        });
+        // Leave time for the next steps, because the leader waits for stores that hang.
+        let until = locator.context.now() + locator.context.host.time_until(deadline) / 2;
+        self.response.unconfirmed = locator.call(call, until).await?.unconfirmed;
+        let policy = read_policy(locator, deadline).await?;
+        self.response.keyspace = record(&policy, id).cloned();
+        (self.response.keyspace.clone()).ok_or_else(|| not_found(&self.name))
+    }
+
+    async fn create(&mut self, policy: &AccessPolicy) -> Result<(), CallError> {
+        let id = match self.id {
+            Some(id) => id,
+            None => self.free_id(policy).await?,
+        };
+        // Try the change first, so that a refused one splits no region.
+        apply(policy, &self.change_to(id, KeyspaceState::Enabled), 0)
+            .map_err(CallError::invalid)?;
+        if self.id.is_some() && self.data.exists(id).await? {
+            return Err(CallError::Invalid(format!(
+                "keyspace {:?} cannot take ID {id}, which already holds data",
+                self.name
+            )));
+        }
+        self.split(id).await?;
+        self.put(id, KeyspaceState::Enabled).await.map(drop)
+    }
+
+    /// Returns the lowest ID without a record and without data. Clients choose their own key
+    /// prefixes, so an ID may hold data although it has never had a name.
+    async fn free_id(&self, policy: &AccessPolicy) -> Result<u32, CallError> {
+        let unrecorded = (1..=KEYSPACE_ID_MAX).filter(|id| record(policy, *id).is_none());
+        let candidates = Vec::from_iter(unrecorded.take(CANDIDATES_MAX));
+        for id in candidates {
+            if !self.data.exists(id).await? {
+                return Ok(id);
+            }
+        }
+        Err(CallError::Exhausted(format!(
+            "no keyspace ID is free: the lowest {CANDIDATES_MAX} IDs without a name hold data"
+        )))
+    }
+
+    /// Splits at a keyspace's bounds, because its clients cannot decode a boundary outside them.
+    async fn split(&self, id: u32) -> Result<(), CallError> {
+        let [(raw_start, raw_end), (start, end)] = keyspace_ranges(id);
+        let bounds = [raw_start, raw_end, start, end];
+        let split_keys = Vec::from(bounds.map(|key| Bytes::from(memcomparable::encode(&key))));
+        let call = calls::SplitRegions(SplitRegionsRequest {
+            split_keys,
+            ..SplitRegionsRequest::default()
+        });
+        let split = self.data.locator.call(call, self.data.deadline).await?;
+        match split.finished_percentage {
+            100 => Ok(()),
+            _ => Err(CallError::Pending(format!(
+                "the regions at the bounds of keyspace {id} are not split yet"
+            ))),
+        }
+    }
+
+    async fn delete(&mut self, keyspace: KeyspaceMeta) -> Result<(), CallError> {
+        let (keyspaces, id) = (self.keyspaces, keyspace.id);
+        self.id = Some(id);
+        let begun = keyspaces.deletions.lock().get(&id).cloned();
+        // If the record differs, the keyspace has been deleted and restored in the meantime.
+        let (archived, mut next) = match begun.filter(|(archived, _)| *archived == keyspace) {
+            Some(begun) => begun,
+            None => (self.archive(id).await?, Bytes::new()),
+        };
+        while let Some(part) = self.data.part_from(id, &next).await? {
+            // Another call may complete the deletion, and a restore may then fill the keyspace.
+            let known = self.data.locator.context.cluster.access();
+            if archived.state() != KeyspaceState::Archived || record(&known, id) != Some(&archived)
+            {
+                return Err(CallError::Pending(
+                    "another change is in progress".to_owned(),
+                ));
+            }
+            self.data.delete(&part).await?;
+            next = part.end;
+            let progress = (archived.clone(), next.clone());
+            keyspaces.deletions.lock().insert(id, progress);
+        }
+        self.put(id, KeyspaceState::Tombstone).await?;
+        keyspaces.deletions.lock().remove(&id);
+        Ok(())
+    }
+
+    /// Archives a keyspace, and checks that every running store refuses writes to it. A silent
+    /// store cannot commit a write, and it gets the policy in the handshakes when it reconnects.
+    async fn archive(&mut self, id: u32) -> Result<KeyspaceMeta, CallError> {
+        let archived = self.put(id, KeyspaceState::Archived).await?;
+        let links = self.data.locator.context.pulses.connectivity();
+        let links = links.filter(|links| !links.is_cut_off).unwrap_or_default();
+        let mut unconfirmed = self.response.unconfirmed.iter();
+        match unconfirmed.find(|(store_id, _)| !links.silent.contains(store_id)) {
+            None => Ok(archived),
+            Some((store_id, reason)) => Err(CallError::Pending(format!(
+                "store {store_id} has not confirmed the deletion: {reason}"
+            ))),
+        }
+    }
+}
