@@ -2,6 +2,7 @@
 //! PD tools.
 
 mod json;
+mod keyspaces;
 mod page;
 mod plot;
 mod tikv;
@@ -97,6 +98,7 @@ pub(crate) fn routes(state: HttpState) -> Router {
         .route("/pd/api/v1/health", get(tikv::health))
         .route("/pd/api/v1/config", get(tikv::scheduler_config))
         .route("/config", get(tikv::store_config))
+        .merge(keyspaces::routes())
         .with_state(Arc::new(state))
 }
 

@@ -77,6 +77,7 @@ impl Node {
         let tools = ToolService {
             connections: connections.clone(),
             store: store.clone(),
+            tikv: tikv.clone(),
             watchers: self.host.watchers.clone(),
             scrubber: self.scrubber.clone(),
             stopping: self.stop.subscribe(),

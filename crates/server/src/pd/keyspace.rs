@@ -1,23 +1,21 @@
-//! Keyspaces for API v2. Only DEFAULT exists.
+//! Resolves the names of keyspaces. API v2 clients load their keyspace first, and fail if they
+//! cannot.
 //!
-//! API v2 clients load their keyspace first, and fail if they cannot. Its ID is fixed, so every
-//! node responds locally.
+//! Like PD, this returns a disabled keyspace with its state. The Go client then refuses to connect.
+//! The Rust client ignores the state, and the stores refuse its writes.
 
 use std::sync::Arc;
+use std::time::Instant;
 
-use strata_control::{Control, response};
+use strata_control::{CallError, Control, response};
 use strata_proto::keyspacepb::keyspace_server::Keyspace;
-use strata_proto::keyspacepb::{
-    KeyspaceMeta, KeyspaceState, LoadKeyspaceRequest, LoadKeyspaceResponse,
-};
+use strata_proto::keyspacepb::{LoadKeyspaceRequest, LoadKeyspaceResponse};
 use strata_proto::pdpb::ErrorType;
 use tonic::{Request, Response, Status};
 
 use super::header::await_cluster_id;
 use crate::rpc::deadline::election_time;
-
-/// The keyspace for clients that specify none. Its ID is 0.
-const DEFAULT_KEYSPACE: &str = "DEFAULT";
+use crate::rpc::forwarding::status;
 
 /// Serves `keyspacepb.Keyspace`.
 pub(crate) struct KeyspaceService {
@@ -30,25 +28,21 @@ impl Keyspace for KeyspaceService {
         &self,
         request: Request<LoadKeyspaceRequest>,
     ) -> Result<Response<LoadKeyspaceResponse>, Status> {
-        let time = election_time(request.metadata());
+        let (started, time) = (Instant::now(), election_time(request.metadata()));
         let LoadKeyspaceRequest { header, name } = request.into_inner();
         let cluster_id = await_cluster_id(&self.control, header, time).await?;
-        let response = if name == DEFAULT_KEYSPACE {
-            LoadKeyspaceResponse {
+        let left = time.saturating_sub(started.elapsed());
+        let response = match self.control.load_keyspace(&name, left).await {
+            Ok(keyspace) => LoadKeyspaceResponse {
                 header: response::header(cluster_id),
-                keyspace: Some(KeyspaceMeta {
-                    name,
-                    state: KeyspaceState::Enabled.into(),
-                    ..Default::default()
-                }),
-            }
-        } else {
+                keyspace: Some(keyspace),
+            },
             // The error must be set, or a Go client would use the missing keyspace.
-            let message = format!("keyspace {name:?} does not exist; use {DEFAULT_KEYSPACE}");
-            LoadKeyspaceResponse {
+            Err(CallError::NotFound(message)) => LoadKeyspaceResponse {
                 header: response::error_header(cluster_id, ErrorType::EntryNotFound, message),
                 keyspace: None,
-            }
+            },
+            Err(error) => return Err(status(error)),
         };
         Ok(Response::new(response))
     }

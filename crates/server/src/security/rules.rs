@@ -75,7 +75,9 @@ const PAGES: &[(Need, &[&str])] = &[
     (ADMIN, &[
         "/", "/nodes/{id}", "/regions/{id}", "/find", "/page.css", "/page.js", "/why", "/status",
         "/debug/regions", "/debug/regions/{id}", "/config", "/pd/api/v1/regions",
-        "/pd/api/v1/stores", "/pd/api/v1/config",
+        "/pd/api/v1/stores", "/pd/api/v1/config", "/pd/api/v2/keyspaces",
+        "/pd/api/v2/keyspaces/{name}", "/pd/api/v2/keyspaces/id/{id}",
+        "/pd/api/v2/keyspaces/{name}/state",
     ]),
 ];
 

@@ -3,5 +3,6 @@
 mod bulk;
 pub(crate) mod clerk;
 pub(crate) mod health;
+mod keyspaces;
 pub(crate) mod stores;
 pub(crate) mod tools;

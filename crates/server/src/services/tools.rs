@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::{StreamExt, TryStreamExt};
-use strata_control::{Control, Leader, LeaderAt, Origin, calls};
+use strata_control::{CallError, Control, Leader, LeaderAt, Origin, calls};
 use strata_proto::pdpb::RegionHeartbeatRequest;
 use strata_proto::stratapb::strata_client::StrataClient;
 use strata_proto::stratapb::strata_server::Strata;
@@ -23,6 +23,7 @@ use tonic::metadata::MetadataMap;
 use tonic::transport::Channel;
 use tonic::{Request, Response, Status};
 
+use super::keyspaces::Leaders;
 use crate::config::ServerConfig;
 use crate::connections::Connections;
 use crate::host::Watchers;
@@ -31,6 +32,7 @@ use crate::rpc::forwarding::{forwarding, marked, origin, serve, status};
 use crate::rpc::store_call::call;
 use crate::scrub::Scrubber;
 use crate::security::Caller;
+use crate::tikv::TikvService;
 
 /// Number of report batches buffered for a slow watcher.
 const BATCHES_IN_STREAM: usize = 4;
@@ -45,6 +47,7 @@ pub(crate) struct ToolService {
     pub(crate) control: Arc<Control>,
     pub(crate) connections: Arc<Connections>,
     pub(crate) store: StoreHandle,
+    pub(crate) tikv: TikvService,
     pub(crate) watchers: Watchers,
     pub(crate) scrubber: Arc<Scrubber>,
     pub(crate) stopping: tokio::sync::watch::Receiver<bool>,
@@ -52,6 +55,23 @@ pub(crate) struct ToolService {
 }
 
 impl ToolService {
+    /// Works on a change of a keyspace for at most `time`.
+    pub(crate) async fn work_on_keyspace(
+        &self,
+        caller: Arc<Caller>,
+        request: ChangeKeyspaceRequest,
+        time: Duration,
+    ) -> Result<ChangeKeyspaceResponse, CallError> {
+        let leaders = Leaders {
+            tikv: &self.tikv,
+            connections: &self.connections,
+            caller,
+        };
+        let name = leaders.caller.name();
+        let changed = self.control.change_keyspace(&leaders, name, request, time);
+        changed.await
+    }
+
     fn forward_time(&self, metadata: &MetadataMap) -> Duration {
         scheduler_time_within(metadata, self.control.options().forward_time)
     }
@@ -273,6 +293,16 @@ impl Strata for ToolService {
     ) -> Result<Response<GetAccessResponse>, Status> {
         let time = election_time(request.metadata());
         serve(&self.control, request, calls::GetAccess, time).await
+    }
+
+    async fn change_keyspace(
+        &self,
+        request: Request<ChangeKeyspaceRequest>,
+    ) -> Result<Response<ChangeKeyspaceResponse>, Status> {
+        let caller = Caller::of(request.extensions())?.clone();
+        let time = election_time(request.metadata());
+        let changed = self.work_on_keyspace(caller, request.into_inner(), time);
+        changed.await.map(Response::new).map_err(status)
     }
 
     async fn verify_store(

@@ -1,0 +1,210 @@
+//! PD's HTTP API for keyspaces, in PD's JSON formats. An error is a JSON string.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::body::to_bytes;
+use axum::extract::{Path, Query, Request, State};
+use axum::http::{StatusCode, header};
+use axum::routing::{get, put};
+use axum::{Json, Router};
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
+use strata_access::{DEFAULT_KEYSPACE, check_keyspace_name, find_keyspace};
+use strata_control::{CallError, Origin, calls};
+use strata_proto::keyspacepb::{KeyspaceMeta, KeyspaceState};
+use strata_proto::stratapb::change_keyspace_request::Action;
+use strata_proto::stratapb::{ChangeKeyspaceRequest, GetAccessRequest};
+use tokio::time::timeout;
+
+use super::{HttpState, Shared};
+use crate::security::Caller;
+
+/// Maximum size of a request's body.
+const BODY_BYTES_MAX: usize = 4 << 10;
+/// Timeout for receiving a request's body.
+const BODY_TIME: Duration = Duration::from_secs(10);
+/// Timeout for reading the keyspaces from region 1, which may have to elect a leader.
+const READ_TIME: Duration = Duration::from_secs(10);
+/// How long one request works on a change.
+const CHANGE_TIME: Duration = Duration::from_secs(30);
+
+type Failure = (StatusCode, Json<String>);
+type Outcome = Result<Json<Value>, Failure>;
+
+#[derive(Deserialize)]
+struct Creation {
+    name: String,
+    config: Option<BTreeMap<String, String>>,
+}
+
+#[derive(Deserialize)]
+struct NewState {
+    state: String,
+}
+
+pub(super) fn routes() -> Router<Arc<HttpState>> {
+    Router::new()
+        .route("/pd/api/v2/keyspaces", get(list).post(create))
+        .route("/pd/api/v2/keyspaces/{name}", get(by_name))
+        .route("/pd/api/v2/keyspaces/id/{id}", get(by_id))
+        .route("/pd/api/v2/keyspaces/{name}/state", put(set_state))
+}
+
+fn failure(code: StatusCode, reason: impl Into<String>) -> Failure {
+    (code, Json(reason.into()))
+}
+
+fn invalid(reason: impl Into<String>) -> Failure {
+    failure(StatusCode::BAD_REQUEST, reason)
+}
+
+fn of_call(error: CallError) -> Failure {
+    let code = match error {
+        CallError::Invalid(_) | CallError::Exhausted(_) => StatusCode::BAD_REQUEST,
+        CallError::NotFound(_) => StatusCode::NOT_FOUND,
+        _ => StatusCode::SERVICE_UNAVAILABLE,
+    };
+    failure(code, error.to_string())
+}
+
+fn to_json(keyspace: &KeyspaceMeta) -> Value {
+    json!({
+        "id": keyspace.id,
+        "name": keyspace.name,
+        "state": keyspace.state().as_str_name(),
+        "created_at": keyspace.created_at,
+        "state_changed_at": keyspace.state_changed_at,
+    })
+}
+
+fn found(keyspace: Option<&KeyspaceMeta>) -> Outcome {
+    let missing = || failure(StatusCode::NOT_FOUND, "keyspace does not exist");
+    Ok(Json(to_json(keyspace.ok_or_else(missing)?)))
+}
+
+/// Parses a number in the path or the query. An empty text stands for 0.
+fn number(name: &str, text: &str) -> Result<u32, Failure> {
+    let text = if text.is_empty() { "0" } else { text };
+    let parsed = text.parse::<u32>();
+    parsed.map_err(|_| invalid(format!("{name} must be a number from 0 to {}", u32::MAX)))
+}
+
+/// Returns all keyspaces in the order of their IDs, including `DEFAULT` and the deleted ones.
+async fn all(state: &HttpState) -> Result<Vec<KeyspaceMeta>, Failure> {
+    let call = calls::GetAccess(GetAccessRequest { with_stores: false });
+    let read = state.control.call(call, Origin::Direct, READ_TIME).await;
+    let policy = read.map_err(of_call)?.policy.unwrap_or_default();
+    let default = find_keyspace(&policy, DEFAULT_KEYSPACE);
+    Ok(default.into_iter().chain(policy.keyspaces).collect())
+}
+
+fn is_deleted(keyspace: &KeyspaceMeta) -> bool {
+    keyspace.state() == KeyspaceState::Tombstone
+}
+
+async fn list(State(state): Shared, Query(query): Query<BTreeMap<String, String>>) -> Outcome {
+    let first = number(
+        "page_token",
+        query.get("page_token").map_or("", String::as_str),
+    )?;
+    let limit = match number("limit", query.get("limit").map_or("", String::as_str))? {
+        0 => usize::MAX,
+        limit => limit as usize,
+    };
+    let keyspaces = all(&state).await?;
+    let mut rest = keyspaces.iter().filter(|keyspace| keyspace.id >= first);
+    let page = Vec::from_iter(rest.by_ref().take(limit).map(to_json));
+    let next = rest.next().map(|keyspace| keyspace.id.to_string());
+    let next = next.unwrap_or_default();
+    Ok(Json(json!({ "keyspaces": page, "next_page_token": next })))
+}
+
+async fn by_name(State(state): Shared, Path(name): Path<String>) -> Outcome {
+    let keyspaces = all(&state).await?;
+    let mut named = keyspaces.iter().filter(|keyspace| keyspace.name == name);
+    found(named.find(|keyspace| !is_deleted(keyspace)))
+}
+
+async fn by_id(State(state): Shared, Path(id): Path<String>) -> Outcome {
+    let id = number("the keyspace ID", &id)?;
+    let keyspaces = all(&state).await?;
+    found(keyspaces.iter().find(|keyspace| keyspace.id == id))
+}
+
+/// Returns the caller and the body of a request for a change.
+///
+/// A web page must not change keyspaces through its visitor's browser (see [`crate::protocol`]).
+/// Browsers add `Origin` to every POST and PUT, even after DNS rebinding, and no form sends JSON.
+async fn receive<T: DeserializeOwned>(request: Request) -> Result<(Arc<Caller>, T), Failure> {
+    let (parts, body) = request.into_parts();
+    if parts.headers.contains_key(header::ORIGIN) {
+        let reason = "a web page cannot change keyspaces: omit the Origin header";
+        return Err(failure(StatusCode::FORBIDDEN, reason));
+    }
+    let kind = parts.headers.get(header::CONTENT_TYPE);
+    let kind = kind.and_then(|kind| kind.to_str().ok()?.split(';').next());
+    if !kind.is_some_and(|kind| kind.trim().eq_ignore_ascii_case("application/json")) {
+        let reason = "a change requires the content type application/json";
+        return Err(failure(StatusCode::UNSUPPORTED_MEDIA_TYPE, reason));
+    }
+    let caller = Caller::of(&parts.extensions).cloned();
+    let caller = caller.map_err(|status| failure(StatusCode::FORBIDDEN, status.message()))?;
+    let Ok(Ok(body)) = timeout(BODY_TIME, to_bytes(body, BODY_BYTES_MAX)).await else {
+        return Err(invalid(format!(
+            "the body must have at most {BODY_BYTES_MAX} bytes, and arrive within {BODY_TIME:?}"
+        )));
+    };
+    let parsed = serde_json::from_slice::<T>(&body);
+    let parsed = parsed.map_err(|error| invalid(format!("the body is invalid: {error}")))?;
+    Ok((caller, parsed))
+}
+
+async fn create(State(state): Shared, request: Request) -> Outcome {
+    let (caller, creation) = receive::<Creation>(request).await?;
+    if creation.config.is_some_and(|config| !config.is_empty()) {
+        return Err(invalid("keyspaces have no settings: omit config"));
+    }
+    change(&state, caller, Action::Create, creation.name).await
+}
+
+async fn set_state(State(state): Shared, Path(name): Path<String>, request: Request) -> Outcome {
+    let (caller, wanted) = receive::<NewState>(request).await?;
+    check_keyspace_name(&name).map_err(invalid)?;
+    let action = match KeyspaceState::from_str_name(&wanted.state.to_ascii_uppercase()) {
+        Some(KeyspaceState::Enabled) => Action::Enable,
+        Some(KeyspaceState::Disabled) => Action::Disable,
+        Some(KeyspaceState::Archived | KeyspaceState::Tombstone) => Action::Delete,
+        None => {
+            return Err(invalid(
+                "the state must be ENABLED, DISABLED, ARCHIVED or TOMBSTONE",
+            ));
+        }
+    };
+    // PD's users set ARCHIVED and then TOMBSTONE, but the first request completes the deletion.
+    if action == Action::Delete {
+        let mut named = all(&state).await?;
+        named.retain(|keyspace| keyspace.name == name);
+        if named.iter().all(is_deleted) {
+            return found(named.last());
+        }
+    }
+    change(&state, caller, action, name).await
+}
+
+async fn change(state: &HttpState, caller: Arc<Caller>, action: Action, name: String) -> Outcome {
+    let request = ChangeKeyspaceRequest {
+        action: action.into(),
+        name,
+        id: None,
+    };
+    let changed = state.tools.work_on_keyspace(caller, request, CHANGE_TIME);
+    let changed = changed.await.map_err(of_call)?;
+    if !changed.waits_for.is_empty() {
+        let reason = format!("repeat the request to continue: {}", changed.waits_for);
+        return Err(failure(StatusCode::SERVICE_UNAVAILABLE, reason));
+    }
+    found(changed.keyspace.as_ref())
+}
