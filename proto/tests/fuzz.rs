@@ -220,4 +220,10 @@ fuzz_messages! {
             VerifyStoreRequest, VerifyStoreResponse, ReplaceStoreRequest, ReplaceStoreResponse,
             DumpRequest, DumpResponse, LoadRequest, UpdateRestore, ArchiveHeader, ArchiveTrailer,
         };
+    fuzz_access_messages:
+        stratapb::{
+            AccessPolicy, ChangeAccessRequest, ChangeAccessResponse, GetAccessRequest,
+            GetAccessResponse, ChangeKeyspaceRequest, ChangeKeyspaceResponse, SyncAccessRequest,
+            StoreAccess,
+        };
 }

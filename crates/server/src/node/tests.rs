@@ -34,6 +34,7 @@ mod forward;
 mod fuzz;
 mod fuzz_txn;
 mod health;
+mod keyspaces;
 mod lookup;
 mod memory;
 mod metrics;

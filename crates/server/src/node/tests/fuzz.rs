@@ -10,9 +10,11 @@ use bytes::{Buf, BufMut};
 use prost::Message;
 use strata_fuzz::Mutator;
 use strata_proto::raft_serverpb::RaftMessage;
+use strata_proto::stratapb::change_access_request::Change;
 use strata_proto::stratapb::{
-    LoadCommand, LoadRequest, RegionReports, SnapshotFrame, SnapshotOffer, StoreHello, StoredPair,
-    TransferLeaderRequest, Version1Use, snapshot_frame::Frame,
+    AddUser, ChangeAccessRequest, ChangeGrant, ChangeKeyspaceRequest, LoadCommand, LoadRequest,
+    RegionReports, SnapshotFrame, SnapshotOffer, StoreHello, StoredPair, SyncAccessRequest,
+    TransferLeaderRequest, Version1Use, change_grant, snapshot_frame::Frame,
 };
 use strata_proto::tikvpb::BatchCommandsRequest;
 use strata_proto::tikvpb::batch_commands_request::{Request as Command, request::Cmd};
@@ -165,6 +167,11 @@ fn services(context: &Context, cluster_id: u64) -> Vec<Service> {
         region_id: 2,
         to_store_id: 1,
     };
+    let sync = SyncAccessRequest {
+        cluster_id: 0,
+        store_id: 1,
+        decisions: Some(Default::default()),
+    };
     let load = LoadRequest {
         context: open.context.clone(),
         command: Some(LoadCommand {
@@ -248,7 +255,46 @@ fn services(context: &Context, cluster_id: u64) -> Vec<Service> {
             ],
             corpus: vec![transfer.encode_to_vec()],
         },
+        Service {
+            name: "stratapb.Strata",
+            streams: &[],
+            calls: &["ChangeAccess", "GetAccess", "ChangeKeyspace"],
+            corpus: access_changes(),
+        },
+        Service {
+            name: "stratapb.StoreTransport",
+            streams: &[],
+            calls: &["SyncAccess"],
+            // Omit the cluster ID, because the node would adopt a policy that locks the test out.
+            corpus: vec![sync.encode_to_vec()],
+        },
     ]
+}
+
+/// Returns changes of users and keyspaces. None can lock the test out, because a node without TLS
+/// refuses to enable access control.
+fn access_changes() -> Vec<Vec<u8>> {
+    let add = Change::AddUser(AddUser {
+        name: "app".to_owned(),
+        role: 0,
+    });
+    let grant = Change::Grant(ChangeGrant {
+        user: "app".to_owned(),
+        keys: Some(change_grant::Keys::Prefix("k".into())),
+        read_only: true,
+    });
+    let of_user = |change| ChangeAccessRequest {
+        caller: String::new(),
+        change: Some(change),
+    };
+    let of_keyspace = |action| ChangeKeyspaceRequest {
+        action,
+        name: "app".to_owned(),
+        id: None,
+    };
+    let users = [add, grant, Change::Enable(true)].map(|change| of_user(change).encode_to_vec());
+    let keyspaces = (0..4).map(|action| of_keyspace(action).encode_to_vec());
+    users.into_iter().chain(keyspaces).collect()
 }
 
 /// Makes one call with corrupted messages. The call must complete, but its outcome does not matter.
@@ -364,6 +410,7 @@ async fn fuzz_every_call_and_page_of_a_node() {
             "/debug/regions/2",
             "/status",
             "/pd/api/v1/regions?a=1",
+            "/pd/api/v2/keyspaces?limit=1&page_token=1",
             "/metrics",
             "/x",
         ];

@@ -135,7 +135,7 @@ async fn bad_input_lookups_for_another_cluster_or_keyspace() {
     assert_eq!(default.header.unwrap().error, None);
     assert_eq!(default.keyspace.unwrap().id, 0);
     for name in ["", "default", "mine"] {
-        let response = keyspaces.load_keyspace(load(name)).await.unwrap();
+        let response = until(async || keyspaces.load_keyspace(load(name)).await).await;
         let response = response.into_inner();
         let error = response
             .header

@@ -1,0 +1,293 @@
+//! Tests of named keyspaces: the choice of IDs, deletion, and PD's HTTP API.
+
+use serde_json::{Value, json};
+use strata_proto::keyspacepb::keyspace_client::KeyspaceClient;
+use strata_proto::keyspacepb::{KeyspaceMeta, KeyspaceState, LoadKeyspaceRequest};
+use strata_proto::stratapb::ChangeKeyspaceRequest;
+use strata_proto::stratapb::change_keyspace_request::Action;
+use strata_storage::memcomparable;
+use tonic::Code;
+
+use super::*;
+
+const KEYSPACES: &str = "/pd/api/v2/keyspaces";
+const JSON: &str = "Content-Type: application/json\r\n";
+
+/// Repeats a change until it is complete, or returns why it is refused.
+async fn change(
+    served: &TestNode,
+    action: Action,
+    name: &str,
+    id: Option<u32>,
+) -> Result<KeyspaceMeta, String> {
+    let mut tools = StrataClient::new(served.channel().await);
+    let mut request = ChangeKeyspaceRequest {
+        action: action.into(),
+        name: name.to_owned(),
+        id,
+    };
+    until(
+        async || match tools.change_keyspace(request.clone()).await {
+            Ok(response) => {
+                let response = response.into_inner();
+                if response.waits_for.is_empty() {
+                    return Ok(Ok(response.keyspace.unwrap()));
+                }
+                request.id = response.keyspace.map(|known| known.id).or(request.id);
+                Err(response.waits_for)
+            }
+            Err(status) if [Code::InvalidArgument, Code::NotFound].contains(&status.code()) => {
+                Ok(Err(status.message().to_owned()))
+            }
+            Err(status) => Err(status.to_string()),
+        },
+    )
+    .await
+}
+
+async fn create(served: &TestNode, name: &str) -> u32 {
+    change(served, Action::Create, name, None).await.unwrap().id
+}
+
+async fn load(served: &TestNode, name: &str) -> Option<KeyspaceMeta> {
+    let mut keyspaces = KeyspaceClient::new(served.channel().await);
+    let request = LoadKeyspaceRequest {
+        header: None,
+        name: name.to_owned(),
+    };
+    let loaded = until(async || keyspaces.load_keyspace(request.clone()).await).await;
+    loaded.into_inner().keyspace
+}
+
+fn key(mode: u8, id: u8, rest: &[u8]) -> Bytes {
+    [&[mode, 0, 0, id][..], rest].concat().into()
+}
+
+fn boundary(key: &[u8]) -> Bytes {
+    memcomparable::encode(key).into()
+}
+
+/// Returns a client of the store that leads a key's region, and the context for API v2.
+async fn leader(nodes: &[TestNode], key: &[u8]) -> (TikvClient<Channel>, Option<Context>) {
+    let found = until(async || {
+        let deadline = nodes[0].store.now() + Duration::from_secs(10);
+        let found = nodes[0].control.locate(boundary(key), deadline).await;
+        found.ok_or("the region has no leader")
+    });
+    let (region, peer) = found.await;
+    let context = Context {
+        region_id: region.id,
+        region_epoch: region.region_epoch,
+        peer: Some(peer),
+        api_version: ApiVersion::V2.into(),
+        ..Default::default()
+    };
+    let channel = nodes[peer.store_id as usize - 1].channel().await;
+    (TikvClient::new(channel), Some(context))
+}
+
+/// Puts a raw key, or locks a transactional one.
+async fn write(nodes: &[TestNode], key: Bytes) {
+    let start_version = timestamp(&nodes[0]).await;
+    until(async || {
+        let (mut tikv, context) = leader(nodes, &key).await;
+        let region_error = if key[0] == b'r' {
+            let put = RawPutRequest {
+                context,
+                key: key.clone(),
+                value: "v".into(),
+                ..Default::default()
+            };
+            tikv.raw_put(put).await.unwrap().into_inner().region_error
+        } else {
+            let mut prewrite = transactions::prewrite(&context.unwrap(), start_version);
+            (prewrite.mutations[0].key, prewrite.primary_lock) = (key.clone(), key.clone());
+            let response = tikv.kv_prewrite(prewrite).await.unwrap();
+            response.into_inner().region_error
+        };
+        region_error.map_or(Ok(()), |error| Err(error.message))
+    })
+    .await;
+    assert!(exists(nodes, key).await);
+}
+
+/// Returns whether a raw key has a value, or a transactional key has a lock.
+async fn exists(nodes: &[TestNode], key: Bytes) -> bool {
+    until(async || {
+        let (mut tikv, context) = leader(nodes, &key).await;
+        let (region_error, exists) = if key[0] == b'r' {
+            let get = RawGetRequest {
+                context,
+                key: key.clone(),
+                ..Default::default()
+            };
+            let found = tikv.raw_get(get).await.unwrap().into_inner();
+            (found.region_error, !found.value.is_empty())
+        } else {
+            let get = MvccGetByKeyRequest {
+                context,
+                key: key.clone(),
+            };
+            let found = tikv.mvcc_get_by_key(get).await.unwrap().into_inner();
+            let lock = found.info.unwrap_or_default().lock;
+            (found.region_error, lock.is_some())
+        };
+        region_error.map_or(Ok(exists), |error| Err(error.message))
+    })
+    .await
+}
+
+/// Sends an HTTP request, and returns the status and the body. Repeats it while the status is 503.
+async fn http(served: &TestNode, line: &str, headers: &str, body: &str) -> (u16, Value) {
+    let request = format!(
+        "{line} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n{headers}Content-Length: {}\r\n\r\n{body}",
+        body.len()
+    );
+    until(async || {
+        let mut stream = TcpStream::connect(&served.address).await.unwrap();
+        stream.write_all(request.as_bytes()).await.unwrap();
+        // The node may reset the connection after a refusal, because it has not read the body.
+        let mut response = Vec::new();
+        let _ = stream.read_to_end(&mut response).await;
+        let response = String::from_utf8(response).unwrap();
+        match response.split_once("\r\n\r\n") {
+            Some((head, body)) if &head[9..12] != "503" => {
+                let status: u16 = head[9..12].parse().unwrap();
+                Ok((status, serde_json::from_str::<Value>(body).unwrap()))
+            }
+            _ => Err(response.clone()),
+        }
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn new_keyspaces_take_distinct_ids_that_hold_no_data() {
+    let nodes = [TestNode::start().await];
+    let served = &nodes[0];
+    write(&nodes, key(b'r', 1, b"value")).await;
+    write(&nodes, key(b'x', 2, b"lock")).await;
+    let (one, other) = tokio::join!(create(served, "one"), create(served, "other"));
+    assert_eq!((one.min(other), one.max(other)), (3, 4));
+    assert_eq!(create(served, "one").await, one);
+    assert_eq!(load(served, "other").await.unwrap().id, other);
+    for id in [3, 4, 5] {
+        for bound in [key(b'r', id, b""), key(b'x', id, b"")] {
+            let located = until(async || {
+                let deadline = served.store.now() + Duration::from_secs(10);
+                let found = served.control.locate(boundary(&bound), deadline).await;
+                found.ok_or("the region has no leader")
+            });
+            assert_eq!(located.await.0.start_key, boundary(&bound));
+        }
+    }
+    for (action, name, id, reason) in [
+        (Action::Create, "", None, "name must have"),
+        (Action::Create, "a/b", None, "name must have"),
+        (Action::Create, "new", Some(1), "holds data"),
+        (Action::Create, "new", Some(2), "holds data"),
+        (Action::Create, "new", Some(3), "never reused"),
+        (Action::Create, "new", Some(u32::MAX), "ID must be"),
+        (Action::Create, "one", Some(9), "already exists"),
+        (Action::Delete, "one", None, "must be disabled"),
+        (Action::Disable, "new", None, "does not exist"),
+        (Action::Disable, "DEFAULT", None, "cannot be changed"),
+        (Action::Delete, "DEFAULT", None, "cannot be changed"),
+    ] {
+        let refusal = change(served, action, name, id).await.unwrap_err();
+        assert!(refusal.contains(reason), "{action:?} {name}: {refusal}");
+    }
+    assert_eq!(load(served, "new").await, None);
+    let [served] = nodes;
+    served.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn deletion_empties_every_region_of_a_keyspace_and_no_other() {
+    let nodes = TestNode::start_three().await;
+    assert_eq!(create(&nodes[0], "old").await, 1);
+    assert_eq!(create(&nodes[1], "kept").await, 2);
+    let mut pd = PdClient::new(nodes[0].channel().await);
+    until(async || {
+        let request = SplitRegionsRequest {
+            split_keys: vec![boundary(&key(b'r', 1, b"m")), boundary(&key(b'x', 1, b"m"))],
+            ..Default::default()
+        };
+        match pd.split_regions(request).await {
+            Ok(split) if split.get_ref().finished_percentage == 100 => Ok(()),
+            other => Err(format!("{other:?}")),
+        }
+    })
+    .await;
+    let keys = [b'r', b'x'].map(|mode| {
+        [(0, b"z"), (1, b"a"), (1, b"z"), (2, b"a")].map(|(id, rest)| key(mode, id, rest))
+    });
+    for key in keys.as_flattened() {
+        write(&nodes, key.clone()).await;
+    }
+    let disabled = change(&nodes[1], Action::Disable, "old", None).await;
+    assert_eq!(disabled.unwrap().state(), KeyspaceState::Disabled);
+    // The second call repeats a complete deletion.
+    for node in &nodes[1..] {
+        let deleted = change(node, Action::Delete, "old", Some(1)).await;
+        assert_eq!(deleted.unwrap().state(), KeyspaceState::Tombstone);
+    }
+    for key in keys.as_flattened() {
+        assert_eq!(exists(&nodes, key.clone()).await, key[3] != 1, "{key:?}");
+    }
+    assert_eq!(create(&nodes[2], "new").await, 3);
+    let restored = change(&nodes[0], Action::Create, "old", Some(1)).await;
+    assert_eq!(restored.unwrap().state(), KeyspaceState::Enabled);
+    for node in nodes {
+        node.stop().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn http_api_changes_keyspaces_and_refuses_bad_input() {
+    let served = TestNode::start().await;
+    let (post, named) = (format!("POST {KEYSPACES}"), r#"{"name":"app"}"#);
+    let get = async |rest: &str| http(&served, &format!("GET {KEYSPACES}{rest}"), "", "").await;
+    let from_page = format!("{JSON}Origin: null\r\n");
+    let long = format!("{named}{}", " ".repeat(5000));
+    for (headers, body, status) in [
+        (from_page.as_str(), named, 403),
+        ("Content-Type: text/plain\r\n", named, 415),
+        (JSON, long.as_str(), 400),
+        (JSON, "{", 400),
+        (JSON, r#"{"name":"a b"}"#, 400),
+        (JSON, r#"{"name":"app","config":{"a":"b"}}"#, 400),
+    ] {
+        let (found, reason) = http(&served, &post, headers, body).await;
+        assert_eq!(found, status, "{reason}");
+    }
+    for (rest, status) in [
+        ("/app", 404),
+        ("/id/1", 404),
+        ("/id/x", 400),
+        ("?limit=-1", 400),
+    ] {
+        assert_eq!(get(rest).await.0, status, "{rest}");
+    }
+    let (status, created) = http(&served, &post, JSON, named).await;
+    assert_eq!((status, &created["id"]), (200, &json!(1)), "{created}");
+    assert_eq!(get("/app").await.1, created);
+    assert_eq!(get("/id/1").await.1, created);
+    let first = get("?limit=1").await.1;
+    assert_eq!(first["keyspaces"][0]["name"], "DEFAULT");
+    assert_eq!(first["next_page_token"], "1");
+    let last = json!({ "keyspaces": [created], "next_page_token": "" });
+    assert_eq!(get("?limit=1&page_token=1").await.1, last);
+    let put = format!("PUT {KEYSPACES}/app/state");
+    for (wanted, reached) in [
+        ("disabled", "DISABLED"),
+        ("archived", "TOMBSTONE"),
+        ("tombstone", "TOMBSTONE"),
+    ] {
+        let body = json!({ "state": wanted }).to_string();
+        let (_, changed) = http(&served, &put, JSON, &body).await;
+        assert_eq!(changed["state"], reached, "{changed}");
+    }
+    assert_eq!(get("/app").await.0, 404);
+    served.stop().await;
+}
