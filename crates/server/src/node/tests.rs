@@ -35,6 +35,7 @@ mod forward;
 mod fuzz;
 mod fuzz_txn;
 mod health;
+mod keyspaces;
 mod lookup;
 mod memory;
 mod metrics;
