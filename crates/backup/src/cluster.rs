@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use strata_client::{RawClient, Scan, Timestamp, TxnClient, TxnError};
-use strata_proto::stratapb::{StoredPair, Version1Use};
-use strata_raftstore::RESTORE_LEVEL;
+use strata_proto::stratapb::{AccessPolicy, StoredPair, Version1Use};
+use strata_raftstore::{ACCESS_LEVEL, RESTORE_LEVEL};
 use tokio::time::{Instant, sleep};
 
-use crate::space::Api;
+use crate::space::{Api, Scope};
 use crate::{Error, Result, Space};
 
 /// Maximum wait for the cluster level to rise after the cluster has been started or upgraded.
@@ -35,28 +35,46 @@ impl Cluster {
     /// # Errors
     /// Some node runs a version that does not support backups.
     pub(crate) async fn new(client: &RawClient) -> Result<Self> {
+        let cluster = Cluster {
+            raw: client.clone(),
+            txn: TxnClient::new(client.scheduler().clone()),
+        };
+        cluster
+            .await_level(RESTORE_LEVEL, Error::OldCluster)
+            .await?;
+        Ok(cluster)
+    }
+
+    /// Waits until the cluster has a level. `too_old` builds the error from the level in use.
+    pub(crate) async fn await_level(&self, level: u64, too_old: fn(u64) -> Error) -> Result<()> {
         let deadline = Instant::now() + LEVEL_WAIT;
         loop {
-            let status = client.admin().status().await?;
-            if status.level >= RESTORE_LEVEL {
-                let txn = TxnClient::new(client.scheduler().clone());
-                return Ok(Cluster {
-                    raw: client.clone(),
-                    txn,
-                });
+            let status = self.raw.admin().status().await?;
+            if status.level >= level {
+                return Ok(());
             }
             let mut reporting = status
                 .stores
                 .iter()
                 .filter(|store| store.last_report_ago_ms.is_some());
-            let is_outdated = reporting.any(|store| (1..RESTORE_LEVEL).contains(&store.level));
+            let is_outdated = reporting.any(|store| (1..level).contains(&store.level));
             // Fail if waiting cannot help. A status without the API v1 mode comes from an earlier
             // release.
             if is_outdated || status.api_v1.is_none() || Instant::now() >= deadline {
-                return Err(Error::OldCluster(status.level));
+                return Err(too_old(status.level));
             }
             sleep(RETRY_PAUSE).await;
         }
+    }
+
+    /// Returns the keyspaces, users and grants. A cluster below their level has none, and its nodes
+    /// may not implement the call.
+    pub(crate) async fn policy(&self) -> Result<AccessPolicy> {
+        let admin = self.raw.admin();
+        if admin.status().await?.level < ACCESS_LEVEL {
+            return Ok(AccessPolicy::default());
+        }
+        Ok(admin.access(false).await?.policy.unwrap_or_default())
     }
 
     pub(crate) async fn api_v1(&self) -> Result<Version1Use> {
@@ -67,11 +85,13 @@ impl Cluster {
     /// read at `timestamp`.
     pub(crate) async fn read(
         &self,
-        (space, prefix): (Space, &[u8]),
+        (space, scope): (Space, Scope<'_>),
         timestamp: Timestamp,
         mut visit: impl AsyncFnMut(Page) -> Result<bool>,
     ) -> Result<()> {
-        let (start, end) = space.range(prefix);
+        let Some((start, end)) = space.range(scope) else {
+            return Ok(());
+        };
         match space.api() {
             Api::Txn(api) => {
                 let snapshot = self.txn.clone().with_api_version(api).snapshot(timestamp);
@@ -119,15 +139,15 @@ impl Cluster {
         Ok(())
     }
 
-    /// Returns whether a key space has a key with this prefix that has not expired by `timestamp`.
+    /// Returns whether a key space has a key in this scope that has not expired by `timestamp`.
     pub(crate) async fn has_data(
         &self,
-        (space, prefix): (Space, &[u8]),
+        (space, scope): (Space, Scope<'_>),
         timestamp: Timestamp,
     ) -> Result<bool> {
         let mut found = false;
         let is_live = |pair: &StoredPair| !is_expired(pair, timestamp.physical as u64);
-        let read = self.read((space, prefix), timestamp, async |page| {
+        let read = self.read((space, scope), timestamp, async |page| {
             found = page.pairs.iter().any(is_live);
             Ok(!found)
         });
@@ -154,7 +174,10 @@ pub async fn spaces_with_data(client: &RawClient, spaces: &[Space]) -> Result<Ve
     let cluster = Cluster::new(client).await?;
     let (timestamp, mut found) = (cluster.txn.timestamp().await?, Vec::new());
     for space in spaces {
-        if cluster.has_data((*space, b""), timestamp).await? {
+        if cluster
+            .has_data((*space, Scope::default()), timestamp)
+            .await?
+        {
             found.push(*space);
         }
     }

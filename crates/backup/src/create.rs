@@ -1,20 +1,27 @@
 //! Backs up a live cluster. Pages are read sequentially, while a thread compresses and writes the
 //! earlier pages. A blocked output therefore stalls the reads, but not the renewal of the service
 //! safe point.
+//!
+//! The header has the keyspaces that exist at the start. The data of later ones is omitted, because
+//! the archive could not name them.
 
+use std::collections::BTreeMap;
 use std::io::{self, Write};
 use std::num::NonZeroU64;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use strata_access::find_keyspace;
 use strata_client::{RawClient, Timestamp};
-use strata_proto::stratapb::{ArchiveHeader, StoredPair, UpdateRestore, Version1Use};
+use strata_proto::stratapb::{AccessPolicy, ArchiveHeader, StoredPair, UpdateRestore, Version1Use};
 use tokio::sync::mpsc;
 
 use crate::archive::{ArchiveError, Summary, Writer, bytes_of};
 use crate::cluster::Cluster;
 use crate::hold::Hold;
 use crate::pace::Pace;
+use crate::policy::{self, is_live};
+use crate::space::Scope;
 use crate::{Error, Progress, Result, Space, Stage};
 
 /// Maximum number of pages queued for the writer thread.
@@ -24,6 +31,8 @@ const QUEUED_PAGES_MAX: usize = 2;
 pub struct CreateOptions {
     /// A random number that identifies the archive.
     pub archive_id: u64,
+    /// The name of the only keyspace to back up.
+    pub keyspace: Option<String>,
     /// Only user keys with this prefix are backed up.
     pub prefix: Bytes,
     /// Maximum bytes of keys and values per second.
@@ -52,18 +61,29 @@ pub async fn create(
     {
         return Err(Error::IncompleteRestore(marker.archive_id));
     }
+    let policy = cluster.policy().await?;
+    let id_of = |name: &String| match find_keyspace(&policy, name).filter(is_live) {
+        Some(keyspace) => Ok(keyspace.id),
+        None => Err(Error::NoKeyspace(name.clone())),
+    };
+    let scope = Scope {
+        keyspace_id: options.keyspace.as_ref().map(id_of).transpose()?,
+        prefix: &options.prefix,
+    };
     let hold = Hold::acquire(&cluster, format!("backup-{:016x}", options.archive_id)).await?;
     options.progress.begin(Stage::Reading, None);
     let (queue, pages) = mpsc::channel(QUEUED_PAGES_MAX);
     let mut copy = Copy {
         cluster: &cluster,
-        prefix: &options.prefix,
+        scope,
+        included: Included::new(&policy),
         timestamp: hold.timestamp,
         pace: Pace::new(options.progress.clone(), options.rate_limit),
         queue,
     };
     let snapshot = hold.during(async {
-        let header = header(&cluster, &options, hold.timestamp).await?;
+        let mut header = header(&cluster, options.archive_id, scope, hold.timestamp).await?;
+        policy::record(&mut header, &policy);
         let has_v1 = header.api_v1() == Version1Use::Transactional;
         let writer = tokio::task::spawn_blocking(move || write(output, header, pages));
         if has_v1 {
@@ -75,6 +95,14 @@ pub async fn create(
     let writer = snapshot.await?;
     copy.space(Space::RawV1).await?;
     copy.space(Space::RawV2).await?;
+    for name in deleted_since(&cluster, &policy, scope).await? {
+        if scope.keyspace_id.is_some() {
+            return Err(Error::NoKeyspace(name));
+        }
+        options.progress.warn(&format!(
+            "keyspace {name:?} was deleted during the backup, so the archive may lack some of its data"
+        ));
+    }
     // The send fails only if the writer thread has exited. Its result, awaited below, gives the
     // reason.
     let _ = copy.queue.send(None).await;
@@ -82,35 +110,96 @@ pub async fn create(
     Ok(written.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))?)
 }
 
+/// Returns the names of the archive's keyspaces whose deletion has begun since `start` was read. A
+/// deletion removes all versions, including those of the snapshot.
+async fn deleted_since(
+    cluster: &Cluster,
+    start: &AccessPolicy,
+    scope: Scope<'_>,
+) -> Result<Vec<String>> {
+    let mut keyspaces = start.keyspaces.clone();
+    keyspaces.retain(|keyspace| is_live(keyspace) && scope.has_keyspace(keyspace.id));
+    if !keyspaces.is_empty() {
+        let deleted = policy::deleted_ids(&cluster.policy().await?);
+        keyspaces.retain(|keyspace| deleted.contains(&keyspace.id));
+    }
+    Ok(keyspaces
+        .into_iter()
+        .map(|keyspace| keyspace.name)
+        .collect())
+}
+
 async fn header(
     cluster: &Cluster,
-    options: &CreateOptions,
+    id: u64,
+    scope: Scope<'_>,
     timestamp: Timestamp,
 ) -> Result<ArchiveHeader> {
-    let mut api_v1 = cluster.api_v1().await?;
+    // A keyspace fits into a cluster of any API v1 mode.
+    let mut api_v1 = match scope.keyspace_id {
+        Some(_) => Version1Use::Undecided,
+        None => cluster.api_v1().await?,
+    };
     // A deposed leader of region 1 may report the API v1 mode as undecided although it has been
     // decided, so check for transactional data as well.
     if api_v1 == Version1Use::Undecided
-        && cluster
-            .has_data((Space::TxnV1, &options.prefix), timestamp)
-            .await?
+        && cluster.has_data((Space::TxnV1, scope), timestamp).await?
     {
         api_v1 = Version1Use::Transactional;
     }
     Ok(ArchiveHeader {
-        id: options.archive_id,
+        id,
         cluster_id: cluster.raw.scheduler().cluster_id(),
         created_ms: timestamp.physical as u64,
         timestamp: timestamp.version(),
         api_v1: api_v1.into(),
-        prefix: options.prefix.clone(),
+        prefix: Bytes::copy_from_slice(scope.prefix),
+        keyspace_id: scope.keyspace_id,
         ..ArchiveHeader::default()
     })
 }
 
+/// Whether the archive includes the data under each keyspace ID that is known so far.
+struct Included(BTreeMap<u32, bool>);
+
+impl Included {
+    fn new(policy: &AccessPolicy) -> Self {
+        let keyspaces = policy.keyspaces.iter();
+        Included(
+            keyspaces
+                .map(|keyspace| (keyspace.id, is_live(keyspace)))
+                .collect(),
+        )
+    }
+
+    /// Removes the pairs of keyspaces that were deleted before the start, or created after it.
+    async fn filter(
+        &mut self,
+        cluster: &Cluster,
+        space: Space,
+        pairs: &mut Vec<StoredPair>,
+    ) -> Result<()> {
+        let id_of = |pair: &StoredPair| space.keyspace_id(&pair.key);
+        let mut unknown = Vec::from_iter(pairs.iter().filter_map(id_of));
+        unknown.dedup();
+        unknown.retain(|id| !self.0.contains_key(id));
+        if !unknown.is_empty() {
+            // Clients may use an ID that has no name. Such an ID gets no name once it holds data,
+            // so one check is enough.
+            let named = Included::new(&cluster.policy().await?).0;
+            for id in unknown {
+                self.0.insert(id, !named.contains_key(&id));
+            }
+        }
+        pairs.retain(|pair| id_of(pair).is_none_or(|id| self.0[&id]));
+        Ok(())
+    }
+}
+
 struct Copy<'a> {
     cluster: &'a Cluster,
-    prefix: &'a [u8],
+    scope: Scope<'a>,
+    included: Included,
     timestamp: Timestamp,
     pace: Pace,
     queue: mpsc::Sender<Queued>,
@@ -119,16 +208,17 @@ struct Copy<'a> {
 impl Copy<'_> {
     /// Copies a key space. Stops early if the writer thread has failed.
     async fn space(&mut self, space: Space) -> Result<()> {
-        let read = self
-            .cluster
-            .read((space, self.prefix), self.timestamp, async |page| {
-                let bytes = page.pairs.iter().map(bytes_of).sum();
-                if self.queue.send(Some((space, page.pairs))).await.is_err() {
-                    return Ok(false);
-                }
-                self.pace.pass(bytes).await;
-                Ok(true)
-            });
+        let cluster = self.cluster;
+        let read = cluster.read((space, self.scope), self.timestamp, async |page| {
+            let mut pairs = page.pairs;
+            let bytes = pairs.iter().map(bytes_of).sum();
+            self.included.filter(cluster, space, &mut pairs).await?;
+            if self.queue.send(Some((space, pairs))).await.is_err() {
+                return Ok(false);
+            }
+            self.pace.pass(bytes).await;
+            Ok(true)
+        });
         read.await
     }
 }

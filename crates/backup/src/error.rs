@@ -25,6 +25,18 @@ pub enum Error {
         needed = strata_raftstore::RESTORE_LEVEL
     )]
     OldCluster(u64),
+    /// The target cannot record keyspaces or users, because some node runs an earlier version.
+    #[error(
+        "the cluster is at level {0}, but keyspaces and users need level {needed}: upgrade all nodes",
+        needed = strata_raftstore::ACCESS_LEVEL
+    )]
+    OldTarget(u64),
+    /// The keyspace to back up does not exist, or its deletion began before the backup ended.
+    #[error("keyspace {0:?} does not exist, or is being deleted: see `strata keyspace list`")]
+    NoKeyspace(String),
+    /// A keyspace, user or grant of the archive conflicts with the target.
+    #[error("{0}")]
+    Conflict(String),
     /// The service safe point has expired, so garbage collection may have removed data from the
     /// snapshot.
     #[error(

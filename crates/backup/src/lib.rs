@@ -3,6 +3,7 @@
 //! | module | responsibility |
 //! |---|---|
 //! | [`archive`] | writes, reads and verifies the stream of blocks |
+//! | `policy` | selects the keyspaces, users and grants of an archive |
 //! | `cluster` | reads the key spaces of a live cluster |
 //! | `hold` | keeps a snapshot readable |
 //! | `create` | backs up a live cluster |
@@ -14,6 +15,8 @@
 //!   rejected.
 //! * A restore records a marker in the target cluster before its first write. The marker stays
 //!   until the restored data has been compared with the archive and matches.
+//! * An archive holds no data of a deleted keyspace, and a restore writes no data to a keyspace
+//!   that the archive does not name.
 //! * Memory does not depend on the size of the data, except for a few bytes per block of a file being restored.
 
 pub mod archive;
@@ -22,6 +25,7 @@ mod create;
 mod error;
 mod hold;
 mod pace;
+mod policy;
 mod restore;
 pub mod salvage;
 mod space;
@@ -30,5 +34,6 @@ pub use cluster::spaces_with_data;
 pub use create::{CreateOptions, create};
 pub use error::{Error, Result};
 pub use pace::{Progress, Stage};
-pub use restore::{Input, RestoreOptions, Restored, abandon, restore};
+pub use policy::keyspace_name;
+pub use restore::{Added, Input, RestoreOptions, Restored, abandon, restore, restore_users};
 pub use space::Space;

@@ -3,8 +3,9 @@
 use std::fmt;
 
 use bytes::Bytes;
+use strata_access::KEYSPACE_ID_MAX;
 use strata_client::txn::ApiVersion;
-use strata_proto::stratapb::RawSpace;
+use strata_proto::stratapb::{ArchiveHeader, RawSpace};
 use strata_storage::memcomparable;
 
 /// A key space. Transactional data comes first in an archive, so that a backup blocks garbage
@@ -27,6 +28,42 @@ pub(crate) enum Api {
     Raw(RawSpace),
 }
 
+/// The keys that an archive covers. The default is all keys.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Scope<'a> {
+    /// The only keyspace. It excludes all keys of API v1.
+    pub(crate) keyspace_id: Option<u32>,
+    /// The start of all user keys. In API v2, a prefix without a keyspace lies in `DEFAULT`.
+    pub(crate) prefix: &'a [u8],
+}
+
+impl<'a> Scope<'a> {
+    pub(crate) fn of(header: &'a ArchiveHeader) -> Self {
+        Scope {
+            keyspace_id: header.keyspace_id,
+            prefix: &header.prefix,
+        }
+    }
+
+    pub(crate) fn is_whole(self) -> bool {
+        self.keyspace_id.is_none() && self.prefix.is_empty()
+    }
+
+    /// Returns whether the scope overlaps a keyspace.
+    pub(crate) fn has_keyspace(self, id: u32) -> bool {
+        self.is_whole() || self.keyspace_id.unwrap_or(0) == id
+    }
+}
+
+/// Returns the range of the keys that begin with `start`. An empty end is unbounded.
+fn with_prefix(start: Vec<u8>) -> (Vec<u8>, Vec<u8>) {
+    let kept = start.iter().rposition(|byte| *byte != 0xff);
+    let end = kept.map_or(Vec::new(), |last| {
+        [&start[..last], &[start[last] + 1]].concat()
+    });
+    (start, end)
+}
+
 impl Space {
     /// All key spaces in archive order. The index in this array is the key space's number in an
     /// archive.
@@ -41,23 +78,35 @@ impl Space {
         }
     }
 
-    /// Returns the range of keys whose user key starts with `prefix`. In API v2 the range lies in
-    /// the keyspace `DEFAULT`, unless the prefix is empty. An empty end is unbounded.
-    pub(crate) fn range(self, prefix: &[u8]) -> (Bytes, Bytes) {
-        let start = match (self, prefix) {
-            (Space::TxnV1 | Space::RawV1, _) => prefix.to_vec(),
-            (Space::TxnV2, []) => {
-                return (Bytes::from_static(b"x\0\0\0"), Bytes::from_static(b"x\x01"));
-            }
-            (Space::RawV2, []) => b"r".to_vec(),
-            (Space::TxnV2, _) => [b"x\0\0\0", prefix].concat(),
-            (Space::RawV2, _) => [b"r\0\0\0", prefix].concat(),
+    /// Returns the range of a scope in this key space, or `None` if the scope excludes it. An empty
+    /// end is unbounded.
+    pub(crate) fn range(self, scope: Scope<'_>) -> Option<(Bytes, Bytes)> {
+        let [_, high, middle, low] = scope.keyspace_id.unwrap_or(0).to_be_bytes();
+        let in_keyspace = |mode: u8| {
+            let (start, mut end) =
+                with_prefix([&[mode, high, middle, low][..], scope.prefix].concat());
+            // A carry into the keyspace's ID shortens the end, which must have a whole ID.
+            end.resize(end.len().max(4), 0);
+            (start, end)
         };
-        let kept = start.iter().rposition(|byte| *byte != 0xff);
-        let end = kept.map_or(Vec::new(), |last| {
-            [&start[..last], &[start[last] + 1]].concat()
-        });
-        (start.into(), end.into())
+        let (start, end) = match self {
+            Space::TxnV1 | Space::RawV1 if scope.keyspace_id.is_some() => return None,
+            Space::TxnV1 | Space::RawV1 => with_prefix(scope.prefix.to_vec()),
+            Space::TxnV2 if scope.is_whole() => (b"x\0\0\0".to_vec(), b"x\x01".to_vec()),
+            Space::RawV2 if scope.is_whole() => with_prefix(b"r".to_vec()),
+            Space::TxnV2 => in_keyspace(b'x'),
+            Space::RawV2 => in_keyspace(b'r'),
+        };
+        Some((start.into(), end.into()))
+    }
+
+    /// Returns the ID of a key's keyspace, if a named keyspace other than `DEFAULT` can have it.
+    pub(crate) fn keyspace_id(self, key: &[u8]) -> Option<u32> {
+        let (Space::TxnV2 | Space::RawV2, &[_, high, middle, low, ..]) = (self, key) else {
+            return None;
+        };
+        let id = u32::from_be_bytes([0, high, middle, low]);
+        (1..=KEYSPACE_ID_MAX).contains(&id).then_some(id)
     }
 
     /// Encodes a key like a region boundary, so that the two can be compared.
@@ -96,7 +145,34 @@ mod tests {
             (Space::TxnV2, b"ab", b"x\0\0\0ab", b"x\0\0\0ac"),
         ];
         for (space, prefix, start, end) in cases {
-            assert_eq!(space.range(prefix), (start.into(), end.into()), "{space}");
+            let scope = Scope {
+                keyspace_id: None,
+                prefix,
+            };
+            assert_eq!(
+                space.range(scope),
+                Some((start.into(), end.into())),
+                "{space}"
+            );
+        }
+    }
+
+    #[test]
+    fn a_keyspace_covers_exactly_its_keys() {
+        type Key = &'static [u8];
+        let cases: [(Space, u32, Key, Key, Key); 3] = [
+            (Space::RawV2, 0, b"", b"r\0\0\0", b"r\0\0\x01"),
+            (Space::TxnV2, 255, b"", b"x\0\0\xff", b"x\0\x01\0"),
+            (Space::RawV2, 7, b"a", b"r\0\0\x07a", b"r\0\0\x07b"),
+        ];
+        for (space, id, prefix, start, end) in cases {
+            let scope = Scope {
+                keyspace_id: Some(id),
+                prefix,
+            };
+            assert_eq!(space.range(scope), Some((start.into(), end.into())), "{id}");
+            assert_eq!(Space::RawV1.range(scope), None);
+            assert_eq!(Space::TxnV1.range(scope), None);
         }
     }
 }

@@ -13,7 +13,7 @@ use strata_backup::salvage::{Survivor, salvage};
 use strata_backup::{Progress, Space, Stage};
 use strata_proto::kvrpcpb::Op;
 use strata_proto::raft_serverpb::PeerState;
-use strata_proto::stratapb::{ArchiveHeader, LockRecord, RawSpace};
+use strata_proto::stratapb::{AccessPolicy, ArchiveHeader, LockRecord, RawSpace};
 use strata_sim::swarm::Plan;
 use strata_sim::txn_history::{OPENING_BALANCE, balance_of};
 use strata_sim::{
@@ -94,7 +94,8 @@ fn salvage_with_snapshots(
 
 fn salvage_survivors(survivors: &[Survivor<'_, MemEngine>]) -> Salvaged {
     let (mut archive, warnings) = (Vec::new(), Warnings::default());
-    salvage(survivors, ArchiveHeader::default(), &mut archive, &warnings).unwrap();
+    let (header, policy) = (ArchiveHeader::default(), AccessPolicy::default());
+    salvage(survivors, header, &policy, &mut archive, &warnings).unwrap();
     let (mut reader, mut pairs) = (Reader::new(&archive[..]).unwrap(), BTreeMap::new());
     while let Some(block) = reader.next_block().unwrap() {
         pairs.extend(

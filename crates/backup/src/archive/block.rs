@@ -30,6 +30,11 @@ pub struct Block {
 }
 
 impl Block {
+    /// Returns the keyspace ID of each key that a named keyspace could hold.
+    pub(crate) fn keyspace_ids(&self) -> impl Iterator<Item = u32> {
+        (self.pairs.iter()).filter_map(|pair| self.space.keyspace_id(&pair.key))
+    }
+
     /// Returns the total size of the block's keys and values.
     #[must_use]
     pub fn bytes(&self) -> u64 {

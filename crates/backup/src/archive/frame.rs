@@ -86,7 +86,8 @@ impl<R: Read> Frames<R> {
         }
     }
 
-    pub(super) fn read_preamble(&mut self) -> Result<(), ArchiveError> {
+    /// Returns the format version.
+    pub(super) fn read_preamble(&mut self) -> Result<u32, ArchiveError> {
         let found = self.read_up_to(PREAMBLE_BYTES as usize)?;
         if found.is_empty() {
             return Err(ArchiveError::Empty);
@@ -99,7 +100,7 @@ impl<R: Read> Frames<R> {
         };
         let version = u32::from_be_bytes([a, b, c, d]);
         match version {
-            VERSION if found == preamble(version) => Ok(()),
+            1..=VERSION if found == preamble(version) => Ok(version),
             1.. if found == preamble(version) => Err(ArchiveError::Newer(version)),
             _ => Err(ArchiveError::Corrupt {
                 offset: 0,

@@ -24,8 +24,18 @@ pub(crate) use read::read_block_at;
 pub use read::{Reader, verify};
 pub use write::Writer;
 
-/// The format version that this release writes, and the highest version that it reads.
-pub const VERSION: u32 = 1;
+/// The highest format version that this release reads and writes.
+pub const VERSION: u32 = 2;
+
+/// Returns the format version of an archive with this header. It is the lowest one that can express
+/// the header, because a release that reads only format 1 would ignore the later fields.
+#[must_use]
+pub fn version(header: &ArchiveHeader) -> u32 {
+    match header.keyspace_id.is_none() && header.keyspaces.is_empty() && header.users.is_empty() {
+        true => 1,
+        false => 2,
+    }
+}
 
 /// Why an archive cannot be read or written.
 #[derive(Debug, thiserror::Error)]
@@ -39,7 +49,7 @@ pub enum ArchiveError {
     NotAnArchive,
     /// A later release wrote the archive.
     #[error(
-        "the archive has format {0}, but this version reads only format {VERSION}: use a newer version"
+        "the archive has format {0}, but this version reads only formats up to {VERSION}: use a newer version"
     )]
     Newer(u32),
     /// The input ends before the end of the trailer.

@@ -7,9 +7,9 @@ use prost::Message;
 use strata_proto::stratapb::{ArchiveHeader, ArchiveTrailer, StoredPair, Version1Use};
 
 use super::frame::{self, BLOCK, Frames, HEADER, PREAMBLE_BYTES, TRAILER};
-use super::{ArchiveError, Block, Summary, Tally};
-use crate::space::Api;
-use crate::{Progress, Space, Stage};
+use super::{ArchiveError, Block, Summary, Tally, version};
+use crate::space::{Api, Scope};
+use crate::{Progress, Space, Stage, policy};
 
 /// Reads an archive. Each block is verified before it is returned, but only the trailer proves that
 /// no block is missing.
@@ -27,11 +27,15 @@ impl<R: Read> Reader<R> {
     /// The input is not an intact archive of a known version.
     pub fn new(input: R) -> Result<Self, ArchiveError> {
         let mut frames = Frames { input, offset: 0 };
-        frames.read_preamble()?;
+        let format = frames.read_preamble()?;
         let (kind, payload) = frames.read(0)?;
         let header = ArchiveHeader::decode(payload).ok();
-        let header =
-            header.filter(|header| kind == HEADER && Version1Use::try_from(header.api_v1).is_ok());
+        let header = header.filter(|header| {
+            kind == HEADER
+                && Version1Use::try_from(header.api_v1).is_ok()
+                && version(header) == format
+                && policy::is_well_formed(header)
+        });
         let reason = "the header is malformed";
         let header = header.ok_or(ArchiveError::Corrupt {
             offset: PREAMBLE_BYTES,
@@ -86,7 +90,9 @@ impl<R: Read> Reader<R> {
             return Err(corrupt("keys are out of order"));
         }
         // A restore checks the target only within the header's range, so no key may lie outside it.
-        let (start, end) = block.space.range(&self.header.prefix);
+        let contradiction = || corrupt("a key contradicts the header");
+        let range = block.space.range(Scope::of(&self.header));
+        let (start, end) = range.ok_or_else(contradiction)?;
         let is_raw = matches!(block.space.api(), Api::Raw(_));
         let belongs = |pair: &StoredPair| {
             pair.key >= start
@@ -96,7 +102,7 @@ impl<R: Read> Reader<R> {
         let has_space =
             block.space != Space::TxnV1 || self.header.api_v1() == Version1Use::Transactional;
         if !has_space || !block.pairs.iter().all(belongs) {
-            return Err(corrupt("a key contradicts the header"));
+            return Err(contradiction());
         }
         self.blocks += 1;
         Ok(Some(block))

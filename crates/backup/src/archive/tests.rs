@@ -3,7 +3,8 @@
 use std::io::Write;
 
 use prost::Message;
-use strata_proto::stratapb::{ArchiveTrailer, Version1Use};
+use strata_proto::keyspacepb::KeyspaceMeta;
+use strata_proto::stratapb::{ArchiveTrailer, User, Version1Use};
 
 use super::frame::{BLOCK, Frames, HEADER, TRAILER};
 use super::*;
@@ -80,7 +81,7 @@ fn frames(bytes: &[u8]) -> Vec<Frame> {
 
 /// Builds an archive with id 1 from arbitrary frames, with valid checksums.
 fn seal(frames: &[Frame]) -> Vec<u8> {
-    let mut bytes = frame::preamble(VERSION);
+    let mut bytes = frame::preamble(1);
     for ((kind, payload), seed) in frames.iter().zip([0].into_iter().chain(2..)) {
         frame::write(&mut bytes, *kind, payload, seed).unwrap();
     }
@@ -93,6 +94,45 @@ fn format_1_archive_stays_readable() {
         pairs(include_bytes!("../../testdata/format-1.strata")),
         sample()
     );
+}
+
+/// Returns a header for each field of format 2.
+fn later_headers() -> [ArchiveHeader; 3] {
+    let mut headers = [header(1), header(1), header(1)];
+    headers[0].keyspace_id = Some(0);
+    headers[1].keyspaces.push(KeyspaceMeta {
+        id: 7,
+        name: "shop".into(),
+        ..KeyspaceMeta::default()
+    });
+    headers[2].users.push(User {
+        name: "alice".into(),
+        ..User::default()
+    });
+    headers
+}
+
+#[test]
+fn only_keyspaces_and_users_need_format_2() {
+    assert!(write(header(1), &sample()).starts_with(&frame::preamble(1)));
+    for header in later_headers() {
+        let bytes = write(header.clone(), &[]);
+        assert!(bytes.starts_with(&frame::preamble(2)));
+        assert_eq!(verify(&bytes[..], &()).unwrap().header, header);
+        assert!(error(&seal(&frames(&bytes))).contains("header is malformed"));
+    }
+}
+
+#[test]
+fn bad_input_archive_of_a_keyspace_holds_no_other_keys() {
+    let [of_default, mut unknown, _] = later_headers();
+    for (space, pair) in sample() {
+        let is_inside = space == Space::RawV2;
+        let bytes = write(of_default.clone(), &[(space, pair)]);
+        assert_eq!(verify(&bytes[..], &()).is_ok(), is_inside, "{space}");
+    }
+    unknown.keyspace_id = Some(8);
+    assert!(error(&write(unknown, &[])).contains("header is malformed"));
 }
 
 #[test]

@@ -7,7 +7,7 @@ use strata_proto::stratapb::{ArchiveHeader, ArchiveTrailer, StoredPair};
 
 use super::block::BlockBuilder;
 use super::frame::{self, BLOCK, HEADER, PREAMBLE_BYTES, TRAILER};
-use super::{ArchiveError, Summary, Tally, VERSION};
+use super::{ArchiveError, Summary, Tally, version};
 use crate::Space;
 
 /// Writes an archive. Until [`Writer::finish`] is called, the output has no trailer, and readers
@@ -28,7 +28,7 @@ impl<W: Write> Writer<W> {
     /// Writing the output failed.
     pub fn new(mut output: W, header: ArchiveHeader) -> Result<Self, ArchiveError> {
         output
-            .write_all(&frame::preamble(VERSION))
+            .write_all(&frame::preamble(version(&header)))
             .map_err(ArchiveError::Write)?;
         let bytes = frame::write(&mut output, HEADER, &header.encode_to_vec(), 0);
         Ok(Writer {

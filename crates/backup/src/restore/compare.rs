@@ -13,6 +13,7 @@ use strata_proto::stratapb::{ArchiveHeader, ArchiveTotals, StoredPair, Version1U
 use crate::archive::{bytes_of, count, sum};
 use crate::cluster::Cluster;
 use crate::pace::Pace;
+use crate::space::Scope;
 use crate::{Error, Result, Space};
 
 /// Precision of the expiry buckets. A bucket's width is at most `1 / 2^PRECISION_BITS` of the time
@@ -84,7 +85,7 @@ pub(super) async fn compare(
             continue;
         }
         let (mut target, mut now_ms) = (Sums::new(archive.start_ms), 0);
-        let read = cluster.read((space, &header.prefix), timestamp, async |page| {
+        let read = cluster.read((space, Scope::of(header)), timestamp, async |page| {
             target.add(space, &page.pairs);
             now_ms = page.clock_ms.max(now_ms);
             pace.pass(page.pairs.iter().map(bytes_of).sum()).await;

@@ -3,15 +3,20 @@
 //! 1. Verify: a file is read completely before anything is written (`source`). A pipe can be read
 //!    only once, so each of its blocks is checked just before it is written.
 //! 2. Check: the target must have this archive's restore marker, or no data in the archive's range.
-//!    The target is unchanged up to this point.
-//! 3. Begin: the target adopts the archive's API v1 mode, and records the restore marker.
+//!    Its keyspaces and users must not conflict with the archive's (`plan`). The target is
+//!    unchanged up to this point.
+//! 3. Begin: the target adopts the archive's API v1 mode, records the restore marker, and creates
+//!    the keyspaces (`access`).
 //! 4. Write: the range is split (`split`), and blocks are written concurrently (`write`). Writing a
 //!    block is idempotent, so the progress in the marker may lag behind the writes.
-//! 5. Compare: the target is read back and compared with the archive (`compare`). Then the marker
-//!    is removed.
+//! 5. Compare: the target is read back and compared with the archive (`compare`).
+//! 6. End: keyspaces that were disabled are disabled again, and users are added on request. Then
+//!    the marker is removed.
 
+mod access;
 mod compare;
 mod marker;
+mod plan;
 mod source;
 mod split;
 mod write;
@@ -20,16 +25,21 @@ use std::num::NonZeroU64;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use strata_access::find_keyspace;
 use strata_client::RawClient;
 use strata_proto::stratapb::{ArchiveHeader, UpdateRestore, Version1Use};
+use strata_raftstore::ACCESS_LEVEL;
 
 use crate::archive::Summary;
 use crate::cluster::Cluster;
 use crate::hold::Hold;
 use crate::pace::Pace;
+use crate::space::Scope;
 use crate::{Error, Progress, Result, Space, Stage};
+pub use access::Added;
 use marker::Marker;
 pub use marker::abandon;
+use plan::Keyspaces;
 pub use source::Input;
 use source::{Source, Verified};
 
@@ -39,6 +49,8 @@ pub struct RestoreOptions {
     pub run_id: u64,
     /// Accept a salvaged archive.
     pub allow_salvaged: bool,
+    /// Also add the archive's users and grants that the target lacks.
+    pub users: bool,
     /// Maximum bytes of keys and values per second.
     pub rate_limit: Option<NonZeroU64>,
     /// Receives the progress.
@@ -56,6 +68,8 @@ pub struct Restored {
     pub resumed_blocks: Option<u64>,
     /// How long splitting and writing took.
     pub write_time: Duration,
+    /// The users and grants that this run has added.
+    pub added: Added,
 }
 
 /// Restores an archive, or resumes its restore.
@@ -76,35 +90,58 @@ pub async fn restore(
     let cluster = Cluster::new(client).await?;
     // Check the target now to fail early, because verifying the archive may take an hour. The check
     // is repeated afterwards.
-    check_target(&cluster, &header).await?;
+    check(&cluster, &header, options.users).await?;
     let start_ms = cluster.txn.timestamp().await?.physical as u64;
     let source = source.verify(start_ms, options.progress.clone()).await?;
-    let is_resumed = check_target(&cluster, &header).await?;
+    let (is_resumed, keyspaces) = check(&cluster, &header, options.users).await?;
+    keyspaces.check_data(source.keyspace_ids())?;
     if header.api_v1() != Version1Use::Undecided {
         client.admin().set_api_v1(header.api_v1()).await?;
     }
     let marker = Marker::begin(client.admin(), header.id, options.run_id).await?;
     let resumed_blocks = is_resumed.then_some(marker.blocks_done());
-    match complete(&cluster, source, marker, &options).await {
+    match complete(&cluster, source, &keyspaces, marker, &options).await {
         Ok(restored) => Ok(Restored {
             resumed_blocks,
             ..restored
         }),
-        Err(error @ (Error::Superseded | Error::Mismatch { .. })) => Err(error),
+        Err(error @ (Error::Superseded | Error::Mismatch { .. } | Error::Conflict(_))) => {
+            Err(error)
+        }
         Err(error) => Err(Error::Unfinished(Box::new(error))),
     }
+}
+
+/// Adds the archive's users and grants that the cluster lacks, and nothing else. This completes a
+/// restore that ran without [`RestoreOptions::users`].
+///
+/// # Errors
+/// The archive is salvaged without permission, a user or grant conflicts with the cluster, or a
+/// call failed. Calling again adds the remaining ones.
+pub async fn restore_users(
+    client: &RawClient,
+    header: &ArchiveHeader,
+    allow_salvaged: bool,
+    progress: &dyn Progress,
+) -> Result<Added> {
+    if header.salvaged && !allow_salvaged {
+        return Err(Error::Salvaged);
+    }
+    access::add_users(&Cluster::new(client).await?, header, progress).await
 }
 
 async fn complete(
     cluster: &Cluster,
     source: Verified,
+    keyspaces: &Keyspaces,
     marker: Marker,
     options: &RestoreOptions,
 ) -> Result<Restored> {
+    access::change_keyspaces(cluster, &keyspaces.before, &*options.progress).await?;
     let began = Instant::now();
     options.progress.begin(Stage::Writing, source.total_bytes());
     let mut pace = Pace::new(options.progress.clone(), options.rate_limit);
-    let (summary, expected) = write::write(cluster, source, &marker, &mut pace).await?;
+    let (summary, expected) = write::write(cluster, source, keyspaces, &marker, &mut pace).await?;
     let write_time = began.elapsed();
 
     let hold = Hold::acquire(cluster, format!("restore-{:016x}", options.run_id)).await?;
@@ -119,18 +156,51 @@ async fn complete(
         &mut pace,
     ))
     .await?;
+    access::change_keyspaces(cluster, &keyspaces.after, &*options.progress).await?;
+    let added = match options.users {
+        true => access::add_users(cluster, &summary.header, &*options.progress).await?,
+        false => Added::default(),
+    };
     marker.end().await?;
     Ok(Restored {
         summary,
         expired: expected.expired(),
         resumed_blocks: None,
         write_time,
+        added,
     })
 }
 
 /// Checks that the archive can be restored into the target. Returns whether this resumes an
-/// incomplete restore of the same archive.
-async fn check_target(cluster: &Cluster, header: &ArchiveHeader) -> Result<bool> {
+/// incomplete restore of the same archive, and what to do with the keyspaces.
+async fn check(
+    cluster: &Cluster,
+    header: &ArchiveHeader,
+    with_users: bool,
+) -> Result<(bool, Keyspaces)> {
+    if !header.keyspaces.is_empty() || (with_users && !header.users.is_empty()) {
+        cluster.await_level(ACCESS_LEVEL, Error::OldTarget).await?;
+    }
+    let mut policy = cluster.policy().await?;
+    let mut scope = Scope::of(header);
+    // A keyspace can be created only under an ID that holds no data, even outside the prefix.
+    if header
+        .keyspaces
+        .iter()
+        .any(|keyspace| find_keyspace(&policy, &keyspace.name).is_none())
+    {
+        scope.prefix = &[];
+    }
+    let keyspaces = Keyspaces::plan(header, &mut policy)?;
+    if with_users {
+        plan::users(header, policy)?;
+    }
+    Ok((check_data(cluster, header, scope).await?, keyspaces))
+}
+
+/// Checks that the target has this archive's restore marker, and returns true, or that it has no
+/// data in `scope`.
+async fn check_data(cluster: &Cluster, header: &ArchiveHeader, scope: Scope<'_>) -> Result<bool> {
     match cluster
         .raw
         .admin()
@@ -149,7 +219,7 @@ async fn check_target(cluster: &Cluster, header: &ArchiveHeader) -> Result<bool>
     }
     let timestamp = cluster.txn.timestamp().await?;
     for space in Space::ALL {
-        if cluster.has_data((space, &header.prefix), timestamp).await? {
+        if cluster.has_data((space, scope), timestamp).await? {
             return Err(Error::NotEmpty(space));
         }
     }

@@ -4,6 +4,7 @@
 //! leader the bottleneck. If the archive is a file, verifying it has found the offset of every
 //! block, so blocks for several regions are read and written in turn.
 
+use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::Read;
 use std::sync::Arc;
@@ -50,6 +51,7 @@ pub(super) struct Index {
     boundaries: Vec<Bytes>,
     /// Bytes of keys and values in each block.
     bytes: Vec<u64>,
+    keyspace_ids: BTreeSet<u32>,
 }
 
 /// The next action of a restore.
@@ -99,7 +101,7 @@ impl Source {
             let mut chooser = Boundaries::new(reader.header(), start_ms);
             let (mut regions, mut boundaries, mut bytes) =
                 (vec![Vec::new()], Vec::new(), Vec::new());
-            let mut offset = reader.offset();
+            let (mut offset, mut keyspace_ids) = (reader.offset(), BTreeSet::new());
             while let Some(block) = reader.next_block()? {
                 if let Some(boundary) = chooser.before(&block) {
                     boundaries.push(boundary);
@@ -108,6 +110,7 @@ impl Source {
                 regions[boundaries.len()].push((block.number, offset));
                 offset = reader.offset();
                 sums.add(block.space, &block.pairs);
+                keyspace_ids.extend(block.keyspace_ids());
                 bytes.push(block.bytes());
                 progress.advance(block.bytes());
             }
@@ -117,6 +120,7 @@ impl Source {
                 regions,
                 boundaries,
                 bytes,
+                keyspace_ids,
             };
             Ok(Verified::File(Box::new(index), file))
         };
@@ -129,6 +133,14 @@ impl Verified {
         match self {
             Verified::File(index, _) => Some(index.summary.total().bytes),
             Verified::Stream(..) => None,
+        }
+    }
+
+    /// Returns the keyspace IDs under which a file has data. Those of a stream are not known yet.
+    pub(super) fn keyspace_ids(&self) -> Vec<u32> {
+        match self {
+            Verified::File(index, _) => index.keyspace_ids.iter().copied().collect(),
+            Verified::Stream(..) => Vec::new(),
         }
     }
 

@@ -10,6 +10,7 @@ use tokio::sync::{Semaphore, mpsc};
 
 use super::compare::Sums;
 use super::marker::Marker;
+use super::plan::Keyspaces;
 use super::source::{Step, Verified, join};
 use super::split::split;
 use crate::archive::{Block, Summary};
@@ -44,6 +45,7 @@ impl Done {
 pub(super) async fn write(
     cluster: &Cluster,
     source: Verified,
+    keyspaces: &Keyspaces,
     marker: &Marker,
     pace: &mut Pace,
 ) -> Result<(Summary, Sums)> {
@@ -64,6 +66,7 @@ pub(super) async fn write(
                 Step::Split(boundaries) => split(&cluster.raw, boundaries).await?,
                 Step::Skip(bytes) => pace.progress.advance(bytes),
                 Step::Write(block) => {
+                    keyspaces.check_data(block.keyspace_ids())?;
                     let bytes = block.bytes();
                     let mib = bytes.div_ceil(1 << 20).clamp(1, IN_FLIGHT_MIB_MAX.into());
                     let permit = capacity.acquire_many(mib as u32).await;

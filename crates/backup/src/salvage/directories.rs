@@ -26,6 +26,8 @@ struct Directory {
     copy: PathBuf,
     dir: SalvagedDir,
     decisions: ClusterDecisions,
+    /// Whether the decisions are empty because their record is unreadable.
+    lacks_decisions: bool,
 }
 
 /// Returns engine options with small memory limits, because every block is read only once and the
@@ -49,6 +51,7 @@ impl Directory {
     fn new(path: &Path, copy: PathBuf, dir: SalvagedDir) -> Result<Self> {
         let key = keys::cluster_decisions();
         let decisions = record::get(&dir.kv, Cf::Raft, RecordKind::ClusterDecisions, &key);
+        let lacks_decisions = decisions.is_err();
         // If the decisions are unreadable, the API v1 mode is inferred from the data.
         let decisions: ClusterDecisions = decisions.unwrap_or(None).unwrap_or_default();
         if decisions.level > strata_raftstore::KNOWN_LEVEL {
@@ -62,6 +65,7 @@ impl Directory {
             copy,
             dir,
             decisions,
+            lacks_decisions,
         })
     }
 
@@ -186,7 +190,14 @@ impl Directories {
             let shown = strata_scheduler::client_cluster_id(decisions, header.cluster_id);
             header.cluster_id = shown.unwrap_or(header.cluster_id);
         }
-        salvage(&stores, header, output, &progress)
+        if (self.opened.iter()).all(|directory| directory.lacks_decisions) {
+            progress.warn("no directory has a readable list of keyspaces and users: the archive holds the data of keyspaces without their names");
+        }
+        let policies =
+            (self.opened.iter()).filter_map(|directory| directory.decisions.access.as_ref());
+        let newest = policies.max_by_key(|policy| policy.version);
+        let policy = newest.cloned().unwrap_or_default();
+        salvage(&stores, header, &policy, output, &progress)
     }
 }
 

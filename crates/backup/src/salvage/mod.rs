@@ -24,7 +24,7 @@ use std::ops::ControlFlow;
 use strata_client::txn::ApiVersion;
 use strata_proto::kvrpcpb::{self, KeyRange};
 use strata_proto::metapb::Region;
-use strata_proto::stratapb::{ArchiveHeader, RawSpace, StoredPair, Version1Use};
+use strata_proto::stratapb::{AccessPolicy, ArchiveHeader, RawSpace, StoredPair, Version1Use};
 use strata_raftstore::dump;
 use strata_storage::snapshot::{SnapshotEngine, SnapshotManager};
 use strata_storage::{Cf, Engine, ReadView, keys};
@@ -32,7 +32,7 @@ use strata_txn::SalvagedRanges;
 
 use crate::archive::{Summary, Writer, bytes_of};
 use crate::space::Api;
-use crate::{Error, Progress, Result, Space, Stage};
+use crate::{Error, Progress, Result, Space, Stage, policy};
 use choose::{Part, Quality, Replica, choose, merged};
 use damage::WithoutLocks;
 pub use directories::Directories;
@@ -54,14 +54,15 @@ pub struct Survivor<'a, E: SnapshotEngine> {
     pub snapshots: SnapshotManager<E::Files>,
 }
 
-/// Writes an archive of the stores' data. Marks `header` as salvaged and adds the missing ranges to
-/// it.
+/// Writes an archive of the stores' data. Marks `header` as salvaged, and adds the missing ranges
+/// and the keyspaces and users of `access` to it.
 ///
 /// # Errors
 /// The output or a copy cannot be written, or a record is malformed although its checksum matches.
 pub fn salvage<E: SnapshotEngine>(
     stores: &[Survivor<'_, E>],
     mut header: ArchiveHeader,
+    access: &AccessPolicy,
     output: impl Write,
     progress: &dyn Progress,
 ) -> Result<Summary> {
@@ -92,12 +93,17 @@ pub fn salvage<E: SnapshotEngine>(
         ControlFlow::Break(())
     })?;
     progress.begin(Stage::Reading, None);
+    policy::record(&mut header, access);
+    let deleted = policy::deleted_ids(access);
     let mut writer = Writer::new(output, header)?;
     for (space, ranges) in Space::ALL.into_iter().zip(&ranges) {
         let mut written = Ok(());
         let mut write = |pair: StoredPair| {
             progress.advance(bytes_of(&pair));
-            written = writer.push(space, &pair);
+            let keyspace_id = space.keyspace_id(&pair.key);
+            if keyspace_id.is_none_or(|id| !deleted.contains(&id)) {
+                written = writer.push(space, &pair);
+            }
             if written.is_ok() {
                 ControlFlow::Continue(())
             } else {

@@ -20,10 +20,11 @@ fn rate(word: &str) -> Result<NonZeroU64, String> {
 
 These commands retry a request for six times --timeout, so they survive the failure of a node.")]
 pub enum BackupCommand {
-    /// Back up a live cluster: raw and transactional data, of API v1 and v2.
+    /// Back up a live cluster: raw and transactional data, keyspaces, users and grants.
     #[command(after_help = "Examples:
   strata backup create nightly.strata --rate-limit 20MiB
   strata backup create users.strata --prefix user/
+  strata backup create shop.strata --keyspace shop
   strata backup create - | gpg --encrypt --recipient backups > nightly.strata.gpg
 
 Transactional data is a snapshot at one timestamp. Raw data includes every write that was
@@ -32,6 +33,9 @@ earlier one only when it is complete.")]
     Create {
         /// Archive to write, or `-` for stdout.
         file: PathBuf,
+        /// Back up only this keyspace and the grants on it. --prefix then applies inside it.
+        #[arg(long, value_name = "NAME")]
+        keyspace: Option<String>,
         /// Back up only the keys that start with this prefix.
         #[arg(long)]
         prefix: Option<String>,
@@ -53,16 +57,24 @@ earlier one only when it is complete.")]
     /// Restore an archive into a cluster that has no data in the archive's range.
     #[command(after_help = "Examples:
   strata backup restore nightly.strata
+  strata backup restore nightly.strata --users
   gpg --decrypt nightly.strata.gpg | strata backup restore -
 
 Keep clients away from the restored keys until the command has succeeded. After an
-interruption, run it again to resume.")]
+interruption, run it again to resume. Keyspaces keep their names and IDs. A restore never
+changes an existing role or grant, and never enables access control.")]
     Restore {
         /// Archive to read, or `-` for stdin. A file is verified before anything is written.
         file: PathBuf,
         /// Accept a salvaged archive, which may lack writes or hold partial transactions.
         #[arg(long)]
         allow_salvaged: bool,
+        /// Also add the archive's users and grants that the cluster lacks.
+        #[arg(long)]
+        users: bool,
+        /// Add only those users and grants, after a restore without --users.
+        #[arg(long, conflicts_with_all = ["users", "rate_limit"])]
+        users_only: bool,
         /// Maximum size of the keys and values written or compared per second, such as 20MiB.
         #[arg(long, value_name = "SIZE", value_parser = rate)]
         rate_limit: Option<NonZeroU64>,

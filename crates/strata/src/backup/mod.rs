@@ -4,7 +4,6 @@ mod report;
 
 use std::fs::{File, Permissions};
 use std::io::{self, IsTerminal, Read, Seek};
-use std::num::NonZeroU64;
 use std::os::fd::AsFd;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
@@ -48,12 +47,14 @@ pub fn run(global: &Global, command: BackupCommand) -> Outcome {
         match command {
             BackupCommand::Create {
                 file,
+                keyspace,
                 prefix,
                 hex,
                 rate_limit,
             } => {
                 let options = CreateOptions {
                     archive_id: random_id()?,
+                    keyspace,
                     prefix: text::parse(&prefix.unwrap_or_default(), hex)?,
                     rate_limit,
                     progress: bar.clone(),
@@ -64,8 +65,25 @@ pub fn run(global: &Global, command: BackupCommand) -> Outcome {
             BackupCommand::Restore {
                 file,
                 allow_salvaged,
+                users_only: true,
+                ..
+            } => restore_users(global, &file, allow_salvaged, bar.clone()).await,
+            BackupCommand::Restore {
+                file,
+                allow_salvaged,
+                users,
+                users_only: false,
                 rate_limit,
-            } => restore(global, &file, allow_salvaged, rate_limit, bar.clone()).await,
+            } => {
+                let options = RestoreOptions {
+                    run_id: random_id()?,
+                    allow_salvaged,
+                    users,
+                    rate_limit,
+                    progress: bar.clone(),
+                };
+                restore(global, &file, options, &bar).await
+            }
             BackupCommand::Abandon => abandon(global).await,
             BackupCommand::Salvage {
                 file,
@@ -172,36 +190,44 @@ async fn create(global: &Global, path: &Path, options: CreateOptions, bar: &Stag
     destination.finish(global, &summary)
 }
 
-async fn verify(global: &Global, path: &Path, bar: Arc<StageBar>) -> Outcome {
+async fn verified(path: &Path, bar: &Arc<StageBar>) -> Result<Summary, Failure> {
     let (input, progress) = (open_input(path)?, bar.clone());
     let summary = on_thread(move || archive::verify(input, &*progress)).await;
     let summary = summary.map_err(strata_backup::Error::from)?;
     bar.clear();
+    Ok(summary)
+}
+
+async fn verify(global: &Global, path: &Path, bar: Arc<StageBar>) -> Outcome {
+    let summary = verified(path, &bar).await?;
     let text = || format!("{}\n\nthe archive is intact", report::text(&summary));
     output::print(global.format, &report::json(&summary), text)
 }
 
-async fn restore(
-    global: &Global,
-    path: &Path,
-    allow_salvaged: bool,
-    rate_limit: Option<NonZeroU64>,
-    bar: Arc<StageBar>,
-) -> Outcome {
+async fn restore(global: &Global, path: &Path, options: RestoreOptions, bar: &StageBar) -> Outcome {
     let mut file = open_input(path)?;
     let input = match file.metadata()?.is_file() && file.stream_position()? == 0 {
         true => Input::File(file),
         false => Input::Stream(Box::new(file)),
     };
-    let options = RestoreOptions {
-        run_id: random_id()?,
-        allow_salvaged,
-        rate_limit,
-        progress: bar.clone(),
+    let with_users = options.users;
+    let restored = match strata_backup::restore(&connect(global).await?, input, options).await {
+        Err(error @ strata_backup::Error::NotEmpty(_)) if with_users => {
+            return Err(Failure::error(format!(
+                "{error}, or use --users-only if the data is already restored"
+            )));
+        }
+        result => result?,
     };
-    let restored = strata_backup::restore(&connect(global).await?, input, options).await?;
     bar.clear();
-    let mut json = report::json(&restored.summary);
+    let users = restored.summary.header.users.len() as u64;
+    if !with_users && users > 0 {
+        output::note(&format!(
+            "the archive holds {}: to restore users and grants, repeat the command with --users-only",
+            output::count(users, "user")
+        ));
+    }
+    let mut json = report::restored_json(&restored.summary, restored.added);
     json["expired_keys"] = restored.expired.into();
     json["resumed"] = restored.resumed_blocks.is_some().into();
     json["skipped_blocks"] = restored.resumed_blocks.unwrap_or(0).into();
@@ -212,11 +238,38 @@ async fn restore(
             count => format!(", without {}", output::count(count, "expired key")),
         };
         let keys = output::count(restored.summary.total().pairs - restored.expired, "key");
+        let added = match with_users {
+            true => format!("{}\n", report::added_text(restored.added)),
+            false => String::new(),
+        };
         format!(
-            "{}\n\n{keys} restored{expired}; counts and checksums match",
+            "{}\n\n{added}{keys} restored{expired}; counts and checksums match",
             report::text(&restored.summary)
         )
     })
+}
+
+async fn restore_users(
+    global: &Global,
+    path: &Path,
+    allow_salvaged: bool,
+    bar: Arc<StageBar>,
+) -> Outcome {
+    let client = connect(global).await?;
+    let summary = verified(path, &bar).await?;
+    let added =
+        strata_backup::restore_users(&client, &summary.header, allow_salvaged, &*bar).await?;
+    output::print(
+        global.format,
+        &report::restored_json(&summary, added),
+        || {
+            format!(
+                "{}\n\n{}",
+                report::text(&summary),
+                report::added_text(added)
+            )
+        },
+    )
 }
 
 async fn abandon(global: &Global) -> Outcome {

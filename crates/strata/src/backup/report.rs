@@ -4,8 +4,8 @@ use std::sync::{Mutex, PoisonError};
 
 use indicatif::ProgressBar;
 use serde_json::{Value, json};
-use strata_backup::archive::{Summary, VERSION};
-use strata_backup::{Progress, Space, Stage};
+use strata_backup::archive::{Summary, version};
+use strata_backup::{Added, Progress, Space, Stage, keyspace_name};
 
 use crate::scheduling::api_v1_name;
 use crate::{output, progress, text};
@@ -61,6 +61,30 @@ fn json_name(space: Space) -> &'static str {
     }
 }
 
+fn only_keyspace(summary: &Summary) -> Option<&str> {
+    keyspace_name(&summary.header, summary.header.keyspace_id?)
+}
+
+fn grants(summary: &Summary) -> u64 {
+    let users = summary.header.users.iter();
+    users.map(|user| user.grants.len() as u64).sum()
+}
+
+pub fn restored_json(summary: &Summary, added: Added) -> Value {
+    let mut json = json(summary);
+    json["added_users"] = added.users.into();
+    json["added_grants"] = added.grants.into();
+    json
+}
+
+pub fn added_text(added: Added) -> String {
+    format!(
+        "{} and {} added",
+        output::count(added.users, "user"),
+        output::count(added.grants, "grant")
+    )
+}
+
 pub fn json(summary: &Summary) -> Value {
     let header = &summary.header;
     let spaces = Space::ALL
@@ -77,12 +101,16 @@ pub fn json(summary: &Summary) -> Value {
     });
     json!({
         "archive_id": format!("{:016x}", header.id),
-        "format": VERSION,
+        "format": version(header),
         "cluster_id": header.cluster_id,
         "created_ms": header.created_ms,
         "timestamp": (!header.salvaged).then_some(header.timestamp),
         "api_v1": api_v1_name(header.api_v1()),
         "prefix": text::to_json(&header.prefix, false),
+        "keyspace": only_keyspace(summary),
+        "keyspaces": header.keyspaces.len(),
+        "users": header.users.len(),
+        "grants": grants(summary),
         "salvaged": header.salvaged,
         "missing_ranges": Vec::from_iter(missing),
         "keys": summary.total().pairs,
@@ -107,6 +135,17 @@ pub fn text(summary: &Summary) -> String {
         output::bytes(summary.archive_bytes),
         api_v1_name(header.api_v1()),
     )];
+    if !header.keyspaces.is_empty() || !header.users.is_empty() {
+        lines.push(format!(
+            "{}, {} and {}",
+            output::count(header.keyspaces.len() as u64, "keyspace"),
+            output::count(header.users.len() as u64, "user"),
+            output::count(grants(summary), "grant"),
+        ));
+    }
+    if let Some(name) = only_keyspace(summary) {
+        lines.push(format!("only keyspace {name}"));
+    }
     if !header.prefix.is_empty() {
         lines.push(format!(
             "only keys that start with \"{}\"",

@@ -1,0 +1,147 @@
+//! The part of the access policy that an archive's header holds: keyspaces, users and grants.
+//!
+//! It omits deleted keyspaces, and whether access control is enabled.
+
+use std::collections::BTreeSet;
+
+use strata_access::{DEFAULT_KEYSPACE, KEYSPACE_ID_MAX, check_keyspace_name, check_user_name};
+use strata_proto::keyspacepb::{KeyspaceMeta, KeyspaceState};
+use strata_proto::stratapb::grant::Keys;
+use strata_proto::stratapb::{AccessPolicy, ArchiveHeader, Grant, Role, User};
+
+use crate::space::Scope;
+
+/// Returns whether a keyspace is enabled or disabled, so that its deletion has not begun.
+pub(crate) fn is_live(keyspace: &KeyspaceMeta) -> bool {
+    matches!(
+        KeyspaceState::try_from(keyspace.state),
+        Ok(KeyspaceState::Enabled | KeyspaceState::Disabled)
+    )
+}
+
+/// Returns the IDs of the keyspaces that are deleted or being deleted.
+pub(crate) fn deleted_ids(policy: &AccessPolicy) -> BTreeSet<u32> {
+    let deleted = policy.keyspaces.iter().filter(|known| !is_live(known));
+    deleted.map(|keyspace| keyspace.id).collect()
+}
+
+/// Returns the name that an archive has for a keyspace's ID.
+#[must_use]
+pub fn keyspace_name(header: &ArchiveHeader, id: u32) -> Option<&str> {
+    if id == 0 {
+        return Some(DEFAULT_KEYSPACE);
+    }
+    let position = (header.keyspaces).binary_search_by_key(&id, |keyspace| keyspace.id);
+    Some(header.keyspaces[position.ok()?].name.as_str())
+}
+
+/// Adds the keyspaces and grants that overlap the header's scope, and the users of these grants.
+/// An archive of all keys gets all users.
+pub(crate) fn record(header: &mut ArchiveHeader, policy: &AccessPolicy) {
+    let (scope, deleted) = (Scope::of(header), deleted_ids(policy));
+    let has_keyspace = |id: u32| scope.has_keyspace(id) && !deleted.contains(&id);
+    let overlaps = |grant: &Grant| match &grant.keys {
+        Some(Keys::Prefix(prefix)) => {
+            scope.keyspace_id.is_none()
+                && (prefix.starts_with(scope.prefix) || scope.prefix.starts_with(prefix))
+        }
+        Some(Keys::KeyspaceId(id)) => has_keyspace(*id),
+        None => false,
+    };
+    let (mut keyspaces, mut users) = (policy.keyspaces.clone(), policy.users.clone());
+    keyspaces.retain(|keyspace| has_keyspace(keyspace.id));
+    users.retain_mut(|user| {
+        user.grants.retain(overlaps);
+        scope.is_whole() || !user.grants.is_empty()
+    });
+    (header.keyspaces, header.users) = (keyspaces, users);
+}
+
+/// Returns whether all names in a header are valid, and it names every keyspace that it refers to.
+pub(crate) fn is_well_formed(header: &ArchiveHeader) -> bool {
+    let is_named = |id: u32| keyspace_name(header, id).is_some();
+    let is_keyspace = |keyspace: &KeyspaceMeta| {
+        (1..=KEYSPACE_ID_MAX).contains(&keyspace.id)
+            && Scope::of(header).has_keyspace(keyspace.id)
+            && check_keyspace_name(&keyspace.name).is_ok()
+            && is_live(keyspace)
+    };
+    let is_grant = |grant: &Grant| match &grant.keys {
+        Some(Keys::Prefix(_)) => true,
+        Some(Keys::KeyspaceId(id)) => is_named(*id),
+        None => false,
+    };
+    let is_user = |user: &User| {
+        check_user_name(&user.name).is_ok()
+            && Role::try_from(user.role).is_ok()
+            && user.grants.iter().all(is_grant)
+    };
+    header.keyspaces.is_sorted_by(|one, next| one.id < next.id)
+        && header.keyspaces.iter().all(is_keyspace)
+        && header.keyspace_id.is_none_or(is_named)
+        && header.users.iter().all(is_user)
+}
+
+#[cfg(test)]
+pub(crate) mod tests {
+    use super::*;
+
+    pub(crate) fn keyspace(id: u32, name: &str, state: KeyspaceState) -> KeyspaceMeta {
+        KeyspaceMeta {
+            id,
+            name: name.to_owned(),
+            state: state.into(),
+            ..KeyspaceMeta::default()
+        }
+    }
+
+    pub(crate) fn user(name: &str, role: Role, keys: &[Keys]) -> User {
+        let grant = |keys: &Keys| Grant {
+            keys: Some(keys.clone()),
+            read_only: false,
+        };
+        User {
+            name: name.to_owned(),
+            role: role.into(),
+            grants: keys.iter().map(grant).collect(),
+            id: 1,
+        }
+    }
+
+    #[test]
+    fn an_archive_holds_the_live_keyspaces_and_the_grants_of_its_scope() {
+        let (prefix, shop) = (Keys::Prefix("a/".into()), Keys::KeyspaceId(1));
+        let policy = AccessPolicy {
+            keyspaces: vec![
+                keyspace(1, "shop", KeyspaceState::Enabled),
+                keyspace(2, "paused", KeyspaceState::Disabled),
+                keyspace(3, "leaving", KeyspaceState::Archived),
+                keyspace(4, "gone", KeyspaceState::Tombstone),
+            ],
+            users: vec![
+                user("app", Role::Client, &[prefix, shop, Keys::KeyspaceId(3)]),
+                user("root", Role::Admin, &[]),
+            ],
+            ..AccessPolicy::default()
+        };
+        // Returns the IDs of the keyspaces, and each user's number of grants.
+        let recorded = |keyspace_id: Option<u32>, prefix: &'static str| {
+            let mut header = ArchiveHeader {
+                keyspace_id,
+                prefix: prefix.into(),
+                ..ArchiveHeader::default()
+            };
+            record(&mut header, &policy);
+            assert!(is_well_formed(&header));
+            (
+                Vec::from_iter(header.keyspaces.iter().map(|keyspace| keyspace.id)),
+                Vec::from_iter(header.users.iter().map(|user| user.grants.len())),
+            )
+        };
+        assert_eq!(recorded(None, ""), (vec![1, 2], vec![2, 0]));
+        assert_eq!(recorded(Some(1), "a/"), (vec![1], vec![1]));
+        assert_eq!(recorded(Some(2), ""), (vec![2], vec![]));
+        assert_eq!(recorded(None, "a/1"), (vec![], vec![1]));
+        assert_eq!(recorded(None, "b"), (vec![], vec![]));
+    }
+}

@@ -1,0 +1,66 @@
+//! Makes the planned changes to the target's keyspaces and users.
+
+use std::collections::BTreeMap;
+
+use strata_proto::stratapb::change_access_request::Change;
+use strata_proto::stratapb::{ArchiveHeader, ChangeKeyspaceRequest};
+use strata_raftstore::ACCESS_LEVEL;
+
+use super::plan;
+use crate::cluster::Cluster;
+use crate::{Error, Progress, Result};
+
+/// What a restore has added to the access policy.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Added {
+    /// Number of users.
+    pub users: u64,
+    /// Number of grants.
+    pub grants: u64,
+}
+
+pub(super) async fn change_keyspaces(
+    cluster: &Cluster,
+    requests: &[ChangeKeyspaceRequest],
+    progress: &dyn Progress,
+) -> Result<()> {
+    let (admin, mut unconfirmed) = (cluster.raw.admin(), BTreeMap::new());
+    for request in requests {
+        unconfirmed = admin.change_keyspace(request.clone()).await?.unconfirmed;
+    }
+    warn(&unconfirmed, "keyspaces", progress);
+    Ok(())
+}
+
+/// Adds the missing users and grants. Plans them anew, because the target's may have changed while
+/// the data was written.
+pub(super) async fn add_users(
+    cluster: &Cluster,
+    header: &ArchiveHeader,
+    progress: &dyn Progress,
+) -> Result<Added> {
+    let mut added = Added::default();
+    if header.users.is_empty() {
+        return Ok(added);
+    }
+    cluster.await_level(ACCESS_LEVEL, Error::OldTarget).await?;
+    let (admin, mut unconfirmed) = (cluster.raw.admin(), BTreeMap::new());
+    for change in plan::users(header, cluster.policy().await?)? {
+        match change {
+            Change::AddUser(_) => added.users += 1,
+            _ => added.grants += 1,
+        }
+        unconfirmed = admin.change_access(change).await?.unconfirmed;
+    }
+    warn(&unconfirmed, "users", progress);
+    Ok(added)
+}
+
+/// Names the stores that have not confirmed the last change. The others have all earlier ones too.
+fn warn(unconfirmed: &BTreeMap<u64, String>, what: &str, progress: &dyn Progress) {
+    for (store_id, reason) in unconfirmed {
+        progress.warn(&format!(
+            "store {store_id} has not confirmed the restored {what} ({reason})"
+        ));
+    }
+}
