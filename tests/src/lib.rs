@@ -16,6 +16,7 @@
 //! | region splits in the background | [`Splits`] |
 //! | faults of all kinds, with a [`network`] and clocks ([`NodeClocks`]) for each node | [`nemesis`] |
 //! | the published client of another language | [`ClientProgram`] |
+//! | applications under access control | [`Cluster::start_shared`], [`Cluster::check_sharing`] |
 //!
 //! Invariants
 //! * A test waits for a condition for at most [`DEADLINE`], and asserts on elapsed time only if
@@ -49,7 +50,10 @@ mod wait;
 pub use acknowledged::Acknowledged;
 pub use binary::strata_binary;
 pub use client_program::{CLIENT_DEADLINE, ClientProgram, client_dir, has_tools};
-pub use cluster::{Cluster, ClusterOptions, Host, RAFT_ENGINE, STABLE_LEADERS, WHOLE_LOGS};
+pub use cluster::{
+    APPLICATIONS, Cluster, ClusterOptions, Host, RAFT_ENGINE, STABLE_LEADERS, SharingStep,
+    WHOLE_LOGS,
+};
 pub use command::{Finished, Running, strata};
 pub use http_get::{HttpResponse, http_get};
 pub use load::{Load, LoadOptions, Recorded};

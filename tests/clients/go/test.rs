@@ -13,6 +13,7 @@ use nix::sys::signal::Signal;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
+use strata_client::CertificateFiles;
 use strata_tests::{
     ClientProgram, Cluster, ClusterOptions, Splits, client_dir, eventually, has_tools, is_soak,
 };
@@ -72,13 +73,17 @@ fn start(program: &Path, name: &str, what: &str, cluster: &Cluster) -> ClientPro
         command.env("BACKOFF_WEIGHT", "10");
     }
     if cluster.security.is_some() {
-        let files = cluster.certificates();
-        command
-            .env("STRATA_SECURITY_CA_PATH", files.ca)
-            .env("STRATA_SECURITY_CERT_PATH", files.certificate)
-            .env("STRATA_SECURITY_KEY_PATH", files.key);
+        secure(&mut command, cluster.certificates());
     }
     ClientProgram::start(name, command)
+}
+
+/// Makes a program connect with these certificates.
+fn secure(command: &mut Command, files: CertificateFiles) {
+    command
+        .env("STRATA_SECURITY_CA_PATH", files.ca)
+        .env("STRATA_SECURITY_CERT_PATH", files.certificate)
+        .env("STRATA_SECURITY_KEY_PATH", files.key);
 }
 
 /// Starts a cluster in which a region is split every second.

@@ -1,14 +1,16 @@
 //! Tests transactions with two versions of the Go client: the newest, and v2.0.7, which JuiceFS and
 //! SeaweedFS use. The Go test program is in `txn/`.
 
-use super::build;
 use super::txn_program::{self, txn_cluster};
+use super::{build, secure};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use strata_storage::memcomparable;
 use strata_tests::nemesis::{NemesisOptions, run_nemesis};
 use strata_tests::network::between;
-use strata_tests::{ClientProgram, Cluster, eventually, eventually_sync, has_tools, strata};
+use strata_tests::{
+    APPLICATIONS, ClientProgram, Cluster, eventually, eventually_sync, has_tools, strata,
+};
 
 const VERSIONS: [&str; 2] = ["new", "v207"];
 const API_VERSIONS: [&str; 2] = ["v1", "v2"];
@@ -87,6 +89,29 @@ async fn go_client_misuse_does_not_harm_transactions() {
             .succeeded()
             .await;
     }
+}
+
+/// Each user runs one program on its prefix, and one in its keyspace.
+#[tokio::test]
+async fn go_applications_share_a_cluster_while_a_node_restarts() {
+    if !has_tools("Go", &["go"]) {
+        return;
+    }
+    let _lock = ClientProgram::lock("go");
+    let program = program("new").await;
+    let mut cluster = Cluster::start_shared().await;
+    let mut programs = Vec::new();
+    for (user, neighbor) in APPLICATIONS {
+        for api in API_VERSIONS {
+            let mut command = Command::new(&program);
+            command.args(["sharing", api]).args(cluster.endpoints());
+            command.env("APPLICATION", user).env("NEIGHBOR", neighbor);
+            secure(&mut command, cluster.certificates_of(user));
+            let name = format!("go-sharing-{user}-{api}");
+            programs.push(ClientProgram::start(&name, command));
+        }
+    }
+    cluster.check_sharing_programs(programs).await;
 }
 
 #[test]

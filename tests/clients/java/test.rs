@@ -14,8 +14,10 @@ use std::process::Command;
 use std::time::Duration;
 
 use nix::sys::signal::Signal;
+use strata_client::CertificateFiles;
 use strata_tests::{
-    ClientProgram, Cluster, ClusterOptions, Splits, client_dir, eventually, has_tools, is_soak,
+    APPLICATIONS, ClientProgram, Cluster, ClusterOptions, Splits, client_dir, eventually,
+    has_tools, is_soak,
 };
 
 const REGIONS: u64 = 50;
@@ -64,6 +66,18 @@ async fn build() -> Option<PathBuf> {
 
 /// Starts one of the programs with the addresses of all nodes.
 fn start(name: &str, dir: &std::path::Path, cluster: &Cluster, args: &[&str]) -> ClientProgram {
+    let files = cluster.security.is_some().then(|| cluster.certificates());
+    start_with(name, dir, cluster, files, args)
+}
+
+/// Like [`start`], with the certificates that the program presents.
+fn start_with(
+    name: &str,
+    dir: &std::path::Path,
+    cluster: &Cluster,
+    files: Option<CertificateFiles>,
+    args: &[&str],
+) -> ClientProgram {
     let mut java = Command::new("java");
     // The programs are too short-lived to benefit from the optimising compiler or a parallel
     // collector.
@@ -71,8 +85,7 @@ fn start(name: &str, dir: &std::path::Path, cluster: &Cluster, args: &[&str]) ->
     if !is_soak() {
         java.args(LONG_TIMEOUTS);
     }
-    if cluster.security.is_some() {
-        let files = cluster.certificates();
+    if let Some(files) = files {
         java.arg("-Dtikv.tls_enable=true")
             .arg(format!(
                 "-Dtikv.trust_cert_collection={}",
@@ -290,4 +303,20 @@ async fn java_bank_keeps_its_total_while_regions_split_and_a_node_restarts() {
         ["v1", "v2"].map(|api| start("Transactions", &dir, cluster, &["bank", api]))
     })
     .await;
+}
+
+/// Covers only prefixes, because the client cannot name a keyspace.
+#[tokio::test]
+async fn java_applications_share_a_cluster_while_a_node_restarts() {
+    let _lock = ClientProgram::lock("java");
+    let Some(dir) = build().await else {
+        return;
+    };
+    let mut cluster = Cluster::start_shared().await;
+    let programs = APPLICATIONS.map(|(user, neighbor)| {
+        let files = Some(cluster.certificates_of(user));
+        let args = ["sharing", "v1", user, neighbor];
+        start_with("Transactions", &dir, &cluster, files, &args)
+    });
+    cluster.check_sharing_programs(programs.into()).await;
 }

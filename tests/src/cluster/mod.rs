@@ -1,15 +1,17 @@
 //! A cluster of node processes in a temporary directory.
 
+mod access;
 mod bootstrap;
 mod join;
 mod options;
 
+pub use access::{APPLICATIONS, SharingStep};
 pub use options::{ClusterOptions, Host, STABLE_LEADERS};
 
 use crate::http_get::page;
 use crate::{HttpResponse, Node, NodeSpec, ReservedPort, SyncRecord, SyncShim, eventually};
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use strata_client::{CertificateFiles, Options, RawClient, RegionInfo, Security};
 use strata_socket::authority::Authority;
@@ -22,6 +24,7 @@ pub struct Cluster {
     nodes: Vec<Option<Node>>,
     ports: Vec<ReservedPort>,
     dir: Option<TempDir>,
+    authority: OnceLock<Authority>,
     /// The TLS configuration with which the test connects to the nodes.
     pub security: Option<Arc<Security>>,
 }
@@ -29,6 +32,8 @@ pub struct Cluster {
 /// The node that uses the Raft engine `log`, unless the test chooses an engine. The other nodes use
 /// the default, so that one cluster covers both engines.
 const LOG_FILES_NODE: u64 = 2;
+/// The common name in [`Cluster::certificates`].
+const NODE_USER: &str = "node";
 /// The environment variable that selects the Raft engine.
 pub const RAFT_ENGINE: &str = "STRATA_STORAGE_RAFT_ENGINE";
 /// The environment variable for a node's memory limit. The harness sets it for every node, so that
@@ -136,6 +141,7 @@ impl Cluster {
             specs,
             ports,
             dir: Some(dir),
+            authority: OnceLock::new(),
             security: None,
         };
         if options.tls {
@@ -153,13 +159,22 @@ impl Cluster {
     /// # Panics
     /// If the certificates cannot be written.
     pub fn certificates(&self) -> CertificateFiles {
+        self.certificates_of(NODE_USER)
+    }
+
+    /// Returns the certificates with this common name, creating them on first use.
+    ///
+    /// # Panics
+    /// If the certificates cannot be written.
+    pub fn certificates_of(&self, user: &str) -> CertificateFiles {
         let dir = self.dir.as_ref().expect("the directory exists");
-        let dir = dir.path().join("tls");
+        let dir = dir.path().join("tls").join(user);
         if !dir.exists() {
-            let authority = Authority::new("test").expect("an authority");
-            let signed = authority.sign("node", &["127.0.0.1", "localhost"], 4000);
+            let create = || Authority::new("test").expect("an authority");
+            let authority = self.authority.get_or_init(create);
+            let signed = authority.sign(user, &["127.0.0.1", "localhost"], 4000);
             let signed = signed.expect("a certificate");
-            signed.write(&authority, &dir).expect("files");
+            signed.write(authority, &dir).expect("files");
         }
         CertificateFiles::in_dir(&dir)
     }

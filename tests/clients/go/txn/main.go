@@ -3,8 +3,10 @@
 //	calls v1|v2 PD...      reads, writes, conflicts, locks and garbage collection, in every mode
 //	bank v1|v2 PD...       transfers between accounts until told to stop
 //	defaults v1|v2 PD...   one transaction per input line, with the client's default settings
+//	sharing v1|v2 PD...    one of two applications under access control: see sharing.go
 //	MISUSE v1|v2 PD...     one of the cases in misuse.go
 //
+// If the environment names certificates, as it does for strata, connections use TLS.
 // A line is printed for each step. The client logs to the same output.
 package main
 
@@ -36,11 +38,16 @@ var (
 )
 
 func main() {
-	expect(len(os.Args) > 3, "usage: %s calls|bank|defaults|MISUSE v1|v2 PD...", os.Args[0])
+	expect(len(os.Args) > 3, "usage: %s calls|bank|defaults|sharing|MISUSE v1|v2 PD...", os.Args[0])
 	if !isSoak && os.Args[1] != "defaults" {
 		kv.DefaultVars.BackOffWeight = backoffWeight
 		// A commit that takes longer than this window falls back to two phases.
 		config.UpdateGlobal(func(conf *config.Config) { conf.TiKVClient.AsyncCommit.SafeWindow = hangTime })
+	}
+	if ca := os.Getenv("STRATA_SECURITY_CA_PATH"); ca != "" {
+		files := config.NewSecurity(
+			ca, os.Getenv("STRATA_SECURITY_CERT_PATH"), os.Getenv("STRATA_SECURITY_KEY_PATH"), nil)
+		config.UpdateGlobal(func(conf *config.Config) { conf.Security = files })
 	}
 	var options []txnkv.ClientOpt
 	if os.Args[2] == "v2" {
@@ -56,6 +63,8 @@ func main() {
 		bank()
 	case "defaults":
 		defaults()
+	case "sharing":
+		sharing()
 	default:
 		runMisuse(os.Args[1])
 	}

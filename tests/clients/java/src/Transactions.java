@@ -28,7 +28,8 @@ import org.tikv.txn.TwoPhaseCommitter;
  * Runs transactions with the client, which offers snapshot reads and the steps of an optimistic
  * two-phase commit. Ends with an exception at the first wrong result.
  *
- * <p>Arguments: the nodes, {@code calls} or {@code bank}, and {@code v1} or {@code v2}.
+ * <p>Arguments: the nodes, {@code calls}, {@code bank} or {@code sharing}, and {@code v1} or {@code
+ * v2}. {@link Sharing} also takes the names of its user and of the other one.
  */
 public class Transactions {
   /** The test splits regions at every thousandth key, and between the accounts. */
@@ -43,7 +44,7 @@ public class Transactions {
   private static final int STEPS_PER_REPORT = 5;
 
   /** Only detects a hang. */
-  private static final int HANG_MS = 120_000;
+  static final int HANG_MS = 120_000;
 
   /** The client retries even a write conflict until its backoff budget is spent. */
   private static final int CONFLICT_BUDGET_MS = 200;
@@ -52,11 +53,11 @@ public class Transactions {
   private static final int AUDIT_BUDGET_MS = 1000;
 
   private static final long SHORT_TTL_MS = 1;
-  private static final long TRANSFER_TTL_MS = 1000;
+  static final long TRANSFER_TTL_MS = 1000;
   private static final long LONG_TTL_MS = 3_600_000;
 
-  private static TiSession session;
-  private static KVClient reader;
+  static TiSession session;
+  static KVClient reader;
 
   public static void main(String[] args) throws Exception {
     // The client's threads would keep the JVM alive.
@@ -72,6 +73,8 @@ public class Transactions {
     if (args[1].equals("bank")) {
       bank();
       System.out.println("the total is unchanged");
+    } else if (args[1].equals("sharing")) {
+      Sharing.run(args[0], args[3], args[4]);
     } else {
       readsAndWrites();
       conflicts();
@@ -84,7 +87,7 @@ public class Transactions {
   }
 
   /** The steps of one commit. The first key is the primary; an empty value deletes a key. */
-  private static class Commit {
+  static class Commit {
     private final NavigableMap<String, String> pairs;
     private final TwoPhaseCommitter committer;
     private final int budgetMs;
@@ -294,7 +297,7 @@ public class Transactions {
     return reader.get(string(key), timestamp).toStringUtf8();
   }
 
-  private static Map<String, String> batchGet(List<String> keys, long timestamp, int budgetMs) {
+  static Map<String, String> batchGet(List<String> keys, long timestamp, int budgetMs) {
     List<ByteString> list = keys.stream().map(Transactions::string).collect(Collectors.toList());
     // A KVClient would apply the locks that one read may skip to later reads as well.
     try (KVClient client = session.createKVClient()) {
@@ -313,28 +316,35 @@ public class Transactions {
     try {
       call.run();
     } catch (RuntimeException error) {
-      for (Throwable cause = error; cause != null; cause = cause.getCause()) {
-        Object details = cause instanceof KeyException ? ((KeyException) cause).getKeyErr() : "";
-        if ((cause + " " + details).contains(text)) {
-          return;
-        }
+      if (mentions(error, text)) {
+        return;
       }
       throw error;
     }
     throw new AssertionError("no error with \"" + text + "\"");
   }
 
-  private static void expect(boolean holds, String what) {
+  static boolean mentions(Throwable error, String text) {
+    for (Throwable cause = error; cause != null; cause = cause.getCause()) {
+      Object details = cause instanceof KeyException ? ((KeyException) cause).getKeyErr() : "";
+      if ((cause + " " + details).contains(text)) {
+        return true;
+      }
+    }
+    return false;
+  }
+
+  static void expect(boolean holds, String what) {
     if (!holds) {
       throw new AssertionError(what);
     }
   }
 
-  private static long now() {
+  static long now() {
     return session.getTimestamp().getVersion();
   }
 
-  private static BackOffer budget(int milliseconds) {
+  static BackOffer budget(int milliseconds) {
     return ConcreteBackOffer.newCustomBackOff(milliseconds);
   }
 
@@ -364,7 +374,7 @@ public class Transactions {
     return text.getBytes(StandardCharsets.UTF_8);
   }
 
-  private static ByteString string(String text) {
+  static ByteString string(String text) {
     return ByteString.copyFromUtf8(text);
   }
 }

@@ -1,0 +1,137 @@
+//! Applications that share a cluster through the unmodified `tikv-client` crate.
+
+use strata_proto::PERMISSION_DENIED;
+use strata_tests::{APPLICATIONS, Cluster, DEADLINE, SharingStep, eventually};
+use tikv_client::{
+    CheckLevel, Config, Key, RawClient, Result, Transaction, TransactionClient, TransactionOptions,
+};
+
+/// The clients of one user, in API v1 or in one keyspace.
+struct Clients {
+    raw: RawClient,
+    transactions: TransactionClient,
+}
+
+impl Clients {
+    async fn connect(cluster: &Cluster, user: &str, keyspace: Option<&str>) -> Self {
+        let files = cluster.certificates_of(user);
+        let mut config = Config::default().with_timeout(DEADLINE);
+        config = config.with_security(files.ca, files.certificate, files.key);
+        if let Some(keyspace) = keyspace {
+            config = config.with_keyspace(keyspace);
+        }
+        let raw = RawClient::new_with_config(cluster.endpoints(), config.clone());
+        let transactions = TransactionClient::new_with_config(cluster.endpoints(), config);
+        Self {
+            raw: raw.await.unwrap(),
+            transactions: transactions.await.unwrap(),
+        }
+    }
+
+    async fn begin(&self) -> Result<Transaction> {
+        let options = TransactionOptions::new_optimistic().drop_check(CheckLevel::None);
+        self.transactions.begin_with_options(options).await
+    }
+
+    async fn commit(&self, key: Key, value: &str) -> Result<()> {
+        let mut txn = self.begin().await?;
+        txn.put(key, value).await?;
+        txn.commit().await.map(drop)
+    }
+
+    async fn read(&self, key: Key) -> Result<Option<Vec<u8>>> {
+        let mut txn = self.begin().await?;
+        txn.get(key).await
+    }
+
+    async fn scan(&self, limit: u32) -> Result<Vec<Key>> {
+        let mut txn = self.begin().await?;
+        let keys = txn.scan_keys(.., limit).await?;
+        Ok(keys.collect())
+    }
+
+    async fn gc(&self) -> Result<bool> {
+        let now = self.transactions.current_timestamp().await?;
+        self.transactions.gc(now).await
+    }
+}
+
+/// Repeats a call until it succeeds or is refused, because the client's retries do not always
+/// outlast a restart. Returns `None` if it is refused.
+async fn settled<T, F: Future<Output = Result<T>>>(call: impl Fn() -> F) -> Option<T> {
+    eventually("a call to succeed or be refused", || async {
+        match call().await {
+            Ok(response) => Ok(Some(response)),
+            Err(error) if error.to_string().contains(PERMISSION_DENIED) => Ok(None),
+            Err(error) => Err(error.to_string()),
+        }
+    })
+    .await
+}
+
+struct Application {
+    user: &'static str,
+    own: Clients,
+    neighbor: &'static str,
+    /// This user's clients for the neighbor's keys.
+    foreign: Clients,
+    written: Vec<Key>,
+}
+
+impl Application {
+    async fn write(&mut self) {
+        let own = &self.own;
+        let key = Key::from(format!("{}/{}", self.user, self.written.len()));
+        settled(|| own.raw.put(key.clone(), "raw")).await.unwrap();
+        settled(|| own.commit(key.clone(), "txn")).await.unwrap();
+        let value = settled(|| own.raw.get(key.clone())).await.unwrap();
+        assert_eq!(value.unwrap(), b"raw");
+        let value = settled(|| own.read(key.clone())).await.unwrap();
+        assert_eq!(value.unwrap(), b"txn");
+        self.written.push(key);
+    }
+
+    async fn check(&self) {
+        let (own, foreign) = (&self.own, &self.foreign);
+        let key = Key::from(format!("{}/0", self.neighbor));
+        assert_eq!(settled(|| foreign.raw.put(key.clone(), "x")).await, None);
+        assert_eq!(settled(|| foreign.raw.get(key.clone())).await, None);
+        assert_eq!(settled(|| foreign.commit(key.clone(), "x")).await, None);
+        assert_eq!(settled(|| foreign.read(key.clone())).await, None);
+
+        // In API v1, this client ends an unbounded raw scan after the first region, which holds
+        // the keys of both users.
+        let limit = 4 * self.written.len() as u32;
+        let keys = settled(|| own.raw.scan_keys(.., limit)).await;
+        assert_eq!(keys.unwrap(), self.written);
+        assert_eq!(settled(|| own.scan(limit)).await.unwrap(), self.written);
+        assert_eq!(settled(|| own.gc()).await, Some(true));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn rust_applications_share_a_cluster_while_a_node_restarts() {
+    let mut cluster = Cluster::start_shared().await;
+    let mut applications = Vec::new();
+    for (user, neighbor) in APPLICATIONS {
+        for (own, foreign) in [(None, None), (Some(user), Some(neighbor))] {
+            applications.push(Application {
+                user,
+                own: Clients::connect(&cluster, user, own).await,
+                neighbor,
+                foreign: Clients::connect(&cluster, user, foreign).await,
+                written: Vec::new(),
+            });
+        }
+    }
+    cluster
+        .check_sharing(async |step| {
+            for application in &mut applications {
+                match step {
+                    SharingStep::Write => application.write().await,
+                    SharingStep::Check => application.check().await,
+                }
+            }
+        })
+        .await;
+}
