@@ -9,12 +9,15 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use strata_proto::stratapb::change_grant::Keys;
 use strata_tests::{
-    ClientProgram, Cluster, DEADLINE, ReservedPort, client_dir, eventually_sync, has_tools,
-    reserve_consecutive,
+    APPLICATIONS, ClientProgram, Cluster, DEADLINE, ReservedPort, client_dir, eventually_sync,
+    has_tools, reserve_consecutive,
 };
 
 const FILES_PER_STEP: usize = 200;
+/// A filer reads this key at startup without its `keyPrefix`, and exits if that fails.
+const STORE_ID_KEY: &str = "filer.store.id";
 /// The flags for all ports that `weed server` listens on. The first port serves files over HTTP.
 const PORT_FLAGS: [&str; 6] = [
     "filer.port",
@@ -51,10 +54,24 @@ struct Filer {
 
 impl Filer {
     async fn start(program: &Path, cluster: &Cluster, one_pc: bool) -> Self {
+        let (name, settings) = (format!("1pc-{one_pc}"), format!("enable_1pc = {one_pc}"));
+        Self::start_with(program, cluster, &name, &settings).await
+    }
+
+    /// Starts a filer with the certificate and the prefix of a user.
+    async fn start_as(program: &Path, cluster: &Cluster, user: &str) -> Self {
+        let files = cluster.certificates_of(user);
+        let settings = format!(
+            "keyPrefix = \"{user}/\"\nca_path = {:?}\ncert_path = {:?}\nkey_path = {:?}",
+            files.ca, files.certificate, files.key
+        );
+        Self::start_with(program, cluster, user, &settings).await
+    }
+
+    async fn start_with(program: &Path, cluster: &Cluster, name: &str, settings: &str) -> Self {
         let directory = tempfile::tempdir().unwrap();
         let endpoints = cluster.endpoints_flag();
-        let settings =
-            format!("[tikv]\nenabled = true\npdaddrs = \"{endpoints}\"\nenable_1pc = {one_pc}\n");
+        let settings = format!("[tikv]\nenabled = true\npdaddrs = \"{endpoints}\"\n{settings}\n");
         std::fs::write(directory.path().join("filer.toml"), settings).unwrap();
         let ports = reserve_consecutive(PORT_FLAGS.len() as u16).expect("free ports");
         let mut command = Command::new(program);
@@ -69,7 +86,7 @@ impl Filer {
             command.arg(format!("-{flag}={}", port.number()));
         }
         let filer = Self {
-            _process: ClientProgram::start(&format!("seaweedfs-1pc-{one_pc}"), command),
+            _process: ClientProgram::start(&format!("seaweedfs-{name}"), command),
             ports,
             _directory: directory,
         };
@@ -178,5 +195,43 @@ async fn seaweedfs_keeps_its_metadata_while_each_node_is_killed() {
         for (number, path) in paths.iter().enumerate() {
             assert_eq!(filer.call("GET", path, "").unwrap(), content(number));
         }
+    }
+}
+
+#[tokio::test]
+async fn two_filers_share_a_cluster_as_two_users_while_a_node_restarts() {
+    if !has_tools("Go", &["go"]) {
+        return;
+    }
+    let _lock = ClientProgram::lock("go");
+    let program = build().await;
+    let mut cluster = Cluster::start_shared().await;
+    let mut filers = Vec::new();
+    for (user, _) in APPLICATIONS {
+        cluster.grant(user, Keys::Prefix(STORE_ID_KEY.into())).await;
+        filers.push(Filer::start_as(&program, &cluster, user).await);
+    }
+    // Both filers use the same directory, with different files.
+    let write = |numbers: std::ops::Range<usize>| {
+        for (index, filer) in filers.iter().enumerate() {
+            let first = index * FILES_PER_STEP;
+            filer.write("/data", first + numbers.start..first + numbers.end);
+        }
+    };
+    write(0..FILES_PER_STEP / 4);
+    cluster.kill(2);
+    write(FILES_PER_STEP / 4..FILES_PER_STEP / 2);
+    cluster.start_node(2);
+    write(FILES_PER_STEP / 2..FILES_PER_STEP);
+    cluster.wait_ready().await;
+
+    // Listings and deletions scan without an end key. The second filer's files outlive the
+    // deletion of the first one's.
+    for (index, filer) in filers.iter().enumerate() {
+        let numbers = index * FILES_PER_STEP..(index + 1) * FILES_PER_STEP;
+        let paths: Vec<_> = numbers.map(|number| path("/data", number)).collect();
+        assert_eq!(filer.list("/data"), paths);
+        filer.call("DELETE", "/data?recursive=true", "").unwrap();
+        assert!(filer.call("GET", &paths[0], "").is_err());
     }
 }
