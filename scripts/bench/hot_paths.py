@@ -94,11 +94,12 @@ def write_part(part, value):
                        encoding="utf-8")
 
 
-def listed():
-    """Operations of each path, by its name."""
+def listed(*flags: str) -> dict[str, int]:
+    """Operations of each path, by its name. `flags` are those of `hot-paths list`."""
     if not os.access(PROGRAM, os.X_OK):
         raise Failure(f"{PROGRAM} is missing: make build")
-    out = subprocess.run([PROGRAM, "list"], check=True, stdout=subprocess.PIPE, text=True).stdout
+    out = subprocess.run([PROGRAM, "list", *flags], check=True, stdout=subprocess.PIPE,
+                         text=True).stdout
     return {line.split("\t")[0]: int(line.split("\t")[1]) for line in out.splitlines()}
 
 

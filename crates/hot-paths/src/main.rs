@@ -16,7 +16,7 @@
 //! That would take twice as long and include RocksDB's background work, which varies between runs.
 //!
 //! Invariant: the same build always does the same work. No path uses a clock or random numbers,
-//! except those that run a whole node ([`server`]).
+//! except those that run a whole node ([`server`], [`secure_server`]).
 
 mod cluster;
 mod idle;
@@ -28,6 +28,7 @@ mod raft_group;
 mod raft_log;
 mod raft_replica;
 mod rocks;
+mod secure_server;
 mod server;
 mod store;
 
@@ -50,7 +51,11 @@ struct Options {
 enum Command {
     /// Print a line for each path: name, operations, and what an operation is, with tabs
     /// between them
-    List,
+    List {
+        /// List the paths that measure the cost of access control instead
+        #[arg(long)]
+        access: bool,
+    },
     /// Run one path
     Run {
         /// The path
@@ -69,8 +74,12 @@ enum Command {
 
 fn main() -> anyhow::Result<()> {
     match Options::parse().command {
-        Command::List => {
-            for path in &paths::PATHS {
+        Command::List { access } => {
+            let listed = match access {
+                true => &paths::ACCESS_PATHS[..],
+                false => &paths::PATHS[..],
+            };
+            for path in listed {
                 println!("{}\t{}\t{}", path.name, path.operations, path.operation);
             }
         }

@@ -12,6 +12,7 @@ use crate::peer_log::{LogAppend, LogRead};
 use crate::raft_group::RaftCommit;
 use crate::raft_log::RaftLogWrite;
 use crate::rocks::{RocksGet, RocksWrite};
+use crate::secure_server::SecureCall;
 use crate::server::{Call, ServerCall};
 use crate::store::{LeaseGet, StorePut};
 
@@ -170,9 +171,49 @@ pub static PATHS: [PathEntry; 18] = [
     },
 ];
 
+/// The paths that `scripts/bench/access_cost.py` compares. They run only on demand, because adding
+/// the users is slow.
+pub static ACCESS_PATHS: [PathEntry; 4] = [
+    PathEntry {
+        name: "server-tls-get",
+        operations: 4096,
+        operation: "a get over TLS, without the client",
+        prepare: |dir| Ok(Box::new(SecureCall::new(dir, Call::Get, 0)?)),
+    },
+    PathEntry {
+        name: "server-access-get",
+        operations: 4096,
+        operation: "a get over TLS among 1,000 users, without the client",
+        prepare: |dir| Ok(Box::new(SecureCall::new(dir, Call::Get, 1000)?)),
+    },
+    PathEntry {
+        name: "server-tls-put",
+        operations: 1024,
+        operation: "a put over TLS, without the client",
+        prepare: |dir| Ok(Box::new(SecureCall::new(dir, Call::Put, 0)?)),
+    },
+    PathEntry {
+        name: "server-access-put",
+        operations: 1024,
+        operation: "a put over TLS among 1,000 users, without the client",
+        prepare: |dir| Ok(Box::new(SecureCall::new(dir, Call::Put, 1000)?)),
+    },
+];
+
+/// Stands in for the [`ACCESS_PATHS`] in [`check_all`].
+static FEW_USERS: PathEntry = PathEntry {
+    name: "server-few-users",
+    operations: 0,
+    operation: "a get over TLS among two users",
+    prepare: |dir| Ok(Box::new(SecureCall::new(dir, Call::Get, 2)?)),
+};
+
 /// Returns the path with this name.
 pub fn find(name: &str) -> Option<&'static PathEntry> {
-    PATHS.iter().find(|path| path.name == name)
+    PATHS
+        .iter()
+        .chain(&ACCESS_PATHS)
+        .find(|path| path.name == name)
 }
 
 /// Runs each path for a few operations, and verifies that its check accepts the true count and
@@ -183,9 +224,9 @@ pub fn find(name: &str) -> Option<&'static PathEntry> {
 pub fn check_all(dir: &Path) -> anyhow::Result<()> {
     // A small count is enough, because the checks work with any number of operations.
     const OPERATIONS: u64 = 96;
-    for path in &PATHS {
+    for path in PATHS.iter().chain([&FEW_USERS]) {
         let named = PATHS.iter().filter(|other| other.name == path.name);
-        anyhow::ensure!(named.count() == 1, "two paths are called {}", path.name);
+        anyhow::ensure!(named.count() <= 1, "two paths are called {}", path.name);
         let dir = dir.join(path.name);
         std::fs::create_dir(&dir)?;
         let mut work = (path.prepare)(&dir).context(path.name)?;

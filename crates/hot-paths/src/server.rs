@@ -24,12 +24,13 @@ use tonic::transport::Channel;
 use crate::paths::{HotPath, check_count};
 
 /// Number of keys, which are written and read repeatedly.
-const KEYS: u64 = 512;
-const VALUE_BYTES: usize = 256;
+pub const KEYS: u64 = 512;
+/// Size of each value.
+pub const VALUE_BYTES: usize = 256;
 /// Timeout for starting the node, which is slow under callgrind.
-const START_MAX: Duration = Duration::from_secs(600);
+pub const START_MAX: Duration = Duration::from_secs(600);
 /// Pause between two lookups of the leader.
-const POLL: Duration = Duration::from_millis(50);
+pub const POLL: Duration = Duration::from_millis(50);
 
 /// The measured call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -40,24 +41,23 @@ pub enum Call {
     Put,
 }
 
-/// A single node and a client connected to it.
-pub struct ServerCall {
-    runtime: Runtime,
-    client: TikvClient<Channel>,
-    context: kvrpcpb::Context,
-    call: Call,
-    good: u64,
+/// A single node, which runs whenever a thread blocks on its runtime.
+pub struct Node {
+    /// Runs the node's tasks.
+    pub runtime: Runtime,
+    /// The address on which the node listens.
+    pub address: String,
     /// Stops the node when it is dropped.
     running: Option<oneshot::Sender<()>>,
-    node: JoinHandle<()>,
+    task: JoinHandle<()>,
 }
 
-impl ServerCall {
-    /// Starts a node with its data in `dir`, and writes all keys.
+impl Node {
+    /// Starts a node with its data in `dir`.
     ///
     /// # Errors
-    /// The node fails to start, or a put fails.
-    pub fn new(dir: &Path, call: Call) -> anyhow::Result<Self> {
+    /// No port is free, or the runtime cannot be created.
+    pub fn start(dir: &Path, config: Config) -> anyhow::Result<Self> {
         let runtime = Builder::new_current_thread().enable_all().build()?;
         let address = free_address()?;
         let options = NodeOptions {
@@ -71,26 +71,57 @@ impl ServerCall {
             cluster_token: None,
             regions: None,
             replicas: Some(1),
-            config: config(),
+            config,
             config_warnings: Vec::new(),
             build: String::new(),
         };
         let (running, stopped) = oneshot::channel::<()>();
-        let node = runtime.spawn(async move {
+        let task = runtime.spawn(async move {
             let stopped = async move { drop(stopped.await) };
             if let Err(error) = strata_server::node::run(options, stopped).await {
                 eprintln!("the node has stopped: {error}");
             }
         });
-        let (client, context) = runtime.block_on(connect(&address))?;
-        let mut served = Self {
+        Ok(Self {
             runtime,
+            address,
+            running: Some(running),
+            task,
+        })
+    }
+}
+
+impl Drop for Node {
+    /// Waits for the node to stop: its threads must not use RocksDB while static destructors run.
+    fn drop(&mut self) {
+        self.running = None;
+        let _ = self.runtime.block_on(&mut self.task);
+    }
+}
+
+/// A single node and a client connected to it.
+pub struct ServerCall {
+    node: Node,
+    client: TikvClient<Channel>,
+    context: kvrpcpb::Context,
+    call: Call,
+    good: u64,
+}
+
+impl ServerCall {
+    /// Starts a node with its data in `dir`, and writes all keys.
+    ///
+    /// # Errors
+    /// The node fails to start, or a put fails.
+    pub fn new(dir: &Path, call: Call) -> anyhow::Result<Self> {
+        let node = Node::start(dir, config())?;
+        let (client, context) = node.runtime.block_on(connect(&node.address))?;
+        let mut served = Self {
+            node,
             client,
             context,
             call: Call::Put,
             good: 0,
-            running: Some(running),
-            node,
         };
         served.run(KEYS)?;
         (served.call, served.good) = (call, 0);
@@ -98,16 +129,8 @@ impl ServerCall {
     }
 }
 
-impl Drop for ServerCall {
-    /// Waits for the node to stop: its threads must not use RocksDB while static destructors run.
-    fn drop(&mut self) {
-        self.running = None;
-        let _ = self.runtime.block_on(&mut self.node);
-    }
-}
-
 /// Returns generous timeouts, so that a slow machine adds few ticks to the count and no call fails.
-fn config() -> Config {
+pub fn config() -> Config {
     let mut config = Config::default();
     config.raft.tick_interval = Duration::from_millis(250);
     // Keep the election timeout short, because startup may have to wait for it.
@@ -157,9 +180,7 @@ fn key(number: u64) -> Bytes {
 
 impl HotPath for ServerCall {
     fn run(&mut self, operations: u64) -> anyhow::Result<()> {
-        let Self {
-            runtime, client, ..
-        } = self;
+        let (runtime, client) = (&self.node.runtime, &mut self.client);
         let (call, context) = (self.call, Some(self.context.clone()));
         self.good += runtime.block_on(async {
             let mut good = 0;
