@@ -1,10 +1,11 @@
-//! Administrative calls: status, leader transfer, splits, draining stores, watching regions and
-//! inspecting locks.
+//! Administrative calls: status, leader transfer, splits, draining stores, watching regions,
+//! inspecting locks, and managing users and keyspaces.
 
+mod access;
 mod merge;
 
 use crate::channels;
-use crate::scheduler::{first_line, is_final, timed};
+use crate::scheduler::{denial, first_line, is_final, timed};
 use crate::timestamps::leader_address;
 use crate::{Connection, Error, RegionInfo, Result, Scheduler};
 use bytes::Bytes;
@@ -48,7 +49,9 @@ impl Admin {
             Ok(members) => nodes.extend(leader_address(&members)),
             // Report the refusal, which may mean that this is the wrong cluster. Later
             // administrative calls could not detect that, because they carry no cluster ID.
-            Err(refused @ Error::Scheduler { .. }) => return Err(refused),
+            Err(refused @ (Error::Scheduler { .. } | Error::Refused { .. })) => {
+                return Err(refused);
+            }
             Err(_) => {}
         }
         for address in self.scheduler.nodes().in_turn() {
@@ -62,7 +65,8 @@ impl Admin {
     /// Returns all stores with their statistics, and the leader of region 1.
     ///
     /// # Errors
-    /// [`Error::Exhausted`] if no node responds in time.
+    /// [`Error::Refused`] if the caller is not an administrator, and [`Error::Exhausted`] if no node
+    /// responds in time.
     pub async fn status(&self) -> Result<stratapb::StatusResponse> {
         let mut budget = self.scheduler.budget();
         loop {
@@ -75,6 +79,7 @@ impl Admin {
                 match tokio::time::timeout(time, client.status(request)).await {
                     Ok(Ok(response)) => return Ok(response.into_inner()),
                     Ok(Err(status)) => {
+                        denial(&status).map_or(Ok(()), Err)?;
                         budget.note(format!("{address}: {}", channels::describe(&status)));
                     }
                     Err(_) => budget.note(format!("{address}: no status within {time:?}")),
@@ -355,6 +360,7 @@ impl Admin {
                 return Err(older_version(&address));
             }
             Ok(Err(status)) => {
+                denial(&status).map_or(Ok(()), Err)?;
                 return Err(failed(format!(
                     "{address}: {}",
                     channels::describe(&status)
@@ -435,7 +441,7 @@ impl Admin {
             tonic::Code::InvalidArgument => Error::Refused {
                 message: first_line(status.message()),
             },
-            _ => exhausted(&channels::describe(&status)),
+            _ => denial(&status).unwrap_or_else(|| exhausted(&channels::describe(&status))),
         };
         let silent = |_| exhausted("no response");
         let time = self.scheduler.options().operation_timeout;
@@ -473,10 +479,23 @@ impl Admin {
     where
         F: Future<Output = std::result::Result<tonic::Response<T>, tonic::Status>>,
     {
+        let attempt_timeout = self.scheduler.options().attempt_timeout;
+        self.call_any_node_within(attempt_timeout, call).await
+    }
+
+    /// Like [`Self::call_any_node`], with another timeout for each attempt.
+    async fn call_any_node_within<T, F>(
+        &self,
+        attempt_timeout: Duration,
+        call: impl Fn(Client, Duration) -> F,
+    ) -> Result<T>
+    where
+        F: Future<Output = std::result::Result<tonic::Response<T>, tonic::Status>>,
+    {
         let mut budget = self.scheduler.budget();
         loop {
             for address in self.nodes().await? {
-                let time = budget.next_attempt(self.scheduler.options().attempt_timeout)?;
+                let time = budget.next_attempt(attempt_timeout)?;
                 match tokio::time::timeout(time, call(self.client(&address)?, time)).await {
                     Ok(Ok(response)) => return Ok(response.into_inner()),
                     Ok(Err(status)) if status.code() == tonic::Code::Unimplemented => {
@@ -516,6 +535,7 @@ impl Admin {
                 match tokio::time::timeout(time, opening).await {
                     Ok(Ok(stream)) => return Ok(stream.into_inner()),
                     Ok(Err(status)) => {
+                        denial(&status).map_or(Ok(()), Err)?;
                         budget.note(format!("{address}: {}", channels::describe(&status)));
                     }
                     Err(_) => budget.note(format!("{address}: no stream within {time:?}")),

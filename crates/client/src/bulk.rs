@@ -4,6 +4,7 @@
 use crate::attempt::{Call, Kind};
 use crate::channels::MESSAGE_BYTES_MAX;
 use crate::raw::SendPart;
+use crate::raw_keys::RawKeys;
 use crate::scheduler::timed;
 use crate::txn::encode_key;
 use crate::{Connection, Error, RawClient, Result, Scheduler, Timestamp};
@@ -24,6 +25,14 @@ fn client(connection: Connection) -> BulkClient<Connection> {
 }
 
 impl RawClient {
+    /// Returns a client that routes keys as they are, because bulk calls name their own key space.
+    fn without_keyspace(&self) -> Self {
+        Self {
+            core: self.core.clone(),
+            keys: RawKeys::V1,
+        }
+    }
+
     /// Returns the first pairs of a range: about 1 MiB, read from one snapshot of one region. The
     /// bounds must be encoded like region boundaries. An empty `end` means no upper bound.
     ///
@@ -43,7 +52,8 @@ impl RawClient {
                     .await
             }
         };
-        let page = self.on_key(start, Kind::Read, send).await?.page;
+        let plain = self.without_keyspace();
+        let page = plain.on_key(start, Kind::Read, send).await?.page;
         let advances = |page: &DumpPage| page.next.is_empty() || page.next > start;
         page.filter(advances)
             .ok_or_else(|| Error::Malformed("a page is missing, or does not advance".into()))
@@ -77,11 +87,11 @@ impl RawClient {
         });
         let size: fn(&Routed) -> (&Bytes, usize) =
             |(key, pair)| (key, pair.key.len() + pair.value.len());
-        let routed = Vec::from_iter(routed);
+        let (routed, plain) = (Vec::from_iter(routed), self.without_keyspace());
         let (mut rest, mut count) = (&routed[..], routed.len());
         while !rest.is_empty() {
             count = count.min(rest.len());
-            match self
+            match plain
                 .on_batch(
                     rest[..count].to_vec(),
                     size,

@@ -3,6 +3,7 @@
 //! * [`RawClient`] reads and writes raw keys.
 //! * [`clerk`] executes raw writes exactly once.
 //! * [`txn`] provides transactions, which have their own errors and options.
+//! * [`Keyspace`] gives raw calls or transactions their own keys.
 //! * [`Admin`] inspects and manages a cluster.
 //!
 //! A client starts with the addresses of one or more nodes, and discovers the others from them. It
@@ -16,6 +17,8 @@
 //! * A write that may have been executed is never reported as failed: it returns
 //!   [`Error::Unknown`]. A write that returns [`Error::Exhausted`] has changed nothing, because
 //!   every attempt was refused before it was proposed.
+//! * A call that access control refuses fails at once, with [`Error::Refused`] or
+//!   [`TxnError::Refused`], unless an earlier attempt may have been executed.
 //! * Results that span several regions are in key order (descending for a reverse scan), and a
 //!   limit applies to all regions together.
 //! * Backoff is jittered by a random generator whose seed is set in the options.
@@ -32,9 +35,11 @@ pub mod clerk;
 mod connection;
 mod endpoints;
 mod error;
+mod keyspace;
 mod options;
 mod ranges;
 mod raw;
+mod raw_keys;
 mod replicas;
 mod scheduler;
 mod timestamps;
@@ -46,6 +51,7 @@ pub use cache::Route;
 pub use channels::normalize as normalize_endpoint;
 pub use connection::{Connection, ResponseBody};
 pub use error::{Error, Result};
+pub use keyspace::Keyspace;
 pub use options::Options;
 pub use ranges::{Checksum, Scan};
 pub use raw::{RawClient, Swapped};

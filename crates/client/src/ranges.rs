@@ -53,15 +53,6 @@ pub struct Checksum {
     pub bytes: u64,
 }
 
-/// Returns the smaller of two upper bounds, where empty means unbounded.
-fn lower_end(one: &Bytes, other: &Bytes) -> Bytes {
-    if one.is_empty() || (!other.is_empty() && other < one) {
-        other.clone()
-    } else {
-        one.clone()
-    }
-}
-
 /// Rejects a range whose end precedes its start.
 fn check_range(start: &Bytes, end: &Bytes) -> Result<()> {
     if !end.is_empty() && end < start {
@@ -115,19 +106,22 @@ impl RawClient {
         while left > 0 && (end.is_empty() || start < end) {
             let mut budget = self.scheduler().budget();
             let mut limit = page_rows(rows, bytes, remembered).min(rows_max).min(left);
-            let (route, page) = loop {
+            let (low, high, page) = loop {
                 let route = if scan.reverse {
-                    self.core.route_below(&end, &mut budget).await?
+                    let position = self.keys.end_position(&end);
+                    self.core.route_below(&position, &mut budget).await?
                 } else {
-                    self.core.route(&start, &mut budget).await?
+                    let position = self.keys.position(&start);
+                    self.core.route(&position, &mut budget).await?
                 };
-                let request = page_request(&route, &start, &end, limit, scan.reverse);
+                let (low, high) = self.keys.clip(&route.region, &start, &end)?;
+                let request = page_request(self.keys.range(&low, &high), limit, scan.reverse);
                 let request = kvrpcpb::RawScanRequest {
                     key_only: scan.keys_only,
                     ..request
                 };
                 match self.page(&route, request, &mut budget).await {
-                    Ok(Some(page)) => break (route, page),
+                    Ok(Some(page)) => break (low, high, page),
                     Ok(None) => {}
                     Err(Error::AnswerTooLarge { .. }) if limit > 1 => {
                         // The size estimate was too low. Shrink the page, and grow it gradually.
@@ -140,12 +134,12 @@ impl RawClient {
             // Perhaps only a few rows were large, so let the limit grow again.
             rows_max = (2 * rows_max).min(PAGE_ROWS_MAX);
             let full = page.len() >= limit;
-            let edge = page.last().map(|pair| pair.key.clone());
+            let edge = page.last().map(|pair| self.keys.user_key(pair.key.clone()));
             for pair in page {
                 rows += 1;
                 left -= 1;
                 bytes += pair.key.len() + pair.value.len();
-                visit(pair.key, pair.value);
+                visit(self.keys.user_key(pair.key), pair.value);
             }
             if let Some(row_bytes) = bytes.checked_div(rows) {
                 self.core.remember_row_bytes(scan.keys_only, row_bytes);
@@ -153,18 +147,13 @@ impl RawClient {
             match (scan.reverse, full, edge) {
                 (false, true, Some(last)) => start = successor(&last),
                 (true, true, Some(last)) => end = last,
-                (false, _, _) => {
-                    start = route.region.end_key.clone();
-                    if start.is_empty() {
-                        return Ok(());
-                    }
-                }
-                (true, _, _) => {
-                    end = route.region.start_key.clone();
-                    if end.is_empty() {
-                        return Ok(());
-                    }
-                }
+                (false, _, _) => start = high,
+                (true, _, _) => end = low,
+            }
+            // The scan has passed the last key or, in reverse, the empty key.
+            let reached = if scan.reverse { &end } else { &start };
+            if reached.is_empty() {
+                break;
             }
         }
         Ok(())
@@ -183,7 +172,8 @@ impl RawClient {
         );
         let response = self
             .core
-            .attempt(route, Kind::Read, budget, |mut call: Call| async move {
+            .attempt(route, Kind::Read, budget, |call: Call| async move {
+                let mut call = self.keys.with_api_version(call);
                 let request = kvrpcpb::RawScanRequest {
                     context: Some(call.context),
                     ..request
@@ -216,11 +206,14 @@ impl RawClient {
         check_range(&start, &end)?;
         while end.is_empty() || start < end {
             let mut budget = self.scheduler().budget();
-            let route = loop {
-                let route = self.core.route(&start, &mut budget).await?;
+            start = loop {
+                let position = self.keys.position(&start);
+                let route = self.core.route(&position, &mut budget).await?;
+                let (low, high) = self.keys.clip(&route.region, &start, &end)?;
+                let range = self.keys.range(&low, &high);
                 let request = kvrpcpb::RawDeleteRangeRequest {
-                    start_key: start.clone(),
-                    end_key: lower_end(&end, &route.region.end_key),
+                    start_key: range.start_key,
+                    end_key: range.end_key,
                     ..Default::default()
                 };
                 let sent = self
@@ -229,7 +222,8 @@ impl RawClient {
                         &route,
                         self.repeatable(),
                         &mut budget,
-                        |mut call| async move {
+                        |call: Call| async move {
+                            let mut call = self.keys.with_api_version(call);
                             let request = kvrpcpb::RawDeleteRangeRequest {
                                 context: Some(call.context),
                                 ..request
@@ -241,10 +235,9 @@ impl RawClient {
                     )
                     .await?;
                 if sent.is_some() {
-                    break route;
+                    break high;
                 }
             };
-            start = route.region.end_key.clone();
             if start.is_empty() {
                 break;
             }
@@ -253,7 +246,8 @@ impl RawClient {
     }
 
     /// Returns the checksum of all pairs with start ≤ key < end. An empty `end` means no upper
-    /// bound. Each region is read from its own consistent snapshot.
+    /// bound. Each region is read from its own consistent snapshot. In a keyspace, the checksum
+    /// and the size include the four-byte prefix of each key.
     ///
     /// # Errors
     /// Same as [`Self::scan`].
@@ -264,36 +258,31 @@ impl RawClient {
         let mut sum = Checksum::default();
         while end.is_empty() || start < end {
             let mut budget = self.scheduler().budget();
-            let (route, part) = loop {
-                let route = self.core.route(&start, &mut budget).await?;
-                let range = kvrpcpb::KeyRange {
-                    start_key: start.clone(),
-                    end_key: lower_end(&end, &route.region.end_key),
-                };
+            let (high, part) = loop {
+                let position = self.keys.position(&start);
+                let route = self.core.route(&position, &mut budget).await?;
+                let (low, high) = self.keys.clip(&route.region, &start, &end)?;
+                let range = self.keys.range(&low, &high);
                 let part = self
                     .core
-                    .attempt(
-                        &route,
-                        Kind::Read,
-                        &mut budget,
-                        |mut call: Call| async move {
-                            let request = kvrpcpb::RawChecksumRequest {
-                                context: Some(call.context),
-                                algorithm: kvrpcpb::ChecksumAlgorithm::Crc64Xor as i32,
-                                ranges: vec![range],
-                            };
-                            call.client.raw_checksum(timed(request, call.time)).await
-                        },
-                    )
+                    .attempt(&route, Kind::Read, &mut budget, |call: Call| async move {
+                        let mut call = self.keys.with_api_version(call);
+                        let request = kvrpcpb::RawChecksumRequest {
+                            context: Some(call.context),
+                            algorithm: kvrpcpb::ChecksumAlgorithm::Crc64Xor as i32,
+                            ranges: vec![range],
+                        };
+                        call.client.raw_checksum(timed(request, call.time)).await
+                    })
                     .await?;
                 if let Some(part) = part {
-                    break (route, part);
+                    break (high, part);
                 }
             };
             sum.crc64 ^= part.checksum;
             sum.pairs = sum.pairs.saturating_add(part.total_kvs);
             sum.bytes = sum.bytes.saturating_add(part.total_bytes);
-            start = route.region.end_key.clone();
+            start = high;
             if start.is_empty() {
                 break;
             }
@@ -302,16 +291,9 @@ impl RawClient {
     }
 }
 
-/// Builds the request for one page of the range, clipped to the route's region.
-fn page_request(
-    route: &Route,
-    start: &Bytes,
-    end: &Bytes,
-    limit: usize,
-    reverse: bool,
-) -> kvrpcpb::RawScanRequest {
-    let low = start.max(&route.region.start_key).clone();
-    let high = lower_end(end, &route.region.end_key);
+/// Builds the request for one page of a range within a region.
+fn page_request(range: kvrpcpb::KeyRange, limit: usize, reverse: bool) -> kvrpcpb::RawScanRequest {
+    let (low, high) = (range.start_key, range.end_key);
     let (start_key, end_key) = if reverse { (high, low) } else { (low, high) };
     kvrpcpb::RawScanRequest {
         start_key,
@@ -368,45 +350,8 @@ mod tests {
     }
 
     #[test]
-    fn page_is_clipped_to_its_region_in_both_directions() {
-        let route = Route {
-            region: strata_proto::metapb::Region {
-                start_key: Bytes::from_static(b"f"),
-                end_key: Bytes::from_static(b"m"),
-                ..Default::default()
-            },
-            leader: Default::default(),
-        };
-        let (start, end) = (Bytes::from_static(b"a"), Bytes::new());
-        let forward = page_request(&route, &start, &end, 5, false);
-        assert_eq!(
-            (&forward.start_key[..], &forward.end_key[..]),
-            (&b"f"[..], &b"m"[..])
-        );
-        let reverse = page_request(&route, &start, &end, 5, true);
-        assert_eq!(
-            (&reverse.start_key[..], &reverse.end_key[..]),
-            (&b"m"[..], &b"f"[..])
-        );
-        let inner = page_request(
-            &route,
-            &Bytes::from_static(b"g"),
-            &Bytes::from_static(b"h"),
-            5,
-            true,
-        );
-        assert_eq!(
-            (&inner.start_key[..], &inner.end_key[..]),
-            (&b"h"[..], &b"g"[..])
-        );
-    }
-
-    #[test]
     fn empty_end_key_means_unbounded() {
         let (none, some) = (Bytes::new(), Bytes::from_static(b"k"));
-        assert_eq!(lower_end(&none, &some), some);
-        assert_eq!(lower_end(&some, &none), some);
-        assert!(lower_end(&none, &none).is_empty());
         assert!(check_range(&some, &none).is_ok());
         assert!(check_range(&some, &Bytes::from_static(b"a")).is_err());
     }

@@ -6,8 +6,9 @@
 
 use crate::attempt::{Call, Core, Kind, StoreResponse};
 use crate::budget::Budget;
+use crate::raw_keys::RawKeys;
 use crate::scheduler::timed;
-use crate::{Admin, Error, Options, Result, Scheduler};
+use crate::{Admin, Error, Keyspace, Options, Result, Scheduler};
 use bytes::Bytes;
 use std::collections::{BTreeMap, VecDeque};
 use std::future::Future;
@@ -37,6 +38,7 @@ pub struct Swapped {
 #[derive(Clone)]
 pub struct RawClient {
     pub(crate) core: Arc<Core>,
+    pub(crate) keys: RawKeys,
 }
 
 pub(crate) type SendPart<I, T> = Arc<
@@ -75,7 +77,16 @@ impl RawClient {
     pub fn new(scheduler: Scheduler) -> Self {
         Self {
             core: Arc::new(Core::new(scheduler)),
+            keys: RawKeys::V1,
         }
+    }
+
+    /// Uses the raw keys of a keyspace of API v2, instead of those of API v1. This also applies to a
+    /// [clerk](crate::clerk::Clerk) that is created from the client.
+    #[must_use]
+    pub fn with_keyspace(mut self, keyspace: Keyspace) -> Self {
+        self.keys = RawKeys::V2(keyspace);
+        self
     }
 
     /// Returns the scheduler client, which shares this client's connections.
@@ -105,8 +116,10 @@ impl RawClient {
         Fut: Future<Output = std::result::Result<tonic::Response<T>, tonic::Status>>,
     {
         let mut budget = self.scheduler().budget();
+        let position = self.keys.position(key);
+        let send = |call| send(self.keys.with_api_version(call));
         loop {
-            let route = self.core.route(key, &mut budget).await?;
+            let route = self.core.route(&position, &mut budget).await?;
             if let Some(response) = self.core.attempt(&route, kind, &mut budget, &send).await? {
                 return Ok(response);
             }
@@ -123,7 +136,7 @@ impl RawClient {
             .on_key(key, Kind::Read, |mut call: Call| {
                 let request = kvrpcpb::RawGetRequest {
                     context: Some(call.context),
-                    key: Bytes::copy_from_slice(key),
+                    key: self.keys.key(key),
                     ..Default::default()
                 };
                 async move { call.client.raw_get(timed(request, call.time)).await }
@@ -142,7 +155,7 @@ impl RawClient {
             .on_key(key, Kind::Read, |mut call: Call| {
                 let request = kvrpcpb::RawGetKeyTtlRequest {
                     context: Some(call.context),
-                    key: Bytes::copy_from_slice(key),
+                    key: self.keys.key(key),
                     ..Default::default()
                 };
                 async move { call.client.raw_get_key_ttl(timed(request, call.time)).await }
@@ -169,7 +182,7 @@ impl RawClient {
         self.on_key(key, self.repeatable(), |mut call: Call| {
             let request = kvrpcpb::RawPutRequest {
                 context: Some(call.context),
-                key: Bytes::copy_from_slice(key),
+                key: self.keys.key(key),
                 value: value.clone(),
                 ttl,
                 ..Default::default()
@@ -188,7 +201,7 @@ impl RawClient {
         self.on_key(key, self.repeatable(), |mut call: Call| {
             let request = kvrpcpb::RawDeleteRequest {
                 context: Some(call.context),
-                key: Bytes::copy_from_slice(key),
+                key: self.keys.key(key),
                 ..Default::default()
             };
             async move { call.client.raw_delete(timed(request, call.time)).await }
@@ -215,7 +228,7 @@ impl RawClient {
             .on_key(key, Kind::SingleWrite, |mut call: Call| {
                 let request = kvrpcpb::RawCompareAndSwapRequest {
                     context: Some(call.context),
-                    key: Bytes::copy_from_slice(key),
+                    key: self.keys.key(key),
                     value: value.clone(),
                     previous_not_exist: expected.is_none(),
                     previous_value: expected.clone().unwrap_or_default(),
@@ -238,12 +251,13 @@ impl RawClient {
     /// # Errors
     /// Same as [`Self::get`], except that a key that is too long is treated as missing.
     pub async fn batch_get(&self, keys: Vec<Bytes>) -> Result<Vec<(Bytes, Bytes)>> {
+        let space = self.keys;
         let send: SendPart<Bytes, kvrpcpb::RawBatchGetResponse> =
-            Arc::new(|mut call: Call, keys: Vec<Bytes>| {
+            Arc::new(move |mut call: Call, keys: Vec<Bytes>| {
                 Box::pin(async move {
                     let request = kvrpcpb::RawBatchGetRequest {
                         context: Some(call.context),
-                        keys,
+                        keys: keys.into_iter().map(|key| space.prefixed(key)).collect(),
                         ..Default::default()
                     };
                     call.client.raw_batch_get(timed(request, call.time)).await
@@ -255,7 +269,7 @@ impl RawClient {
         let found: BTreeMap<Bytes, Bytes> = responses
             .into_iter()
             .flat_map(|response| response.pairs)
-            .map(|pair| (pair.key, pair.value))
+            .map(|pair| (space.user_key(pair.key), pair.value))
             .collect();
         Ok(keys
             .into_iter()
@@ -272,13 +286,14 @@ impl RawClient {
     /// # Errors
     /// Same as [`Self::put`].
     pub async fn batch_put(&self, pairs: Vec<(Bytes, Bytes)>, ttl: u64) -> Result<()> {
+        let space = self.keys;
         let send: SendPart<(Bytes, Bytes), kvrpcpb::RawBatchPutResponse> =
             Arc::new(move |mut call: Call, pairs: Vec<(Bytes, Bytes)>| {
                 Box::pin(async move {
                     let pairs = pairs
                         .into_iter()
                         .map(|(key, value)| kvrpcpb::KvPair {
-                            key,
+                            key: space.prefixed(key),
                             value,
                             ..Default::default()
                         })
@@ -308,12 +323,13 @@ impl RawClient {
     /// # Errors
     /// Same as [`Self::put`].
     pub async fn batch_delete(&self, keys: Vec<Bytes>) -> Result<()> {
+        let space = self.keys;
         let send: SendPart<Bytes, kvrpcpb::RawBatchDeleteResponse> =
-            Arc::new(|mut call: Call, keys: Vec<Bytes>| {
+            Arc::new(move |mut call: Call, keys: Vec<Bytes>| {
                 Box::pin(async move {
                     let request = kvrpcpb::RawBatchDeleteRequest {
                         context: Some(call.context),
-                        keys,
+                        keys: keys.into_iter().map(|key| space.prefixed(key)).collect(),
                         ..Default::default()
                     };
                     call.client
@@ -352,13 +368,15 @@ impl RawClient {
                     let Some((route, part)) = queue.pop_front() else {
                         break;
                     };
-                    let core = self.core.clone();
+                    let (core, space) = (self.core.clone(), self.keys);
                     let send = send.clone();
                     let mut budget = budget.part(self.scheduler().next_operation());
                     running.spawn(async move {
                         let items = part.clone();
                         let sent = core
-                            .attempt(&route, kind, &mut budget, |call| send(call, items))
+                            .attempt(&route, kind, &mut budget, |call| {
+                                send(space.with_api_version(call), items)
+                            })
                             .await;
                         (route, part, sent, budget)
                     });
@@ -399,7 +417,8 @@ impl RawClient {
         let count = items.len();
         let mut by_region: BTreeMap<Bytes, (Arc<crate::Route>, Vec<I>)> = BTreeMap::new();
         for item in items {
-            let route = self.core.route(key_and_size(&item).0, budget).await?;
+            let key = key_and_size(&item).0;
+            let route = self.core.route(&self.keys.position(key), budget).await?;
             by_region
                 .entry(route.region.start_key.clone())
                 .or_insert_with(|| (route, Vec::new()))

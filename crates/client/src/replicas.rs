@@ -4,13 +4,13 @@
 //! once it has applied that index. Without concurrent writes, all replicas of a region return the
 //! same checksum. Requests are not retried, and the caller chooses the timeout.
 
-use crate::scheduler::{first_line, timed};
+use crate::scheduler::{denial, first_line, timed};
 use crate::{Admin, Checksum, Error, Result, channels};
 use bytes::Bytes;
 use std::time::{Duration, Instant};
 use strata_proto::kvrpcpb::{self, ApiVersion};
-use strata_proto::metapb;
 use strata_proto::tikvpb::tikv_client::TikvClient;
+use strata_proto::{PERMISSION_DENIED, metapb};
 
 /// A key range on one replica.
 #[derive(Debug, Clone)]
@@ -67,9 +67,17 @@ impl Admin {
         let call = tokio::time::timeout(time, store.raw_checksum(timed(request, time))).await;
         let response = call
             .map_err(|_| exhausted(format!("{address}: no response within {time:?}")))?
-            .map_err(|status| exhausted(format!("{address}: {}", channels::describe(&status))))?
+            .map_err(|status| {
+                let last = format!("{address}: {}", channels::describe(&status));
+                denial(&status).unwrap_or_else(|| exhausted(last))
+            })?
             .into_inner();
         if let Some(error) = response.region_error {
+            if error.message.starts_with(PERMISSION_DENIED) {
+                return Err(Error::Refused {
+                    message: first_line(&error.message),
+                });
+            }
             return Err(exhausted(format!(
                 "{address}: {}",
                 first_line(&error.message)

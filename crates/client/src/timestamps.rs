@@ -9,8 +9,8 @@ use crate::channels;
 use crate::scheduler::{ATTEMPT_TIMEOUT, first_line};
 use crate::{Error, Result, Scheduler};
 use std::time::Duration;
-use strata_proto::pdpb;
 use strata_proto::pdpb::pd_client::PdClient;
+use strata_proto::{PERMISSION_DENIED, pdpb};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
@@ -68,8 +68,8 @@ impl Timestamps {
     /// only in `logical`.
     ///
     /// # Errors
-    /// [`Error::Exhausted`] if no leader responds in time, and [`Error::Malformed`] if the response
-    /// does not match the request.
+    /// [`Error::Exhausted`] if no leader responds in time, [`Error::Refused`] if access control does
+    /// not know the caller, and [`Error::Malformed`] if the response does not match the request.
     pub async fn take(&mut self, count: u32) -> Result<Timestamp> {
         let mut budget = self.scheduler.budget();
         loop {
@@ -90,6 +90,10 @@ impl Timestamps {
                         Err(_) => self.stream = None,
                     }
                     return taken;
+                }
+                Ok(Err(message)) if message.starts_with(PERMISSION_DENIED) => {
+                    self.stream = None;
+                    return Err(Error::Refused { message });
                 }
                 Ok(Err(reason)) => self.reset_and_back_off(&mut budget, reason).await,
                 Err(_) => {
@@ -138,7 +142,7 @@ impl Timestamps {
                 Some(address) => return Ok(Some(address)),
                 None => "the scheduler's leader is unknown".to_owned(),
             },
-            Err(exhausted @ Error::Exhausted { .. }) => return Err(exhausted),
+            Err(error @ (Error::Exhausted { .. } | Error::Refused { .. })) => return Err(error),
             Err(error) => error.to_string(),
         };
         self.reset_and_back_off(budget, reason).await;

@@ -14,14 +14,14 @@
 //! | store_not_match | route and address dropped | back off |
 //! | server_is_busy | kept | back off for at least `backoff_ms` |
 //! | disk_full | kept | return an error |
-//! | raft_entry_too_large | kept | return an error |
+//! | raft_entry_too_large, which also carries a refusal by access control | kept | return an error |
 //! | only a message about damaged data | kept | return an error |
 //! | anything else | route dropped | back off |
 
 use crate::Error;
 use crate::scheduler::first_line;
 use std::time::Duration;
-use strata_proto::{errorpb, metapb};
+use strata_proto::{PERMISSION_DENIED, errorpb, metapb};
 
 /// Prefix of a store's error message if a call needs a corrupt or missing file. If another replica
 /// is about to take over, the store also sets `read_index_not_ready`, so that the client retries.
@@ -77,6 +77,11 @@ pub(crate) fn judge(error: &errorpb::Error) -> Verdict {
         return Verdict::Wait(Duration::from_millis(busy.backoff_ms));
     }
     if let Some(large) = &error.raft_entry_too_large {
+        if error.message.starts_with(PERMISSION_DENIED) {
+            return Verdict::Fail(Error::Refused {
+                message: first_line(&error.message),
+            });
+        }
         return Verdict::Fail(Error::EntryTooLarge {
             size: large.entry_size,
         });

@@ -26,8 +26,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use strata_proto::stratapb::{
     AppendCommand, CompareAndSwapCommand, DataCommand, ExecuteRequest, ExecuteResponse, Mutation,
-    OpenSessionRequest, RawSpace, SessionAnswer, SessionOperation, WriteCommand,
-    clerk_client::ClerkClient, data_command::Body, execute_response, session_answer,
+    OpenSessionRequest, SessionAnswer, SessionOperation, WriteCommand, clerk_client::ClerkClient,
+    data_command::Body, execute_response, session_answer,
 };
 
 /// Writes raw keys exactly once.
@@ -96,8 +96,8 @@ impl Clerk {
     /// maximum size of a log entry.
     pub async fn append(&mut self, key: &[u8], value: impl Into<Bytes>) -> Result<()> {
         let body = Body::Append(AppendCommand {
-            space: RawSpace::RawV1.into(),
-            key: Bytes::copy_from_slice(key),
+            space: self.client.keys.space().into(),
+            key: self.client.keys.key(key),
             value: value.into(),
             max_value_bytes: 0,
         });
@@ -116,8 +116,8 @@ impl Clerk {
         value: impl Into<Bytes>,
     ) -> Result<Swapped> {
         let body = Body::CompareAndSwap(CompareAndSwapCommand {
-            space: RawSpace::RawV1.into(),
-            key: Bytes::copy_from_slice(key),
+            space: self.client.keys.space().into(),
+            key: self.client.keys.key(key),
             expected,
             value: Some(value.into()),
             ttl_seconds: 0,
@@ -133,12 +133,12 @@ impl Clerk {
 
     async fn write(&mut self, key: &[u8], value: Option<Bytes>, ttl: u64) -> Result<()> {
         let mutation = Mutation {
-            key: Bytes::copy_from_slice(key),
+            key: self.client.keys.key(key),
             value,
             ttl_seconds: ttl,
         };
         let body = Body::Write(WriteCommand {
-            space: RawSpace::RawV1.into(),
+            space: self.client.keys.space().into(),
             mutations: vec![mutation],
         });
         self.execute(key, body).await.and_then(executed)
@@ -161,8 +161,9 @@ impl Clerk {
         body: &Body,
         budget: &mut Budget,
     ) -> Result<SessionAnswer> {
+        let position = self.client.keys.position(key);
         loop {
-            let route = self.client.core.route(key, budget).await?;
+            let route = self.client.core.route(&position, budget).await?;
             match self.sessions.next(route.region.id) {
                 Step::Open => self.open(&route, budget).await?,
                 Step::Execute {

@@ -3,7 +3,7 @@
 //! A node may be down, frozen, or cut off from the other nodes. A frozen node accepts connections
 //! but never responds. A node that is cut off responds to `GetMembers`, but names no leader.
 
-use super::{PdResponse, Scheduler, first_line, is_final, timed};
+use super::{PdResponse, Scheduler, denial, first_line, is_final, timed};
 use crate::budget::Budget;
 use crate::{Connection, Error, Result, channels};
 use futures::stream::{FuturesUnordered, StreamExt};
@@ -30,11 +30,26 @@ enum Failed {
 }
 
 impl Scheduler {
-    /// Calls each node in turn until one responds or the budget runs out.
+    /// Calls the PD service of each node in turn until one responds or the budget runs out.
     pub(crate) async fn unary<T, F, Fut>(&self, budget: &mut Budget, call: F) -> Result<T>
     where
         T: PdResponse,
         F: Fn(PdClient<Connection>, pdpb::RequestHeader, Duration) -> Fut,
+        Fut: Future<Output = tonic::Result<tonic::Response<T>>>,
+    {
+        let call = |connection, header, time| call(pd_client(connection), header, time);
+        self.unary_on_connection(budget, call).await
+    }
+
+    /// Like [`Scheduler::unary`], for any service.
+    pub(crate) async fn unary_on_connection<T, F, Fut>(
+        &self,
+        budget: &mut Budget,
+        call: F,
+    ) -> Result<T>
+    where
+        T: PdResponse,
+        F: Fn(Connection, pdpb::RequestHeader, Duration) -> Fut,
         Fut: Future<Output = tonic::Result<tonic::Response<T>>>,
     {
         let endpoints = &self.shared.endpoints;
@@ -112,6 +127,8 @@ impl Scheduler {
                 Ok(response) if response.leader.is_some() => return Ok(Some((address, response))),
                 Ok(response) => leaderless.push((address, response)),
                 Err(Failed::Transient(reason) | Failed::Removed(reason)) => budget.note(reason),
+                // All nodes enforce the same access policy.
+                Err(Failed::Final(denied @ Error::Refused { .. })) => return Err(denied),
                 // Keep trying the other nodes: another cluster may have taken over just this
                 // address.
                 Err(Failed::Final(error)) => refusal = refusal.or(Some(error)),
@@ -132,19 +149,19 @@ impl Scheduler {
     ) -> Result<T, Failed>
     where
         T: PdResponse,
-        F: Fn(PdClient<Connection>, pdpb::RequestHeader, Duration) -> Fut,
+        F: Fn(Connection, pdpb::RequestHeader, Duration) -> Fut,
         Fut: Future<Output = tonic::Result<tonic::Response<T>>>,
     {
         let connection = self.channels().to(address).map_err(Failed::Final)?;
-        let client =
-            PdClient::new(connection).max_decoding_message_size(channels::MESSAGE_BYTES_MAX);
         let transient = |reason: String| Failed::Transient(format!("{address}: {reason}"));
-        let response = tokio::time::timeout(time, call(client, self.header(), time))
+        let response = tokio::time::timeout(time, call(connection, self.header(), time))
             .await
             .map_err(|_| transient(format!("no response within {time:?}")))?
             .map_err(|status| {
                 let message = channels::describe(&status);
-                if is_final(&status) {
+                if let Some(denied) = denial(&status) {
+                    Failed::Final(denied)
+                } else if is_final(&status) {
                     let kind = pdpb::ErrorType::Unknown as i32;
                     Failed::Final(Error::Scheduler { kind, message })
                 } else if status.message().ends_with("its store was removed") {
@@ -175,13 +192,18 @@ impl Scheduler {
     }
 }
 
+fn pd_client(connection: Connection) -> PdClient<Connection> {
+    PdClient::new(connection).max_decoding_message_size(channels::MESSAGE_BYTES_MAX)
+}
+
 async fn get_members(
-    mut client: PdClient<Connection>,
+    connection: Connection,
     header: pdpb::RequestHeader,
     time: Duration,
 ) -> tonic::Result<tonic::Response<GetMembersResponse>> {
     let request = pdpb::GetMembersRequest {
         header: Some(header),
     };
+    let mut client = pd_client(connection);
     client.get_members(timed(request, time)).await
 }

@@ -18,7 +18,7 @@ use bytes::Bytes;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
-use strata_proto::{KNOWN_LEADER_ONLY, metapb, pdpb};
+use strata_proto::{KNOWN_LEADER_ONLY, PERMISSION_DENIED, metapb, pdpb};
 use strata_socket::Security;
 
 pub(crate) use failover::ATTEMPT_TIMEOUT;
@@ -97,8 +97,9 @@ impl Scheduler {
     /// Connects to a cluster through one or more of its nodes, each given as `HOST:PORT`.
     ///
     /// # Errors
-    /// [`Error::BadEndpoint`] if the list is empty or an endpoint is invalid, and
-    /// [`Error::Exhausted`] if no node responds in time.
+    /// [`Error::BadEndpoint`] if the list is empty or an endpoint is invalid, [`Error::Refused`] if
+    /// access control does not know the caller, and [`Error::Exhausted`] if no node responds in
+    /// time.
     pub async fn connect<S: AsRef<str>>(endpoints: &[S], options: Options) -> Result<Self> {
         Self::connect_with(endpoints, options, None).await
     }
@@ -451,6 +452,15 @@ pub(crate) fn is_final(status: &tonic::Status) -> bool {
             | Code::ResourceExhausted
     );
     final_code && !channels::is_http2_error(status)
+}
+
+/// Returns the error for a status with which access control has refused a call.
+pub(crate) fn denial(status: &tonic::Status) -> Option<Error> {
+    let is_denied = status.code() == tonic::Code::PermissionDenied
+        && status.message().starts_with(PERMISSION_DENIED);
+    is_denied.then(|| Error::Refused {
+        message: first_line(status.message()),
+    })
 }
 
 /// Returns the first line of a server's message, truncated, and with control characters replaced so

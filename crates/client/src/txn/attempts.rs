@@ -173,7 +173,9 @@ impl<'a> Attempts<'a> {
     ) -> TxnResult<Option<C::Response>> {
         let api_version = match self.client.api {
             ApiVersion::V1 => kvrpcpb::ApiVersion::V1,
-            ApiVersion::V2 | ApiVersion::V2AllKeyspaces => kvrpcpb::ApiVersion::V2,
+            ApiVersion::V2 | ApiVersion::V2AllKeyspaces | ApiVersion::V2Keyspace(_) => {
+                kvrpcpb::ApiVersion::V2
+            }
         };
         let request = command.into_request(kvrpcpb::Context {
             api_version: api_version.into(),

@@ -104,6 +104,7 @@ macro_rules! with_commands {
             Get GetRequest GetResponse kv_get,
             BatchGet BatchGetRequest BatchGetResponse kv_batch_get,
             Scan ScanRequest ScanResponse kv_scan,
+            ScanLock ScanLockRequest ScanLockResponse kv_scan_lock,
             Prewrite PrewriteRequest PrewriteResponse kv_prewrite,
             Commit CommitRequest CommitResponse kv_commit,
             BatchRollback BatchRollbackRequest BatchRollbackResponse kv_batch_rollback,

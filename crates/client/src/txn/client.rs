@@ -6,7 +6,7 @@ use super::background::Background;
 use super::grpc::Grpc;
 use super::heartbeat::Start;
 use super::{ApiVersion, Snapshot, Transaction, TxnError, TxnOptions, TxnResult};
-use crate::{Options, Result, Scheduler, Security, Timestamp};
+use crate::{Keyspace, Options, Result, Scheduler, Security, Timestamp};
 use parking_lot::Mutex;
 use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
@@ -83,6 +83,12 @@ impl TxnClient {
     pub fn with_api_version(mut self, api: ApiVersion) -> Self {
         self.api = api;
         self
+    }
+
+    /// Uses the transactional keys of a keyspace of API v2.
+    #[must_use]
+    pub fn with_keyspace(self, keyspace: Keyspace) -> Self {
+        self.with_api_version(ApiVersion::V2Keyspace(keyspace))
     }
 
     /// Sets how long to wait for other transactions' locks. By default, the operation timeout

@@ -172,7 +172,9 @@ impl Backend for Grpc {
         timeout: Duration,
     ) -> BoxFuture<'_, Result<Response, Failure>> {
         let kind = match request {
-            Request::Get(_) | Request::BatchGet(_) | Request::Scan(_) => Kind::Read,
+            Request::Get(_) | Request::BatchGet(_) | Request::Scan(_) | Request::ScanLock(_) => {
+                Kind::Read
+            }
             _ => Kind::RepeatableWrite,
         };
         Box::pin(async move {

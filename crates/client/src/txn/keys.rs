@@ -5,14 +5,14 @@
 //! duplicated here from the storage crate, because a client must not link RocksDB.
 
 use super::{ApiVersion, TxnError, TxnResult};
+use crate::Keyspace;
+use crate::keyspace::PREFIX_BYTES;
 use crate::scheduler::first_line;
 use bytes::Bytes;
 use strata_proto::kvrpcpb::{KeyError, LockInfo, write_conflict::Reason};
 
-/// The mode byte for transactional keys, followed by the ID of the `DEFAULT` keyspace.
-const V2_PREFIX: &[u8] = b"x\0\0\0";
-/// The first key after the `DEFAULT` keyspace.
-const V2_END: &[u8] = b"x\0\0\x01";
+/// The first byte of transactional keys in API v2.
+const MODE: u8 = b'x';
 /// The first key after all keyspaces.
 pub(super) const V2_ALL_END: &[u8] = b"x\x01";
 /// Number of key bytes in each group of the encoding.
@@ -41,15 +41,20 @@ impl KeyRange {
 }
 
 impl ApiVersion {
-    fn prefix(self) -> &'static [u8] {
+    /// Returns the keyspace whose prefix is added to user keys.
+    fn keyspace(self) -> Option<Keyspace> {
         match self {
-            Self::V1 | Self::V2AllKeyspaces => b"",
-            Self::V2 => V2_PREFIX,
+            Self::V1 | Self::V2AllKeyspaces => None,
+            Self::V2 => Some(Keyspace::DEFAULT),
+            Self::V2Keyspace(keyspace) => Some(keyspace),
         }
     }
 
     pub(super) fn prefixed(self, user_key: &[u8]) -> Bytes {
-        [self.prefix(), user_key].concat().into()
+        match self.keyspace() {
+            Some(keyspace) => keyspace.key(MODE, user_key),
+            None => Bytes::copy_from_slice(user_key),
+        }
     }
 
     pub(super) fn key(self, user_key: &[u8]) -> TxnResult<Bytes> {
@@ -69,7 +74,8 @@ impl ApiVersion {
     }
 
     pub(super) fn user_key(self, key: &Bytes) -> Bytes {
-        key.slice(self.prefix().len().min(key.len())..)
+        let prefix_bytes = self.keyspace().map_or(0, |_| PREFIX_BYTES);
+        key.slice(prefix_bytes.min(key.len())..)
     }
 
     /// Returns the key range between two user keys. An empty `end` means the end of the key space.
@@ -80,13 +86,12 @@ impl ApiVersion {
             ));
         }
         let end = match (end, self) {
-            ([], Self::V1) => None,
-            ([], Self::V2) => Some(Bytes::from_static(V2_END)),
             ([], Self::V2AllKeyspaces) => Some(Bytes::from_static(V2_ALL_END)),
+            ([], _) => self.keyspace().map(|keyspace| keyspace.end(MODE)),
             _ => Some(self.prefixed(end)),
         };
         let start = match (start, self) {
-            ([], Self::V2AllKeyspaces) => Bytes::from_static(V2_PREFIX),
+            ([], Self::V2AllKeyspaces) => Keyspace::DEFAULT.key(MODE, b""),
             _ => self.prefixed(start),
         };
         Ok(KeyRange { start, end })
@@ -160,7 +165,7 @@ pub(crate) fn encode(key: &[u8]) -> Bytes {
 }
 
 /// Decodes a region boundary into a key.
-pub(super) fn decode(boundary: &[u8]) -> TxnResult<Bytes> {
+pub(crate) fn decode(boundary: &[u8]) -> TxnResult<Bytes> {
     let mut key = Vec::with_capacity(boundary.len());
     for group in boundary.chunks_exact(GROUP_BYTES + 1) {
         let padding = usize::from(u8::MAX - group[GROUP_BYTES]);
@@ -205,5 +210,11 @@ mod tests {
         assert!(range.contains(&ApiVersion::V2.key(b"\xff\xff").unwrap()));
         assert!(!range.contains(&Bytes::from_static(b"x\0\0\x01")));
         assert!(!range.contains(&Bytes::from_static(b"r\0\0\0a")));
+
+        let named = ApiVersion::V2Keyspace(Keyspace::with_id(0x1ff).unwrap());
+        let range = named.range(b"", b"").unwrap();
+        assert_eq!(range.start, b"x\0\x01\xff"[..]);
+        assert_eq!(range.end.unwrap(), b"x\0\x02\0"[..]);
+        assert_eq!(named.user_key(&named.key(b"a").unwrap()), "a");
     }
 }

@@ -23,6 +23,7 @@ mod grpc;
 mod heartbeat;
 mod keys;
 mod load;
+mod lock;
 mod options;
 mod pessimistic;
 mod resolve;
@@ -35,7 +36,8 @@ mod transaction;
 
 pub use client::TxnClient;
 pub use error::{TxnError, TxnResult};
-pub(crate) use keys::encode as encode_key;
+pub(crate) use keys::{decode as decode_key, encode as encode_key};
+pub use lock::Lock;
 pub use options::{ApiVersion, CommitMode, TxnOptions};
 pub use scan::Pages;
 pub use snapshot::Snapshot;

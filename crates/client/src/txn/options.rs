@@ -1,5 +1,6 @@
 //! Transaction settings. Timeouts and backoff are set in [`crate::Options`].
 
+use crate::Keyspace;
 use std::time::Duration;
 
 /// The key space of a client's transactions. API v1 and v2 do not see each other's keys.
@@ -15,6 +16,8 @@ pub enum ApiVersion {
     /// All keyspaces of API v2, for tools such as backups. Keys include their four-byte mode and
     /// keyspace prefix.
     V2AllKeyspaces,
+    /// One keyspace of API v2.
+    V2Keyspace(Keyspace),
 }
 
 /// The fastest commit protocol that a transaction may use. `OnePhase` falls back to `Async`, and

@@ -313,3 +313,17 @@ async fn transaction_is_retried_after_losing_a_pessimistic_lock() {
     ];
     assert_eq!(sent(&script), expected);
 }
+
+#[tokio::test(start_paused = true)]
+async fn denied_commit_is_unknown_only_after_a_lost_response() {
+    const DENIED: &str = "permission denied: no grant";
+    let denied = || reply!(Commit CommitResponse, error: Some(key_error!(abort: DENIED.into())));
+    let replies = vec![prewritten(0), prewritten(0), denied()];
+    let (result, _) = commit(CommitMode::TwoPhase, replies).await;
+    assert_eq!(result, Err(TxnError::Refused(DENIED.into())));
+
+    let replies = vec![prewritten(0), prewritten(0), lost(), denied()];
+    let (result, sent) = commit(CommitMode::TwoPhase, replies).await;
+    assert_eq!(result, Err(TxnError::Unknown("lost".into())));
+    assert_eq!(sent.len(), 4, "{sent:?}");
+}

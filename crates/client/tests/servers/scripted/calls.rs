@@ -193,3 +193,29 @@ async fn split_with_a_lost_response_is_confirmed_by_region_lookup() {
     let refused = split(&["h", "q"]).await;
     assert!(matches!(refused, Err(Error::Refused { .. })), "{refused:?}");
 }
+
+#[tokio::test(start_paused = true)]
+async fn denied_call_is_neither_retried_nor_split() {
+    const DENIED: &str = "permission denied: no grant";
+    crate::clock::drive();
+    let server = Scripted::start().await;
+    let client = server.client(|_| {}).await;
+    let denied = Fault::Refuse(Box::new(errorpb::Error {
+        message: DENIED.into(),
+        ..too_large()
+    }));
+    server.plant(vec![denied; 3]);
+    let errors = [
+        client.put(b"a", "1").await.unwrap_err(),
+        client
+            .batch_get(vec!["a".into(), "b".into()])
+            .await
+            .unwrap_err(),
+        client.scan(Scan::default()).await.unwrap_err(),
+    ];
+    for error in errors {
+        let message = DENIED.to_owned();
+        assert_eq!(error, Error::Refused { message });
+    }
+    assert_eq!(server.requests(), 3);
+}

@@ -1,0 +1,119 @@
+//! Manages users, their grants, and keyspaces.
+
+use std::time::Duration;
+
+use strata_proto::stratapb::change_access_request::Change;
+use strata_proto::stratapb::change_keyspace_request::Action;
+use strata_proto::stratapb::{
+    ChangeAccessRequest, ChangeAccessResponse, ChangeKeyspaceRequest, ChangeKeyspaceResponse,
+    GetAccessRequest, GetAccessResponse,
+};
+use tokio::time::Instant;
+
+use super::{Admin, Client, first_line, timed};
+use crate::error::{Error, Result};
+
+/// Minimum timeout of an attempt. During one change, the scheduler may twice wait 3 s for a store
+/// that does not respond.
+const ATTEMPT_TIMEOUT_MIN: Duration = Duration::from_secs(8);
+/// Interval between requests while a keyspace is being changed.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// How long the change of a keyspace may wait for the same thing, unless the operation timeout is
+/// longer.
+const STEP_TIMEOUT: Duration = Duration::from_secs(60);
+
+impl Admin {
+    fn access_attempt_timeout(&self) -> Duration {
+        ATTEMPT_TIMEOUT_MIN.max(self.scheduler.options().attempt_timeout)
+    }
+
+    /// Changes a user or a grant, or enables or disables access control. The response names the
+    /// stores that have not confirmed the change.
+    ///
+    /// # Errors
+    /// [`Error::NotFound`] if the user, grant or keyspace does not exist, even if an attempt whose
+    /// response was lost has removed it. [`Error::Refused`] if the change is not possible.
+    /// [`Error::Exhausted`] if no node responds in time, or a node has yet to be upgraded; the change
+    /// may still take effect.
+    pub async fn change_access(&self, change: Change) -> Result<ChangeAccessResponse> {
+        let request = ChangeAccessRequest {
+            caller: String::new(),
+            change: Some(change),
+        };
+        let call = |mut client: Client, time| {
+            let request = timed(request.clone(), time);
+            async move { client.change_access(request).await }
+        };
+        let response = self.call_any_node_within(self.access_attempt_timeout(), call);
+        response
+            .await
+            .map_err(|error| name_missing(error, "the grant"))
+    }
+
+    /// Returns the users, grants and keyspaces, and with `with_stores` the state of each store.
+    ///
+    /// # Errors
+    /// [`Error::Refused`] if the caller is not an administrator or the node runs an older version,
+    /// and [`Error::Exhausted`] if no node responds in time.
+    pub async fn access(&self, with_stores: bool) -> Result<GetAccessResponse> {
+        let call = |mut client: Client, time| {
+            let request = timed(GetAccessRequest { with_stores }, time);
+            async move { client.get_access(request).await }
+        };
+        self.call_any_node_within(self.access_attempt_timeout(), call)
+            .await
+    }
+
+    /// Creates, disables, enables or deletes a keyspace, and waits until that is complete. The
+    /// operation timeout applies to each request.
+    ///
+    /// # Errors
+    /// [`Error::NotFound`] if the keyspace does not exist, and [`Error::Refused`] if the change is not
+    /// possible. [`Error::Exhausted`] if no node responds in time, or the change makes no progress
+    /// for a minute; repeat the call to continue it.
+    pub async fn change_keyspace(
+        &self,
+        mut request: ChangeKeyspaceRequest,
+    ) -> Result<ChangeKeyspaceResponse> {
+        let step_timeout = STEP_TIMEOUT.max(self.scheduler.options().operation_timeout);
+        let (mut waited_for, mut since, mut attempts) = (String::new(), Instant::now(), 0);
+        loop {
+            let call = |mut client: Client, time| {
+                let request = timed(request.clone(), time);
+                async move { client.change_keyspace(request).await }
+            };
+            let response = self
+                .call_any_node_within(self.access_attempt_timeout(), call)
+                .await;
+            let response = response.map_err(|error| name_missing(error, "the keyspace"))?;
+            if response.waits_for.is_empty() {
+                return Ok(response);
+            }
+            // Once the deletion is complete, the name is unknown or belongs to a new keyspace.
+            if request.action() == Action::Delete {
+                request.id = request.id.or(response.keyspace.map(|keyspace| keyspace.id));
+            }
+            if response.waits_for != waited_for {
+                (waited_for, since, attempts) = (response.waits_for, Instant::now(), 0);
+            }
+            attempts += 1;
+            if since.elapsed() >= step_timeout {
+                return Err(Error::Exhausted {
+                    attempts,
+                    waited: since.elapsed(),
+                    last: format!("still waiting: {}", first_line(&waited_for)),
+                });
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+}
+
+/// Reduces a node's sentence to the name that [`Error::NotFound`] holds, or else to `fallback`.
+fn name_missing(error: Error, fallback: &str) -> Error {
+    let Error::NotFound(message) = &error else {
+        return error;
+    };
+    let name = message.strip_suffix(" does not exist");
+    Error::NotFound(name.unwrap_or(fallback).to_owned())
+}
