@@ -1,5 +1,6 @@
 //! Defines the command line: commands, flags, defaults and examples. Contains no logic.
 
+mod access;
 mod backup;
 mod bench;
 mod bulk;
@@ -14,6 +15,7 @@ mod txn;
 use clap::{ArgGroup, Args, Parser, Subcommand, ValueEnum};
 use std::path::PathBuf;
 
+pub use access::{AuthCommand, GrantArgs, KeyspaceCommand, UserCommand};
 pub use backup::BackupCommand;
 pub use bench::{BenchArgs, BenchCommand, IteratorArgs, LoadArgs, NoopServerArgs, Target};
 pub use bulk::{CsvColumns, ExportArgs, ImportArgs, Rows};
@@ -165,6 +167,15 @@ pub enum Command {
     /// Inspect or pause the scheduler's moves of replicas and leaders.
     #[command(subcommand)]
     Operator(OperatorCommand),
+    /// Manage users and the keys that they may use.
+    #[command(subcommand)]
+    User(UserCommand),
+    /// Enable, disable or inspect access control.
+    #[command(subcommand)]
+    Auth(AuthCommand),
+    /// Manage the named keyspaces of API v2.
+    #[command(subcommand)]
+    Keyspace(KeyspaceCommand),
     /// Create, verify and restore backups, or salvage the data of stopped nodes.
     #[command(subcommand)]
     Backup(BackupCommand),
@@ -256,12 +267,16 @@ fn replicas(word: &str) -> Result<u64, String> {
   strata kv put greeting hello
   strata kv get greeting
   strata kv scan --hex --limit 10
+  strata kv get --keyspace billing greeting
 
 See each subcommand's help for more examples: strata kv put --help")]
 pub struct KvArgs {
     /// Use hexadecimal for keys and values, in both input and output.
     #[arg(long, global = true)]
     pub hex: bool,
+    /// Use the raw keys of this keyspace of API v2, instead of those of API v1.
+    #[arg(long, global = true, value_parser = access::keyspace_name)]
+    pub keyspace: Option<String>,
     #[command(subcommand)]
     pub command: KvCommand,
 }

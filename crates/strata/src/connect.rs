@@ -72,6 +72,25 @@ pub async fn connect(global: &Global) -> Result<RawClient, Failure> {
     connect_with(global, options(global)).await
 }
 
+/// Like [`connect`], but uses the raw keys of a keyspace if one is named.
+///
+/// # Errors
+/// Same as [`connect`], plus an error if the keyspace does not exist or is not enabled.
+pub async fn connect_to(global: &Global, keyspace: Option<&str>) -> Result<RawClient, Failure> {
+    let client = connect(global).await?;
+    let Some(name) = keyspace else {
+        return Ok(client);
+    };
+    let keyspace = client.scheduler().keyspace(name).await?;
+    Ok(client.with_keyspace(keyspace))
+}
+
+/// Returns whether access control may deny this client the calls of administrators. An optional
+/// diagnosis must then avoid them, because the stores log and count each refusal.
+pub fn may_be_restricted(client: &RawClient) -> bool {
+    client.scheduler().security().is_some()
+}
+
 /// Like [`connect`], but with custom options.
 ///
 /// # Errors

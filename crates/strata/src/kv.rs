@@ -5,7 +5,7 @@ mod import;
 pub mod rows;
 
 use crate::args::{Format, Global, KvArgs, KvCommand};
-use crate::connect::connect;
+use crate::connect::{connect_to, may_be_restricted};
 use crate::exit::{Failure, Outcome};
 use crate::{output, text};
 use bytes::Bytes;
@@ -18,16 +18,16 @@ use strata_proto::stratapb::Version1Use;
 
 /// Runs one operation.
 pub async fn run(global: &Global, args: KvArgs) -> Outcome {
-    let hex = args.hex;
+    let (hex, keyspace) = (args.hex, args.keyspace.as_deref());
     match args.command {
         KvCommand::Get { key, raw, file } => {
             let key = text::parse(&key, hex)?;
             match file {
                 Some(path) if path.as_os_str() != "-" => {
-                    get_bytes(global, &key, Some(&path), hex).await
+                    get_bytes(global, keyspace, &key, Some(&path), hex).await
                 }
-                None if !raw => get(global, &key, hex).await,
-                _ => get_bytes(global, &key, None, hex).await,
+                None if !raw => get(global, keyspace, &key, hex).await,
+                _ => get_bytes(global, keyspace, &key, None, hex).await,
             }
         }
         KvCommand::Put {
@@ -38,18 +38,21 @@ pub async fn run(global: &Global, args: KvArgs) -> Outcome {
         } => {
             let key = text::parse(&key, hex)?;
             let value = read_value(value.as_deref(), file.as_deref(), hex)?;
-            clerk(global).await?.put_with_ttl(&key, value, ttl).await?;
+            clerk(global, keyspace)
+                .await?
+                .put_with_ttl(&key, value, ttl)
+                .await?;
             done(global)
         }
         KvCommand::Append { key, value, file } => {
             let key = text::parse(&key, hex)?;
             let value = read_value(value.as_deref(), file.as_deref(), hex)?;
-            clerk(global).await?.append(&key, value).await?;
+            clerk(global, keyspace).await?.append(&key, value).await?;
             done(global)
         }
         KvCommand::Delete { key } => {
             let key = text::parse(&key, hex)?;
-            clerk(global).await?.delete(&key).await?;
+            clerk(global, keyspace).await?.delete(&key).await?;
             done(global)
         }
         KvCommand::Scan {
@@ -66,13 +69,13 @@ pub async fn run(global: &Global, args: KvArgs) -> Outcome {
                 reverse,
                 keys_only,
             };
-            print_scan(global, scan, hex).await
+            print_scan(global, keyspace, scan, hex).await
         }
         KvCommand::DeleteRange { start, end } => {
             let start = text::parse(&start, hex)?;
             let end = text::parse(&end, hex)?;
             check_range(&start, &end)?;
-            delete_range(global, &start, &end).await
+            delete_range(global, keyspace, &start, &end).await
         }
         KvCommand::Cas {
             key,
@@ -83,22 +86,30 @@ pub async fn run(global: &Global, args: KvArgs) -> Outcome {
             let key = text::parse(&key, hex)?;
             let old = old.map(|word| text::parse(&word, hex)).transpose()?;
             let new = text::parse(&new, hex)?;
-            cas(global, &key, old, new, hex).await
+            cas(global, keyspace, &key, old, new, hex).await
         }
-        KvCommand::Import(args) => import::run(global, &args, hex).await,
-        KvCommand::Export(args) => export::run(global, &args, hex).await,
+        KvCommand::Import(args) => import::run(global, keyspace, &args, hex).await,
+        KvCommand::Export(args) => export::run(global, keyspace, &args, hex).await,
     }
 }
 
 /// Creates a clerk, so that single-key writes are executed exactly once even if they are retried.
-async fn clerk(global: &Global) -> Result<Clerk, Failure> {
-    Ok(Clerk::new(connect(global).await?))
+async fn clerk(global: &Global, keyspace: Option<&str>) -> Result<Clerk, Failure> {
+    Ok(Clerk::new(connect_to(global, keyspace).await?))
 }
 
-async fn delete_range(global: &Global, start: &[u8], end: &[u8]) -> Outcome {
-    let client = connect(global).await?;
+async fn delete_range(
+    global: &Global,
+    keyspace: Option<&str>,
+    start: &[u8],
+    end: &[u8],
+) -> Outcome {
+    let client = connect_to(global, keyspace).await?;
     client.delete_range(start, end).await?;
     done(global)?;
+    if keyspace.is_some() || may_be_restricted(&client) {
+        return Ok(());
+    }
     // Warn if the range may also hold transactional keys. Ignore a failed status query, because the
     // deletion has already succeeded.
     let status = client.admin().status().await;
@@ -110,8 +121,8 @@ async fn delete_range(global: &Global, start: &[u8], end: &[u8]) -> Outcome {
     Ok(())
 }
 
-async fn get(global: &Global, key: &[u8], hex: bool) -> Outcome {
-    let value = connect(global).await?.get(key).await?;
+async fn get(global: &Global, keyspace: Option<&str>, key: &[u8], hex: bool) -> Outcome {
+    let value = connect_to(global, keyspace).await?.get(key).await?;
     print_value(global, key, value, hex, "--raw or --file")
 }
 
@@ -157,11 +168,17 @@ pub fn print_value(
 }
 
 /// Writes the exact bytes of the value to a file or to stdout.
-async fn get_bytes(global: &Global, key: &[u8], file: Option<&Path>, hex: bool) -> Outcome {
+async fn get_bytes(
+    global: &Global,
+    keyspace: Option<&str>,
+    key: &[u8],
+    file: Option<&Path>,
+    hex: bool,
+) -> Outcome {
     if file.is_none() {
         check_raw_format(global)?;
     }
-    let value = connect(global).await?.get(key).await?;
+    let value = connect_to(global, keyspace).await?.get(key).await?;
     let value = value.ok_or_else(|| absent(key, hex))?;
     let Some(path) = file else {
         return output::write_out(&value);
@@ -185,9 +202,9 @@ fn absent(key: &[u8], hex: bool) -> Failure {
     Failure::No(format!("key {} not found", text::show(key, hex)))
 }
 
-async fn print_scan(global: &Global, scan: Scan, hex: bool) -> Outcome {
+async fn print_scan(global: &Global, keyspace: Option<&str>, scan: Scan, hex: bool) -> Outcome {
     check_range(&scan.start, &scan.end)?;
-    let client = connect(global).await?;
+    let client = connect_to(global, keyspace).await?;
     let keys_only = scan.keys_only;
     let mut printed = Ok(());
     client
@@ -217,8 +234,18 @@ pub fn pair_text(key: &Bytes, value: Option<&Bytes>, hex: bool) -> String {
     }
 }
 
-async fn cas(global: &Global, key: &[u8], old: Option<Bytes>, new: Bytes, hex: bool) -> Outcome {
-    let swapped = clerk(global).await?.compare_and_swap(key, old, new).await?;
+async fn cas(
+    global: &Global,
+    keyspace: Option<&str>,
+    key: &[u8],
+    old: Option<Bytes>,
+    new: Bytes,
+    hex: bool,
+) -> Outcome {
+    let swapped = clerk(global, keyspace)
+        .await?
+        .compare_and_swap(key, old, new)
+        .await?;
     let previous = swapped.previous.as_ref();
     let line = json!({
         "succeeded": swapped.succeeded,

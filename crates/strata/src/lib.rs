@@ -5,6 +5,7 @@
 //! alone determines the exit code: 0 for success, 1 for a negative result, 2 for a usage error, and
 //! 3 for any other error. An error is printed as one line on stderr that says what to do.
 
+mod access;
 mod allocator;
 mod args;
 mod backup;
@@ -66,6 +67,9 @@ fn run(cli: Cli) -> Outcome {
         Command::Store(args) => block_on(store::run(&global, args.command)),
         Command::Cluster(command) => block_on(scheduling::cluster(&global, command)),
         Command::Operator(command) => block_on(scheduling::operator(&global, command)),
+        Command::User(command) => block_on(access::user::run(&global, command)),
+        Command::Auth(command) => block_on(access::auth::run(&global, command)),
+        Command::Keyspace(command) => block_on(access::keyspace::run(&global, command)),
         Command::Backup(command) => backup::run(&global, command),
         Command::Bench(args) => bench::run(&global, args.command),
         Command::Check(args) => check::run(&global, args),

@@ -11,7 +11,7 @@ use script::Operation;
 use std::io::{IsTerminal, Read};
 use std::time::Duration;
 use strata_client::txn::{Snapshot, TxnResult};
-use strata_client::{RawClient, Scan, Transaction, TxnClient, TxnError};
+use strata_client::{Scan, Transaction, TxnClient, TxnError};
 
 /// Maximum size of a script, because a transaction is buffered in memory.
 const SCRIPT_BYTES_MAX: u64 = 256 << 20;
@@ -24,7 +24,18 @@ enum Row {
 
 /// Runs one transaction.
 pub async fn run(global: &Global, args: TxnArgs) -> Outcome {
-    let TxnArgs { hex, api, command } = args;
+    let TxnArgs {
+        hex,
+        api,
+        keyspace,
+        command,
+    } = args;
+    if keyspace.is_some() && api == Some(Api::V1) {
+        return Err(Failure::CommandLine(
+            "--keyspace requires API v2: omit --api v1".into(),
+        ));
+    }
+    let (api, keyspace) = (api.unwrap_or(Api::V1), keyspace.as_deref());
     let parse_key = |word: &str| match text::parse(word, hex)? {
         key if key.is_empty() => Err(Failure::CommandLine("the key is empty".into())),
         key => Ok(key),
@@ -40,7 +51,7 @@ pub async fn run(global: &Global, args: TxnArgs) -> Outcome {
         Some(TxnCommand::DeleteRange { start, end }) => {
             let (start, end) = (text::parse(&start, hex)?, text::parse(&end, hex)?);
             kv::check_range(&start, &end)?;
-            let connection = Connection::open(global, api, hex).await?;
+            let connection = Connection::open(global, api, keyspace, hex).await?;
             connection.client.destroy_range(&start, &end).await?;
             return kv::done(global);
         }
@@ -49,7 +60,7 @@ pub async fn run(global: &Global, args: TxnArgs) -> Outcome {
             if raw {
                 kv::check_raw_format(global)?;
             }
-            let connection = Connection::open(global, api, hex).await?;
+            let connection = Connection::open(global, api, keyspace, hex).await?;
             let value = connection.snapshot().await?.get(&key).await;
             return match connection.explain(value).await? {
                 Some(value) if raw => output::write_out(&value),
@@ -70,10 +81,10 @@ pub async fn run(global: &Global, args: TxnArgs) -> Outcome {
                 reverse,
                 keys_only,
             };
-            return print_scan(global, api, scan, hex).await;
+            return print_scan(global, api, keyspace, scan, hex).await;
         }
     };
-    let connection = Connection::open(global, api, hex).await?;
+    let connection = Connection::open(global, api, keyspace, hex).await?;
     let client = &connection.client;
     let rows = client.run(async |txn| execute(txn, &operations).await);
     let rows = rows.await;
@@ -89,22 +100,24 @@ pub async fn run(global: &Global, args: TxnArgs) -> Outcome {
 /// A client that waits at most `--timeout` for a lock.
 struct Connection {
     client: TxnClient,
-    raw: RawClient,
-    api: Api,
     hex: bool,
 }
 
 impl Connection {
-    async fn open(global: &Global, api: Api, hex: bool) -> Result<Self, Failure> {
+    /// Connects to a keyspace if one is named, and otherwise to `api`.
+    async fn open(
+        global: &Global,
+        api: Api,
+        keyspace: Option<&str>,
+        hex: bool,
+    ) -> Result<Self, Failure> {
         let raw = connect::connect(global).await?;
-        let client = connect::transactions(raw.scheduler(), api)
+        let mut client = connect::transactions(raw.scheduler(), api)
             .with_lock_timeout(Duration::from_secs_f64(global.timeout));
-        Ok(Self {
-            client,
-            raw,
-            api,
-            hex,
-        })
+        if let Some(name) = keyspace {
+            client = client.with_keyspace(raw.scheduler().keyspace(name).await?);
+        }
+        Ok(Self { client, hex })
     }
 
     async fn snapshot(&self) -> Result<Snapshot, Failure> {
@@ -116,7 +129,7 @@ impl Connection {
         let Err(TxnError::Locked { key, holder }) = result else {
             return Ok(result?);
         };
-        let details = describe_holder(&self.raw, self.api, &key, holder, self.hex).await;
+        let details = describe_holder(&self.client, &key, holder, self.hex).await;
         Err(Failure::error(format!(
             "key \"{}\" is locked by transaction {holder}{}: try again later, or raise --timeout",
             text::show(&key, self.hex),
@@ -173,7 +186,13 @@ fn print_row(global: &Global, row: &Row, hex: bool) -> Outcome {
     }
 }
 
-async fn print_scan(global: &Global, api: Api, scan: Scan, hex: bool) -> Outcome {
+async fn print_scan(
+    global: &Global,
+    api: Api,
+    keyspace: Option<&str>,
+    scan: Scan,
+    hex: bool,
+) -> Outcome {
     kv::check_range(&scan.start, &scan.end)?;
     let keys_only = scan.keys_only;
     let mut printed = Ok(());
@@ -182,7 +201,7 @@ async fn print_scan(global: &Global, api: Api, scan: Scan, hex: bool) -> Outcome
             printed = kv::print_pair(global, &key, (!keys_only).then_some(&value), hex);
         }
     };
-    let connection = Connection::open(global, api, hex).await?;
+    let connection = Connection::open(global, api, keyspace, hex).await?;
     let scanned = connection.snapshot().await?.scan_each(scan, print).await;
     connection.explain(scanned).await?;
     printed

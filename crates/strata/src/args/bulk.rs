@@ -143,7 +143,8 @@ Rows are written in key order with their remaining TTL in seconds; see `strata k
 for the formats. A key written during the export may appear in its old or new state. The output
 is written to a temporary file and renamed when complete.
 
-An export holds only API v1 raw keys, and is not a backup: see `strata backup create`.")]
+An export holds only the raw keys of API v1, or of one keyspace, and is not a backup: see
+`strata backup create`.")]
 pub struct ExportArgs {
     /// Output file, or `-` for stdout.
     #[arg(default_value = "-")]

@@ -1,5 +1,6 @@
 //! Arguments of `strata txn`.
 
+use super::access::keyspace_name;
 use clap::{ArgGroup, Args, Subcommand, ValueEnum};
 use std::path::PathBuf;
 
@@ -7,6 +8,7 @@ use std::path::PathBuf;
 #[command(after_help = r#"Examples:
   strata txn put greeting hello
   strata txn get greeting
+  strata txn get --keyspace billing greeting
   printf 'put alice 90\nput bob 110\ndelete pending\n' | strata txn
 
 Without a command, operations are read from stdin, one per line, and run as one transaction:
@@ -24,9 +26,12 @@ pub struct TxnArgs {
     /// Use hexadecimal for keys and values, in both input and output.
     #[arg(long, global = true)]
     pub hex: bool,
-    /// Key space to use.
-    #[arg(long, global = true, value_enum, default_value_t = Api::V1)]
-    pub api: Api,
+    /// Key space to use (default: v1, or v2 with --keyspace).
+    #[arg(long, global = true, value_enum)]
+    pub api: Option<Api>,
+    /// Use this keyspace of API v2.
+    #[arg(long, global = true, value_parser = keyspace_name)]
+    pub keyspace: Option<String>,
     #[command(subcommand)]
     pub command: Option<TxnCommand>,
 }
@@ -84,7 +89,7 @@ pub enum TxnCommand {
     /// Delete all keys with START ≤ key < END, with all their versions and locks.
     #[command(after_help = "Examples:
   strata txn delete-range log/2024 log/2025
-  strata txn delete-range --api v2 \"\" \"\"      all keys of API v2
+  strata txn delete-range --api v2 \"\" \"\"      all keys of the DEFAULT keyspace
 
 This is not a transaction. It proceeds region by region and also changes what running transactions
 read, so use it only on keys that none of them uses. It works while a disk is nearly full.

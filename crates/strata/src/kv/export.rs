@@ -8,7 +8,7 @@
 use super::check_range;
 use super::rows::{self, Row};
 use crate::args::{ExportArgs, Format, Global, Rows};
-use crate::connect::connect;
+use crate::connect::{connect_to, may_be_restricted};
 use crate::exit::{Failure, Outcome};
 use crate::output_file::{Access, OutputFile, Stream};
 use crate::signals::until_stopped;
@@ -32,8 +32,8 @@ const PAGE_BYTES: usize = 4 << 20;
 const TTL_REQUESTS_MAX: usize = 64;
 
 /// Exports a range.
-pub async fn run(global: &Global, args: &ExportArgs, hex: bool) -> Outcome {
-    let export = export(global, args, hex);
+pub async fn run(global: &Global, keyspace: Option<&str>, args: &ExportArgs, hex: bool) -> Outcome {
+    let export = export(global, keyspace, args, hex);
     // Keep the default signal handling for a pipe: a blocked write would also block our handler,
     // and there is no temporary file to clean up.
     match args.file == "-" || std::fs::metadata(&args.file).is_ok_and(|found| !found.is_file()) {
@@ -42,7 +42,7 @@ pub async fn run(global: &Global, args: &ExportArgs, hex: bool) -> Outcome {
     }
 }
 
-async fn export(global: &Global, args: &ExportArgs, hex: bool) -> Outcome {
+async fn export(global: &Global, keyspace: Option<&str>, args: &ExportArgs, hex: bool) -> Outcome {
     let start = text::parse(args.start.as_deref().unwrap_or_default(), hex)?;
     let end = text::parse(args.end.as_deref().unwrap_or_default(), hex)?;
     check_range(&start, &end)?;
@@ -63,7 +63,7 @@ async fn export(global: &Global, args: &ExportArgs, hex: bool) -> Outcome {
             "--escape-formulas applies only to CSV; add --rows csv".into(),
         ));
     }
-    let client = connect(global).await?;
+    let client = connect_to(global, keyspace).await?;
     let mut target = Target::open(&args.file)?;
     target.write(rows::header(row_format).as_bytes())?;
     let bar = progress::bar(None);
@@ -119,7 +119,9 @@ async fn export(global: &Global, args: &ExportArgs, hex: bool) -> Outcome {
             output::count(formulas, "cell")
         ));
     }
-    warn_of_other_data(global, &client).await;
+    if keyspace.is_none() {
+        warn_of_other_data(global, &client).await;
+    }
     if is_file {
         let line = json!({ "rows": count, "file": args.file });
         return output::print(global.format, &line, || {
@@ -136,10 +138,14 @@ async fn export(global: &Global, args: &ExportArgs, hex: bool) -> Outcome {
 async fn warn_of_other_data(global: &Global, client: &RawClient) {
     let others =
         strata_backup::spaces_with_data(client, &[Space::TxnV1, Space::TxnV2, Space::RawV2]);
-    let found = tokio::time::timeout(Duration::from_secs_f64(global.timeout), others).await;
+    let timeout = Duration::from_secs_f64(global.timeout);
+    let found = match may_be_restricted(client) {
+        true => None,
+        false => tokio::time::timeout(timeout, others).await.ok(),
+    };
     let omitted = match found {
-        Ok(Ok(spaces)) if spaces.is_empty() => return,
-        Ok(Ok(spaces)) => format!(
+        Some(Ok(spaces)) if spaces.is_empty() => return,
+        Some(Ok(spaces)) => format!(
             "the cluster's {}",
             Vec::from_iter(spaces.iter().map(Space::to_string)).join(" and ")
         ),

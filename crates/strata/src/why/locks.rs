@@ -6,12 +6,11 @@
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use strata_client::{Error, RawClient, RegionInfo, Timestamp, Timestamps};
+use strata_client::{Error, RawClient, RegionInfo, Timestamp, Timestamps, TxnClient};
 use strata_proto::deadlock::WaitForEntry;
 use strata_proto::kvrpcpb::{ApiVersion, MvccLock, Op};
 use strata_storage::memcomparable;
 
-use crate::args::Api;
 use crate::text;
 
 /// Timeout for inspecting the key in one API version.
@@ -58,20 +57,15 @@ pub async fn inspect(client: &RawClient, key: &[u8]) -> Inspected {
 /// Describes the primary key and remaining TTL of the transaction that started at `holder`. Returns
 /// `None` if it no longer locks `key`, or the lookup fails or times out.
 pub async fn describe_holder(
-    client: &RawClient,
-    api: Api,
+    client: &TxnClient,
     key: &[u8],
     holder: u64,
     hex: bool,
 ) -> Option<String> {
-    let (api, _, prefix) = match api {
-        Api::V1 => APIS[0],
-        Api::V2 => APIS[1],
-    };
     let lock_of = async |key: &[u8]| {
-        let found = records(client, api, prefix, key).await.ok()??;
-        let lock = found.lock.filter(|lock| lock.start_ts == holder)?;
-        Some((lock.primary, lock.ttl.saturating_sub(found.lock_age_ms)))
+        let found = client.lock_on(key).await.ok()?;
+        let lock = found.filter(|lock| lock.holder == holder)?;
+        Some((lock.primary, lock.ttl_left.as_millis() as u64))
     };
     let describe = async {
         let (primary, own_ms) = lock_of(key).await?;

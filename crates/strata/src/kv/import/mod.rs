@@ -25,7 +25,7 @@ mod records;
 
 use super::rows::{self, Row};
 use crate::args::{Global, ImportArgs, Rows};
-use crate::connect::connect;
+use crate::connect::connect_to;
 use crate::exit::{Failure, Outcome};
 use crate::output;
 use bytes::Bytes;
@@ -43,7 +43,7 @@ const BATCH_ROWS_MAX: usize = 4096;
 const BATCH_BYTES_MAX: usize = 2 << 20;
 
 /// Imports a file.
-pub async fn run(global: &Global, args: &ImportArgs, hex: bool) -> Outcome {
+pub async fn run(global: &Global, keyspace: Option<&str>, args: &ImportArgs, hex: bool) -> Outcome {
     let checkpoint = Checkpoint::beside(&args.file);
     if args.resume && checkpoint.is_none() {
         return Err(Failure::CommandLine(
@@ -67,7 +67,7 @@ pub async fn run(global: &Global, args: &ImportArgs, hex: bool) -> Outcome {
     if resumed != Written::default() {
         input.skip_to(&resumed.upto)?;
     }
-    let client = connect(global).await?;
+    let client = connect_to(global, keyspace).await?;
     let mut import = Import {
         client,
         checkpoint,

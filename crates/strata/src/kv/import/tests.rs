@@ -35,7 +35,7 @@ fn rows_of(
 ) -> Result<Vec<(String, Option<Position>)>, Failure> {
     let words = [&["strata", "kv", "import", name], args].concat();
     let command = Cli::try_parse_from(words).unwrap().command;
-    let Command::Kv(KvArgs { hex, command }) = command else {
+    let Command::Kv(KvArgs { hex, command, .. }) = command else {
         unreachable!("expected a kv command")
     };
     let KvCommand::Import(args) = command else {

@@ -1,0 +1,101 @@
+//! `strata keyspace`: create, list, disable, enable and delete the keyspaces of API v2.
+
+use super::{failure, report};
+use crate::args::{Global, KeyspaceCommand};
+use crate::connect::connect;
+use crate::exit::{Failure, Outcome};
+use crate::output;
+use serde_json::{Value, json};
+use strata_access::{DEFAULT_KEYSPACE, find_keyspace};
+use strata_proto::keyspacepb::{KeyspaceMeta, KeyspaceState};
+use strata_proto::stratapb::change_keyspace_request::Action;
+use strata_proto::stratapb::{AccessPolicy, ChangeKeyspaceRequest};
+
+/// Runs one subcommand.
+pub async fn run(global: &Global, command: KeyspaceCommand) -> Outcome {
+    let admin = connect(global).await?.admin();
+    let (action, name) = match command {
+        KeyspaceCommand::List => {
+            let policy = admin.access(false).await?.policy.unwrap_or_default();
+            return list(global, &listed(policy));
+        }
+        KeyspaceCommand::Create(args) => (Action::Create, args.name),
+        KeyspaceCommand::Disable(args) => (Action::Disable, args.name),
+        KeyspaceCommand::Enable(args) => (Action::Enable, args.name),
+        KeyspaceCommand::Delete(args) => (Action::Delete, args.name),
+    };
+    let request = ChangeKeyspaceRequest {
+        action: action.into(),
+        name: name.clone(),
+        id: None,
+    };
+    let response = admin.change_keyspace(request).await.map_err(failure)?;
+    let keyspace = (response.keyspace).ok_or_else(|| {
+        Failure::error("the response names no keyspace: see `strata keyspace list`")
+    })?;
+    let (id, state) = (keyspace.id, state_name(&keyspace));
+    let line = format!("keyspace {name} (ID {id}) is {state}");
+    report(
+        global,
+        keyspace_json(&keyspace),
+        line,
+        &response.unconfirmed,
+    )
+}
+
+/// Returns the keyspaces that exist, in the order of their IDs.
+fn listed(policy: AccessPolicy) -> Vec<KeyspaceMeta> {
+    let default = find_keyspace(&policy, DEFAULT_KEYSPACE);
+    let all = default.into_iter().chain(policy.keyspaces);
+    all.filter(|keyspace| keyspace.state() != KeyspaceState::Tombstone)
+        .collect()
+}
+
+fn list(global: &Global, keyspaces: &[KeyspaceMeta]) -> Outcome {
+    let row = |keyspace: &KeyspaceMeta| {
+        let state = state_name(keyspace).to_owned();
+        vec![keyspace.id.to_string(), keyspace.name.clone(), state]
+    };
+    let json: Value = keyspaces.iter().map(keyspace_json).collect();
+    output::print(global.format, &json, || {
+        let rows = Vec::from_iter(keyspaces.iter().map(row));
+        output::table(&["id", "name", "state"], &rows)
+    })
+}
+
+fn keyspace_json(keyspace: &KeyspaceMeta) -> Value {
+    json!({ "id": keyspace.id, "name": keyspace.name, "state": state_name(keyspace) })
+}
+
+fn state_name(keyspace: &KeyspaceMeta) -> &'static str {
+    match keyspace.state() {
+        KeyspaceState::Enabled => "enabled",
+        KeyspaceState::Disabled => "disabled",
+        KeyspaceState::Archived => "deleting",
+        KeyspaceState::Tombstone => "deleted",
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn list_includes_default_and_omits_deleted_keyspaces() {
+        let keyspace = |id, state: KeyspaceState| KeyspaceMeta {
+            id,
+            state: state.into(),
+            ..KeyspaceMeta::default()
+        };
+        let policy = AccessPolicy {
+            keyspaces: vec![
+                keyspace(1, KeyspaceState::Tombstone),
+                keyspace(2, KeyspaceState::Archived),
+            ],
+            ..AccessPolicy::default()
+        };
+        let listed = listed(policy);
+        let states = listed.iter().map(|found| (found.id, state_name(found)));
+        assert_eq!(Vec::from_iter(states), [(0, "enabled"), (2, "deleting")]);
+    }
+}

@@ -1,0 +1,47 @@
+//! `strata user`, `strata auth` and `strata keyspace`, which all manage the cluster's access policy.
+
+pub mod auth;
+pub mod keyspace;
+pub mod user;
+
+use crate::args::Global;
+use crate::exit::{Failure, Outcome};
+use crate::{output, text};
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
+
+/// Why each of some stores has not confirmed a change, by store ID.
+type Unconfirmed = BTreeMap<u64, String>;
+
+/// Prints the result of a change, and a warning for each store that has not confirmed it.
+fn report(global: &Global, mut json: Value, line: String, unconfirmed: &Unconfirmed) -> Outcome {
+    for store in describe(unconfirmed) {
+        output::note(&format!(
+            "warning: {store}; it adopts the change once it reaches another store"
+        ));
+    }
+    json["unconfirmed_stores"] = json!(Vec::from_iter(unconfirmed.keys()));
+    output::print(global.format, &json, || line)
+}
+
+fn describe(unconfirmed: &Unconfirmed) -> Vec<String> {
+    let describe = |(id, reason): (&u64, &String)| {
+        let reason = text::escape(reason.as_bytes());
+        format!("store {id} has not confirmed the change ({reason})")
+    };
+    unconfirmed.iter().map(describe).collect()
+}
+
+/// Converts the error of a change. A missing user, grant or keyspace is a negative result.
+fn failure(error: strata_client::Error) -> Failure {
+    match &error {
+        strata_client::Error::NotFound(name) => {
+            let command = match name.starts_with("keyspace") || name == "the keyspace" {
+                true => "keyspace",
+                false => "user",
+            };
+            Failure::No(format!("{error}: see `strata {command} list`"))
+        }
+        _ => error.into(),
+    }
+}

@@ -1,0 +1,184 @@
+//! Arguments of `strata user`, `strata auth` and `strata keyspace`.
+
+use clap::builder::{PossibleValuesParser, TypedValueParser};
+use clap::{ArgGroup, Args, Subcommand};
+use strata_access::{check_keyspace_name, check_user_name};
+use strata_proto::stratapb::Role;
+
+fn user_name(word: &str) -> Result<String, String> {
+    check_user_name(word).map(|()| word.to_owned())
+}
+
+pub(super) fn keyspace_name(word: &str) -> Result<String, String> {
+    check_keyspace_name(word).map(|()| word.to_owned())
+}
+
+fn role() -> impl TypedValueParser<Value = Role> {
+    PossibleValuesParser::new(["client", "admin", "node"]).map(|word| match word.as_str() {
+        "admin" => Role::Admin,
+        "node" => Role::Node,
+        _ => Role::Client,
+    })
+}
+
+#[derive(Debug, Subcommand)]
+#[command(after_help = "Examples:
+  strata user add shop
+  strata user grant shop --prefix shop/
+  strata user list
+
+A user is the common name of a client certificate, or its first URI or DNS name if it has none.
+Roles and grants are enforced after `strata auth enable`.")]
+pub enum UserCommand {
+    /// Add a user.
+    ///
+    /// A client may use only the keys of its grants. An admin may use all keys and manage the
+    /// cluster. A node may also act as a store.
+    #[command(after_help = "Examples:
+  strata user add shop
+  strata user add alice --role admin
+  strata user add node-1 --role node")]
+    Add {
+        /// Name in the user's certificate.
+        #[arg(value_parser = user_name)]
+        name: String,
+        /// What the user may do.
+        #[arg(long, default_value = "client", value_parser = role())]
+        role: Role,
+    },
+    /// Remove a user and its grants; exit with code 1 if it does not exist.
+    #[command(after_help = "Examples:
+  strata user remove shop")]
+    Remove {
+        /// User name.
+        #[arg(value_parser = user_name)]
+        name: String,
+    },
+    /// List all users with their roles and grants.
+    #[command(after_help = "Examples:
+  strata user list
+  strata user list --format json")]
+    List,
+    /// Let a client use the keys with a prefix, or a keyspace.
+    ///
+    /// Any two granted prefixes must be equal or disjoint, and a transaction must stay within one
+    /// grant. Repeat the command to change whether a grant is read-only.
+    #[command(after_help = "Examples:
+  strata user grant shop --prefix shop/
+  strata user grant reports --prefix 00ff --hex --read-only
+  strata user grant billing --keyspace billing")]
+    Grant {
+        #[command(flatten)]
+        grant: GrantArgs,
+        /// Allow only reads.
+        #[arg(long)]
+        read_only: bool,
+    },
+    /// Revoke a grant; exit with code 1 if it does not exist.
+    #[command(after_help = "Examples:
+  strata user revoke shop --prefix shop/
+  strata user revoke billing --keyspace billing")]
+    Revoke(GrantArgs),
+}
+
+#[derive(Debug, Args)]
+#[command(group = ArgGroup::new("keys").required(true).args(["prefix", "keyspace"]))]
+pub struct GrantArgs {
+    /// User name.
+    #[arg(value_parser = user_name)]
+    pub name: String,
+    /// The raw and transactional keys of API v1 with this prefix; an empty string means all of them.
+    #[arg(long)]
+    pub prefix: Option<String>,
+    /// Interpret the prefix as hexadecimal.
+    #[arg(long, conflicts_with = "keyspace")]
+    pub hex: bool,
+    /// The raw and transactional keys of this keyspace of API v2.
+    #[arg(long, value_parser = keyspace_name)]
+    pub keyspace: Option<String>,
+}
+
+#[derive(Debug, Subcommand)]
+#[command(after_help = "Examples:
+  strata auth status
+  strata auth enable")]
+pub enum AuthCommand {
+    /// Enforce roles and grants.
+    ///
+    /// Every store must be running and require TLS. The command is refused if it would lock out a
+    /// store or you. Run `strata auth status` first, to see which other callers it would lock out.
+    #[command(after_help = "Examples:
+  strata auth enable")]
+    Enable,
+    /// Stop enforcing roles and grants. Users and grants are kept.
+    #[command(after_help = "Examples:
+  strata auth disable")]
+    Disable,
+    /// Show whether access control is enabled, each store's state, and the callers that it refuses.
+    #[command(after_help = "Examples:
+  strata auth status
+  strata auth status --format json")]
+    Status,
+}
+
+#[derive(Debug, Subcommand)]
+#[command(after_help = "Examples:
+  strata keyspace create billing
+  strata txn put --keyspace billing greeting hello
+  strata keyspace list
+
+Each keyspace of API v2 has its own raw and transactional keys. DEFAULT always exists.")]
+pub enum KeyspaceCommand {
+    /// Create a keyspace, unless it exists.
+    #[command(after_help = "Examples:
+  strata keyspace create billing")]
+    Create(KeyspaceName),
+    /// List all keyspaces.
+    #[command(after_help = "Examples:
+  strata keyspace list
+  strata keyspace list --format json")]
+    List,
+    /// Close a keyspace to clients. Its data is kept.
+    #[command(after_help = "Examples:
+  strata keyspace disable billing")]
+    Disable(KeyspaceName),
+    /// Reopen a disabled keyspace.
+    #[command(after_help = "Examples:
+  strata keyspace enable billing")]
+    Enable(KeyspaceName),
+    /// Permanently delete a disabled keyspace, with its data and its grants.
+    ///
+    /// Waits until the data is deleted. If the command is interrupted, repeat it.
+    #[command(after_help = "Examples:
+  strata keyspace disable billing
+  strata keyspace delete billing")]
+    Delete(KeyspaceName),
+}
+
+#[derive(Debug, Args)]
+pub struct KeyspaceName {
+    /// Keyspace name: up to 64 ASCII letters, digits, hyphens and underscores.
+    #[arg(value_parser = keyspace_name)]
+    pub name: String,
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::args::Cli;
+    use clap::Parser;
+
+    #[test]
+    fn grant_requires_either_a_prefix_or_a_keyspace() {
+        for verb in ["grant", "revoke"] {
+            let parse = |more: &[&str]| {
+                Cli::try_parse_from(["strata", "user", verb, "shop"].iter().chain(more)).is_ok()
+            };
+            assert!(parse(&["--prefix", "00", "--hex"]));
+            assert!(parse(&["--keyspace", "k"]));
+            assert!(!parse(&[]));
+            assert!(!parse(&["--prefix", "p", "--keyspace", "k"]));
+            assert!(!parse(&["--keyspace", "k", "--hex"]));
+            assert!(!parse(&["--keyspace", "a/b"]));
+        }
+    }
+}
