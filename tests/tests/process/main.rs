@@ -1,5 +1,6 @@
 //! Tests with real processes. Each test starts its own cluster.
 
+mod access;
 mod backup;
 mod bad_input;
 mod bad_input_import;
@@ -14,6 +15,7 @@ mod direct;
 mod disk_full;
 mod forget;
 mod import_export;
+mod keyspace;
 mod manual;
 mod membership;
 mod memory_limit;
