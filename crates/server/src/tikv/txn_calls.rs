@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use strata_access::Grants;
 use strata_proto::errorpb;
-use strata_proto::kvrpcpb::Context;
+use strata_proto::kvrpcpb::{BatchGetResponse, Context, GetResponse, ScanResponse};
 use strata_raftstore::Error;
 use strata_txn::{
     Call, Refusal as TxnRefusal, Refused, Request as Command, Response as Output, call_name,
@@ -51,11 +51,19 @@ fn admit(caller: &Caller, command: &Command) -> Result<Option<Grants>, String> {
 /// Builds the response to a command that access control has refused.
 fn denial(command: &Command, reason: String) -> Output {
     let refused = Refused::new(command, TxnRefusal::Abort(reason.clone()));
-    refused.into_response(|refusal| match refusal {
-        TxnRefusal::Abort(_) => Err(reason),
-        // Clients ignore the key errors of this command.
-        _ => Ok(final_error(reason)),
-    })
+    let mut output = refused.into_response(|refusal| match refusal {
+        TxnRefusal::Abort(_) => Err(reason.clone()),
+        // Clients ignore the key errors of KvCheckSecondaryLocks.
+        _ => Ok(final_error(reason.clone())),
+    });
+    // The Java client retries an aborted read.
+    if let Output::Get(GetResponse { region_error, .. })
+    | Output::BatchGet(BatchGetResponse { region_error, .. })
+    | Output::Scan(ScanResponse { region_error, .. }) = &mut output
+    {
+        *region_error = Some(final_error(reason));
+    }
+    output
 }
 
 /// Implements the unary RPC for each command.
