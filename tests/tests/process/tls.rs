@@ -1,6 +1,7 @@
 //! Clusters with TLS, and the migration of a running cluster to TLS.
 
 mod certificates;
+mod isolation;
 mod recipe;
 mod slow_resolver;
 mod strangers;

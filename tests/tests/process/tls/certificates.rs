@@ -23,7 +23,7 @@ async fn wait_for_text(parts: &[&str], read: impl Fn() -> String) {
 
 /// Returns the output of `strata why` for node 1.
 fn why(recipe: &Recipe, cluster: &Cluster) -> String {
-    let (flags, address) = (super::flags(&recipe.files("client")), cluster.address(1));
+    let (flags, address) = (super::flags(&recipe.files("admin")), cluster.address(1));
     let mut args = vec!["why", "--endpoints", &address];
     args.extend(flags.iter().map(String::as_str));
     let finished = strata(&args, b"");
@@ -141,7 +141,7 @@ async fn every_command_reports_an_unsupported_certificate_hash() {
     recipe.issue(&[
         ("-sha256", "-sha512"),
         ("node1 node2 node3", "node3"),
-        ("issue client", "issue rejected"),
+        ("admin shop billing", "rejected"),
     ]);
     let (flags, address) = (super::flags(&recipe.files("rejected")), cluster.address(1));
     let archive = recipe.files("archive").key.display().to_string();

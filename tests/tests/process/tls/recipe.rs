@@ -1,13 +1,13 @@
-//! Runs the OpenSSL commands in `docs/operating.md`, as written or with mistakes.
+//! Runs the commands in `docs/security.md`, as written or with mistakes.
 
 use std::process::Command;
 use std::sync::Arc;
 
 use strata_client::{CertificateFiles, Security};
-use strata_tests::{Cluster, ClusterOptions};
+use strata_tests::{Cluster, ClusterOptions, strata_binary};
 use tempfile::TempDir;
 
-const MANUAL: &str = include_str!("../../../../docs/operating.md");
+const MANUAL: &str = include_str!("../../../../docs/security.md");
 
 /// Text replacements to apply to the commands, as (old, new) pairs.
 pub type Edits<'a> = &'a [(&'a str, &'a str)];
@@ -19,13 +19,27 @@ impl Recipe {
     /// Creates the CA.
     pub fn new(edits: Edits) -> Self {
         let recipe = Recipe(TempDir::new().unwrap());
-        recipe.shell(&block(0, edits));
+        recipe.shell(&block("Create certificates", 0, edits));
         recipe
     }
 
-    /// Issues or renews the certificates of three nodes and a client.
+    /// Issues or renews the certificates of three nodes, an administrator and two applications.
     pub fn issue(&self, edits: Edits) {
-        self.shell(&block(1, edits));
+        self.shell(&block("Create certificates", 1, edits));
+    }
+
+    /// Runs the commands of a section against a cluster. The variables that "Add users" exports
+    /// stay in effect for later sections, as in an operator's shell.
+    pub fn follow(&self, cluster: &Cluster, heading: &str) {
+        let users = block("Add users", 0, &[]);
+        let export = users.lines().find(|line| line.starts_with("export "));
+        self.shell(&format!(
+            "strata() {{ '{}' --endpoints {} --timeout 60 \"$@\"; }}\n{}\n{}",
+            strata_binary().display(),
+            cluster.endpoints_flag(),
+            export.unwrap(),
+            block(heading, 0, &[])
+        ));
     }
 
     /// Runs commands in the directory and returns their output.
@@ -59,14 +73,15 @@ impl Recipe {
             let flags = super::flags(&self.files(&format!("node{id}")));
             cluster.spec_mut(id).args.extend(flags);
         }
-        cluster.security = Some(Arc::new(Security::read(self.files("client")).unwrap()));
+        cluster.security = Some(Arc::new(Security::read(self.files("admin")).unwrap()));
         cluster.start_all();
         cluster
     }
 }
 
-fn block(index: usize, edits: Edits) -> String {
-    let (_, section) = MANUAL.split_once("#### Create certificates").unwrap();
+/// Returns one of the scripts that follow a heading.
+fn block(heading: &str, index: usize, edits: Edits) -> String {
+    let (_, section) = MANUAL.split_once(&format!("\n## {heading}\n")).unwrap();
     let block = section.split("```sh\n").nth(index + 1).unwrap();
     let (script, _) = block.split_once("```").unwrap();
     edits.iter().fold(script.to_owned(), |script, (from, to)| {

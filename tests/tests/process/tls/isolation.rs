@@ -1,0 +1,57 @@
+//! Follows `docs/security.md`, and checks what its two applications can then do.
+
+use strata_tests::strata;
+
+use super::Load;
+use super::recipe::Recipe;
+
+#[tokio::test(flavor = "multi_thread")]
+async fn manual_isolates_two_applications_without_downtime() {
+    let recipe = Recipe::new(&[]);
+    recipe.issue(&[]);
+    let mut cluster = recipe.start(3);
+    cluster.wait_ready().await;
+    cluster.wait_bootstrapped().await;
+    let endpoints = cluster.endpoints_flag();
+    let run = |user: &str, command: &str| {
+        let flags = super::flags(&recipe.files(user));
+        let mut args = vec!["--endpoints", &endpoints, "--timeout", "60"];
+        args.extend(flags.iter().map(String::as_str));
+        args.extend(command.split(' '));
+        strata(&args, b"")
+    };
+    let allowed = |user: &str, command: &str| run(user, command).expect(0).stdout;
+
+    let load = Load::begin(cluster.client().await, "load");
+    load.wait_for_progress().await;
+    allowed("shop", "kv put shop/before cart");
+    recipe.follow(&cluster, "Add users");
+    allowed("billing", "txn put before invoice --keyspace billing");
+    // Grants have no effect yet.
+    assert_eq!(allowed("billing", "kv get shop/before"), "cart\n");
+
+    recipe.follow(&cluster, "Enable access control");
+    load.wait_for_progress().await;
+    load.end().await;
+    allowed("shop", "kv put shop/after cart");
+    allowed("billing", "txn put after invoice --keyspace billing");
+
+    for (user, command) in [
+        ("billing", "kv get shop/before"),
+        ("billing", "kv put shop/before changed"),
+        ("shop", "txn get before --keyspace billing"),
+        ("shop", "txn put before changed --keyspace billing"),
+        ("shop", "auth disable"),
+    ] {
+        let error = run(user, command).expect(3).stderr;
+        assert!(error.contains("permission denied"), "{command}: {error}");
+    }
+    assert_eq!(allowed("shop", "kv get shop/before"), "cart\n");
+    let invoice = allowed("billing", "txn get before --keyspace billing");
+    assert_eq!(invoice, "invoice\n");
+
+    allowed("admin", "kv put other secret");
+    let keys = allowed("shop", "kv scan");
+    let has_own = keys.contains("shop/before") && keys.contains("shop/after");
+    assert!(has_own && !keys.contains("other"), "{keys}");
+}
