@@ -213,6 +213,34 @@ impl<'a> KeyChecks<'a> {
         }
     }
 
+    /// Refuses a scan that is confined to a keyspace without a grant. The clients of API v2 never
+    /// leave their keyspace, so they would take an empty page for the end of their data.
+    pub(crate) fn check_keyspace(
+        &self,
+        start: &Bytes,
+        end: &Bytes,
+        reverse: bool,
+    ) -> Result<(), Denied> {
+        let (lower, upper) = if reverse { (end, start) } else { (start, end) };
+        let is_confined = |id| {
+            let mut ranges = keyspace_ranges(id).into_iter();
+            ranges.any(|(first, limit)| first <= *lower && lower < upper && *upper <= limit)
+        };
+        match self.grants.and(self.keyspace_of(lower)) {
+            Some(id) if is_confined(id) => self.read([lower]),
+            _ => Ok(()),
+        }
+    }
+
+    fn keyspace_of(&self, key: &[u8]) -> Option<u32> {
+        match *key {
+            [_, high, middle, low, ..] if self.is_api_v2 => {
+                Some(u32::from_be_bytes([0, high, middle, low]))
+            }
+            _ => None,
+        }
+    }
+
     fn inside<'k>(
         &self,
         ranges: Option<&KeyRanges>,
@@ -247,13 +275,8 @@ impl<'a> KeyChecks<'a> {
     }
 
     fn check_open(&self, key: &[u8]) -> Result<(), Denied> {
-        let closed = match *key {
-            [_, high, middle, low, ..] if self.is_api_v2 && self.permissions.role.is_some() => {
-                let id = u32::from_be_bytes([0, high, middle, low]);
-                closed_keyspace(&self.permissions.policy, id)
-            }
-            _ => None,
-        };
+        let id = self.keyspace_of(key);
+        let closed = id.and_then(|id| closed_keyspace(&self.permissions.policy, id));
         closed.map_or(Ok(()), |keyspace| {
             let state = match keyspace.state() {
                 KeyspaceState::Disabled => "disabled",

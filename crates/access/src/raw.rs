@@ -32,10 +32,29 @@ impl Permissions {
                 self.raw_keys(*space).read([&*key])
             }
             ReadCommand::BatchGet { space, keys } => self.raw_keys(*space).read(&*keys),
-            ReadCommand::Scan { space, within, .. }
-            | ReadCommand::BatchScan { space, within, .. } => {
-                *within = self.raw_keys(*space).scan()?.cloned();
-                Ok(())
+            ReadCommand::Scan {
+                space,
+                start,
+                end,
+                reverse,
+                within,
+                ..
+            } => {
+                let keys = self.raw_keys(*space);
+                *within = keys.scan()?.cloned();
+                keys.check_keyspace(start, end, *reverse)
+            }
+            ReadCommand::BatchScan {
+                space,
+                ranges,
+                reverse,
+                within,
+                ..
+            } => {
+                let keys = self.raw_keys(*space);
+                *within = keys.scan()?.cloned();
+                (ranges.iter())
+                    .try_for_each(|(start, end)| keys.check_keyspace(start, end, *reverse))
             }
             ReadCommand::Checksum { space, ranges } => {
                 let keys = self.raw_keys(*space);

@@ -22,7 +22,11 @@ impl Permissions {
         match command {
             Cmd::Get(get) => keys.read([&get.key]),
             Cmd::BatchGet(get) => keys.read(&get.keys),
-            Cmd::Scan(_) | Cmd::ScanLock(_) => keys.scan().map(drop),
+            Cmd::Scan(scan) => {
+                keys.scan()?;
+                keys.check_keyspace(&scan.start_key, &scan.end_key, scan.reverse)
+            }
+            Cmd::ScanLock(_) => keys.scan().map(drop),
             Cmd::CheckTxnStatus(check) => keys.read([&check.primary_key]),
             Cmd::ResolveLock(resolve) => keys.read(&resolve.keys),
             Cmd::Prewrite(prewrite) => keys.lock(

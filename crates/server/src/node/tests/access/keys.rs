@@ -181,7 +181,9 @@ async fn commands_outside_the_grants_are_refused_and_change_and_reveal_nothing()
                         let Some(response) = user.send(command, is_batched).await else {
                             continue;
                         };
-                        let is_empty_scan = own.usage == Use::Scan && *name != "idle";
+                        let is_empty_scan = own.usage == Use::Scan
+                            && *name != "idle"
+                            && (api == V1 || own.rpc == "KvScanLock");
                         let is_refused = contains(&response, PERMISSION_DENIED);
                         assert_eq!(is_refused, !is_allowed && !is_empty_scan, "{case}");
                         if !is_allowed {
