@@ -55,6 +55,7 @@ impl Permissions {
     /// # Errors
     /// The caller may not write all keys in the range.
     pub fn admit_deletion(&self, is_api_v2: bool, start: &[u8], end: &[u8]) -> Result<(), Denied> {
+        self.check_role(Role::Client)?;
         self.keys(is_api_v2).write_range(start, end)
     }
 }

@@ -35,6 +35,9 @@ const LOGICAL_BITS: u32 = 18;
 const LOGICAL_END: u64 = 1 << LOGICAL_BITS;
 /// Timestamps that are ahead of the wall clock advance this many times more slowly than the monotonic clock.
 const SLOWDOWN: u32 = 2;
+/// How far large batches may push the physical part ahead of the clock. Without a limit, any client
+/// could make other clients' locks expire, and move the GC safe point, by requesting timestamps.
+const OVERFLOW_MS_MAX: u64 = 100;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Grant {
@@ -68,6 +71,8 @@ pub enum OracleError {
 pub enum TimestampStep {
     /// Execute this request in region 1, then call [`TimestampRound::on_response`].
     Call(RequestBody),
+    /// Wait this long, and then repeat the step.
+    Wait(Duration),
     /// Respond with the last timestamp of the batch.
     Respond(Timestamp),
 }
@@ -92,6 +97,9 @@ impl TimestampRound {
     ) -> Result<TimestampStep, OracleError> {
         if !self.is_confirmed && !planted!(TimestampWithoutLease) {
             return Ok(TimestampStep::Call(RequestBody::SystemRead));
+        }
+        if oracle.is_exhausted(count, now) {
+            return Ok(TimestampStep::Wait(Duration::from_millis(1)));
         }
         Ok(match oracle.grant(count, now)? {
             Grant::Reserve { until_ms } => {
@@ -177,6 +185,12 @@ impl TimestampOracle {
         let (anchor_ms, anchored_at) = self.anchor;
         let advance = now.monotonic.saturating_sub(anchored_at) / SLOWDOWN;
         now.wall_ms.max(anchor_ms + advance.as_millis() as u64)
+    }
+
+    /// Returns whether a valid batch needs a new millisecond that is too far ahead of the clock.
+    fn is_exhausted(&self, count: u32, now: Now) -> bool {
+        let overflows = (LOGICAL_END - self.logical..LOGICAL_END).contains(&u64::from(count));
+        overflows && self.physical_ms >= self.clock_ms(now) + OVERFLOW_MS_MAX
     }
 
     fn grant(&mut self, count: u32, now: Now) -> Result<Grant, OracleError> {
@@ -278,6 +292,21 @@ mod tests {
 
     fn leading(mark: u64) -> TimestampOracle {
         TimestampOracle::new(TERM, 3_000, mark, Duration::ZERO)
+    }
+
+    #[test]
+    fn large_batches_cannot_push_timestamps_far_ahead_of_the_clock() {
+        let (mut oracle, count) = (TimestampOracle::new(TERM, 1, 0, Duration::ZERO), 200_000);
+        oracle.reserved(DAY_MS);
+        let round = TimestampRound { is_confirmed: true };
+        let mut physical_at = |wall_ms| match round.step(&mut oracle, count, wall(wall_ms)) {
+            Ok(TimestampStep::Respond(last)) => Some(last.physical as u64),
+            Ok(TimestampStep::Wait(_)) => None,
+            other => panic!("{other:?}"),
+        };
+        let last = (0..1000).map_while(|_| physical_at(5000)).last();
+        assert_eq!(last, Some(5000 + OVERFLOW_MS_MAX));
+        assert_eq!(physical_at(5001), Some(5001 + OVERFLOW_MS_MAX));
     }
 
     #[test]

@@ -32,5 +32,7 @@ pub use gc::GcOptions;
 pub use host::{Host, LedRegions, Request, Response};
 pub use metrics::TxnMetrics;
 pub use salvage::{SalvagedRanges, salvage};
-pub use service::{Call, RAW_V1_BYTES_MAX, Refused, TxnOptions, TxnService, call_name, context_of};
+pub use service::{
+    Call, RAW_V1_BYTES_MAX, Refused, TxnOptions, TxnService, call_name, context_of, denial,
+};
 pub use timestamp::{SafePoints, Timestamp};

@@ -52,7 +52,8 @@ pub(super) struct Data<'a> {
 }
 
 impl Data<'_> {
-    /// Returns whether a keyspace has a value or a lock. Expired and deleted values do not count.
+    /// Returns whether a keyspace has a value or a lock. Expired and deleted values do not count,
+    /// although a deleted version stays readable at its timestamp until GC removes it.
     pub(super) async fn exists(&self, id: u32) -> Result<bool, CallError> {
         let mut next = Bytes::new();
         while let Some(part) = self.part_from(id, &next).await? {

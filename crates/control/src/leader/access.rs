@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use futures::{StreamExt, stream};
 use slog::info;
-use strata_access::{ChangeError, apply, check_lockout, describe, may_lock_out};
+use strata_access::{ChangeError, Permissions, apply, check_lockout, describe, may_lock_out};
 use strata_proto::stratapb::{
     AccessPolicy, ChangeAccessRequest, ChangeAccessResponse, ClusterDecisions, GetAccessRequest,
-    GetAccessResponse, StoreAccess, SyncAccessRequest,
+    GetAccessResponse, Role, StoreAccess, SyncAccessRequest,
 };
 use strata_raftstore::ACCESS_LEVEL;
 use strata_scheduler::{read_access, replace_access};
@@ -76,6 +76,9 @@ impl Leader {
         let turn = within(host, deadline, self.changing_access.lock()).await;
         let turn = turn.ok_or_else(|| CallError::unavailable("another change is in progress"))?;
         let known = self.read_access(deadline).await?;
+        // The node that received the call may have an older policy.
+        let permissions = Permissions::new(known.clone(), &caller);
+        (permissions.check_role(Role::Admin)).map_err(CallError::invalid)?;
         let next = apply(&known, &change, (host.wall_ms() / 1000) as i64);
         let next = next.map_err(|error| match error {
             ChangeError::Invalid(reason) => CallError::Invalid(reason),

@@ -188,6 +188,11 @@ impl Leader {
                     context.host.observe(Observation::Timestamp(composed));
                     return Ok(last);
                 }
+                TimestampStep::Wait(time) => {
+                    turn = None;
+                    context.host.sleep(time).await;
+                    continue;
+                }
                 // Take the lock and then check again, because another stream may be reserving
                 // timestamps that cover this request too.
                 TimestampStep::Call(RequestBody::SystemWrite(_)) if turn.is_none() => {

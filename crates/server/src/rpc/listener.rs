@@ -233,7 +233,7 @@ impl<T: Tikv> PortServer<T> {
                 let refusal = access
                     .limit()
                     .map(str::to_owned)
-                    .or_else(|| (caller.as_ref()?.open_stream(Role::Node, "Raft messages")).err());
+                    .or_else(|| (caller.as_ref()?.keep(Role::Node, "Raft messages")).err());
                 tokio::select! {
                     () = exchange.serve(socket, refusal) => {}
                     () = revoked => {}
@@ -283,10 +283,10 @@ impl<T: Tikv> PortServer<T> {
     }
 }
 
-/// Completes when a connection must be closed, because its caller may no longer use its streams.
+/// Completes when a connection must be closed, because its caller has lost a role that it used.
 async fn revoked(caller: Option<Arc<Caller>>) {
     match caller {
-        Some(caller) => caller.lose_streams().await,
+        Some(caller) => caller.lose_role().await,
         None => std::future::pending().await,
     }
 }

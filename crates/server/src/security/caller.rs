@@ -18,7 +18,7 @@ use tonic::codegen::http::{self, HeaderName, HeaderValue, StatusCode};
 use tonic::{Extensions, Status};
 
 use super::recent::{HighestRole, RecentCallers, Usage};
-use super::rules::{is_stream, need_of};
+use super::rules::{must_keep_role, need_of};
 use crate::protocol;
 use crate::warning_limit::WarningLimit;
 
@@ -59,21 +59,15 @@ impl Callers {
     pub(crate) fn connect(self: &Arc<Self>, name: Option<String>) -> Arc<Caller> {
         let name = valid_name(name);
         let usage = self.recent.connect(&name, Instant::now());
-        self.caller(name, usage, None)
+        self.caller(name, usage)
     }
 
-    fn caller(
-        self: &Arc<Self>,
-        name: String,
-        usage: Arc<Usage>,
-        forwarder: Option<Arc<Caller>>,
-    ) -> Arc<Caller> {
+    fn caller(self: &Arc<Self>, name: String, usage: Arc<Usage>) -> Arc<Caller> {
         Arc::new(Caller {
             callers: self.clone(),
             name,
-            forwarder,
             usage,
-            streams: HighestRole::default(),
+            kept_role: HighestRole::default(),
             permissions: Mutex::default(),
         })
     }
@@ -100,11 +94,9 @@ pub(crate) struct Caller {
     callers: Arc<Callers>,
     /// Empty if the caller has no certificate, or no valid name in it.
     name: String,
-    /// The caller of the connection, if it has forwarded this caller's call.
-    forwarder: Option<Arc<Caller>>,
     usage: Arc<Usage>,
-    /// The role that the connection's streams need.
-    streams: HighestRole,
+    /// The role without which the connection is closed.
+    kept_role: HighestRole,
     /// The result of the last lookup in the policy.
     permissions: Mutex<Option<Arc<Permissions>>>,
 }
@@ -132,15 +124,7 @@ impl Caller {
     pub(crate) fn permissions(&self) -> Arc<Permissions> {
         let (cluster, mut known) = (&self.callers.cluster, self.permissions.lock());
         known.take_if(|known| known.version() < cluster.access_version());
-        let look_up = || {
-            let policy = cluster.access();
-            // A stream may have been opened before access control was enabled, by anyone.
-            let is_trusted = self.forwarder.as_ref().is_none_or(|forwarder| {
-                Permissions::new(policy.clone(), &forwarder.name).has_role(Role::Node)
-            });
-            let name = if is_trusted { &self.name[..] } else { "" };
-            Arc::new(Permissions::new(policy, name))
-        };
+        let look_up = || Arc::new(Permissions::new(cluster.access(), &self.name));
         known.get_or_insert_with(look_up).clone()
     }
 
@@ -166,19 +150,20 @@ impl Caller {
         (self.permissions().check_role(role)).map_err(|denied| self.refuse(call, &denied))
     }
 
-    /// Like [`Caller::require`], for a stream. See [`Caller::lose_streams`].
-    pub(crate) fn open_stream(&self, role: Role, call: &str) -> Result<(), String> {
+    /// Like [`Caller::require`], but the connection is also closed if the caller loses the role
+    /// later. See [`Caller::lose_role`].
+    pub(crate) fn keep(&self, role: Role, call: &str) -> Result<(), String> {
         self.require(role, call)?;
-        self.streams.raise(role);
-        // Check again, because `lose_streams` may have seen a new policy before this stream.
+        self.kept_role.raise(role);
+        // Check again, because `lose_role` may have seen a new policy before the role was raised.
         self.require(role, call)
     }
 
-    /// Completes once the caller no longer has the role for a stream that it has opened.
-    pub(crate) async fn lose_streams(&self) {
+    /// Completes once the caller loses a role that it must [keep](Caller::keep).
+    pub(crate) async fn lose_role(&self) {
         let is_lost = |role| !self.permissions().has_role(role);
         let cluster = &self.callers.cluster;
-        (cluster.wait_until(|_| self.streams.get().is_some_and(is_lost))).await;
+        (cluster.wait_until(|_| self.kept_role.get().is_some_and(is_lost))).await;
     }
 
     /// Checks a request of this connection against the rule of its path, and attaches its caller.
@@ -214,7 +199,7 @@ impl Caller {
         let original = headers.get(&CALLER_HEADER);
         let is_forwarded = original.is_some() || headers.contains_key(&FORWARDED_HEADER);
         match if is_forwarded { Some(Role::Node) } else { need } {
-            Some(role) if is_stream(path) => self.open_stream(role, path)?,
+            Some(role) if must_keep_role(path, role) => self.keep(role, path)?,
             Some(role) => self.require(role, path)?,
             None => {}
         }
@@ -222,7 +207,7 @@ impl Caller {
             return Ok(self.clone());
         };
         let name = valid_name(String::from_utf8(original.as_bytes().to_vec()).ok());
-        let caller = (self.callers).caller(name, self.usage.clone(), Some(self.clone()));
+        let caller = (self.callers).caller(name, self.usage.clone());
         need.map_or(Ok(()), |role| caller.require(role, path))?;
         Ok(caller)
     }

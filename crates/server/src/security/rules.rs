@@ -54,15 +54,8 @@ const CALLS: &[(&str, Need, &[&str])] = &[
     ]),
 ];
 
-/// The streams that are checked only when they are opened. Their connection is closed if its caller
-/// loses the role.
-const STREAMS: [&str; 5] = [
-    "/pdpb.PD/Tso",
-    "/pdpb.PD/QueryRegion",
-    "/stratapb.Strata/WatchRegions",
-    "/stratapb.Strata/VerifyStore",
-    "/stratapb.StoreTransport/SendSnapshot",
-];
+/// The streams that a client may open, and whose messages are not checked one by one.
+const CLIENT_STREAMS: [&str; 2] = ["/pdpb.PD/Tso", "/pdpb.PD/QueryRegion"];
 
 /// The pages that need no certificate.
 pub(super) const OPEN_PAGES: [&str; 3] = ["/healthz", "/readyz", "/metrics"];
@@ -95,8 +88,10 @@ pub(crate) fn need_of(path: &str) -> Option<Need> {
     })
 }
 
-pub(super) fn is_stream(path: &str) -> bool {
-    STREAMS.contains(&path)
+/// Returns whether a request must end if its caller loses the role. A role is checked when the
+/// headers arrive, and a caller can hold back the body of any call for as long as it likes.
+pub(super) fn must_keep_role(path: &str, role: Role) -> bool {
+    role > Role::Client || CLIENT_STREAMS.contains(&path)
 }
 
 fn matches(route: &str, path: &str) -> bool {
@@ -189,7 +184,7 @@ pub(crate) mod tests {
             .filter(|(_, is_stream)| *is_stream);
         let unwatched = streams
             .map(|(path, _)| path)
-            .filter(|path| !is_stream(path));
+            .filter(|path| !must_keep_role(path, need_of(path).flatten().unwrap()));
         assert_eq!(
             BTreeSet::from_iter(unwatched),
             ["/tikvpb.Tikv/BatchCommands".to_owned()].into()

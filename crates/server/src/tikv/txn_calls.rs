@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use strata_access::Grants;
 use strata_proto::errorpb;
-use strata_proto::kvrpcpb::{BatchGetResponse, Context, GetResponse, ScanResponse};
+use strata_proto::kvrpcpb::Context;
 use strata_raftstore::Error;
 use strata_txn::{
     Call, Refusal as TxnRefusal, Refused, Request as Command, Response as Output, call_name,
-    context_of,
+    context_of, denial,
 };
 use tonic::metadata::MetadataMap;
 use tonic::{Response, Status};
@@ -46,24 +46,6 @@ fn admit(caller: &Caller, command: &Command) -> Result<Option<Grants>, String> {
         Ok(()) => Ok(permissions.grants(is_v2).cloned()),
         Err(denied) => Err(caller.refuse(call_name(command).unwrap_or_default(), &denied)),
     }
-}
-
-/// Builds the response to a command that access control has refused.
-fn denial(command: &Command, reason: String) -> Output {
-    let refused = Refused::new(command, TxnRefusal::Abort(reason.clone()));
-    let mut output = refused.into_response(|refusal| match refusal {
-        TxnRefusal::Abort(_) => Err(reason.clone()),
-        // Clients ignore the key errors of KvCheckSecondaryLocks.
-        _ => Ok(final_error(reason.clone())),
-    });
-    // The Java client retries an aborted read.
-    if let Output::Get(GetResponse { region_error, .. })
-    | Output::BatchGet(BatchGetResponse { region_error, .. })
-    | Output::Scan(ScanResponse { region_error, .. }) = &mut output
-    {
-        *region_error = Some(final_error(reason));
-    }
-    output
 }
 
 /// Implements the unary RPC for each command.
@@ -129,7 +111,10 @@ impl TikvService {
     ) -> Executed {
         let grants = match admit(caller, &command) {
             Ok(grants) => grants,
-            Err(reason) => return (Some(denial(&command, reason)), Outcome::Failed, None),
+            Err(reason) => {
+                let output = denial(&command, final_error(reason));
+                return (Some(output), Outcome::Failed, None);
+            }
         };
         let (deadline, refused) = (self.store.now() + time, Refused::later(&command));
         let decides = match &command {

@@ -19,7 +19,9 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use strata_access::Grants;
+use strata_proto::PERMISSION_DENIED;
 use strata_proto::kvrpcpb::write_conflict::Reason;
 use strata_proto::kvrpcpb::{Action, CheckTxnStatusRequest, KeyError, LockInfo, WriteConflict};
 
@@ -27,6 +29,7 @@ use super::wire::{context_mut, context_of, is_read};
 use super::{Call, Target, TxnService, groups};
 use crate::error::{Error, Refusal, Result, retryable_conflict};
 use crate::host::{Request, Response};
+use crate::mvcc::Reader;
 use crate::timestamp::Timestamp;
 
 /// How long a read waits for a hidden lock. The client then gets a region error, and retries.
@@ -64,6 +67,12 @@ impl TxnService {
                     check.current_ts = check.current_ts.min(current_ts.0);
                     // This store cannot tell whether the primary key's prewrite is still in flight.
                     (check.rollback_if_not_exist, check.force_sync_commit) = (false, false);
+                    // Otherwise the check would roll back a secondary pessimistic lock, whose TTL
+                    // no heartbeat extends.
+                    check.resolving_pessimistic_lock = true;
+                    if is_future(check.caller_start_ts, current_ts) {
+                        check.caller_start_ts = 0;
+                    }
                 }
             } else if !is_read(&request) {
                 let conflict = conflict_of(&request);
@@ -131,6 +140,9 @@ impl TxnService {
             Request::Scan(scan) => scan.version,
             _ => return Ok(alive.is_empty()),
         };
+        if is_future(caller_start_ts, self.synced.newest_ts()) {
+            return Ok(alive.is_empty());
+        }
         for lock in alive {
             let check = CheckTxnStatusRequest {
                 primary_key: lock.primary_lock.clone(),
@@ -147,6 +159,31 @@ impl TxnService {
         }
         Ok(true)
     }
+}
+
+/// Returns whether a reader's timestamp is ahead of the cluster's. Such a reader must not push
+/// `min_commit_ts`, because it could then keep a transaction from ever committing.
+fn is_future(read_ts: u64, current_ts: Timestamp) -> bool {
+    read_ts != u64::MAX && Timestamp(read_ts).physical_ms() > current_ts.physical_ms()
+}
+
+/// Fails if a client would commit a hidden lock, which may belong to a transaction that is later
+/// rolled back.
+pub(super) fn check_commit(
+    reader: &Reader<'_>,
+    grants: &Grants,
+    keys: &[Bytes],
+    start_ts: Timestamp,
+) -> Result<()> {
+    for key in keys {
+        let lock = reader.own_lock(key, start_ts)?;
+        if lock.is_some_and(|lock| is_hidden(grants, &lock.into_info(key.clone()))) {
+            return Err(Error::abort(format!(
+                "{PERMISSION_DENIED}: transaction {start_ts} spans grants"
+            )));
+        }
+    }
+    Ok(())
 }
 
 /// Returns the part of a write conflict that a command knows, if it is one that acquires locks.
@@ -207,8 +244,8 @@ fn hidden_locks(grants: &Grants, result: &mut Result<Response>) -> Vec<LockInfo>
 
 /// Removes the keys outside the grants from a result.
 fn conceal(grants: &Grants, result: &mut Result<Response>) {
-    // A client that acts on such a lock cannot do harm, because the store verifies every outcome
-    // at the real primary key (`command::guard`).
+    // A client that acts on such a lock cannot do harm, because the store verifies a rollback at
+    // the real primary key (`command::guard`), and refuses a commit (`check_commit`).
     let conceal_lock = |lock: &mut LockInfo| {
         if is_hidden(grants, lock) {
             (lock.use_async_commit, lock.secondaries) = (false, Vec::new());

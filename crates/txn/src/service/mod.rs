@@ -37,7 +37,7 @@ pub use admit::{Call, RAW_V1_BYTES_MAX};
 pub(crate) use settle::groups;
 pub(crate) use steps::Snapshot;
 pub(crate) use sync::{Tenure, tenure};
-pub use wire::{Refused, call_name, context_of};
+pub use wire::{Refused, call_name, context_of, denial};
 
 use crate::concurrency::{InFlight, Latches, Waiters};
 use crate::error::{Error, Result};

@@ -64,6 +64,21 @@ impl Refused {
     }
 }
 
+/// Builds the response to a command that access control has refused. It has both the region error
+/// and an `abort` with the same text, because the Java client retries a plain `abort`, and the Go
+/// client ignores it in KvCheckSecondaryLocks.
+///
+/// # Panics
+/// If the command is not transactional.
+#[must_use]
+pub fn denial(request: &Request, error: errorpb::Error) -> Response {
+    let abort = KeyError {
+        abort: error.message.clone(),
+        ..KeyError::default()
+    };
+    error_responder(request)(Some(error), vec![abort])
+}
+
 /// Returns whether a command only reads.
 pub(super) fn is_read(request: &Request) -> bool {
     matches!(

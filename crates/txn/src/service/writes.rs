@@ -9,7 +9,7 @@ use strata_proto::kvrpcpb::*;
 
 use super::admit::check_commit_order;
 use super::steps::class_of;
-use super::{Target, TxnService};
+use super::{Target, TxnService, granted};
 use crate::command::{
     check_secondary_locks, check_txn_status, commit, heartbeat, prewrite, rollback,
 };
@@ -145,7 +145,11 @@ impl TxnService {
         check_commit_order(start_ts, commit_ts)?;
         let keys = self.written_keys(target, request.keys, 0)?;
         self.check_not_future(target, commit_ts).await?;
+        let grants = target.grants.clone();
         self.write_keys(target, keys, move |reader, keys, safe| {
+            if let Some(grants) = &grants {
+                granted::check_commit(reader, grants, keys, start_ts)?;
+            }
             Ok((
                 commit::commit(reader, keys, (start_ts, commit_ts), safe)?,
                 (),

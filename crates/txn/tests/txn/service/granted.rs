@@ -140,6 +140,31 @@ fn read_only_client_resolves_expired_locks_but_aborts_no_live_transaction() {
 }
 
 #[test]
+fn read_only_client_harms_no_transaction_through_a_secondary_lock_or_a_future_read() {
+    let cluster = cluster(
+        "lock 10 n1 --ttl=9000
+         lock 10 n2 --primary=n1
+         prewrite 11 n3=1 --min-commit=12 --ttl=9000
+         advance 200",
+    );
+    let before = cluster.run("dump");
+    cluster.run("status 10 n2 --current=200ms --read=n");
+    cluster.run("status 11 n3 --caller=900ms --read=n");
+    assert!(cluster.start("get 900ms n3 --read=n").is_pending());
+    assert_eq!(cluster.run("dump"), before);
+}
+
+#[test]
+fn client_cannot_commit_its_part_of_a_transaction_that_spans_grants() {
+    cluster(&format!(
+        "{SPANNING}
+         commit 10 20 n --write=n => abort: permission denied: transaction 10 spans grants
+         prewrite 30 n2=1 --write=n
+         commit 30 40 n2 --write=n"
+    ));
+}
+
+#[test]
 fn commands_without_keys_leave_other_grants_alone() {
     let cluster = cluster("lock 10 n\nlock 10 o\nlock 20 p");
     let waiter = cluster.start("lock 10 p --primary=o --wait=0");

@@ -55,11 +55,10 @@ async fn forwarded_call_is_checked_as_its_original_caller() {
 async fn changes_reach_streams_that_are_already_open() {
     let cluster = Secured::start(1).await;
     cluster.add_users().await;
-    let channel = cluster.channel("app", 1).await;
-    let mut batch = Batch::open(channel.clone()).await;
+    let mut batch = Batch::open(cluster.channel("app", 1).await).await;
     // Before access control is enabled, anyone may claim to forward an administrator's stream.
-    let (commands, queued) = tokio::sync::mpsc::channel(1);
-    let mut forged = Request::new(tokio_stream::wrappers::ReceiverStream::new(queued));
+    let channel = cluster.channel("app", 1).await;
+    let mut forged = Request::new(tokio_stream::pending());
     (forged.metadata_mut()).insert("strata-caller", "admin".parse().unwrap());
     let forged = TikvClient::new(channel).batch_commands(forged).await;
     let mut forged = forged.unwrap().into_inner();
@@ -85,17 +84,7 @@ async fn changes_reach_streams_that_are_already_open() {
 
     cluster.change(Change::Enable(true)).await;
     assert!(denies("b/").await && !denies("a/").await);
-    let command = strata_proto::tikvpb::batch_commands_request::Request {
-        cmd: Some(Cmd::RawPut(put("b/"))),
-    };
-    let message = strata_proto::tikvpb::BatchCommandsRequest {
-        requests: vec![command],
-        request_ids: vec![1],
-    };
-    commands.send(message).await.unwrap();
-    let response = forged.message().await.unwrap().unwrap();
-    assert!(contains(&response.encode_to_vec(), PERMISSION_DENIED));
-    drop((commands, forged));
+    assert!(timeout(TIMEOUT, forged.message()).await.unwrap().is_err());
 
     cluster
         .change(Change::Revoke(prefix_grant("app", "a/")))
@@ -115,6 +104,31 @@ async fn changes_reach_streams_that_are_already_open() {
     cluster.change(Change::Enable(false)).await;
     assert!(!denies("b/").await);
     drop(batch);
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn call_whose_body_is_held_back_ends_when_its_caller_loses_the_role() {
+    let cluster = Secured::start_enabled(1).await;
+    cluster.change(add_user("leaving", Role::Admin)).await;
+    let channel = cluster.channel("leaving", 1).await;
+    let mut grpc = Grpc::new(channel.clone());
+    grpc.ready().await.unwrap();
+    let path = "/stratapb.Strata/ChangeAccess".parse().unwrap();
+    let held = grpc.streaming(Request::new(tokio_stream::pending::<Bytes>()), path, Raw);
+    let mut held = std::pin::pin!(held);
+    assert!(held.as_mut().now_or_never().is_none());
+    // The node reads the headers of a connection's calls in order.
+    let later = call(
+        &channel,
+        "/pdpb.PD/GetClusterInfo",
+        Request::new(Vec::new()),
+    );
+    later.await.unwrap();
+    cluster
+        .change(Change::RemoveUser("leaving".to_owned()))
+        .await;
+    assert!(timeout(TIMEOUT, held).await.unwrap().is_err());
     cluster.stop().await;
 }
 
