@@ -217,9 +217,7 @@ impl Admin {
                         });
                     }
                     Ok(Err(status)) => {
-                        use tonic::Code::{Cancelled, DeadlineExceeded, Unavailable, Unknown};
-                        let lost = [Cancelled, DeadlineExceeded, Unavailable, Unknown];
-                        was_lost |= lost.contains(&status.code());
+                        was_lost |= is_lost(&status);
                         budget.note(format!("{address}: {}", channels::describe(&status)));
                     }
                     Err(_) => {
@@ -492,6 +490,21 @@ impl Admin {
     where
         F: Future<Output = std::result::Result<tonic::Response<T>, tonic::Status>>,
     {
+        self.call_tracking_loss(attempt_timeout, &mut false, call)
+            .await
+    }
+
+    /// Like [`Self::call_any_node_within`], and sets `was_lost` if a failed attempt may have taken
+    /// effect.
+    async fn call_tracking_loss<T, F>(
+        &self,
+        attempt_timeout: Duration,
+        was_lost: &mut bool,
+        call: impl Fn(Client, Duration) -> F,
+    ) -> Result<T>
+    where
+        F: Future<Output = std::result::Result<tonic::Response<T>, tonic::Status>>,
+    {
         let mut budget = self.scheduler.budget();
         loop {
             for address in self.nodes().await? {
@@ -510,9 +523,13 @@ impl Admin {
                         });
                     }
                     Ok(Err(status)) => {
+                        *was_lost |= is_lost(&status);
                         budget.note(format!("{address}: {}", channels::describe(&status)));
                     }
-                    Err(_) => budget.note(format!("{address}: no response within {time:?}")),
+                    Err(_) => {
+                        *was_lost = true;
+                        budget.note(format!("{address}: no response within {time:?}"));
+                    }
                 }
             }
             budget.pause(Duration::ZERO).await;
@@ -550,6 +567,12 @@ fn older_version(address: &str) -> Error {
     Error::Refused {
         message: format!("the node at {address} runs an older version: upgrade it"),
     }
+}
+
+/// Returns whether a call may have taken effect although it failed with this status.
+fn is_lost(status: &tonic::Status) -> bool {
+    use tonic::Code::{Cancelled, DeadlineExceeded, Unavailable, Unknown};
+    [Cancelled, DeadlineExceeded, Unavailable, Unknown].contains(&status.code())
 }
 
 /// Returns whether the node refused the call, so that retrying is pointless. `FailedPrecondition`

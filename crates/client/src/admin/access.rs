@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use strata_proto::keyspacepb::KeyspaceState;
 use strata_proto::stratapb::change_access_request::Change;
 use strata_proto::stratapb::change_keyspace_request::Action;
 use strata_proto::stratapb::{
@@ -31,11 +32,13 @@ impl Admin {
     /// stores that have not confirmed the change.
     ///
     /// # Errors
-    /// [`Error::NotFound`] if the user, grant or keyspace does not exist, even if an attempt whose
-    /// response was lost has removed it. [`Error::Refused`] if the change is not possible.
+    /// [`Error::NotFound`] if the user, grant or keyspace does not exist, or [`Error::Unknown`] if
+    /// an attempt whose response was lost may have removed it. [`Error::Refused`] if the change is
+    /// not possible.
     /// [`Error::Exhausted`] if no node responds in time, or a node has yet to be upgraded; the change
     /// may still take effect.
     pub async fn change_access(&self, change: Change) -> Result<ChangeAccessResponse> {
+        let is_removal = matches!(change, Change::RemoveUser(_) | Change::Revoke(_));
         let request = ChangeAccessRequest {
             caller: String::new(),
             change: Some(change),
@@ -44,10 +47,16 @@ impl Admin {
             let request = timed(request.clone(), time);
             async move { client.change_access(request).await }
         };
-        let response = self.call_any_node_within(self.access_attempt_timeout(), call);
-        response
-            .await
-            .map_err(|error| name_missing(error, "the grant"))
+        let mut was_lost = false;
+        let response = self
+            .call_tracking_loss(self.access_attempt_timeout(), &mut was_lost, call)
+            .await;
+        response.map_err(|error| match name_missing(error, "the grant") {
+            Error::NotFound(name) if is_removal && was_lost => Error::Unknown {
+                last: format!("{name} does not exist, but an attempt whose response was lost may have removed it"),
+            },
+            error => error,
+        })
     }
 
     /// Returns the users, grants and keyspaces, and with `with_stores` the state of each store.
@@ -75,6 +84,16 @@ impl Admin {
         &self,
         mut request: ChangeKeyspaceRequest,
     ) -> Result<ChangeKeyspaceResponse> {
+        // Once the deletion is complete, the name is unknown or belongs to a new keyspace.
+        if request.action() == Action::Delete && request.id.is_none() {
+            let policy = self.access(false).await?.policy.unwrap_or_default();
+            let found = policy.keyspaces.iter().find(|keyspace| {
+                keyspace.name == request.name && keyspace.state() != KeyspaceState::Tombstone
+            });
+            // The policy omits `DEFAULT`, which has ID 0. No other name matches that ID, so the
+            // node refuses the request in either case.
+            request.id = Some(found.map_or(0, |keyspace| keyspace.id));
+        }
         let step_timeout = STEP_TIMEOUT.max(self.scheduler.options().operation_timeout);
         let (mut waited_for, mut since, mut attempts) = (String::new(), Instant::now(), 0);
         loop {
@@ -88,10 +107,6 @@ impl Admin {
             let response = response.map_err(|error| name_missing(error, "the keyspace"))?;
             if response.waits_for.is_empty() {
                 return Ok(response);
-            }
-            // Once the deletion is complete, the name is unknown or belongs to a new keyspace.
-            if request.action() == Action::Delete {
-                request.id = request.id.or(response.keyspace.map(|keyspace| keyspace.id));
             }
             if response.waits_for != waited_for {
                 (waited_for, since, attempts) = (response.waits_for, Instant::now(), 0);

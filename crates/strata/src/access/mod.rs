@@ -42,6 +42,9 @@ fn failure(error: strata_client::Error) -> Failure {
             };
             Failure::No(format!("{error}: see `strata {command} list`"))
         }
+        strata_client::Error::Unknown { last } => {
+            Failure::error(format!("outcome unknown ({last}): see `strata user list`"))
+        }
         _ => error.into(),
     }
 }
