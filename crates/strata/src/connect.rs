@@ -85,12 +85,6 @@ pub async fn connect_to(global: &Global, keyspace: Option<&str>) -> Result<RawCl
     Ok(client.with_keyspace(keyspace))
 }
 
-/// Returns whether access control may deny this client the calls of administrators. An optional
-/// diagnosis must then avoid them, because the stores log and count each refusal.
-pub fn may_be_restricted(client: &RawClient) -> bool {
-    client.scheduler().security().is_some()
-}
-
 /// Like [`connect`], but with custom options.
 ///
 /// # Errors

@@ -5,7 +5,7 @@ mod import;
 pub mod rows;
 
 use crate::args::{Format, Global, KvArgs, KvCommand};
-use crate::connect::{connect_to, may_be_restricted};
+use crate::connect::connect_to;
 use crate::exit::{Failure, Outcome};
 use crate::{output, text};
 use bytes::Bytes;
@@ -107,7 +107,7 @@ async fn delete_range(
     let client = connect_to(global, keyspace).await?;
     client.delete_range(start, end).await?;
     done(global)?;
-    if keyspace.is_some() || may_be_restricted(&client) {
+    if keyspace.is_some() {
         return Ok(());
     }
     // Warn if the range may also hold transactional keys. Ignore a failed status query, because the

@@ -8,7 +8,7 @@
 use super::check_range;
 use super::rows::{self, Row};
 use crate::args::{ExportArgs, Format, Global, Rows};
-use crate::connect::{connect_to, may_be_restricted};
+use crate::connect::connect_to;
 use crate::exit::{Failure, Outcome};
 use crate::output_file::{Access, OutputFile, Stream};
 use crate::signals::until_stopped;
@@ -138,14 +138,10 @@ async fn export(global: &Global, keyspace: Option<&str>, args: &ExportArgs, hex:
 async fn warn_of_other_data(global: &Global, client: &RawClient) {
     let others =
         strata_backup::spaces_with_data(client, &[Space::TxnV1, Space::TxnV2, Space::RawV2]);
-    let timeout = Duration::from_secs_f64(global.timeout);
-    let found = match may_be_restricted(client) {
-        true => None,
-        false => tokio::time::timeout(timeout, others).await.ok(),
-    };
+    let found = tokio::time::timeout(Duration::from_secs_f64(global.timeout), others).await;
     let omitted = match found {
-        Some(Ok(spaces)) if spaces.is_empty() => return,
-        Some(Ok(spaces)) => format!(
+        Ok(Ok(spaces)) if spaces.is_empty() => return,
+        Ok(Ok(spaces)) => format!(
             "the cluster's {}",
             Vec::from_iter(spaces.iter().map(Space::to_string)).join(" and ")
         ),
