@@ -61,6 +61,23 @@ async fn keyspaces_are_isolated_from_creation_to_deletion() {
     let found = raw.batch_get(vec!["n".into(), "z".into()]).await.unwrap();
     assert_eq!(found, [(Bytes::from("z"), Bytes::from("1"))]);
 
+    let directory = tempfile::tempdir().unwrap();
+    let file = directory.path().join("rows.tsv");
+    std::fs::write(&file, "b\t1\nc\t2\tnot-a-ttl\n").unwrap();
+    let import = |flags: &str| {
+        let args = format!("kv import {} --rows tsv {flags}", file.display());
+        command(&cluster, &args).expect(3).stderr
+    };
+    for (flags, reason) in [
+        ("--keyspace one", "line 2"),
+        ("--resume", "began with --keyspace one"),
+        ("--resume --keyspace two", "began with --keyspace one"),
+        ("--resume --keyspace one", "line 2"),
+    ] {
+        let error = import(flags);
+        assert!(error.contains(reason), "{flags}: {error}");
+    }
+
     eventually_sync("every store to confirm the change", || {
         let disabled = json_of(&cluster, "keyspace disable one");
         anyhow::ensure!(disabled["unconfirmed_stores"] == json!([]), "{disabled}");
@@ -107,6 +124,8 @@ async fn bad_input_changes_no_keyspace_user_or_grant() {
         ("keyspace create a/b", 2, "ASCII letters"),
         ("keyspace disable other", 1, "does not exist"),
         ("keyspace disable DEFAULT", 3, "DEFAULT"),
+        ("keyspace create one --id 9", 3, "already exists with ID"),
+        ("keyspace delete other", 1, "does not exist"),
         ("keyspace delete one", 3, "disable"),
         ("kv put --keyspace other a 1", 3, "does not exist"),
         ("txn put --keyspace one --api v1 a 1", 2, "API v2"),

@@ -14,20 +14,20 @@ use strata_proto::stratapb::{AccessPolicy, ChangeKeyspaceRequest};
 /// Runs one subcommand.
 pub async fn run(global: &Global, command: KeyspaceCommand) -> Outcome {
     let admin = connect(global).await?.admin();
-    let (action, name) = match command {
+    let (action, name, id) = match command {
         KeyspaceCommand::List => {
             let policy = admin.access(false).await?.policy.unwrap_or_default();
             return list(global, &listed(policy));
         }
-        KeyspaceCommand::Create(args) => (Action::Create, args.name),
-        KeyspaceCommand::Disable(args) => (Action::Disable, args.name),
-        KeyspaceCommand::Enable(args) => (Action::Enable, args.name),
-        KeyspaceCommand::Delete(args) => (Action::Delete, args.name),
+        KeyspaceCommand::Create { keyspace, id } => (Action::Create, keyspace.name, id),
+        KeyspaceCommand::Disable(args) => (Action::Disable, args.name, None),
+        KeyspaceCommand::Enable(args) => (Action::Enable, args.name, None),
+        KeyspaceCommand::Delete(args) => (Action::Delete, args.name, None),
     };
     let request = ChangeKeyspaceRequest {
         action: action.into(),
         name: name.clone(),
-        id: None,
+        id,
     };
     let response = admin.change_keyspace(request).await.map_err(failure)?;
     let keyspace = (response.keyspace).ok_or_else(|| {

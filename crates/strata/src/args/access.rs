@@ -2,7 +2,7 @@
 
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use clap::{ArgGroup, Args, Subcommand};
-use strata_access::{check_keyspace_name, check_user_name};
+use strata_access::{KEYSPACE_ID_MAX, check_keyspace_name, check_user_name};
 use strata_proto::stratapb::Role;
 
 fn user_name(word: &str) -> Result<String, String> {
@@ -132,7 +132,13 @@ pub enum KeyspaceCommand {
     /// Create a keyspace, unless it exists.
     #[command(after_help = "Examples:
   strata keyspace create billing")]
-    Create(KeyspaceName),
+    Create {
+        #[command(flatten)]
+        keyspace: KeyspaceName,
+        /// Use this ID, to name the data of a salvaged archive before it is restored.
+        #[arg(long, value_parser = clap::value_parser!(u32).range(1..=i64::from(KEYSPACE_ID_MAX)))]
+        id: Option<u32>,
+    },
     /// List all keyspaces.
     #[command(after_help = "Examples:
   strata keyspace list

@@ -11,6 +11,9 @@ use std::path::PathBuf;
 /// The part of the input that has been written.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Written {
+    /// The keyspace that the rows were written to, or `None` for API v1.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub keyspace: Option<String>,
     /// Number of rows written.
     pub rows: u64,
     /// The position after the last row written.

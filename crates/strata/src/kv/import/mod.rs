@@ -64,7 +64,17 @@ pub async fn run(global: &Global, keyspace: Option<&str>, args: &ImportArgs, hex
         Some(checkpoint) if args.resume => checkpoint.read()?,
         _ => Written::default(),
     };
-    if resumed != Written::default() {
+    if resumed.upto != Position::default() {
+        if resumed.keyspace.as_deref() != keyspace {
+            let flag = match &resumed.keyspace {
+                Some(name) => format!("with --keyspace {name}"),
+                None => "without --keyspace".to_owned(),
+            };
+            return Err(Failure::error(format!(
+                "{}: the import began {flag}; resume it that way, or import without --resume",
+                args.file
+            )));
+        }
         input.skip_to(&resumed.upto)?;
     }
     let client = connect_to(global, keyspace).await?;
@@ -73,7 +83,10 @@ pub async fn run(global: &Global, keyspace: Option<&str>, args: &ImportArgs, hex
         checkpoint,
         file: args.file.clone(),
         bar: input.bar(),
-        written: resumed.clone(),
+        written: Written {
+            keyspace: keyspace.map(str::to_owned),
+            ..resumed.clone()
+        },
         batch: Batch::default(),
     };
     let result = import.all(&mut input, &mut records, hex).await;

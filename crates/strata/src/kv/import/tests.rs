@@ -287,6 +287,7 @@ fn resume_skips_imported_rows_only_if_they_are_unchanged() {
         .map_err(message)
         .unwrap();
     let written = Written {
+        keyspace: Some("shop".to_owned()),
         rows: 1,
         upto: rows[0].1.clone().unwrap(),
     };
@@ -301,6 +302,7 @@ fn resume_skips_imported_rows_only_if_they_are_unchanged() {
     let older = format!("{{\"lines\": 1, \"rows\": 1, \"crc32\": {crc32}}}");
     std::fs::write(format!("{name}.strata-import"), older).unwrap();
     let older = checkpoint.read().unwrap();
+    assert_eq!(older.keyspace, None);
     for saved in [&written, &older] {
         let rest = rows_of(name, content, &[], &saved.upto)
             .map_err(message)
