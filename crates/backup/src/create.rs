@@ -95,13 +95,8 @@ pub async fn create(
     let writer = snapshot.await?;
     copy.space(Space::RawV1).await?;
     copy.space(Space::RawV2).await?;
-    for name in deleted_since(&cluster, &policy, scope).await? {
-        if scope.keyspace_id.is_some() {
-            return Err(Error::NoKeyspace(name));
-        }
-        options.progress.warn(&format!(
-            "keyspace {name:?} was deleted during the backup, so the archive may lack some of its data"
-        ));
+    if let Some(name) = deleted_since(&cluster, &policy, scope).await?.pop() {
+        return Err(Error::NoKeyspace(name));
     }
     // The send fails only if the writer thread has exited. Its result, awaited below, gives the
     // reason.

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use strata_proto::stratapb::change_access_request::Change;
+use strata_proto::stratapb::change_keyspace_request::Action;
 use strata_proto::stratapb::{ArchiveHeader, ChangeKeyspaceRequest};
 use strata_raftstore::ACCESS_LEVEL;
 
@@ -27,6 +28,12 @@ pub(super) async fn change_keyspaces(
     let (admin, mut unconfirmed) = (cluster.raw.admin(), BTreeMap::new());
     for request in requests {
         unconfirmed = admin.change_keyspace(request.clone()).await?.unconfirmed;
+        let state = match request.action() {
+            Action::Enable => "enabled while its data is restored",
+            Action::Disable => "disabled, as in the archive",
+            Action::Create | Action::Delete => continue,
+        };
+        progress.warn(&format!("keyspace {:?} is now {state}", request.name));
     }
     warn(&unconfirmed, "keyspaces", progress);
     Ok(())

@@ -105,9 +105,10 @@ pub async fn restore(
             resumed_blocks,
             ..restored
         }),
-        Err(error @ (Error::Superseded | Error::Mismatch { .. } | Error::Conflict(_))) => {
-            Err(error)
-        }
+        Err(error @ (Error::Superseded | Error::Mismatch { .. })) => Err(error),
+        Err(Error::Conflict(reason)) => Err(Error::Conflict(format!(
+            "the restore is incomplete (`strata backup abandon` gives it up): {reason}"
+        ))),
         Err(error) => Err(Error::Unfinished(Box::new(error))),
     }
 }
@@ -137,6 +138,9 @@ async fn complete(
     marker: Marker,
     options: &RestoreOptions,
 ) -> Result<Restored> {
+    for warning in &keyspaces.warnings {
+        options.progress.warn(warning);
+    }
     access::change_keyspaces(cluster, &keyspaces.before, &*options.progress).await?;
     let began = Instant::now();
     options.progress.begin(Stage::Writing, source.total_bytes());

@@ -23,6 +23,8 @@ pub(super) struct Keyspaces {
     pub(super) before: Vec<ChangeKeyspaceRequest>,
     /// The changes after the last write, because stores refuse writes to a disabled keyspace.
     pub(super) after: Vec<ChangeKeyspaceRequest>,
+    /// What the user must be told before the first change.
+    pub(super) warnings: Vec<String>,
     /// The names of the target's other keyspaces by ID, including deleted ones.
     others: BTreeMap<u32, String>,
 }
@@ -80,13 +82,30 @@ impl Keyspaces {
                 }
                 Some(_) => {}
             }
-            if is_disabled {
+            // Outside the prefix, an enabled keyspace may be in use. A resumed restore cannot tell
+            // whether an earlier run has created or enabled it, so it leaves that one enabled too.
+            let may_be_in_use =
+                !header.prefix.is_empty() && matches!(known, Some((_, KeyspaceState::Enabled)));
+            if is_disabled && may_be_in_use {
+                plan.warnings.push(format!(
+                    "keyspace {name:?} stays enabled, although it is disabled in the archive"
+                ));
+            } else if is_disabled {
                 plan.after.push(request(Action::Disable));
             }
         }
         for keyspace in &target.keyspaces {
-            if keyspace_name(header, keyspace.id).is_none() {
-                plan.others.insert(keyspace.id, keyspace.name.clone());
+            let (name, id) = (&keyspace.name, keyspace.id);
+            if keyspace_name(header, id).is_some() {
+                continue;
+            }
+            // A salvage may have lost a name, and an ID can get one only before it holds data.
+            if header.salvaged && keyspace.state() == KeyspaceState::Enabled {
+                plan.warnings.push(format!(
+                    "keyspace {name:?} receives any data that the archive holds under ID {id}"
+                ));
+            } else {
+                plan.others.insert(id, name.clone());
             }
         }
         Ok(plan)
@@ -178,11 +197,15 @@ mod tests {
     }
 
     fn plan(keyspaces: Vec<KeyspaceMeta>) -> Result<Keyspaces> {
+        plan_for(&header(), keyspaces)
+    }
+
+    fn plan_for(header: &ArchiveHeader, keyspaces: Vec<KeyspaceMeta>) -> Result<Keyspaces> {
         let mut target = AccessPolicy {
             keyspaces,
             ..AccessPolicy::default()
         };
-        Keyspaces::plan(&header(), &mut target)
+        Keyspaces::plan(header, &mut target)
     }
 
     fn actions(requests: &[ChangeKeyspaceRequest]) -> Vec<(Action, &str)> {
@@ -205,6 +228,39 @@ mod tests {
         for planned in [first, resumed] {
             assert_eq!(actions(&planned.after), [(Action::Disable, "old")]);
         }
+    }
+
+    #[test]
+    fn a_prefix_never_disables_a_keyspace_that_was_enabled() {
+        let header = ArchiveHeader {
+            keyspaces: vec![keyspace(2, "old", Disabled)],
+            keyspace_id: Some(2),
+            prefix: "a/".into(),
+            ..ArchiveHeader::default()
+        };
+        let live = plan_for(&header, vec![keyspace(2, "old", Enabled)]).unwrap();
+        assert!(live.before.is_empty() && live.after.is_empty());
+        assert_eq!(live.warnings.len(), 1);
+        for known in [Vec::new(), header.keyspaces.clone()] {
+            let planned = plan_for(&header, known).unwrap();
+            assert_eq!(actions(&planned.after), [(Action::Disable, "old")]);
+        }
+    }
+
+    #[test]
+    fn only_salvaged_data_may_get_its_name_from_the_target() {
+        let known = vec![
+            keyspace(7, "named", Enabled),
+            keyspace(8, "gone", Tombstone),
+        ];
+        plan(known.clone()).unwrap().check_data([7]).unwrap_err();
+        let salvaged = ArchiveHeader {
+            salvaged: true,
+            ..header()
+        };
+        let planned = plan_for(&salvaged, known).unwrap();
+        planned.check_data([7]).unwrap();
+        planned.check_data([8]).unwrap_err();
     }
 
     #[test]

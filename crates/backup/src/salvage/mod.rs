@@ -18,6 +18,7 @@ mod damage;
 mod directories;
 mod replay;
 
+use std::collections::BTreeSet;
 use std::io::Write;
 use std::ops::ControlFlow;
 
@@ -96,12 +97,14 @@ pub fn salvage<E: SnapshotEngine>(
     policy::record(&mut header, access);
     let deleted = policy::deleted_ids(access);
     let mut writer = Writer::new(output, header)?;
+    let mut unnamed = BTreeSet::new();
     for (space, ranges) in Space::ALL.into_iter().zip(&ranges) {
         let mut written = Ok(());
         let mut write = |pair: StoredPair| {
             progress.advance(bytes_of(&pair));
             let keyspace_id = space.keyspace_id(&pair.key);
             if keyspace_id.is_none_or(|id| !deleted.contains(&id)) {
+                unnamed.extend(keyspace_id);
                 written = writer.push(space, &pair);
             }
             if written.is_ok() {
@@ -120,6 +123,15 @@ pub fn salvage<E: SnapshotEngine>(
                 "{space} keys may be outdated: {undecided} are locked by transactions whose outcome is in a missing range"
             ));
         }
+    }
+    for keyspace in &access.keyspaces {
+        unnamed.remove(&keyspace.id);
+    }
+    if !unnamed.is_empty() {
+        let ids = Vec::from_iter(unnamed.iter().map(u32::to_string)).join(", ");
+        progress.warn(&format!(
+            "the archive has data under keyspace IDs without a name ({ids}): to name one, run `strata keyspace create NAME --id ID` on the new cluster before the restore"
+        ));
     }
     Ok(writer.finish()?)
 }

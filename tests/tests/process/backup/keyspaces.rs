@@ -104,7 +104,7 @@ async fn restore_recreates_keyspaces_and_adds_users_only_on_request() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn backup_omits_a_new_keyspace_and_reports_a_deleted_one() {
+async fn backup_omits_a_new_keyspace_and_fails_for_a_deleted_one() {
     let cluster = one_node().await;
     let client = cluster.client().await;
     commit_bulk(&transactions(&client, ApiVersion::V1)).await;
@@ -114,12 +114,44 @@ async fn backup_omits_a_new_keyspace_and_reports_a_deleted_one() {
     output.read_exact(&mut archive).unwrap();
 
     fill_keyspace(&client, "late").await;
+    output.read_to_end(&mut archive).unwrap();
+    backup.wait().expect(0);
+    let verified = json(&cluster, &["backup", "verify", "-"], &archive);
+    assert_eq!(verified["keyspaces"], 1);
+    assert_eq!(verified["spaces"]["raw_v2"]["keys"], 1);
+
+    let mut backup = start(&cluster, &["backup", "create", "-"]);
+    let (mut output, mut archive) = (backup.take_stdout(), vec![0]);
+    output.read_exact(&mut archive).unwrap();
     command(&cluster, "keyspace disable early");
     command(&cluster, "keyspace delete early");
     output.read_to_end(&mut archive).unwrap();
-    let done = backup.wait().expect(0);
-    assert!(done.stderr.contains("\"early\" was deleted"), "{done:?}");
-    let verified = json(&cluster, &["backup", "verify", "-"], &archive);
-    assert_eq!(verified["keyspaces"], 1);
-    assert_eq!(verified["spaces"]["raw_v2"]["keys"], 0);
+    assert_fails(backup.wait(), "\"early\" does not exist");
+    run(&cluster, &["backup", "verify", "-"], &archive).expect(3);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn salvaged_data_without_a_name_can_be_named_before_the_restore() {
+    let mut source = one_node().await;
+    let client = source.client().await;
+    load(&client, RawSpace::RawV2, b"r\0\0\x07k", "v".to_owned(), 0).await;
+    let archive = archive_of(&source, &[]);
+    source.kill_all();
+    let directory = tempfile::tempdir().unwrap();
+    let file = directory.path().join("rescued.strata");
+    let salvaged = salvage::salvage(&file, &[&source.spec(1).dir]).expect(0);
+    assert!(
+        salvaged.stderr.contains("without a name (7)"),
+        "{salvaged:?}"
+    );
+
+    let target = one_node().await;
+    command(&target, "keyspace create shop --id 7");
+    // In a pipe, the conflict is found only after the restore has begun.
+    let refused = run(&target, &["backup", "restore", "-"], &archive);
+    assert_fails(refused, "strata backup abandon");
+    command(&target, "backup abandon");
+    let restore = ["backup", "restore", text(&file), "--allow-salvaged"];
+    run(&target, &restore, b"").expect(0);
+    command(&target, "kv get --keyspace shop k");
 }
