@@ -2,9 +2,9 @@
 //!
 //! Invariants
 //! * Any two granted prefixes are equal or disjoint. A client's transaction stays within one grant,
-//!   so its locks name only keys that all users of that grant may see.
+//!   so every key that its locks name is visible to all users of that grant.
 //! * A keyspace's ID never passes to a keyspace with another name.
-//! * While access control is enabled, the last administrator stays.
+//! * While access control is enabled, the last administrator cannot be removed.
 
 use prost::Message;
 use strata_proto::keyspacepb::{KeyspaceMeta, KeyspaceState};
@@ -37,8 +37,8 @@ pub enum ChangeError {
 
 use ChangeError::{Invalid, NotFound};
 
-/// Returns the next version of the policy, or `None` if it is already as requested. `now_seconds`
-/// is the time since 1970.
+/// Applies a change, and returns the next version of the policy, or `None` if the change has no
+/// effect. `now_seconds` is the time since 1970.
 ///
 /// # Errors
 /// The change is refused.
@@ -236,7 +236,8 @@ fn put_keyspace(
             other.id
         )));
     }
-    // Treat an unused ID like a deleted keyspace of this name, which a restore may bring back.
+    // For an unused ID, first insert a tombstone record with this name. Creating a keyspace is then
+    // the same state change as restoring a deleted keyspace.
     let position = (policy.keyspaces).binary_search_by_key(&id, |keyspace| keyspace.id);
     let position = position.unwrap_or_else(|position| {
         let unused = KeyspaceMeta {

@@ -4,8 +4,9 @@ use strata_proto::stratapb::{AccessPolicy, Role, StoreAccess};
 
 use crate::policy::{find_user, role_name};
 
-/// Returns whether the stores must be asked for their names before `next` replaces `known`: it
-/// enables access control, or removes a node's user while access control is enabled.
+/// Returns whether the stores must be asked for their names before `next` replaces `known`. That is
+/// the case if `next` enables access control, or removes a node's user while access control is
+/// enabled.
 #[must_use]
 pub fn may_lock_out(known: &AccessPolicy, next: &AccessPolicy) -> bool {
     let nodes = |policy: &AccessPolicy| {
@@ -18,7 +19,7 @@ pub fn may_lock_out(known: &AccessPolicy, next: &AccessPolicy) -> bool {
 /// Checks that all `stores` and the `caller` can still work under the policy `next`.
 ///
 /// # Errors
-/// The first obstacle, and how to remove it.
+/// Describes the first problem found, and how to fix it.
 pub fn check_lockout(
     next: &AccessPolicy,
     caller: &str,

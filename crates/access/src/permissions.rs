@@ -21,7 +21,7 @@ pub struct Denied(pub String);
 pub struct Grants {
     /// The keys that the client may read.
     pub readable: KeyRanges,
-    /// Those that it may also write.
+    /// The readable keys that the client may also write.
     pub writable: KeyRanges,
 }
 
@@ -43,7 +43,8 @@ pub struct Permissions {
     name: String,
     /// `None` for an unknown user.
     role: Option<Role>,
-    /// The owner of the caller's sessions, which is 0 unless the caller is a client.
+    /// The owner ID that is recorded in the caller's sessions. It is 0 unless the caller has the
+    /// client role.
     pub(crate) session_owner: u64,
     /// The grants in API v1 and v2, or `None` if the caller may use all keys.
     grants: Option<[Grants; 2]>,
@@ -116,7 +117,7 @@ impl Permissions {
         })
     }
 
-    /// Returns the checks of keys in an API version.
+    /// Returns a checker for the caller's access to the keys of an API version.
     pub(crate) fn keys(&self, is_api_v2: bool) -> KeyChecks<'_> {
         KeyChecks {
             permissions: self,
@@ -158,7 +159,8 @@ impl<'a> KeyChecks<'a> {
         }
     }
 
-    /// Like [`KeyChecks::add`], for the keys that a lock names, which must lie in one grant.
+    /// Like [`KeyChecks::add`], for a command that writes locks. Also checks that `primary` and all
+    /// `keys` lie in the same grant.
     pub(crate) fn lock<'k>(
         &self,
         primary: &'k Bytes,
@@ -198,9 +200,10 @@ impl<'a> KeyChecks<'a> {
         )
     }
 
-    /// Returns the ranges to which a scan is limited. A scan may leave the grants, because clients
-    /// continue unbounded scans through all regions. It fails only if the caller has no grant at
-    /// all, so that a revocation does not look like an empty result.
+    /// Returns the ranges to which a scan is limited. The requested range may extend beyond the
+    /// grants, because clients continue an unbounded scan through all regions. A scan is refused
+    /// only if the caller has no grant at all, so that revoked access does not look like an empty
+    /// result.
     pub(crate) fn scan(&self) -> Result<Option<&'a KeyRanges>, Denied> {
         match self.grants {
             Some(grants) if grants.readable.is_empty() => {

@@ -6,8 +6,9 @@ use strata_proto::stratapb::{AccessPolicy, Role, User};
 
 /// The keyspace with ID 0. It always exists, and is not recorded in the policy.
 pub const DEFAULT_KEYSPACE: &str = "DEFAULT";
-/// The highest ID of a keyspace. Region boundaries are encoded keys only in keyspaces below 65,536,
-/// and a keyspace ends where the next one starts.
+/// The highest ID of a keyspace. Region boundaries are encoded keys only for keyspace IDs below
+/// 65,536. A keyspace's end key is the start key of the next ID, so that ID must be below 65,536
+/// too.
 pub const KEYSPACE_ID_MAX: u32 = 0xfffe;
 const USER_NAME_BYTES_MAX: usize = 255;
 const KEYSPACE_NAME_BYTES_MAX: usize = 64;
@@ -15,7 +16,7 @@ const KEYSPACE_NAME_BYTES_MAX: usize = 64;
 /// Checks that a user's name is one line of text, which a certificate and an HTTP header can carry.
 ///
 /// # Errors
-/// What a valid name looks like.
+/// The name is invalid. The message describes a valid name.
 pub fn check_user_name(name: &str) -> Result<(), String> {
     let is_valid = (1..=USER_NAME_BYTES_MAX).contains(&name.len())
         && !name.contains(char::is_control)
@@ -31,7 +32,7 @@ pub fn check_user_name(name: &str) -> Result<(), String> {
 /// Checks that a keyspace's name has only the characters that PD accepts.
 ///
 /// # Errors
-/// What a valid name looks like.
+/// The name is invalid. The message describes a valid name.
 pub fn check_keyspace_name(name: &str) -> Result<(), String> {
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_');
     let is_valid =
@@ -44,7 +45,7 @@ pub fn check_keyspace_name(name: &str) -> Result<(), String> {
     })
 }
 
-/// Returns a role's name on the command line.
+/// Returns the name that the command line uses for a role.
 #[must_use]
 pub fn role_name(role: Role) -> &'static str {
     match role {

@@ -7,7 +7,8 @@ use strata_raftstore::{ReadCommand, RequestBody};
 use crate::permissions::{Denied, KeyChecks, Permissions};
 
 impl Permissions {
-    /// Checks a raw request. Also limits a scan to the caller's grants, and a session to its owner.
+    /// Checks a raw request. Also modifies the request, so that a scan covers only the caller's
+    /// grants, and a session operation names the caller as the session's owner.
     ///
     /// # Errors
     /// The caller may not make the request.
@@ -46,7 +47,8 @@ impl Permissions {
     }
 
     fn admit_write(&self, command: &mut DataCommand) -> Result<(), Denied> {
-        // Session IDs are easy to guess, and a session retains its last response.
+        // Tie the session to its owner. Session IDs are easy to guess and a session retains its
+        // last response, so another user could otherwise read that response.
         if let Some(operation) = &mut command.session {
             operation.owner = self.session_owner;
         }

@@ -8,8 +8,9 @@ use crate::permissions::{Denied, Permissions};
 
 impl Permissions {
     /// Checks the keys that a transactional command names. If the caller has
-    /// [grants](Permissions::grants), the transaction layer must then limit the command to them:
-    /// scans, and commands without keys, cover ranges, and a lock may name other keys.
+    /// [grants](Permissions::grants), this check is not enough, and the transaction layer must also
+    /// limit the command to those grants. The reason is that scans and commands without keys cover
+    /// whole ranges, and that a lock may name keys other than those in the command.
     ///
     /// # Errors
     /// The caller may not send the command.
@@ -35,7 +36,8 @@ impl Permissions {
             Cmd::Commit(commit) => keys.write(&commit.keys),
             Cmd::BatchRollback(rollback) => keys.write(&rollback.keys),
             Cmd::PessimisticRollback(rollback) => keys.write(&rollback.keys),
-            // These two roll a transaction back even if it is alive.
+            // These two commands need write access, because they roll a transaction back even if it
+            // is alive.
             Cmd::Cleanup(cleanup) => keys.write([&cleanup.key]),
             Cmd::CheckSecondaryLocks(check) => keys.write(&check.keys),
             Cmd::TxnHeartBeat(heartbeat) => keys.write([&heartbeat.primary_lock]),

@@ -2,7 +2,8 @@
 
 use super::*;
 
-/// Returns all keys of up to `length` bytes from an alphabet with both extremes, in order.
+/// Returns all keys of up to `length` bytes in order, from a small alphabet that includes 0x00 and
+/// 0xFF.
 fn keys_up_to(length: usize) -> Vec<Vec<u8>> {
     let mut keys = vec![Vec::new()];
     for byte in [0x00, 0x01, 0xfe, 0xff].into_iter().filter(|_| length > 0) {
