@@ -45,7 +45,8 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// Waits until the cluster has a level. `too_old` builds the error from the level in use.
+    /// Waits until the cluster level is at least `level`. If the wait fails, `too_old` builds the
+    /// error from the level in use.
     pub(crate) async fn await_level(&self, level: u64, too_old: fn(u64) -> Error) -> Result<()> {
         let deadline = Instant::now() + LEVEL_WAIT;
         loop {
@@ -67,8 +68,8 @@ impl Cluster {
         }
     }
 
-    /// Returns the keyspaces, users and grants. A cluster below their level has none, and its nodes
-    /// may not implement the call.
+    /// Returns the keyspaces, users and grants. The policy is empty if the cluster level is too low
+    /// for access control, in which case the nodes may not even implement the call.
     pub(crate) async fn policy(&self) -> Result<AccessPolicy> {
         let admin = self.raw.admin();
         if admin.status().await?.level < ACCESS_LEVEL {

@@ -2,8 +2,8 @@
 //! earlier pages. A blocked output therefore stalls the reads, but not the renewal of the service
 //! safe point.
 //!
-//! The header has the keyspaces that exist at the start. The data of later ones is omitted, because
-//! the archive could not name them.
+//! The header lists the keyspaces that exist when the backup starts. The data of keyspaces that are
+//! created later is omitted, because the archive would have no name for them.
 
 use std::collections::BTreeMap;
 use std::io::{self, Write};
@@ -110,8 +110,9 @@ pub async fn create(
     Ok(written.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))?)
 }
 
-/// Returns the names of the archive's keyspaces whose deletion has begun since `start` was read. A
-/// deletion removes all versions, including those of the snapshot.
+/// Returns the names of the archive's keyspaces whose deletion has begun since the policy `start`
+/// was read. Deleting a keyspace removes all versions of its keys, including those that the
+/// backup's snapshot needs.
 async fn deleted_since(
     cluster: &Cluster,
     start: &AccessPolicy,
@@ -135,7 +136,8 @@ async fn header(
     scope: Scope<'_>,
     timestamp: Timestamp,
 ) -> Result<ArchiveHeader> {
-    // A keyspace fits into a cluster of any API v1 mode.
+    // An archive of one keyspace has no API v1 keys, so it can be restored whatever the target's
+    // API v1 mode is.
     let mut api_v1 = match scope.keyspace_id {
         Some(_) => Version1Use::Undecided,
         None => cluster.api_v1().await?,
@@ -159,7 +161,7 @@ async fn header(
     })
 }
 
-/// Whether the archive includes the data under each keyspace ID that is known so far.
+/// Maps each keyspace ID seen so far to whether the archive includes its data.
 struct Included(BTreeMap<u32, bool>);
 
 impl Included {
@@ -172,7 +174,8 @@ impl Included {
         )
     }
 
-    /// Removes the pairs of keyspaces that were deleted before the start, or created after it.
+    /// Removes the pairs of keyspaces that were deleted before the backup started, or created after
+    /// it started.
     async fn filter(
         &mut self,
         cluster: &Cluster,
@@ -184,8 +187,9 @@ impl Included {
         unknown.dedup();
         unknown.retain(|id| !self.0.contains_key(id));
         if !unknown.is_empty() {
-            // Clients may use an ID that has no name. Such an ID gets no name once it holds data,
-            // so one check is enough.
+            // An unknown ID either belongs to a new keyspace, whose data is omitted, or is used by
+            // clients without a name, and its data is included. An ID that already holds data is
+            // never given a name, so each ID needs to be checked only once.
             let named = Included::new(&cluster.policy().await?).0;
             for id in unknown {
                 self.0.insert(id, !named.contains_key(&id));

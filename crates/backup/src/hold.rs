@@ -53,8 +53,8 @@ impl Hold {
         };
         let result = match result {
             Ok(value) => self.confirm().await.map(|()| value),
-            // A store refuses to read below its safe point. The cause may be an expired hold that
-            // no renewal has noticed yet, so check the hold.
+            // A store refuses reads below its safe point. The refusal may therefore mean that the
+            // hold has expired without a renewal noticing it yet, so check the hold.
             Err(Error::Txn(strata_client::TxnError::Refused(_)))
                 if matches!(self.set(HOLD_TTL).await, Ok(false)) =>
             {
@@ -78,8 +78,8 @@ impl Hold {
             match self.set(HOLD_TTL).await {
                 Ok(true) => return Ok(()),
                 Ok(false) => return Err(Error::HoldLapsed),
-                // Retry every error, even a refusal: a leader that is deposed during the call
-                // refuses it.
+                // Retry every error, even a refusal, because a leader that is deposed during the
+                // call also responds with a refusal.
                 Err(_) if Instant::now() < deadline => sleep(RETRY_PAUSE).await,
                 Err(error) => return Err(error.into()),
             }

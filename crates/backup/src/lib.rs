@@ -17,7 +17,8 @@
 //!   until the restored data has been compared with the archive and matches.
 //! * An archive holds no data of a deleted keyspace, and a restore writes no data to a keyspace
 //!   that the archive does not name.
-//! * Memory does not depend on the size of the data, except for a few bytes per block of a file being restored.
+//! * Memory use does not depend on the size of the data, except that restoring from a file needs a
+//!   few bytes per block.
 
 pub mod archive;
 mod cluster;

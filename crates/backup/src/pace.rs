@@ -9,7 +9,7 @@ use tokio::time::{Instant, sleep_until};
 /// Limits the burst after a stall: the rate limiter credits at most this much idle time.
 const BURST: Duration = Duration::from_millis(250);
 
-/// A part of a command that passes over the data once.
+/// A stage of a command. Each stage makes one pass over the data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stage {
     /// Reading a cluster or data directories into an archive.
@@ -42,7 +42,7 @@ impl Progress for () {
 pub(crate) struct Pace {
     pub(crate) progress: Arc<dyn Progress>,
     bytes_per_second: Option<NonZeroU64>,
-    /// The earliest time by which all bytes counted so far fit within the rate limit.
+    /// The time at which the rate limit will have allowed all bytes counted so far.
     due: Instant,
 }
 

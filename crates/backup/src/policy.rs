@@ -11,7 +11,7 @@ use strata_proto::stratapb::{AccessPolicy, ArchiveHeader, Grant, Role, User};
 
 use crate::space::Scope;
 
-/// Returns whether a keyspace is enabled or disabled, so that its deletion has not begun.
+/// Returns whether a keyspace's deletion has not begun, that is, whether it is enabled or disabled.
 pub(crate) fn is_live(keyspace: &KeyspaceMeta) -> bool {
     matches!(
         KeyspaceState::try_from(keyspace.state),
@@ -25,7 +25,7 @@ pub(crate) fn deleted_ids(policy: &AccessPolicy) -> BTreeSet<u32> {
     deleted.map(|keyspace| keyspace.id).collect()
 }
 
-/// Returns the name that an archive has for a keyspace's ID.
+/// Returns the name of the keyspace with this ID, according to the archive's header.
 #[must_use]
 pub fn keyspace_name(header: &ArchiveHeader, id: u32) -> Option<&str> {
     if id == 0 {
@@ -35,8 +35,8 @@ pub fn keyspace_name(header: &ArchiveHeader, id: u32) -> Option<&str> {
     Some(header.keyspaces[position.ok()?].name.as_str())
 }
 
-/// Adds the keyspaces and grants that overlap the header's scope, and the users of these grants.
-/// An archive of all keys gets all users.
+/// Adds to the header the keyspaces and grants that overlap its scope, and the users who hold those
+/// grants. If the archive covers all keys, all users are added.
 pub(crate) fn record(header: &mut ArchiveHeader, policy: &AccessPolicy) {
     let (scope, deleted) = (Scope::of(header), deleted_ids(policy));
     let has_keyspace = |id: u32| scope.has_keyspace(id) && !deleted.contains(&id);
@@ -57,7 +57,8 @@ pub(crate) fn record(header: &mut ArchiveHeader, policy: &AccessPolicy) {
     (header.keyspaces, header.users) = (keyspaces, users);
 }
 
-/// Returns whether all names in a header are valid, and it names every keyspace that it refers to.
+/// Returns whether all names in a header are valid, and every keyspace ID that the header refers to
+/// has a name.
 pub(crate) fn is_well_formed(header: &ArchiveHeader) -> bool {
     let is_named = |id: u32| keyspace_name(header, id).is_some();
     let is_keyspace = |keyspace: &KeyspaceMeta| {

@@ -31,9 +31,10 @@ pub(crate) enum Api {
 /// The keys that an archive covers. The default is all keys.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Scope<'a> {
-    /// The only keyspace. It excludes all keys of API v1.
+    /// If set, the scope covers only this keyspace, and therefore no keys of API v1.
     pub(crate) keyspace_id: Option<u32>,
-    /// The start of all user keys. In API v2, a prefix without a keyspace lies in `DEFAULT`.
+    /// The scope covers only user keys with this prefix. In API v2, a prefix without a
+    /// `keyspace_id` refers to the `DEFAULT` keyspace.
     pub(crate) prefix: &'a [u8],
 }
 
@@ -85,7 +86,8 @@ impl Space {
         let in_keyspace = |mode: u8| {
             let (start, mut end) =
                 with_prefix([&[mode, high, middle, low][..], scope.prefix].concat());
-            // A carry into the keyspace's ID shortens the end, which must have a whole ID.
+            // The end key is the prefix plus one, with trailing 0xFF bytes dropped. That can cut
+            // into the 3-byte keyspace ID, so pad the key with zeros to 4 bytes.
             end.resize(end.len().max(4), 0);
             (start, end)
         };
@@ -100,7 +102,8 @@ impl Space {
         Some((start.into(), end.into()))
     }
 
-    /// Returns the ID of a key's keyspace, if a named keyspace other than `DEFAULT` can have it.
+    /// Returns the keyspace ID in an API v2 key. Returns `None` for `DEFAULT`, and for an ID that
+    /// is too high for a named keyspace.
     pub(crate) fn keyspace_id(self, key: &[u8]) -> Option<u32> {
         let (Space::TxnV2 | Space::RawV2, &[_, high, middle, low, ..]) = (self, key) else {
             return None;

@@ -71,7 +71,7 @@ fn salvage_with_snapshots(
         if cluster.store(*id).is_up() {
             cluster.crash_store(*id, Crash::Power);
         }
-        // An injected error or corruption would otherwise hit the salvage.
+        // Turn off fault injection, so that it does not affect the salvage.
         let engines = &mut cluster.store_mut(*id).engines;
         if engines.kv.is_corrupt() {
             engines.kv = engines.kv.restored();

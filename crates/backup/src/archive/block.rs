@@ -18,7 +18,7 @@ const NUMBERS_BYTES_MAX: usize = 30;
 /// Zstandard's fastest regular level.
 const COMPRESSION_LEVEL: i32 = 1;
 
-/// Ascending pairs of one key space.
+/// Pairs of one key space, in ascending key order.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Block {
     /// The block's position in the archive, counted from 0.
@@ -30,7 +30,8 @@ pub struct Block {
 }
 
 impl Block {
-    /// Returns the keyspace ID of each key that a named keyspace could hold.
+    /// Returns the keyspace IDs of the block's keys, skipping `DEFAULT` and the IDs that no named
+    /// keyspace can have.
     pub(crate) fn keyspace_ids(&self) -> impl Iterator<Item = u32> {
         (self.pairs.iter()).filter_map(|pair| self.space.keyspace_id(&pair.key))
     }

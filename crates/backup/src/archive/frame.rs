@@ -12,8 +12,8 @@ pub(super) const PREAMBLE_BYTES: u64 = 16;
 /// Size of a frame's head: the kind, the length, and a checksum of both.
 const HEAD_BYTES: usize = 9;
 const CHECKSUM_BYTES: usize = 8;
-/// Maximum size of a payload, and of a block before compression: twice the largest
-/// `raft.max-entry-size`.
+/// Maximum size of a payload, and of a block before compression. It is twice the highest allowed
+/// value of `raft.max-entry-size`.
 pub(super) const PAYLOAD_BYTES_MAX: usize = 512 << 20;
 /// Maximum memory that is allocated for a payload before its bytes have arrived.
 const ALLOCATED_AHEAD_MAX: usize = 2 << 20;

@@ -27,8 +27,9 @@ pub use write::Writer;
 /// The highest format version that this release reads and writes.
 pub const VERSION: u32 = 2;
 
-/// Returns the format version of an archive with this header. It is the lowest one that can express
-/// the header, because a release that reads only format 1 would ignore the later fields.
+/// Returns the format version of an archive with this header. Format 1 is used unless the header
+/// has keyspace or user fields. Such a header needs format 2, because a release that reads only
+/// format 1 would silently ignore those fields.
 #[must_use]
 pub fn version(header: &ArchiveHeader) -> u32 {
     match header.keyspace_id.is_none() && header.keyspaces.is_empty() && header.users.is_empty() {

@@ -96,7 +96,7 @@ fn format_1_archive_stays_readable() {
     );
 }
 
-/// Returns a header for each field of format 2.
+/// Returns three headers, each of which sets one of the fields that need format 2.
 fn later_headers() -> [ArchiveHeader; 3] {
     let mut headers = [header(1), header(1), header(1)];
     headers[0].keyspace_id = Some(0);

@@ -32,8 +32,8 @@ pub(super) async fn change_keyspaces(
     Ok(())
 }
 
-/// Adds the missing users and grants. Plans them anew, because the target's may have changed while
-/// the data was written.
+/// Adds the missing users and grants. The changes are planned again here, because the target's
+/// users and grants may have changed while the data was being written.
 pub(super) async fn add_users(
     cluster: &Cluster,
     header: &ArchiveHeader,
@@ -56,7 +56,8 @@ pub(super) async fn add_users(
     Ok(added)
 }
 
-/// Names the stores that have not confirmed the last change. The others have all earlier ones too.
+/// Warns about the stores that have not confirmed the last change. Earlier changes need no warning,
+/// because a store that has the last change has all earlier ones too.
 fn warn(unconfirmed: &BTreeMap<u64, String>, what: &str, progress: &dyn Progress) {
     for (store_id, reason) in unconfirmed {
         progress.warn(&format!(

@@ -10,7 +10,7 @@ use crate::{Error, Result};
 
 pub(super) struct Marker {
     admin: Admin,
-    /// The marker as this run found or recorded it.
+    /// The marker as it was when this run recorded it or took it over.
     record: RestoreMarker,
 }
 

@@ -10,8 +10,8 @@
 //! 4. Write: the range is split (`split`), and blocks are written concurrently (`write`). Writing a
 //!    block is idempotent, so the progress in the marker may lag behind the writes.
 //! 5. Compare: the target is read back and compared with the archive (`compare`).
-//! 6. End: keyspaces that were disabled are disabled again, and users are added on request. Then
-//!    the marker is removed.
+//! 6. End: keyspaces that the archive lists as disabled are disabled, and users are added if
+//!    requested. Then the marker is removed.
 
 mod access;
 mod compare;
@@ -116,8 +116,8 @@ pub async fn restore(
 /// restore that ran without [`RestoreOptions::users`].
 ///
 /// # Errors
-/// The archive is salvaged without permission, a user or grant conflicts with the cluster, or a
-/// call failed. Calling again adds the remaining ones.
+/// The archive was salvaged and the options do not allow that, a user or grant conflicts with the
+/// cluster, or a call failed. Calling again adds the remaining users and grants.
 pub async fn restore_users(
     client: &RawClient,
     header: &ArchiveHeader,
@@ -171,8 +171,8 @@ async fn complete(
     })
 }
 
-/// Checks that the archive can be restored into the target. Returns whether this resumes an
-/// incomplete restore of the same archive, and what to do with the keyspaces.
+/// Checks that the archive can be restored into the target. Returns whether this run resumes an
+/// incomplete restore of the same archive, and the planned keyspace changes.
 async fn check(
     cluster: &Cluster,
     header: &ArchiveHeader,
@@ -183,7 +183,8 @@ async fn check(
     }
     let mut policy = cluster.policy().await?;
     let mut scope = Scope::of(header);
-    // A keyspace can be created only under an ID that holds no data, even outside the prefix.
+    // A keyspace can be created only under an ID that holds no data at all. If the restore must
+    // create one, look for data outside the archive's prefix too.
     if header
         .keyspaces
         .iter()
@@ -198,8 +199,8 @@ async fn check(
     Ok((check_data(cluster, header, scope).await?, keyspaces))
 }
 
-/// Checks that the target has this archive's restore marker, and returns true, or that it has no
-/// data in `scope`.
+/// Returns true if the target has this archive's restore marker. Otherwise checks that the target
+/// has no data in `scope`, and returns false.
 async fn check_data(cluster: &Cluster, header: &ArchiveHeader, scope: Scope<'_>) -> Result<bool> {
     match cluster
         .raw

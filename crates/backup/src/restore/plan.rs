@@ -1,7 +1,8 @@
 //! Plans the changes to the target's keyspaces and users.
 //!
 //! Each change is tried on a copy of the target's policy, so that a conflict is found before
-//! anything changes. A plan holds only what the target lacks, so a resumed restore plans again.
+//! anything changes. A plan holds only the changes that the target still needs, so a resumed
+//! restore simply makes a new plan.
 
 use std::collections::BTreeMap;
 
@@ -21,9 +22,11 @@ use crate::{Error, Result, keyspace_name};
 pub(super) struct Keyspaces {
     /// The changes that make the archive's keyspaces writable.
     pub(super) before: Vec<ChangeKeyspaceRequest>,
-    /// The changes after the last write, because stores refuse writes to a disabled keyspace.
+    /// The changes that disable keyspaces. They must follow the last write, because stores refuse
+    /// writes to a disabled keyspace.
     pub(super) after: Vec<ChangeKeyspaceRequest>,
-    /// The names of the target's other keyspaces by ID, including deleted ones.
+    /// The names of the target's keyspaces that are not in the archive, by ID. Includes deleted
+    /// keyspaces.
     others: BTreeMap<u32, String>,
 }
 
@@ -70,7 +73,7 @@ impl Keyspaces {
             let is_disabled = keyspace.state() == KeyspaceState::Disabled;
             match known {
                 None => plan.before.push(request(Action::Create)),
-                // An interrupted restore may have disabled it already.
+                // An interrupted restore may already have disabled the keyspace.
                 Some((_, KeyspaceState::Disabled)) if is_disabled => {
                     plan.before.push(request(Action::Enable));
                 }
@@ -92,8 +95,9 @@ impl Keyspaces {
         Ok(plan)
     }
 
-    /// Checks that the archive's data under these IDs would not end up in another keyspace. Clients
-    /// may use an ID without a name, so the header does not list all IDs that hold data.
+    /// Checks that none of these IDs belongs to a keyspace of the target that is not in the
+    /// archive. Checking the header is not enough: clients may write under an ID that has no name,
+    /// and the header does not list such IDs.
     pub(super) fn check_data(&self, ids: impl IntoIterator<Item = u32>) -> Result<()> {
         match (ids.into_iter()).find_map(|id| self.others.get_key_value(&id)) {
             None => Ok(()),
@@ -130,7 +134,8 @@ pub(super) fn users(header: &ArchiveHeader, mut target: AccessPolicy) -> Result<
     Ok(changes)
 }
 
-/// Returns the change that adds a grant, or why that would alter a grant or cover other data.
+/// Returns the change that adds a grant. Fails if the user already has a grant on these keys with
+/// different access, or if the grant's keyspace does not have the same name and ID in the target.
 fn grant_change(
     header: &ArchiveHeader,
     target: &AccessPolicy,

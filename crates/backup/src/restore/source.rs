@@ -136,7 +136,8 @@ impl Verified {
         }
     }
 
-    /// Returns the keyspace IDs under which a file has data. Those of a stream are not known yet.
+    /// Returns the keyspace IDs under which the archive has data. For a stream, the result is
+    /// empty, because its blocks have not been read yet.
     pub(super) fn keyspace_ids(&self) -> Vec<u32> {
         match self {
             Verified::File(index, _) => index.keyspace_ids.iter().copied().collect(),

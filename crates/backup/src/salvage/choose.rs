@@ -54,8 +54,9 @@ pub(super) fn choose(
 ) -> (Vec<Part<'_>>, Vec<KeyRange>) {
     let mut replicas = Vec::from_iter(replicas);
     replicas.sort_by_key(|replica| (Reverse(replica.progress()), replica.quality));
-    // The ranges that have no chosen replica yet, by start key. Each value holds the end key, and
-    // the progress of the most advanced replica on which the range was unreadable.
+    // The ranges that have no chosen replica yet, by start key. Each value holds the end key and,
+    // if the range was unreadable on some replicas, how far the most advanced of them had
+    // progressed.
     let mut gaps = BTreeMap::from([(Bytes::new(), (Bytes::new(), None))]);
     let mut chosen = Vec::new();
     for replica in replicas {

@@ -11,8 +11,8 @@ use bytes::Bytes;
 use strata_proto::kvrpcpb::KeyRange;
 use strata_storage::{Cf, Direction, EngineError, ReadView, Visitor, keys, memcomparable};
 
-/// Maximum number of bytes that the search for the end of the damage appends to the last readable
-/// key. If keys are longer, the search may skip some readable keys.
+/// Limits the search for the end of a damaged range: at most this many bytes are appended to the
+/// last readable key. If keys are longer, the search may skip some readable keys.
 const SEARCH_BYTES_MAX: usize = 256;
 
 /// Returns the unreadable parts of a range in one column family, in ascending order, with their

@@ -26,7 +26,8 @@ struct Directory {
     copy: PathBuf,
     dir: SalvagedDir,
     decisions: ClusterDecisions,
-    /// Whether the decisions are empty because their record is unreadable.
+    /// Whether the record of the cluster-wide decisions is unreadable, so that empty defaults are
+    /// used instead.
     lacks_decisions: bool,
 }
 

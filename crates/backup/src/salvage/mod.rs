@@ -54,8 +54,8 @@ pub struct Survivor<'a, E: SnapshotEngine> {
     pub snapshots: SnapshotManager<E::Files>,
 }
 
-/// Writes an archive of the stores' data. Marks `header` as salvaged, and adds the missing ranges
-/// and the keyspaces and users of `access` to it.
+/// Writes an archive of the stores' data. Marks `header` as salvaged, and adds to it the missing
+/// ranges, and the keyspaces and users from `access`.
 ///
 /// # Errors
 /// The output or a copy cannot be written, or a record is malformed although its checksum matches.
@@ -156,8 +156,9 @@ fn plan<'a>(
     };
     let mut candidates = replicas.to_vec();
     if matches!(space.api(), Api::Txn(_)) {
-        // As a fallback, also consider each replica without its lock column family. Few locks hold
-        // a committed value, so unreadable locks are no reason to drop the whole range.
+        // As a fallback, also consider each replica without its lock column family. Few locks
+        // belong to a transaction that has already committed, so unreadable locks are no reason to
+        // drop the whole range.
         let whole = replicas
             .iter()
             .filter(|replica| replica.quality == Quality::Whole);

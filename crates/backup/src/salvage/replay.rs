@@ -1,7 +1,8 @@
 //! Replays the logs of a store's replicas to the end, with the same apply code as a running store.
 //!
-//! A follower learns late that an entry is committed, and persists the commit index later still. So
-//! entries beyond the stored commit index may have been acknowledged, and are applied too.
+//! A follower learns of a commit with a delay, and persists the commit index even later. Entries
+//! beyond the stored commit index may therefore have been acknowledged to a client, so they are
+//! applied too.
 //!
 //! In a merge, the target can absorb the source only while the source is frozen on disk. The
 //! source's log may end in a `Thaw` that was never committed, and replaying it would unfreeze the
@@ -110,7 +111,7 @@ pub(super) fn replay<E: SnapshotEngine>(
     }
     let mut replicas = Vec::new();
     while let Some(region) = waiting.pop().or_else(|| frozen.pop()) {
-        // Skip a source whose target has just absorbed it.
+        // Skip the source of a merge if replaying its target has just absorbed it.
         if matches!(read_live_region(&store.kv, region.id), Ok(None)) {
             continue;
         }
@@ -142,7 +143,7 @@ pub(super) fn replay<E: SnapshotEngine>(
     Ok(replicas)
 }
 
-/// Returns an error's message without the advice after the semicolon, which applies only to running
+/// Returns an error's message up to the semicolon. The rest is advice that applies only to running
 /// nodes.
 fn cause_of(error: &dyn std::fmt::Display) -> String {
     let message = error.to_string();
