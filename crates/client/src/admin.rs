@@ -47,8 +47,9 @@ impl Admin {
         let mut nodes = Vec::new();
         match self.scheduler.members().await {
             Ok(members) => nodes.extend(leader_address(&members)),
-            // Report the refusal, which may mean that this is the wrong cluster. Later
-            // administrative calls could not detect that, because they carry no cluster ID.
+            // Return the refusal, because it may mean that this is the wrong cluster. Later
+            // administrative calls could not detect a wrong cluster, because they carry no cluster
+            // ID.
             Err(refused @ (Error::Scheduler { .. } | Error::Refused { .. })) => {
                 return Err(refused);
             }
@@ -172,7 +173,8 @@ impl Admin {
         self.split(region_id, keys, false).await
     }
 
-    /// Like [`Self::split_region`], but the new regions merge again if they stay small and cold.
+    /// Like [`Self::split_region`], but the new regions are merged automatically if they stay small
+    /// and receive little traffic.
     ///
     /// # Errors
     /// Same as [`Self::split_region`].
@@ -416,8 +418,8 @@ impl Admin {
         Ok(Some(self.call_any_node(call).await?.waits_for).filter(|text| !text.is_empty()))
     }
 
-    /// Has a store verify the checksums of all its data files. Calls `on_progress` after each file,
-    /// and returns the last progress, which names any damage.
+    /// Asks a store to verify the checksums of all its data files. Calls `on_progress` after each
+    /// file, and returns the last progress report, which describes any damage.
     ///
     /// # Errors
     /// [`Error::NotFound`] if the store is unknown, [`Error::Refused`] if it runs an older version,
@@ -483,7 +485,7 @@ impl Admin {
         self.call_any_node_within(attempt_timeout, call).await
     }
 
-    /// Like [`Self::call_any_node`], with another timeout for each attempt.
+    /// Like [`Self::call_any_node`], but the caller chooses the timeout of each attempt.
     async fn call_any_node_within<T, F>(
         &self,
         attempt_timeout: Duration,

@@ -9,7 +9,8 @@
 //!     other status  -> read: retry; write: outcome unknown, retry only if allowed
 //! ```
 //!
-//! After a failure, the next route prefers another replica, which either leads or names the leader.
+//! After a failure, the next attempt prefers another replica, which either is the leader or names
+//! the leader.
 
 use crate::budget::Budget;
 use crate::cache::{Cache, Route, contains, reaches_up_to};
@@ -97,9 +98,9 @@ impl_store_response_without_refusal!(RawBatchGetResponse, RawScanResponse);
 pub(crate) struct Core {
     pub(crate) scheduler: Scheduler,
     pub(crate) cache: Cache,
-    /// Used to size the first page of the next scan: the average row size of the last scan with
-    /// values (index 0) and of the last keys-only scan (index 1). Each is stored as bytes plus one,
-    /// so that zero means "no scan yet".
+    /// The average row size of the last scan with values (index 0) and of the last keys-only scan
+    /// (index 1), used to size the first page of the next scan. Each is stored as the size in bytes
+    /// plus one, so that zero means "no scan yet".
     row_bytes: [AtomicUsize; 2],
 }
 
@@ -127,8 +128,9 @@ enum Failed {
     Timeout(Duration),
 }
 
-/// Minimum timeout whose expiry marks a store as silent. A shorter timeout, as at the end of an
-/// operation's budget, can expire even if the store is healthy.
+/// A store that does not respond counts as silent only if the request's timeout was at least this
+/// long. A shorter timeout, such as at the end of an operation's budget, can expire even if the
+/// store is healthy.
 const SILENCE_MIN: Duration = Duration::from_millis(100);
 
 impl Failed {

@@ -138,8 +138,8 @@ impl Budget {
         jittered.max(at_least.min(self.pause_max))
     }
 
-    /// Backs off before the next attempt. The pause lasts at least `at_least`, unless that exceeds
-    /// `pause_max` or the deadline.
+    /// Backs off before the next attempt. The pause lasts at least `at_least`, but never longer
+    /// than `pause_max` or beyond the deadline.
     pub(crate) async fn pause(&mut self, at_least: Duration) {
         let until = Instant::now() + self.next_pause(at_least);
         tokio::time::sleep_until(until.min(self.deadline)).await;

@@ -25,7 +25,8 @@ fn client(connection: Connection) -> BulkClient<Connection> {
 }
 
 impl RawClient {
-    /// Returns a client that routes keys as they are, because bulk calls name their own key space.
+    /// Returns a client that routes keys without adding a keyspace prefix or encoding them, because
+    /// each bulk call specifies its key space itself.
     fn without_keyspace(&self) -> Self {
         Self {
             core: self.core.clone(),

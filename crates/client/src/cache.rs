@@ -20,7 +20,8 @@ use tokio::time::Instant;
 const FAILURE_MEMORY: Duration = Duration::from_secs(5);
 /// Maximum number of remembered failures. They are only hints, so all are dropped at the limit.
 const FAILURES_MAX: usize = 1024;
-/// Stands for all regions of a store that did not respond. No region has this ID.
+/// A placeholder region ID that records a failure for all regions of an unresponsive store. No real
+/// region has this ID.
 const ALL_REGIONS: u64 = 0;
 
 /// A region and its presumed leader.
@@ -168,9 +169,9 @@ impl Cache {
         self.record_failure(route.leader.store_id, ALL_REGIONS);
     }
 
-    /// Returns the peer to call, which is normally the one that the scheduler `named`. If there is
-    /// none, or its store has just failed, returns the voter whose store has gone longest without a
-    /// failure.
+    /// Returns the peer to call. That is normally `named`, the leader according to the scheduler.
+    /// If the scheduler named no leader, or the leader's store has just failed, returns the voter
+    /// whose store has gone longest without a failure.
     pub(crate) fn choose_peer(
         &self,
         region: &metapb::Region,

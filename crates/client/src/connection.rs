@@ -95,9 +95,9 @@ type Open = Arc<Streams>;
 /// wait before sending anything.
 struct Streams {
     sender: Mutex<Sender>,
-    /// The queue of calls that wait for a free stream; the call at the front holds the lock. A call
-    /// that finds a free stream skips this lock, because a queued call that is no longer polled
-    /// would otherwise block every call on the connection.
+    /// Queues the calls that wait for a free stream: the first call in the queue holds this lock. A
+    /// call that finds a free stream does not take the lock. Otherwise a queued call that is no
+    /// longer polled would block every call on the connection.
     turn: tokio::sync::Mutex<()>,
 }
 
@@ -309,9 +309,9 @@ impl Shared {
             .initial_connection_window_size(CONNECTION_WINDOW)
             .initial_max_send_streams(STREAMS_BEFORE_SETTINGS)
             .max_concurrent_reset_streams(CANCELLED_CALLS_MAX)
-            // Disable h2's limit on late responses, which closes a connection after 1,000 of them
-            // in total. A node that hung for a while, or callers that cancel early, would reach
-            // that limit.
+            // Disable h2's limit, which closes a connection after a total of 1,000 responses to
+            // cancelled calls. A node that hung for a while, or callers that cancel early, would
+            // reach that limit.
             .max_local_error_reset_streams(None)
             .enable_push(false)
             .handshake(socket.clone());

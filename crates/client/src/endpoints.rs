@@ -50,7 +50,7 @@ impl Endpoints {
         (address, state.addresses.len())
     }
 
-    /// Switches to a node that has just worked.
+    /// Makes a node the preferred one, after a call to it has succeeded.
     pub(crate) fn prefer(&self, address: &str) {
         let mut state = self.0.write();
         if let Some(index) = state.addresses.iter().position(|other| other == address) {

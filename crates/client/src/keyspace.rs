@@ -11,7 +11,8 @@ use strata_proto::pdpb;
 
 /// Size of the mode byte and keyspace ID that precede each key of API v2.
 pub(crate) const PREFIX_BYTES: usize = 4;
-/// The highest ID whose successor also fits in three bytes.
+/// The highest usable keyspace ID. A keyspace's end key contains the next ID, which must also fit
+/// in three bytes.
 const ID_MAX: u32 = 0xff_fffe;
 
 /// A keyspace of API v2, which has its own raw and transactional keys.

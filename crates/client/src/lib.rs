@@ -3,7 +3,7 @@
 //! * [`RawClient`] reads and writes raw keys.
 //! * [`clerk`] executes raw writes exactly once.
 //! * [`txn`] provides transactions, which have their own errors and options.
-//! * [`Keyspace`] gives raw calls or transactions their own keys.
+//! * [`Keyspace`] isolates the keys of a raw or transactional client from those of other keyspaces.
 //! * [`Admin`] inspects and manages a cluster.
 //!
 //! A client starts with the addresses of one or more nodes, and discovers the others from them. It

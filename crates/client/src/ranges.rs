@@ -124,7 +124,8 @@ impl RawClient {
                     Ok(Some(page)) => break (low, high, page),
                     Ok(None) => {}
                     Err(Error::AnswerTooLarge { .. }) if limit > 1 => {
-                        // The size estimate was too low. Shrink the page, and grow it gradually.
+                        // The row size was underestimated. Shrink the page now, and let later pages
+                        // grow gradually.
                         limit = (limit / 2).min(PAGE_ROWS_FIRST);
                         rows_max = limit;
                     }

@@ -81,8 +81,8 @@ impl RawClient {
         }
     }
 
-    /// Uses the raw keys of a keyspace of API v2, instead of those of API v1. This also applies to a
-    /// [clerk](crate::clerk::Clerk) that is created from the client.
+    /// Makes the client use the raw keys of an API v2 keyspace instead of the keys of API v1. This
+    /// also applies to a [clerk](crate::clerk::Clerk) that is created from the client.
     #[must_use]
     pub fn with_keyspace(mut self, keyspace: Keyspace) -> Self {
         self.keys = RawKeys::V2(keyspace);
@@ -441,7 +441,8 @@ impl RawClient {
             }
             parts.push((route, part));
         }
-        // Check that no item was dropped, because the batch would report it as written.
+        // Check that every item is in a part. Otherwise the batch would succeed although the
+        // missing item was never written.
         let in_parts: usize = parts.iter().map(|(_, part)| part.len()).sum();
         assert!(
             in_parts == count,

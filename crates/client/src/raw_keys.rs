@@ -1,8 +1,8 @@
 //! The three forms of a raw key.
 //!
-//! The caller passes a *user key*. Adding the keyspace's prefix yields the *key* that stores receive
-//! and return. Its *position* among the region boundaries is its memcomparable encoding. In API v1,
-//! all three are equal.
+//! The caller passes a *user key*. Adding the keyspace's prefix yields the *key* that stores
+//! receive and return. The memcomparable encoding of that key is its *position*, which is compared
+//! with region boundaries. In API v1, all three are equal.
 
 use crate::attempt::Call;
 use crate::keyspace::PREFIX_BYTES;
@@ -16,7 +16,8 @@ use strata_proto::{kvrpcpb, metapb};
 /// The first byte of raw keys in API v2.
 const MODE: u8 = b'r';
 
-/// The raw keys that a client uses. In every range of user keys, an empty end means no upper bound.
+/// The raw key space that a client uses. In every range of user keys, an empty end means no upper
+/// bound.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum RawKeys {
     V1,
@@ -96,7 +97,8 @@ impl RawKeys {
         end: &Bytes,
     ) -> Result<(Bytes, Bytes)> {
         let (lower, upper) = (self.position(start), self.end_position(end));
-        // Decode only the boundaries inside the range, because others may be keys of API v1.
+        // Decode a region boundary only if it lies inside the range. A boundary outside the range
+        // may be an unencoded key of API v1.
         let clip = |boundary: &Bytes, bound: &Bytes| match boundary[..] > *lower
             && (upper.is_empty() || boundary[..] < *upper)
         {

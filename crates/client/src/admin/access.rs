@@ -18,8 +18,8 @@ use crate::error::{Error, Result};
 const ATTEMPT_TIMEOUT_MIN: Duration = Duration::from_secs(8);
 /// Interval between requests while a keyspace is being changed.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// How long the change of a keyspace may wait for the same thing, unless the operation timeout is
-/// longer.
+/// How long a keyspace change may go without progress. If the operation timeout is longer, it
+/// applies instead.
 const STEP_TIMEOUT: Duration = Duration::from_secs(60);
 
 impl Admin {
@@ -31,10 +31,10 @@ impl Admin {
     /// stores that have not confirmed the change.
     ///
     /// # Errors
-    /// [`Error::NotFound`] if the user, grant or keyspace does not exist, even if an attempt whose
-    /// response was lost has removed it. [`Error::Refused`] if the change is not possible.
-    /// [`Error::Exhausted`] if no node responds in time, or a node has yet to be upgraded; the change
-    /// may still take effect.
+    /// [`Error::NotFound`] if the user, grant or keyspace does not exist. A removal also returns
+    /// that error if an earlier attempt succeeded but its response was lost. [`Error::Refused`] if
+    /// the change is not possible. [`Error::Exhausted`] if no node responds in time, or a node has
+    /// yet to be upgraded; the change may still take effect.
     pub async fn change_access(&self, change: Change) -> Result<ChangeAccessResponse> {
         let request = ChangeAccessRequest {
             caller: String::new(),
@@ -50,7 +50,8 @@ impl Admin {
             .map_err(|error| name_missing(error, "the grant"))
     }
 
-    /// Returns the users, grants and keyspaces, and with `with_stores` the state of each store.
+    /// Returns the users, grants and keyspaces. If `with_stores` is set, also returns the access
+    /// control state of each store.
     ///
     /// # Errors
     /// [`Error::Refused`] if the caller is not an administrator or the node runs an older version,
@@ -89,7 +90,8 @@ impl Admin {
             if response.waits_for.is_empty() {
                 return Ok(response);
             }
-            // Once the deletion is complete, the name is unknown or belongs to a new keyspace.
+            // Identify the keyspace by ID in later requests. Once the deletion is complete, its
+            // name is unknown or may belong to a new keyspace.
             if request.action() == Action::Delete {
                 request.id = request.id.or(response.keyspace.map(|keyspace| keyspace.id));
             }
@@ -109,7 +111,9 @@ impl Admin {
     }
 }
 
-/// Reduces a node's sentence to the name that [`Error::NotFound`] holds, or else to `fallback`.
+/// [`Error::NotFound`] must hold only the name of what is missing, but a node sends the whole
+/// message "NAME does not exist". Extracts the name, or uses `fallback` if the message has another
+/// form.
 fn name_missing(error: Error, fallback: &str) -> Error {
     let Error::NotFound(message) = &error else {
         return error;

@@ -25,8 +25,9 @@
 use bytes::Bytes;
 use std::collections::BTreeMap;
 
-/// Maximum number of sessions per clerk, one for each region that it has written to. Beyond that,
-/// the least recently used session is dropped, and later expires on the store.
+/// Maximum number of sessions per clerk. A clerk has one session for each region that it has
+/// written to. Beyond the limit, the least recently used session is dropped, and later expires on
+/// the store.
 const SESSIONS_MAX: usize = 1024;
 
 /// The next request that a clerk should send.

@@ -16,7 +16,7 @@ use strata_proto::pdpb::{self, GetMembersResponse};
 pub(crate) const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(1500);
 /// How long to wait for a node's member list before the next node is called as well.
 const NEXT_NODE_DELAY: Duration = Duration::from_millis(250);
-/// Number of member lists without a leader after which no further nodes are called.
+/// Once this many nodes have returned a member list without a leader, no further nodes are called.
 const LEADERLESS_MAX: usize = 3;
 
 /// Why a call to one node failed.
@@ -98,8 +98,9 @@ impl Scheduler {
         }
     }
 
-    /// Returns the first member list that names a leader, or else any list, with the address of the
-    /// node that sent it. Calls each node at most once, without waiting for a slow one.
+    /// Returns a member list and the address of the node that sent it. Prefers the first list that
+    /// names a leader, and otherwise returns any list. Calls each node at most once, and does not
+    /// wait for a slow node before calling the next.
     async fn find_members(
         &self,
         budget: &mut Budget,
@@ -127,7 +128,7 @@ impl Scheduler {
                 Ok(response) if response.leader.is_some() => return Ok(Some((address, response))),
                 Ok(response) => leaderless.push((address, response)),
                 Err(Failed::Transient(reason) | Failed::Removed(reason)) => budget.note(reason),
-                // All nodes enforce the same access policy.
+                // All nodes enforce the same access policy, so trying another node is pointless.
                 Err(Failed::Final(denied @ Error::Refused { .. })) => return Err(denied),
                 // Keep trying the other nodes: another cluster may have taken over just this
                 // address.

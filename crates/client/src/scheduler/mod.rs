@@ -40,7 +40,7 @@ pub struct RegionInfo {
 pub(crate) enum Place<'a> {
     /// The region that contains the key.
     At(&'a [u8]),
-    /// The region before that one.
+    /// The region before the one that contains the key.
     Before(&'a [u8]),
 }
 
@@ -49,7 +49,8 @@ pub(crate) enum Place<'a> {
 pub(crate) enum Leader {
     /// Only a leader that the scheduler knows.
     Known,
-    /// The known leader or, failing that, a replica on a live store, which can name the leader.
+    /// The known leader or, if there is none, a replica on a live store. That replica can redirect
+    /// the client to the leader.
     Presumed,
 }
 
@@ -180,7 +181,8 @@ impl Scheduler {
     }
 
     /// Returns the scheduler's members and leader, and adds their addresses to the known endpoints.
-    /// The leader is absent only if the other nodes, too, failed to name one.
+    /// If a node names no leader, other nodes are asked. The response lacks a leader only if they
+    /// name none either.
     ///
     /// # Errors
     /// [`Error::Exhausted`] if no node responds in time.
@@ -454,7 +456,7 @@ pub(crate) fn is_final(status: &tonic::Status) -> bool {
     final_code && !channels::is_http2_error(status)
 }
 
-/// Returns the error for a status with which access control has refused a call.
+/// If the status is a refusal by access control, returns the corresponding error.
 pub(crate) fn denial(status: &tonic::Status) -> Option<Error> {
     let is_denied = status.code() == tonic::Code::PermissionDenied
         && status.message().starts_with(PERMISSION_DENIED);

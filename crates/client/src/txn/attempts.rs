@@ -57,7 +57,7 @@ pub(super) struct Attempts<'a> {
     failures: u32,
     /// Maximum number of items in a request. Halved whenever a request is too large.
     items_max: usize,
-    /// Why a request's response was lost, if that has happened. Once set, it is never cleared.
+    /// Set to the reason when the response to a request is lost. Once set, it is never cleared.
     pub(super) lost: Option<String>,
     /// Start timestamps of transactions whose locks this read can ignore, because they cannot
     /// commit at or before the read's timestamp.

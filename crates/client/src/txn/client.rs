@@ -85,7 +85,7 @@ impl TxnClient {
         self
     }
 
-    /// Uses the transactional keys of a keyspace of API v2.
+    /// Makes the client use the transactional keys of an API v2 keyspace.
     #[must_use]
     pub fn with_keyspace(self, keyspace: Keyspace) -> Self {
         self.with_api_version(ApiVersion::V2Keyspace(keyspace))

@@ -215,9 +215,9 @@ impl<'a> Commit<'a> {
     }
 
     /// Handles the locks that a prewrite encountered. Waits only for older transactions that are
-    /// committing, because their commit timestamp may precede this transaction's start. Any other
-    /// live lock fails the commit: it would most likely cause a conflict anyway, and waiting for it
-    /// could deadlock.
+    /// committing: they may commit before this transaction's start timestamp, and then do not
+    /// conflict with it. Any other live lock fails the commit, because that lock would most likely
+    /// cause a conflict anyway, and waiting for it could deadlock.
     async fn on_locks(&self, attempts: &mut Attempts<'_>, locks: Vec<LockInfo>) -> TxnResult<()> {
         let api = self.client.api;
         attempts.or_fail(api.locked(&locks[0]))?;

@@ -1,7 +1,8 @@
 //! Keeps a transaction's primary lock alive.
 //!
-//! A lock's TTL counts from the start timestamp, so each request and heartbeat asks for the transaction's
-//! age plus the configured TTL. Only the primary lock's TTL decides whether a transaction is alive.
+//! A lock's TTL counts from the start timestamp. Each lock request and heartbeat therefore sets the
+//! TTL to the transaction's age plus the configured TTL. Only the primary lock's TTL decides
+//! whether a transaction is alive.
 
 use super::TxnClient;
 use super::attempts::Attempts;

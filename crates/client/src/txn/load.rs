@@ -64,9 +64,9 @@ impl TxnClient {
             let start_version = attempts.timestamp().await?;
             let request = PrewriteRequest {
                 mutations: mutations[..count].to_vec(),
-                // The data may contain the empty key, which other clients can write, but that key
-                // cannot be a primary. Naming another key instead is harmless, because 1PC writes
-                // no locks.
+                // The data may contain the empty key, because other clients can write it, but the
+                // empty key cannot be a primary. Naming another key as the primary is harmless,
+                // because 1PC writes no locks.
                 primary_lock: if first.is_empty() {
                     Bytes::from_static(b"\0")
                 } else {

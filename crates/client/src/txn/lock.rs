@@ -1,4 +1,4 @@
-//! Looks up the lock on a key, with a call that needs no administrator.
+//! Looks up the lock on a key, with a call that does not require the administrator role.
 
 use super::attempts::Attempts;
 use super::{TxnClient, TxnResult};
@@ -20,8 +20,8 @@ pub struct Lock {
 }
 
 impl TxnClient {
-    /// Returns the lock on a key, without resolving it or waiting for it. Access control hides a
-    /// lock from a user who may not write all keys that it names.
+    /// Returns the lock on a key, without resolving it or waiting for it. With access control, a
+    /// lock is visible only if the user may write every key that the lock names.
     ///
     /// # Errors
     /// Same as [`Snapshot::get`](super::Snapshot::get).

@@ -55,8 +55,8 @@ pub struct TxnOptions {
     /// committed before it *began*. This holds because a store picks a commit timestamp that is at
     /// most one above an already allocated timestamp, so no later start timestamp can be lower.
     pub strict_commit_order: bool,
-    /// An async or one-phase commit falls back to two phases if its commit timestamp would be more
-    /// than this long after the call to `commit`.
+    /// An async or one-phase commit falls back to two phases if its commit timestamp would be later
+    /// than the call to `commit` by more than this duration.
     pub commit_window: Duration,
     /// Maximum number of times that [`super::TxnClient::run_with`] runs a transaction that keeps
     /// conflicting.

@@ -1,8 +1,8 @@
 //! The locks that a pessimistic transaction acquires before its commit.
 //!
-//! A lock request carries a `for_update_ts`, and is refused if the key has a later commit. A
-//! granted lock therefore guards the key's latest value, and a new timestamp is needed only after
-//! such a refusal.
+//! A lock request carries a `for_update_ts`, and is refused if the key has a later commit. If the
+//! lock is granted, the value at `for_update_ts` is therefore the key's latest value. A new
+//! timestamp is needed only after such a refusal.
 
 use super::attempts::Attempts;
 use super::heartbeat::{Heartbeat, Start};
@@ -158,7 +158,8 @@ impl Locks {
         });
     }
 
-    /// Makes the commit responsible for the locks of its mutations. Heartbeats continue.
+    /// Transfers the locks on the mutations' keys to the commit, which must then commit or release
+    /// them. Heartbeats continue.
     pub(super) fn hand_over(&mut self, mutations: &mut Vec<Mutation>) -> Option<Held> {
         let primary = self.primary.as_ref()?.0.clone();
         // Add the primary to the mutations if it is missing, because a commit must always include

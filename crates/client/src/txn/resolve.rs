@@ -46,8 +46,9 @@ pub(super) fn is_pessimistic(lock: &LockInfo) -> bool {
 }
 
 impl Attempts<'_> {
-    /// Resolves the locks of finished and expired transactions, and returns the others that still block the
-    /// caller. `read_version` is the timestamp of a read, or `None` for a write.
+    /// Resolves the locks of finished and expired transactions, and returns the remaining locks
+    /// that still block the caller. `read_version` is the timestamp of a read, or `None` for a
+    /// write.
     pub(super) async fn resolve(
         &mut self,
         locks: Vec<LockInfo>,
@@ -220,8 +221,8 @@ impl Resolver<'_> {
             self.client.api.check(response.error.as_ref())?;
             if response.locks.len() < keys {
                 // A secondary is not locked, so the transaction has ended. If one response reports
-                // a commit and another finds no record, trust the commit: GC may have deleted that
-                // record since the primary was read.
+                // a commit and another finds no record, trust the commit: GC may have deleted the
+                // missing commit record after the primary was read.
                 let known = decided.unwrap_or(0);
                 if known != 0 && ![0, known].contains(&response.commit_ts) {
                     return Err(TxnError::Malformed(format!(

@@ -201,8 +201,8 @@ impl Pages<'_> {
             version: self.snapshot.version,
             key_only: self.scan.keys_only,
             reverse: self.scan.reverse,
-            // Set no size limit for a single row. A store counts both a row's lock and its value,
-            // so even one row could exceed the limit.
+            // Set no size limit when requesting a single row. A store counts a row's lock as well
+            // as its value towards the limit, so even one row could exceed it.
             strata_max_response_bytes: if limit > 1 { PAGE_BYTES_MAX } else { 0 },
             ..Default::default()
         }

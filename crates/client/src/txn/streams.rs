@@ -15,8 +15,8 @@ use tokio::sync::{mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
-/// Maximum number of pending requests on one stream. None stays pending forever, because the store
-/// responds to each request by its deadline.
+/// Maximum number of pending requests on one stream. No request stays pending forever, because the
+/// store responds to each request by its deadline.
 const IN_FLIGHT_MAX: usize = 1024;
 /// Maximum number of requests in one message.
 const MESSAGE_REQUESTS_MAX: usize = 128;

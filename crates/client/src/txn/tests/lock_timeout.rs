@@ -82,9 +82,9 @@ impl Backend for Store {
 /// Runs each kind of call against each kind of lock. `check` gets the result, the lock holder and
 /// the elapsed time.
 async fn each_wait(until: Duration, check: impl Fn(TxnResult<()>, u64, Duration)) {
-    // The last holder in this list started after the caller's first attempt but before its second.
-    // The first attempt's commit therefore fails at once, and the second attempt's commit waits for
-    // the lock.
+    // The last holder in this list has a start timestamp between those of the caller's first and
+    // second attempts. The first attempt's commit therefore meets a younger transaction and fails
+    // at once, whereas the second attempt's commit waits for the lock.
     let holders = [
         (Op::PessimisticLock, START - 1),
         (Op::Put, START - 1),

@@ -28,8 +28,8 @@ async fn frozen() -> Liar {
     server(|_, _| Some(Reply::Hang)).await
 }
 
-/// Starts a working node whose scheduler lists the failed node first in every region, and names it
-/// as the leader if `names_leader` is set.
+/// Starts a working node. Its scheduler lists the failed node's peer first in every region, and
+/// names that peer as the leader if `names_leader` is set.
 async fn beside(failed: &Liar, names_leader: bool) -> Liar {
     let address = failed.address.clone();
     server(move |path, request| match path {
