@@ -62,7 +62,8 @@ fn mismatch(call: &str, reply: &Reply) -> ! {
 }
 
 calls! {
-    /// Delivers a store's reports, and returns the decisions and the steps for that store.
+    /// Delivers a store's reports, and returns the cluster-wide decisions and the operator steps
+    /// for that store.
     Report(RegionReports) -> RegionReportsReply;
     /// Calls the coordinator of transactions.
     Coordinate(CoordinateRequest) -> CoordinateResponse;
@@ -88,7 +89,8 @@ calls! {
     ChangeAccess(ChangeAccessRequest) -> ChangeAccessResponse;
     /// Returns the access policy.
     GetAccess(GetAccessRequest) -> GetAccessResponse;
-    /// Has a store adopt an access policy. Unlike the other calls, every store serves it itself.
+    /// Sends an access policy for a store to adopt. Unlike the other calls, this one is served by
+    /// the receiving store, not by the leader of region 1.
     SyncAccess(SyncAccessRequest) -> StoreAccess;
     /// Allocates unused IDs.
     AllocId(AllocIdRequest) -> AllocIdResponse;
@@ -138,8 +140,8 @@ pub enum Origin {
 /// Why a call failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CallError {
-    /// The store does not lead region 1, and names the store that does if it knows one. Clients
-    /// match on "is not leader", and then try another node.
+    /// The store does not lead region 1. Holds the ID of the leader's store, if known. Clients look
+    /// for the text "is not leader", and then try another node.
     #[error("this node is not leader of the scheduler, {}", match .0 {
         Some(leader) => format!("store {leader} is"),
         None => "and the leader is unknown; try again".to_owned(),
@@ -151,8 +153,8 @@ pub enum CallError {
     /// The store cannot serve the call now, for example because region 1 has no quorum.
     #[error("{0}")]
     Unavailable(String),
-    /// The call depends on something that may take longer than the call is allowed to. The caller
-    /// shows the reason while it retries.
+    /// The call is waiting for something that may outlast the call's timeout. The caller displays
+    /// the reason while it retries.
     #[error("{0}")]
     Pending(String),
     /// The request is invalid for this cluster.

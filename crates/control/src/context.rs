@@ -42,7 +42,7 @@ pub struct Options {
     pub layout: Vec<Region>,
     /// The path of the data directory, for log messages.
     pub data_dir: String,
-    /// A number other than 0 that tells this process from earlier ones of the same store.
+    /// A nonzero number that distinguishes this process from earlier processes of the same store.
     pub boot: u64,
 }
 
@@ -74,7 +74,7 @@ impl Context {
         merged.await.map_err(|_| "the node is stopping")?
     }
 
-    /// Adopts an access policy, and returns this store's state under it.
+    /// Adopts an access policy, and returns this store's resulting access control state.
     pub(crate) async fn sync_access(
         &self,
         request: &SyncAccessRequest,

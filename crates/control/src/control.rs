@@ -33,7 +33,8 @@ use crate::store::{
     StoreReports, WallClocks,
 };
 
-/// Interval between log lines that list the stores that admission is waiting for.
+/// Interval between the log lines that list the stores whose responses this store still needs to be
+/// admitted.
 const ADMISSION_LOG_INTERVAL: Duration = Duration::from_secs(5);
 /// Timeout for resolving a new node's address, connecting, and reading its incarnation.
 const PROBE_TIME: Duration = Duration::from_secs(7);
@@ -173,8 +174,9 @@ impl Control {
         &self.reports
     }
 
-    /// Returns why the node is not serving, or `None` if it is. A node serves from the time its
-    /// store is admitted and knows the cluster ID until it shuts down or withdraws as damaged.
+    /// Returns why the node is not serving, or `None` if it is. A node starts serving once its
+    /// store is admitted and knows the cluster ID. It stops when it shuts down, or withdraws
+    /// because of damage.
     pub fn unready_reason(&self) -> Option<String> {
         if self.context.is_leaving() {
             return Some("this node is stopping".to_owned());
@@ -233,7 +235,7 @@ impl Control {
         self.context.pulses.connectivity()
     }
 
-    /// Returns the health of this store or of one that it reaches.
+    /// Returns the health of a store, which must be this store or a reachable one.
     pub fn health_of(&self, store_id: u64) -> Option<StoreHealth> {
         match store_id == self.cluster().store_id {
             true => Some(self.context.pulses.health()),
@@ -273,8 +275,8 @@ impl Control {
         self.locator.leading()
     }
 
-    /// Waits until the term in which this store leads region 1 differs from `term`. `None` stands
-    /// for not leading.
+    /// Waits until this store's term as the leader of region 1 differs from `term`. A term of
+    /// `None` means that the store is not the leader.
     pub async fn wait_for_other_term(&self, term: Option<u64>) {
         self.locator.wait_for_other_term(term).await;
     }
@@ -374,8 +376,8 @@ impl Control {
         })
     }
 
-    /// Splits a region that this store leads at no more than `limit` keys, and returns all parts in
-    /// key order.
+    /// Splits a region that this store leads, using at most `limit` split keys. Returns all
+    /// resulting regions in key order.
     ///
     /// # Errors
     /// Any error from the store, or `ServerIsBusy` if region 1 does not respond.
@@ -406,7 +408,8 @@ impl Control {
         self.splitter.is_busy()
     }
 
-    /// Requests the API v1 mode for an operator, and waits until this store learns the decision.
+    /// Requests an API v1 mode on behalf of an administrator, and waits until this store learns the
+    /// decision.
     ///
     /// # Errors
     /// The other mode was decided, or region 1 did not decide in time.
@@ -414,8 +417,9 @@ impl Control {
         store::set_api_v1(&self.context, wanted, self.context.now() + time).await
     }
 
-    /// Works on a change of a keyspace for at most `time`. If the response says what the change is
-    /// waiting for, the same request continues it. `caller` is the user's name, for the log.
+    /// Works on a keyspace change for at most `time`. If the change is incomplete, the response
+    /// says what it is waiting for, and repeating the request continues it. `caller` is the user's
+    /// name, for the log.
     ///
     /// # Errors
     /// The change is refused, the cluster level is too low, or region 1 did not respond.
@@ -471,8 +475,8 @@ impl Control {
 
 /// The methods with which a node implements [`strata_txn::Host`].
 impl Control {
-    /// Returns the deadline of a lookup, which waits for a leader only briefly, and leaves the caller
-    /// time to use the result.
+    /// Returns a deadline for a lookup that is earlier than `deadline`, so that the lookup waits
+    /// only briefly for a leader and the caller has time left to use the result.
     fn lookup_deadline(&self, deadline: Duration) -> Duration {
         let left = self.context.host.time_until(deadline);
         self.context.now() + self.options().forward_time.min(left * 3 / 4)
@@ -528,8 +532,8 @@ impl Control {
         response.map_err(|error| error.to_string())
     }
 
-    /// Looks up the region that contains a key, given in the format of region boundaries, and its
-    /// leader. Both may be stale.
+    /// Looks up the region that contains a key, and the region's leader. Both may be stale. The key
+    /// must be encoded like a region boundary.
     pub async fn locate(&self, boundary: Bytes, deadline: Duration) -> Option<(Region, Peer)> {
         let call = calls::GetRegion(GetRegionRequest {
             region_key: boundary,

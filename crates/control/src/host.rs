@@ -65,7 +65,7 @@ pub trait Host: Clock + 'static {
     /// Takes the samples of the keys that clients have accessed since the last call.
     fn take_key_samples(&self) -> Vec<KeySample>;
 
-    /// Returns the time of the last tick of the Raft shard that ticked least recently.
+    /// Returns the oldest of the Raft shards' last tick times.
     fn oldest_tick(&self) -> Option<Duration>;
 
     /// Returns the approximate size of the store's raw API v1 data.
@@ -87,14 +87,15 @@ pub trait Host: Clock + 'static {
     /// Returns the description of the data engine's recorded damage, which names the file.
     fn damage(&self) -> Option<String>;
 
-    /// Returns the node's name, whether it requires TLS, and its recent callers that the store's
-    /// policy refuses once it is enabled.
+    /// Returns the node's name, whether it requires TLS, and the recent callers that the store's
+    /// policy would refuse with access control enabled.
     fn access_state(&self) -> StoreAccess;
 
     /// Returns the statistics of the Raft log's syncs.
     fn log_syncs(&self) -> LogSyncs;
 
-    /// Syncs something to the disk, to find out whether it responds. An error is a response too.
+    /// Performs a sync, to find out whether the disk responds. An I/O error counts as a
+    /// response.
     fn probe_disk(&self) -> BoxFuture<'_, ()>;
 
     /// Sends a pulse to another store, ahead of the queued Raft messages. It may be lost.
@@ -119,12 +120,12 @@ pub trait Host: Clock + 'static {
     /// Asks another store whether it is serving. Returns false if it does not respond in time.
     fn is_serving(&self, store_id: u64, timeout: Duration) -> BoxFuture<'_, bool>;
 
-    /// Has a store, which may be this one, verify all its files, and returns the damage that it has
-    /// found. This may take hours, but fails if the store stops making progress.
+    /// Asks a store, which may be this one, to verify all its files, and returns the damage that it
+    /// found. The call may take hours, and fails if the store stops making progress.
     fn verify_store(&self, store_id: u64) -> BoxFuture<'_, Result<Option<String>, CallError>>;
 
-    /// Reads the incarnation of the joining node at an address. An error is the reason why there
-    /// was no response.
+    /// Reads the incarnation of the joining node at an address. If the node does not respond, the
+    /// error says why.
     fn probe(&self, address: String, timeout: Duration) -> BoxFuture<'_, Result<u64, String>>;
 }
 
@@ -166,9 +167,9 @@ pub enum Observation<'a> {
     OperatorEnded(&'a EndedOperator),
     /// The leader of region 1 has changed the access policy.
     AccessChanged,
-    /// A timestamp was allocated, and nobody has received it yet.
+    /// A timestamp was allocated. This event is emitted before any caller receives the timestamp.
     Timestamp(Timestamp),
-    /// The safe points were read or written, and nobody has received them yet.
+    /// The safe points were read or written. This event is emitted before any caller receives them.
     SafePoints(&'a GcState),
     /// The keys that clients have accessed in the last second.
     KeySamples(&'a [KeySample]),
@@ -217,7 +218,8 @@ pub async fn within<T>(
     }
 }
 
-/// Waits until `condition` holds. Whoever changes its result must then notify `changed`.
+/// Waits until `condition` holds. Code that changes the outcome of `condition` must notify
+/// `changed` afterwards.
 pub(crate) async fn wait_until(changed: &Event, condition: impl Fn() -> bool) {
     while !condition() {
         let notified = changed.listen();

@@ -83,8 +83,8 @@ impl Locator {
         self.leading_changed.notify(usize::MAX);
     }
 
-    /// Waits until the term in which this store leads region 1 differs from `term`. `None` stands
-    /// for not leading.
+    /// Waits until this store's term as the leader of region 1 differs from `term`. A term of
+    /// `None` means that the store is not the leader.
     pub(crate) async fn wait_for_other_term(&self, term: Option<u64>) {
         let has_changed = || self.leading().map(|leader| leader.term) != term;
         wait_until(&self.leading_changed, has_changed).await;
@@ -153,7 +153,8 @@ impl Locator {
         Ok(C::response(served.await?.1))
     }
 
-    /// Returns this store's leader, or else another store that has just responded as the leader.
+    /// Returns the scheduler's leader if it runs on this store, or else the ID of another store
+    /// that has just responded as the leader.
     pub(crate) async fn find_leader(
         &self,
         origin: Origin,
@@ -194,9 +195,10 @@ impl Locator {
         }
     }
 
-    /// Serves a call if this store leads region 1, and otherwise sends it to the leader. Retries
-    /// until there is a response or the deadline passes, with at most `attempt_max` for each store,
-    /// so the call may be executed twice. Returns the store that served the call, and its reply.
+    /// Serves a call if this store leads region 1, and otherwise sends it to the leader. Each
+    /// attempt takes at most `attempt_max`. Attempts are repeated until there is a response or the
+    /// deadline passes, so the call may be executed twice. Returns the store that served the call,
+    /// and its reply.
     pub(crate) async fn forward(
         &self,
         call: Call,
@@ -225,8 +227,8 @@ impl Locator {
                     Some(Err(reason @ CallError::Unavailable(_))) => {
                         failure = Some((store_id, reason))
                     }
-                    // Keep the last error only if this follower names the store that returned it as
-                    // the leader.
+                    // This store is a follower. Keep the earlier `Unavailable` error only if it
+                    // came from the store that this follower names as the leader.
                     Some(Err(CallError::NotLeader(hint))) => {
                         failure = failure.filter(|(id, _)| hint == Some(*id))
                     }
@@ -243,8 +245,8 @@ impl Locator {
     }
 
     /// Sends a call to one store, and remembers what the result reveals about the leader. Returns
-    /// `None` after the timeout, once another store is known to lead, or if the store's address may
-    /// belong to another process.
+    /// `None` if the call times out, if another store becomes known as the leader meanwhile, or if
+    /// the store's address may belong to another process.
     async fn call_store(
         &self,
         store_id: u64,
@@ -265,13 +267,13 @@ impl Locator {
         };
         let responder = match &result {
             Some(Ok(_)) => Some(store_id),
-            // Ignore a hint that names an unknown store or this store, because it would be retried
-            // forever.
+            // Ignore a hint that names an unknown store or this store. Otherwise every later
+            // attempt would choose that store again.
             Some(Err(CallError::NotLeader(hint))) => {
                 hint.filter(|id| cluster.others().contains(id))
             }
             Some(Err(CallError::Unreachable(_) | CallError::Unavailable(_))) | None => None,
-            // Any store may refuse a request, so this reveals nothing.
+            // Any store may refuse a request, so a refusal does not show who the leader is.
             Some(Err(_)) => return result,
         };
         *self.last_responder.lock() = responder;

@@ -1,10 +1,11 @@
 //! Tracks which stores reach each other, and whether their disks work.
 //!
-//! Every store sends each other store a [`Pulse`] ten times a second. A pulse echoes the last pulse
-//! of its receiver, so a recent echo proves that the link works in both directions. The receiver
-//! then *supports* the sender. A pulse also lists the stores that its sender does and does not
-//! support, which tells a cut link from a store that is down: somebody still supports both ends of
-//! a cut link.
+//! Every store sends each other store a [`Pulse`] ten times a second. Each pulse echoes the last
+//! pulse that its sender got from its receiver, so a recent echo proves that the link works in both
+//! directions. While a store receives recent echoes from another store, it is said to *support*
+//! that store. A pulse also lists the stores that its sender does and does not support. These lists
+//! distinguish a cut link from a store that is down: if only a link is cut, some store still
+//! supports both of its ends.
 //!
 //! Pulses affect only availability. No lease, vote or commit depends on them.
 
@@ -18,9 +19,11 @@ use strata_raftstore::Liveness;
 
 /// Interval between the pulses of a store.
 pub(crate) const PULSE_INTERVAL: Duration = Duration::from_millis(100);
-/// Minimum age of an echo at which support ends. A long election timeout extends it.
+/// A store stops supporting another store once the last echo is this old. A long election timeout
+/// extends this time.
 const SUPPORT_TIME_MIN: Duration = Duration::from_secs(1);
-/// Minimum silence after which a store is late (see [`Liveness`]). It spans several pulses.
+/// Minimum time without a pulse after which a store counts as late (see [`Liveness`]). It spans
+/// several pulse intervals.
 const LATE_TIME_MIN: Duration = Duration::from_millis(400);
 
 /// The main reason why a store should not lead regions, from least to most severe.
@@ -108,8 +111,8 @@ impl Pulses {
         (peer.last, peer.last_contact) = (pulse, now);
     }
 
-    /// Updates the diagnosis, and returns the pulse for each of the `others`. Only the `active`
-    /// ones among them count towards a majority.
+    /// Updates which stores and links count as failed, and returns the pulse to send to each of the
+    /// `others`. Only the stores in `active` count towards a majority.
     pub(crate) fn round(&self, now: Duration, others: &[u64], active: &[u64]) -> Vec<(u64, Pulse)> {
         let state = &mut *self.state.lock();
         state.peers.retain(|id, _| others.contains(id));
@@ -180,13 +183,15 @@ impl Pulses {
         }
     }
 
-    /// Returns the diagnosis of the last round, or `None` if stores have not exchanged pulses yet.
+    /// Returns which stores and links had failed as of the last round, or `None` if stores have not
+    /// exchanged pulses yet.
     pub(crate) fn connectivity(&self) -> Option<Connectivity> {
         self.state.lock().connectivity.clone()
     }
 
-    /// Returns the processes on which sleeping regions can rely. A store counts as alive until its
-    /// last echo is twice as old as the age at which support ends.
+    /// Returns which stores are alive, with their boot numbers. Sleeping regions rely on this
+    /// instead of heartbeats. A store counts as alive until its last echo is older than twice
+    /// `support_time`.
     pub(crate) fn liveness(&self, now: Duration, may_sleep: bool) -> Liveness {
         let state = self.state.lock();
         let is_alive =
@@ -211,8 +216,8 @@ impl Pulses {
     }
 
     /// Returns whether the pulses show that this store cannot reach another one. Always returns
-    /// false while this store is cut off, because a removed store gets no pulses but must still
-    /// find the scheduler.
+    /// false while this store is cut off. A removed store gets no pulses and so appears to be cut
+    /// off, but it must still try the other stores to find the scheduler.
     pub(crate) fn is_unreachable(&self, store_id: u64) -> bool {
         let state = self.state.lock();
         let peer = state.peers.get(&store_id);
@@ -315,7 +320,7 @@ mod tests {
     #[test]
     fn isolated_store_is_silent_and_never_causes_a_cut_link() {
         let mut stores = Stores::new(3);
-        // Store 1 loses the isolated store before store 3 does.
+        // Store 1 loses contact with the isolated store before store 3 does.
         stores.run(5, |from, to| (from, to) == (2, 1));
         for _ in 0..30 {
             stores.run(1, |from, to| from == 2 || to == 2);

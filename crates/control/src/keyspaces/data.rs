@@ -23,8 +23,8 @@ const COMMAND_TIME: Duration = Duration::from_secs(3);
 
 /// Sends data commands to the leaders of regions.
 pub trait RegionLeaders: Sync {
-    /// Sends a scan, a lock scan or a range deletion to a store, which may be this one. An error is
-    /// the reason why there was no response.
+    /// Sends a scan, a lock scan or a range deletion to a store, which may be this one. If the
+    /// store does not respond, the error says why.
     fn send(
         &self,
         store_id: u64,
@@ -37,14 +37,15 @@ pub trait RegionLeaders: Sync {
 pub(super) struct Part {
     /// The store that leads the region.
     store_id: u64,
-    /// Names the region's epoch, so that a command fails unless it covers the whole part.
+    /// Carries the region's epoch, so that a command fails if the region has changed and may no
+    /// longer cover the whole part.
     context: Context,
     is_raw: bool,
     start: Bytes,
     pub(super) end: Bytes,
 }
 
-/// Access to the data of keyspaces until a deadline. No step is retried.
+/// Reads and deletes the data of keyspaces, within a deadline. No step is retried.
 pub(super) struct Data<'a> {
     pub(super) locator: &'a Locator,
     pub(super) leaders: &'a dyn RegionLeaders,
@@ -152,7 +153,8 @@ impl Data<'_> {
             version: u64::MAX,
             ..ScanRequest::default()
         };
-        // Scan the locks first, so that a transaction that commits in between is found.
+        // Scan the locks before the values. A transaction that commits between the two scans is
+        // then found by its lock; in the opposite order, both scans would miss it.
         Ok(self.send(part, Request::ScanLock(locks)).await?
             || self.send(part, Request::Scan(values)).await?)
     }

@@ -1,14 +1,16 @@
 //! Creates, disables, enables and deletes keyspaces, on the node that receives the call.
 //!
-//! Each step is idempotent, and the next one follows from the keyspace's record in region 1. Any
+//! Each step is idempotent, and the keyspace's record in region 1 determines the next step. Any
 //! node can therefore continue a change.
 //!
 //! Invariants
-//! * A keyspace is recorded only after its ID was found empty and its bounds were split.
+//! * A keyspace is recorded only after its ID was found to hold no data, and regions were split at
+//!   its bounds.
 //! * Data is deleted only while its keyspace is ARCHIVED, a state that leads only to TOMBSTONE.
 //!
-//! A write that a store accepted before the keyspace was disabled may still be waiting when its
-//! region is deleted, and then stays. No other keyspace can see it, because IDs are never reused.
+//! A write that a store accepted before the keyspace was disabled may still be pending when the
+//! keyspace's data in that region is deleted. Such a write survives the deletion. No other keyspace
+//! can see it, because IDs are never reused.
 
 mod data;
 
@@ -34,18 +36,20 @@ use crate::locator::Locator;
 use data::Data;
 pub use data::RegionLeaders;
 
-/// Maximum number of unrecorded IDs that a creation checks for data.
+/// Maximum number of IDs that are checked for existing data when choosing the ID of a new keyspace.
 const CANDIDATES_MAX: usize = 256;
 /// Pause before a failed step is retried.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
-/// No retry starts with less time than this, because its timeout would hide the real obstacle.
+/// Minimum remaining time for a retry. With less time, the retry could time out, and that timeout
+/// would hide the original error.
 const RETRY_TIME_MIN: Duration = Duration::from_millis(500);
 
 /// Runs the changes of keyspaces that this node receives.
 #[derive(Default)]
 pub(crate) struct Keyspaces {
-    /// By ID, the record under which each incomplete deletion began, and the key at which it
-    /// continues. Without it, the deletion starts again at the first region.
+    /// The progress of incomplete deletions, by keyspace ID: the keyspace's record when the
+    /// deletion began, and the key at which to continue. A deletion without an entry starts again
+    /// at the first region.
     deletions: Mutex<BTreeMap<u32, (KeyspaceMeta, Bytes)>>,
 }
 
@@ -83,8 +87,9 @@ impl Keyspaces {
     }
 }
 
-/// Returns a keyspace that has not been deleted. This store's copy of the policy suffices for a
-/// known name, so that clients can connect while region 1 is unavailable.
+/// Returns the keyspace with this name, unless it has been deleted. If this store's copy of the
+/// policy has the name, region 1 is not asked, so clients can connect while region 1 is
+/// unavailable.
 pub(crate) async fn load(
     locator: &Locator,
     name: &str,
@@ -119,7 +124,7 @@ fn record(policy: &AccessPolicy, id: u32) -> Option<&KeyspaceMeta> {
     Some(&policy.keyspaces[position.ok()?])
 }
 
-/// One call's work on a change.
+/// The state of one call that works on a keyspace change.
 struct Work<'a> {
     keyspaces: &'a Keyspaces,
     data: Data<'a>,
@@ -153,8 +158,8 @@ impl Work<'_> {
                 }
                 host.sleep(RETRY_PAUSE).await;
             }
-            // A refusal is final only under an unchanged policy: a concurrent creation may have
-            // taken the chosen ID.
+            // Treat a refusal as final only if the policy has not changed meanwhile. Otherwise
+            // retry, because a concurrent creation may have taken the chosen ID.
             match read_policy(locator, deadline).await {
                 Ok(newer) if is_refusal && newer.version == policy.version => return Err(error),
                 Ok(newer) if host.now() < deadline => policy = newer,
@@ -214,14 +219,16 @@ impl Work<'_> {
         })
     }
 
-    /// Records a state, sends it to all stores, and returns the keyspace's newest record.
+    /// Records the keyspace's new state in region 1, whose leader sends it to all stores. Returns
+    /// the keyspace's newest record.
     async fn put(&mut self, id: u32, state: KeyspaceState) -> Result<KeyspaceMeta, CallError> {
         let (locator, deadline) = (self.data.locator, self.data.deadline);
         let call = calls::ChangeAccess(ChangeAccessRequest {
             caller: self.caller.to_owned(),
             change: Some(self.change_to(id, state)),
         });
-        // Leave time for the next steps, because the leader waits for stores that hang.
+        // Use only half of the remaining time. The leader waits for unresponsive stores, and would
+        // otherwise leave no time for the next steps.
         let until = locator.context.now() + locator.context.host.time_until(deadline) / 2;
         self.response.unconfirmed = locator.call(call, until).await?.unconfirmed;
         let policy = read_policy(locator, deadline).await?;
@@ -234,7 +241,7 @@ impl Work<'_> {
             Some(id) => id,
             None => self.free_id(policy).await?,
         };
-        // Try the change first, so that a refused one splits no region.
+        // Validate the change first, so that no region is split for a change that will be refused.
         apply(policy, &self.change_to(id, KeyspaceState::Enabled), 0)
             .map_err(CallError::invalid)?;
         if self.id.is_some() && self.data.exists(id).await? {
@@ -247,8 +254,8 @@ impl Work<'_> {
         self.put(id, KeyspaceState::Enabled).await.map(drop)
     }
 
-    /// Returns the lowest ID without a record and without data. Clients choose their own key
-    /// prefixes, so an ID may hold data although it has never had a name.
+    /// Returns the lowest ID that has neither a keyspace record nor data. Clients choose their own
+    /// key prefixes, so an ID may hold data although it has never had a name.
     async fn free_id(&self, policy: &AccessPolicy) -> Result<u32, CallError> {
         let unrecorded = (1..=KEYSPACE_ID_MAX).filter(|id| record(policy, *id).is_none());
         let candidates = Vec::from_iter(unrecorded.take(CANDIDATES_MAX));
@@ -262,7 +269,8 @@ impl Work<'_> {
         )))
     }
 
-    /// Splits at a keyspace's bounds, because its clients cannot decode a boundary outside them.
+    /// Splits regions at a keyspace's bounds, because the keyspace's clients cannot decode a region
+    /// boundary that lies outside those bounds.
     async fn split(&self, id: u32) -> Result<(), CallError> {
         let [(raw_start, raw_end), (start, end)] = keyspace_ranges(id);
         let bounds = [raw_start, raw_end, start, end];
@@ -284,13 +292,15 @@ impl Work<'_> {
         let (keyspaces, id) = (self.keyspaces, keyspace.id);
         self.id = Some(id);
         let begun = keyspaces.deletions.lock().get(&id).cloned();
-        // If the record differs, the keyspace has been deleted and restored in the meantime.
+        // Resume the earlier deletion only if the keyspace's record is unchanged. A different
+        // record means that the keyspace has been deleted and restored in the meantime.
         let (archived, mut next) = match begun.filter(|(archived, _)| *archived == keyspace) {
             Some(begun) => begun,
             None => (self.archive(id).await?, Bytes::new()),
         };
         while let Some(part) = self.data.part_from(id, &next).await? {
-            // Another call may complete the deletion, and a restore may then fill the keyspace.
+            // Check the record before deleting each part. Another call may have completed the
+            // deletion, and a restore may since have written new data to the keyspace.
             let known = self.data.locator.context.cluster.access();
             if archived.state() != KeyspaceState::Archived || record(&known, id) != Some(&archived)
             {
@@ -308,8 +318,9 @@ impl Work<'_> {
         Ok(())
     }
 
-    /// Archives a keyspace, and checks that every running store refuses writes to it. A silent
-    /// store cannot commit a write, and it gets the policy in the handshakes when it reconnects.
+    /// Archives a keyspace, and checks that every running store has confirmed the change and so
+    /// refuses writes to the keyspace. A silent store need not confirm: it cannot commit a write,
+    /// and it gets the policy in the handshakes when it reconnects.
     async fn archive(&mut self, id: u32) -> Result<KeyspaceMeta, CallError> {
         let archived = self.put(id, KeyspaceState::Archived).await?;
         let links = self.data.locator.context.pulses.connectivity();

@@ -25,7 +25,7 @@ const SYNC_TIME: Duration = Duration::from_secs(3);
 const CONCURRENT_SYNCS: usize = 64;
 
 impl Leader {
-    /// Returns the policy for a store that has this version, unless that is the newest.
+    /// Returns the policy if it is newer than `version`, which is the version that a store has.
     pub(super) fn access_newer_than(&self, version: u64) -> Option<AccessPolicy> {
         let access = self.access.lock().clone();
         (access.version > version).then(|| (*access).clone())

@@ -1,4 +1,4 @@
-//! Finds regions in the directory, and their leaders in the reports. Region 1 is never found.
+//! Looks up regions in the directory, and their leaders in the reports. No lookup returns region 1.
 
 use std::time::Duration;
 

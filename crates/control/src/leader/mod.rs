@@ -119,7 +119,7 @@ impl Leader {
         })
     }
 
-    /// Shows the scheduler's state to a checker.
+    /// Lets a checker inspect the scheduler's state.
     pub fn inspect<T>(&self, inspect: impl FnOnce(&LeaderState) -> T) -> T {
         inspect(&self.state.lock())
     }
@@ -169,8 +169,8 @@ impl Leader {
         self.oracle.lock().ahead(self.clocks())
     }
 
-    /// Allocates `count` timestamps, and returns the last. Requests that were pending together may
-    /// share a `round`, and thereby one read of region 1.
+    /// Allocates `count` timestamps, and returns the last. Requests that were pending at the same
+    /// time may pass the same `round`, so that they share one read of region 1.
     ///
     /// # Errors
     /// The count is invalid, or the term has ended.

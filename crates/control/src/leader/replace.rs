@@ -1,5 +1,5 @@
-//! Serves the requests of damaged stores to be replaced, and has the other stores verify their
-//! files first. The results are kept for one term.
+//! Serves a damaged store's request to be replaced. Before agreeing, the leader asks the other
+//! stores to verify their files. The results are kept until the leader's term ends.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
@@ -15,8 +15,8 @@ use super::Leader;
 use crate::calls::CallError;
 use crate::pulses::Impairment;
 
-/// How long a successful verification stays valid. The slowest store must finish within this time
-/// of the fastest.
+/// How long a successful verification stays valid. All results must be valid at once, so the
+/// slowest store must finish at most this long after the fastest.
 const VERIFIED_TIME: Duration = Duration::from_secs(24 * 3600);
 /// The minimum pause before a failed verification is repeated. If the verification ran for longer
 /// than this, the pause is as long as that run.
@@ -92,7 +92,7 @@ impl Leader {
         known
     }
 
-    /// Has a store verify its files, unless it is doing so.
+    /// Asks a store to verify its files, unless that verification is already running.
     fn start_verification(self: &Arc<Self>, damaged: u64, store_id: u64) {
         let mut verifications = self.verifications.lock();
         if verifications.contains_key(&(damaged, store_id)) {

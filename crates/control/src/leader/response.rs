@@ -57,7 +57,8 @@ pub(super) fn region(
     }
 }
 
-/// Fills in a missing leader on the store that a client has called. See [`substitute_leader`].
+/// If the response names no leader, substitutes one. This runs on the store that the client called.
+/// See [`substitute_leader`].
 #[must_use]
 pub fn with_leader(mut found: GetRegionResponse, own_store: u64) -> GetRegionResponse {
     if let (Some(region), None) = (&found.region, found.leader) {

@@ -53,8 +53,8 @@ impl Leader {
         })
     }
 
-    /// Requests a safe point. Like PD, returns the highest requested value, because clients treat any
-    /// other value as a failure.
+    /// Requests a safe point. Like PD, returns the highest safe point requested so far, because
+    /// clients treat any other value as a failure.
     pub(super) async fn update_gc_safe_point(
         &self,
         point: u64,
@@ -66,9 +66,9 @@ impl Leader {
         })
     }
 
-    /// Advances the safe point towards `target`, and returns the point reached. It stops at a service
-    /// safe point or a running transaction, because the caller then removes all locks up to the
-    /// returned point.
+    /// Advances the safe point towards `target`, and returns the point reached. The safe point
+    /// never passes a service safe point or a running transaction, because the caller goes on to
+    /// remove all locks up to the returned point.
     pub(super) async fn advance_safe_point(
         &self,
         target: u64,

@@ -1,5 +1,6 @@
-//! Feeds the stores' reports and the time to the [`LeaderState`](strata_scheduler::LeaderState),
-//! and replicates the updates that it returns. That state makes all decisions.
+//! Passes the stores' reports and the current time to the
+//! [`LeaderState`](strata_scheduler::LeaderState), which makes all decisions, and replicates the
+//! updates that it returns.
 
 use std::sync::Arc;
 
@@ -97,8 +98,8 @@ impl Leader {
         }
     }
 
-    /// Writes an update to region 1, followed by any changes that accumulated meanwhile. The state
-    /// returns a failed update again later.
+    /// Writes an update to region 1, followed by any changes that accumulated meanwhile. A failed
+    /// write is not retried here, because the `LeaderState` issues the update again later.
     async fn replicate(self: Arc<Self>, update: Update, in_use: u64) {
         let (logger, mut pending) = (&self.context.logger, Some(update));
         while let Some(update) = pending {

@@ -12,7 +12,7 @@ use crate::calls::{Call, CallError, Reply};
 use crate::host::within;
 
 impl Leader {
-    /// Serves a call. The future is boxed, because it is as large as that of the largest call.
+    /// Serves a call. The future is boxed, because it must be large enough for every kind of call.
     pub(crate) fn serve(
         self: Arc<Self>,
         call: Call,
@@ -70,8 +70,8 @@ impl Leader {
             Call::SplitAndScatterRegions(call) => {
                 let split = self.split(call.split_keys.clone(), call.retry_limit, deadline);
                 let split = split.await?;
-                // Scatter the regions at all keys, because an earlier attempt of this call may have
-                // created some of them.
+                // Scatter the regions that end at any of the split keys, not only those that this
+                // attempt created. An earlier attempt of this call may have created the others.
                 let scattered = self.scatter(&self.ending_at(&call.split_keys))?;
                 Reply::SplitAndScatterRegions(SplitAndScatterRegionsResponse {
                     header: split.header,

@@ -19,9 +19,9 @@ use crate::calls::CallError;
 const RETRY_PAUSE: Duration = Duration::from_millis(10);
 
 impl Leader {
-    /// Returns all stores. Each member has the address that it last reported, or else the one in
-    /// this node's address book. These override the addresses stored in region 1, which still point
-    /// to the original cluster if the data was copied.
+    /// Returns all stores. Each member is listed with the address that it last reported, or else
+    /// with its address in this node's address book. Both take precedence over the address stored
+    /// in region 1, which still points to the original cluster if the data directories were copied.
     fn stores(&self) -> Vec<Store> {
         let (now, wall_ms) = (self.context.now(), self.context.host.wall_ms());
         let state = self.state.lock();
@@ -210,7 +210,8 @@ impl Leader {
         Ok(ForgetStoreResponse {})
     }
 
-    /// Replicates what `decide` returns, until it finds nothing left to change.
+    /// Calls `decide` and replicates the update that it returns, repeating until `decide` finds
+    /// nothing left to change.
     pub(super) async fn change(
         self: &Arc<Self>,
         deadline: Duration,

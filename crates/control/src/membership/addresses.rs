@@ -28,9 +28,9 @@ impl Member {
 }
 
 impl Cluster {
-    /// Updates the address book from the decisions. The store list learns of a node's new address
-    /// with a delay, so it overrides an address from the command line or a handshake only when the
-    /// listed address changes.
+    /// Updates the address book from the store list. The list learns of a node's new address with a
+    /// delay, so it may be older than an address from the command line or a handshake. A listed
+    /// address therefore replaces the known one only when the listed address itself changes.
     pub(super) fn follow_store_list(&self, known: &ClusterDecisions) {
         let mut members = self.members.lock();
         let records = known.stores.iter().flat_map(|list| &list.records);

@@ -1,8 +1,9 @@
 //! Admits a store with a new data directory to its cluster.
 //!
-//! Until every other initial store has recorded its incarnation, a new store could be an old one
-//! that lost its data. It therefore does not vote, campaign or acknowledge entries. Once the last
-//! of those stores has responded, the admission is synced and is permanent.
+//! A store with a new data directory could be an old store that lost its data. It therefore does
+//! not vote, campaign or acknowledge entries until every other initial store has recorded its
+//! incarnation. Once the last of those stores has responded, the admission is synced and is
+//! permanent.
 
 use std::collections::BTreeSet;
 

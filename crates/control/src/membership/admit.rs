@@ -30,7 +30,8 @@ impl Cluster {
         Ok(store.address)
     }
 
-    /// Checks that a probe has `found` the new node at its address, rather than another process.
+    /// Checks that the probe of the new node's address reached that node rather than another
+    /// process. `found` is the probe's result.
     pub(crate) fn check_probe(
         &self,
         address: &str,
@@ -50,8 +51,9 @@ impl Cluster {
         )))
     }
 
-    /// Responds to a node that restarts with `--join`, and records its address. Both nodes may have
-    /// moved; the caller then learns this node's address when this node connects to it.
+    /// Responds to a node that restarts with `--join`, and records its address. If this node's
+    /// address has changed too, the caller learns the new address when this node connects to the
+    /// caller.
     pub(crate) fn on_restart(&self, request: &JoinRequest) -> JoinResponse {
         if let Some(store) = &request.store
             && self.listed_incarnation(store.id) == Some(request.incarnation)

@@ -29,7 +29,8 @@ impl Cluster {
         self.decisions.lock().clone()
     }
 
-    /// Returns the decisions for a store that has this version of the access policy.
+    /// Returns the decisions to send to another store. They include the access policy only if it is
+    /// newer than `access_version`, the version that the other store has.
     pub(crate) fn decisions_for(&self, access_version: u64) -> ClusterDecisions {
         let access = self.access();
         ClusterDecisions {
@@ -43,7 +44,7 @@ impl Cluster {
         self.access.lock().clone()
     }
 
-    /// Returns the version of that copy, without taking a lock.
+    /// Returns the version of this store's access policy, without taking a lock.
     pub fn access_version(&self) -> u64 {
         self.access_version.load(Ordering::Acquire)
     }
@@ -62,10 +63,10 @@ impl Cluster {
         self.decisions().left_out.contains(&store_id)
     }
 
-    /// Returns whether this store must stop, because its ID belongs to another data directory. That
-    /// is possible only if this store bootstrapped its cluster alone. Any other store was admitted
-    /// by its cluster before it served, so a store list that contradicts it must come from another
-    /// cluster.
+    /// Returns whether this store must stop, because the store list assigns its ID to another data
+    /// directory. This applies only to a store that bootstrapped its cluster alone. Any other store
+    /// was admitted by its cluster before it served, so a store list with a different directory for
+    /// its ID must come from another cluster.
     pub fn is_superseded(&self) -> bool {
         self.superseded.load(Ordering::Relaxed) && self.ident.initial_stores == [self.store_id]
     }
@@ -134,8 +135,9 @@ impl Cluster {
         Ok(())
     }
 
-    /// Returns the result of a merge, or `None` if it changes nothing. The result includes the
-    /// access policy only if that is newer than this store's.
+    /// Merges `remote` with this store's decisions and returns the result, or `None` if nothing
+    /// changes. The result includes the access policy only if the remote policy is newer than this
+    /// store's.
     fn merged(&self, remote: &ClusterDecisions) -> Result<Option<ClusterDecisions>, String> {
         let (store_id, known) = (self.store_id, self.decisions());
         let version =

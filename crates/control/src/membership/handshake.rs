@@ -18,7 +18,8 @@ const REMOVED_MARKER: &str = "was left out of this cluster";
 /// Why a handshake failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum HandshakeError {
-    /// The other store refused this one, or is not the store that this one knows.
+    /// The other store refused the handshake, or its identity is not the one that this store
+    /// expects.
     #[error("{0}")]
     Rejected(String),
     /// This store refuses the other one.
@@ -55,8 +56,8 @@ impl Cluster {
             met.map_err(|error| error.to_string())
         });
         if let Err(refusal) = accepted {
-            // No store connects to a removed store, so one that was down during its removal can
-            // learn of it only from a refusal.
+            // Other stores never connect to a removed store. A store that was down when it was
+            // removed can therefore learn of its removal only from this refusal.
             let is_removed =
                 hello.cluster_id == self.cluster_id && self.was_removed(hello.store_id);
             return StoreReply {
@@ -76,8 +77,8 @@ impl Cluster {
         }
     }
 
-    /// Like [`Cluster::check_reply`], for the stream of Raft messages. Its result also decides
-    /// whether calls are forwarded to the store's address.
+    /// Like [`Cluster::check_reply`], for the stream of Raft messages. Also records whether the
+    /// handshake succeeded, which decides whether calls are forwarded to the store's address.
     ///
     /// # Errors
     /// The stream must be closed.
@@ -141,7 +142,8 @@ impl Cluster {
         let check =
             || (self.check_incarnation(store_id, incarnation)).map_err(HandshakeError::Rejected);
         // Check a known store's incarnation before trusting its decisions. A store that has just
-        // joined is checked only after the merge, because its store list proves its membership.
+        // joined can be checked only after its decisions are merged, because the store list in them
+        // is what proves its membership.
         let known = self.decisions();
         let is_joining = (known.stores.as_ref())
             .and_then(|list| find_record(list, store_id))

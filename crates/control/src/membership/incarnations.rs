@@ -13,8 +13,9 @@ use strata_proto::stratapb::StoreIncarnation;
 use super::{Cluster, records};
 
 impl Cluster {
-    /// Checks a store's incarnation against the store list, or else against the record of the first
-    /// contact. At the first contact, blocks until that record is synced.
+    /// Checks a store's incarnation against the store list or, if it is not listed, against the
+    /// incarnation recorded at first contact. If this is the first contact, records the incarnation
+    /// and blocks until the record is synced.
     pub(super) fn check_incarnation(&self, store_id: u64, found: u64) -> Result<(), String> {
         let known = match self.listed_incarnation(store_id) {
             Some(listed) => listed,

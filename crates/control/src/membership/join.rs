@@ -8,10 +8,10 @@
 //! 4. The node syncs its identity and the list, and starts without replicas. Its first report marks
 //!    it as up.
 //!
-//! A node that is interrupted before step 4 calls `Join` again, and takes over its earlier record
-//! in the store list, once the leader has confirmed that this node is listening at the address. A
-//! node that restarts with `--join` uses the same call to check that its data directory belongs to
-//! that cluster.
+//! A node that is interrupted before step 4 calls `Join` again. Once the leader has confirmed that
+//! this node is the one listening at the address, the node takes over its earlier record in the
+//! store list. A node that restarts with `--join` uses the same call to check that its data
+//! directory belongs to that cluster.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -41,14 +41,15 @@ const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
 /// The network of a node that may have no store yet.
 pub trait Dialer: Clock {
-    /// Calls `Join` on the node at an address. [`CallError::Invalid`] means that it has refused.
+    /// Calls `Join` on the node at an address. [`CallError::Invalid`] means that the node refused
+    /// the call.
     fn join(
         &self,
         address: &str,
         request: JoinRequest,
     ) -> BoxFuture<'_, Result<JoinResponse, CallError>>;
 
-    /// Calls `ReplaceStore` on the node at an address, with the same errors.
+    /// Calls `ReplaceStore` on the node at an address. Errors have the same meaning as for `join`.
     fn replace_store(
         &self,
         address: &str,
@@ -146,8 +147,8 @@ impl<D: Dialer> Joiner<D> {
         ))
     }
 
-    /// Announces a running store's address to the other nodes. The store repeats the announcement
-    /// until it has caught up, because all addresses in its store list may be outdated.
+    /// Announces a running store's address to the other nodes. The announcement is repeated until
+    /// the store has caught up, because all addresses in its store list may be outdated.
     pub async fn announce(&self, cluster: &Cluster) {
         let request = JoinRequest {
             store: Some(cluster.process.store.clone()),
@@ -203,9 +204,9 @@ fn accept(
     );
     let ident = own.unwrap_or(&remote_ident).clone();
     let standing = standing(&decisions, ident.store_id, incarnation);
-    // A contradiction from the cluster's only bootstrap node may mean that it has lost its data. Do
-    // not treat that as fatal: this node must start, because its handshake is what makes the wiped
-    // node stop.
+    // If the cluster was bootstrapped by a single node, and the response contradicts the known
+    // store list, that node may have lost its data. Do not treat this as fatal: this node must
+    // start, because its handshake is what makes the wiped node stop.
     if let [first] = ident.initial_stores[..]
         && first != ident.store_id
         && contradict(known, &decisions)

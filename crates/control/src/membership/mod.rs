@@ -6,11 +6,11 @@
 //! | `addresses` | the address book |
 //! | `handshake` | what two stores check when they connect |
 //! | `incarnations`, `admission` | why a store that has lost its data never votes |
-//! | `join`, `admit` | the new node's side of a join, and the cluster's |
+//! | `join`, `admit` | the two sides of a join: the new node's and the cluster's |
 //! | `records` | what is persisted, and where |
 //!
-//! This module needs no running store. The methods that persist a change block until it is synced,
-//! and say so.
+//! This module needs no running store. Methods that persist a change block until it is synced, and
+//! their documentation says so.
 
 mod addresses;
 mod admission;
@@ -77,7 +77,7 @@ pub struct Cluster {
     /// The decisions without the access policy, which is too large to copy with them.
     decisions: Mutex<Arc<ClusterDecisions>>,
     access: Mutex<Arc<AccessPolicy>>,
-    /// The version of `access`, which every call reads.
+    /// The version of `access`, kept separately so that every call can read it without a lock.
     access_version: AtomicU64,
     level_in_use: ClusterLevel,
     /// The API v1 mode that this store asks region 1 to adopt.

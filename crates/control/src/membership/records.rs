@@ -30,7 +30,7 @@ pub trait Records: Send + Sync {
     fn mark_admitted(&self) -> Result<(), String>;
 }
 
-/// Engines without a directory, which have no format to mark.
+/// For engines without a data directory, where there is no directory format to mark.
 impl<E: Engine> Records for Engines<E> {
     fn view(&self) -> &dyn ReadView {
         &self.kv
@@ -82,8 +82,8 @@ pub fn write_decisions(records: &dyn Records, known: &ClusterDecisions) -> Resul
 }
 
 /// Marks a store that has just been bootstrapped, so that its cluster chooses a random ID for
-/// clients. If the node crashes before this write, the whole cluster uses the hashed ID, which is
-/// also consistent.
+/// clients. If the node crashes before this write, the whole cluster uses the hashed ID instead, so
+/// all nodes still agree on one ID.
 ///
 /// # Errors
 /// The engine failed.

@@ -52,9 +52,9 @@ pub(crate) async fn set_api_v1(
     }
 }
 
-/// Estimates the size of the cluster's raw API v1 data, which keeps a stray transaction from
-/// deciding the mode. Uses the sizes of all stores, because this store may have just joined; its
-/// own size is only a lower bound.
+/// Estimates the size of the cluster's raw API v1 data. If there is such data, a stray transaction
+/// must not set the mode to transactional. The estimate uses the sizes of all stores, because this
+/// store may have just joined, so its own size is only a lower bound.
 pub(crate) fn raw_v1_bytes(context: &Context, peers: &PeerConditions) -> u64 {
     let (stores, known) = (context.cluster.addresses(), context.cluster.decisions());
     let listed = known.stores.as_ref().map(|list| list.replicas);

@@ -4,8 +4,8 @@
 //! each of its regions has a healthy majority without it, and otherwise serves what it can read.
 //!
 //! The first decision assumes that all other stores are healthy, because a restarted store has not
-//! received their pulses yet. Afterwards, the decision is reversed only once the reason to reverse
-//! it has persisted for a while.
+//! received their pulses yet. Afterwards, the store switches between withdrawing and serving only
+//! when the condition for the switch has held for a while.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -25,7 +25,8 @@ const RETURN_DELAY: Duration = Duration::from_secs(1);
 /// A serving store withdraws when all regions have had a healthy majority for this long.
 const WITHDRAW_DELAY: Duration = Duration::from_secs(5);
 
-/// Waits for damage, and then keeps `decision` and the store up to date.
+/// Waits for damage. From then on, repeatedly decides whether to withdraw, records the result in
+/// `decision`, and passes it to the store.
 pub(crate) async fn contain_damage(context: &Context, decision: &Mutex<Containment>) {
     let host = &*context.host;
     let damage = loop {
@@ -87,8 +88,8 @@ fn others_suffice(context: &Context, is_healthy: impl Fn(u64) -> bool) -> bool {
         .all(|local| has_majority(&local.region, counts))
 }
 
-/// Returns whether the stores that `counts` accepts hold a majority of the voters, in both halves
-/// of a joint membership.
+/// Returns whether the stores for which `counts` returns true hold a majority of the voters. During
+/// joint consensus, they must do so in both the old and the new configuration.
 fn has_majority(region: &Region, counts: impl Fn(u64) -> bool) -> bool {
     [PeerRole::IncomingVoter, PeerRole::DemotingVoter]
         .into_iter()

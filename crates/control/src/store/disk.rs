@@ -7,9 +7,10 @@
 //!   A region rejects writes that need space unless a majority of its stores is above the reserve.
 //! * Below the *floor*, which is half of the reserve, the store's replicas pause.
 //!
-//! The rest is for deletions, and for flushes and compactions of earlier writes. It is not a
-//! guarantee: a compaction or another program may need more. Deleted values free their space only
-//! when their SST files are compacted, so this module starts compactions while space is low.
+//! The space below the floor is left for deletions, and for flushes and compactions of earlier
+//! writes. It may not be enough, because a compaction or another program may need more. Deleted
+//! values free their space only when their SST files are compacted, so this module starts
+//! compactions while space is low.
 //!
 //! The free space above the reserve also limits how much log the store retains for followers that
 //! recover from a snapshot.
@@ -127,7 +128,8 @@ async fn measure_space(context: &Context, disk: &DiskCondition) {
                 }
                 (context.pulses).change_health(|health| health.disk_short = is_short);
             }
-            // Without pulses, leaders would keep proposing writes that depend on a paused store.
+            // Pause only if the cluster level enables pulses. Without them, leaders would not learn
+            // of the pause, and would keep proposing writes that depend on this store.
             if floor.bytes > 0 && context.cluster.level_in_use().get() >= PULSE_LEVEL {
                 host.send(StoreInput::SnapshotSpace(SnapshotSpace {
                     above_reserve: reserve.above(free_bytes),

@@ -36,8 +36,9 @@ const CONCURRENT_TRANSFERS: usize = 64;
 /// Number of passes over the remaining leaders. A pass tries each target of a region only once.
 const PASSES: usize = 2;
 
-/// Transfers as many leaders as possible until `end`. A store that lags or has an impaired disk gets
-/// no leaders unless no other store is available, in which case it would win the elections anyway.
+/// Transfers as many leaders as possible until `end`. A store that lags or has an impaired disk
+/// gets leaders only if no other store is available, because it would then win the elections
+/// anyway.
 pub(crate) async fn evacuate(context: &Context, peers: &PeerConditions, end: Duration) {
     let host = &*context.host;
     if led_regions(context).is_empty() || context.cluster.others().is_empty() {
@@ -108,8 +109,8 @@ pub(super) struct Pass {
     pub(super) is_cut_short: bool,
 }
 
-/// Transfers the leaders of the `selected` regions to `targets`, until `end` at the latest. A
-/// region must still be selected before each attempt.
+/// Transfers the leaders of the `selected` regions to `targets`, until `end` at the latest.
+/// `selected` is checked again before each attempt.
 pub(super) async fn transfer_leaders(
     context: &Context,
     targets: &BTreeSet<u64>,
@@ -127,7 +128,8 @@ pub(super) async fn transfer_leaders(
         return pass;
     }
     if count > CONCURRENT_TRANSFERS {
-        // Only recent reads keep a lease alive, and only writes advance a region's clock.
+        // Move region 1 first, and then the busy regions. A valid lease indicates recent reads, and
+        // a recent region clock indicates recent writes.
         led.sort_by_cached_key(|led| {
             let (is_read, written_ms) = (led.view.holds_lease(now), led.view.numbers().clock_ms);
             Reverse((led.region.id == SYSTEM_REGION_ID, is_read, written_ms))

@@ -1,13 +1,14 @@
 //! Moves the leaders of an impaired store to stores that are less impaired.
 //!
-//! Raft replaces only a leader that a majority cannot hear. It keeps one that cannot reach the
-//! scheduler or one of its followers, or whose disk is slow, full or damaged. Each store detects
-//! these conditions from the [pulses](crate::pulses), and transfers its own leaders, because the
-//! scheduler may be on the far side of the fault.
+//! Raft replaces a leader only if a majority cannot hear it. A leader stays in place if it cannot
+//! reach the scheduler or one of its followers, or if its disk is slow, full or damaged. Each store
+//! detects these conditions from the [pulses](crate::pulses). It transfers its own leaders, because
+//! the fault may keep the scheduler from reaching it.
 //!
-//! A transfer always goes to a store with a lesser impairment, so leaders cannot move in a cycle.
-//! The exception is a paused store, which also hands over a region if most of its voters have slow
-//! disks that are not full. Leaders return by ordinary balancing once the store has recovered.
+//! A transfer always goes to a less impaired store, so leaders cannot move in a cycle. There is one
+//! exception: a store that is paused for lack of space also hands over a region if most of the
+//! region's voters have disks that are slow but not full. Leaders return by ordinary balancing once
+//! the store has recovered.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -45,7 +46,8 @@ pub(crate) async fn send_pulses(context: &Context) {
     let mut known = Liveness::default();
     loop {
         let (others, active) = (cluster.others(), cluster.active_others());
-        // The followers of a blocked shard must elect other leaders, and they watch only the pulses.
+        // Send no pulses while a Raft shard is blocked. The followers of that shard's regions must
+        // elect new leaders, and they do so only when the pulses stop.
         let blocked_after = SHARD_BLOCKED_MIN.max(cluster.process.election_timeout);
         let is_blocked = (host.oldest_tick()).is_some_and(|at| at + blocked_after < host.now());
         for (store_id, pulse) in context.pulses.round(host.now(), &others, &active) {
@@ -120,7 +122,8 @@ struct Situation {
 }
 
 /// Transfers each leader to the least impaired store that can take it. Returns false if a transfer
-/// has failed. `settled` is the last situation in which no leader was left to move.
+/// has failed. `settled` remembers the last situation in which no leader was left to move, so that
+/// the work is skipped until the situation changes.
 async fn transfer_to_healthier(
     context: &Context,
     own: Impairment,
@@ -151,8 +154,8 @@ async fn transfer_to_healthier(
     if settled.as_ref() == Some(&situation) {
         return true;
     }
-    // Without a majority of working disks, the target could not be elected, and the region would
-    // lose its reads too.
+    // Move a leader only if most of the region's voters have working disks. Otherwise the target
+    // could not be elected, and the leaderless region could not even serve reads.
     let has_majority = |local: &LocalRegion| {
         let working = voters(local).filter(|id| situation.working.contains(id));
         working.count() > voters(local).count() / 2
@@ -168,9 +171,9 @@ async fn transfer_to_healthier(
         is_complete &= has_left;
     }
     if is_paused {
-        // A paused leader accepts no values, so even slow disks serve its regions better. The
-        // stores with slow disks do not hand these regions back, because an ordinary transfer needs
-        // a majority of working disks.
+        // A leader on a paused store accepts no writes that store values, so even a store with a
+        // slow disk is a better leader. That store will not hand the region back, because an
+        // ordinary transfer needs a majority of working disks.
         let with_space = reachable.iter().filter(|(id, health)| {
             !health.disk_short && pulses.impairment(**id, **health) <= Impairment::DiskSlow
         });

@@ -8,10 +8,10 @@
 //! [hands over its leaders](super::hand_over).
 //!
 //! A cluster with older nodes has no pulses, so a store does not know which other disks work. A
-//! store whose disk hangs then transfers its leaders in two steps. First it moves the regions whose
-//! writes a majority has committed without this disk; the stores that take over are evidently
-//! healthy. Then it moves the regions that have a majority on those stores, because their next
-//! write would hang here.
+//! store whose disk hangs then transfers its leaders in two steps. First it moves the regions in
+//! which a majority has committed a write without this disk. The stores that take over those
+//! regions have thereby shown that they are healthy. Then it moves every other region that has a
+//! majority on those stores, because the region's next write would hang on this store.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -38,10 +38,10 @@ const SYNCS_MIN: u64 = 5;
 pub const SLOW_SYNC: Duration = Duration::from_millis(100);
 /// A sync that takes this long counts as hanging.
 pub const HANGING_SYNC: Duration = Duration::from_secs(3);
-/// Number of slow samples, with no fast one between them, after which the disk impairs the store.
+/// The store becomes impaired after this many slow samples with no fast sample between them.
 const IMPAIRING_SAMPLES: usize = 6;
-/// The impairment ends after [`SAMPLES`] fast samples, or after this many without a sync, because
-/// the disk may get no writes until the store leads again.
+/// The impairment ends after [`SAMPLES`] fast samples, or after this many samples without any sync.
+/// The second rule is needed because the disk may get no writes until the store leads again.
 const IDLE_SAMPLES: usize = 120;
 /// The score at which the impairment begins or ends. It is a multiple of the three sample counts
 /// above, so that each sample adds a whole number.
@@ -49,15 +49,15 @@ const EVIDENCE: usize = 120;
 /// Timeout for the leader transfers.
 const TRANSFER_TIME: Duration = Duration::from_secs(3);
 
-/// The oldest sync that is in progress: one of the Raft log, or a probe.
+/// Tracks the oldest sync in progress, which is either a Raft log sync or a probe.
 #[derive(Default)]
 pub(crate) struct PendingSync {
     probe_began: Mutex<Option<Duration>>,
 }
 
 impl PendingSync {
-    /// Returns its age, or zero if there is none. A probe counts only once it hangs, because it is
-    /// no measure of the log's latency.
+    /// Returns the age of the oldest pending sync, or zero if there is none. A probe counts only
+    /// once it hangs, because its duration does not reflect the latency of the log.
     fn age(&self, context: &Context) -> Duration {
         let age = |began: Duration| context.now().saturating_sub(began);
         let probe = self.probe_began.lock().map(age);
@@ -154,8 +154,8 @@ struct SyncTimes {
     /// transfers, in case other stores have recovered.
     quiet_samples: usize,
     is_impaired: bool,
-    /// The score of the samples that contradict `is_impaired`. A sample that confirms `is_impaired`
-    /// resets the score.
+    /// A score that grows with each sample that contradicts `is_impaired`, which is flipped when
+    /// the score reaches `EVIDENCE`. A sample that confirms `is_impaired` resets the score.
     evidence: usize,
 }
 
@@ -194,7 +194,8 @@ impl SyncTimes {
     }
 
     /// Updates `is_impaired` from the syncs of one sample. The average over all samples would react
-    /// too late, because a disk completes far more syncs while it is fast.
+    /// too late: a disk completes far more syncs while it is fast, so the fast samples dominate the
+    /// average.
     fn judge(&mut self, syncs: u64, total: Duration, in_flight: Duration) {
         let syncs = u32::try_from(syncs).unwrap_or(u32::MAX);
         let is_slow = in_flight.max(total / syncs.max(1)) >= SLOW_SYNC;

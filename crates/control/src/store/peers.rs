@@ -16,7 +16,8 @@ pub struct PeerCondition {
     pub is_disk_impaired: bool,
     /// The approximate size of the store's raw API v1 data.
     pub raw_v1_bytes: u64,
-    /// The stores that need a snapshot or lack [`LAG_ENTRIES`] entries in a region that it leads.
+    /// The stores that need a snapshot, or lack [`LAG_ENTRIES`] entries, in a region that the
+    /// sender leads.
     pub lagging_stores: Vec<u64>,
 }
 

@@ -3,8 +3,9 @@
 //! 1. The node asks region 1 to remove its store. The leader agrees once the other replicas are
 //!    verified, and every region can do without the store (`leader::replace`). The request goes
 //!    through the other nodes, so it also works for a store that cannot be opened.
-//! 2. The node sets its files aside, and joins as a new store. No replica loses its votes or log
-//!    while it is a member: the cluster refuses the old store, and the new one has new peers.
+//! 2. The node sets its files aside, and joins as a new store. This is safe for Raft, because no
+//!    replica loses its votes or log while it is a member: the cluster refuses the old store, and
+//!    the new store gets new peers.
 //! 3. The scheduler rebuilds the replicas like those of any removed store.
 //! 4. The node deletes the old files once no region lists the old store.
 
@@ -28,8 +29,9 @@ use crate::membership::Dialer;
 const POLL: Duration = Duration::from_secs(1);
 /// Timeout of one request. It allows for an election in region 1.
 const CALL_TIME: Duration = Duration::from_secs(5);
-/// How long a node that cannot start waits while its replacement is not safe. The other nodes may
-/// be starting too, and the scheduler may not have noticed yet that the store is down.
+/// How long a node that cannot start keeps asking while the leader considers its replacement
+/// unsafe. The other nodes may be starting too, and the scheduler may not have noticed yet that the
+/// store is down.
 const PATIENCE: Duration = Duration::from_secs(30);
 
 /// A store that asks to be replaced.
@@ -109,7 +111,8 @@ impl DamagedStore<'_> {
         Err(failure)
     }
 
-    /// Returns why the node does not rebuild its data in place, whatever the free space.
+    /// Returns the reason, other than a lack of free space, why the node cannot rebuild its data in
+    /// place.
     fn obstacle(&self) -> Option<&'static str> {
         match self.can_set_aside {
             _ if self.damage.contains("Input/output error") => {

@@ -22,7 +22,7 @@ use crate::pulses::Impairment;
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// How often the agent is polled for a message.
 const POLL: Duration = Duration::from_millis(50);
-/// Time without a response after which the leader is searched for on all stores.
+/// If no report gets a response for this long, all stores are tried to find the leader.
 const SEARCH_AFTER: Duration = Duration::from_secs(3);
 /// Deadline of an operator's step.
 const STEP_TIME: Duration = Duration::from_secs(5);
@@ -67,7 +67,8 @@ impl Reporter<'_> {
         let own = context.cluster.store_id;
         match self.locator.leading() {
             Some(leader) => Some((own, leader.term)),
-            // If this store leads, it has not loaded the scheduler's state yet.
+            // If the known leader is this store, it has not loaded the scheduler's state yet, so
+            // return `None`.
             None => Some((
                 self.locator.leader().filter(|id| *id != own)?,
                 context.system_term(),
@@ -75,8 +76,9 @@ impl Reporter<'_> {
         }
     }
 
-    /// Returns the next message to send, if any. `led_nothing_at` is the stamp of the local regions
-    /// when this store was last found to lead none, which saves scanning them again.
+    /// Returns the next message to send, if any. `led_nothing_at` holds the stamp that the local
+    /// regions had when this store last found that it leads none of them. While the stamp is
+    /// unchanged, the regions need not be scanned again.
     fn next_message(&self, led_nothing_at: &mut Option<RegionsStamp>) -> Option<RegionReports> {
         let context = &*self.locator.context;
         let cluster = &context.cluster;

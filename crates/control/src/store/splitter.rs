@@ -53,7 +53,8 @@ impl Splitter {
         self.drive(Split::new(header, keys, limit)).await
     }
 
-    /// Like [`Splitter::split`], but protects the boundaries only as long as a split by size does.
+    /// Like [`Splitter::split`], but protects the new boundaries from automatic merges only for as
+    /// long as those of a size-based split.
     pub(crate) async fn split_temporarily(
         &self,
         header: RequestHeader,

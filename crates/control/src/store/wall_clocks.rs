@@ -128,10 +128,10 @@ impl Comparison {
     /// this machine was paused, the other stores' offsets are stale.
     const SKEWED_CHECKS: u32 = 2;
 
-    /// Returns the offset of the reference clock: any clock later than it is ahead of a majority of
-    /// the stores. If too few clocks are known for that, falls back to the latest known clock,
-    /// provided that the known stores and this store form a majority. When in doubt an earlier time
-    /// is safer, because a value that expires too early is lost.
+    /// Returns the offset of the reference clock, which is chosen so that any later clock is ahead
+    /// of a majority of the stores. If too few clocks are known to choose one, uses the latest
+    /// known clock, provided that the known stores and this store form a majority. When in doubt,
+    /// an earlier time is safer, because a value that expires too early is lost.
     fn majority_offset(&self) -> Option<WallOffset> {
         let mut offsets: Vec<_> = self.others.values().copied().collect();
         offsets.sort_unstable();
