@@ -4,8 +4,8 @@
 //! the resulting events wait in an inbox until the store's next step. The simulator does the same,
 //! but its fault injection and checkers would dominate the instruction count.
 //!
-//! The clocks advance only in [`Cluster::tick`], so leases never expire and no path is charged for
-//! unrelated ticks.
+//! The clocks advance only in [`Cluster::tick`], so leases never expire, and no path's instruction
+//! count includes unrelated ticks.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,7 +26,7 @@ use strata_storage::{Durability, Engine, Engines, MemEngine, keys};
 const STORES: [u64; 3] = [1, 2, 3];
 /// Number of user regions, as in a new cluster.
 pub const REGIONS: u32 = 6;
-/// Ticks within which all leaders must be elected and hold leases.
+/// Maximum number of ticks until all regions have leaders that hold leases.
 const ELECTION_TICKS_MAX: u64 = 200;
 /// Monotonic time at the start.
 const START: Duration = Duration::from_secs(1000);

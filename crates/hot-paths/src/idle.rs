@@ -14,7 +14,7 @@ const REGIONS: u32 = 31;
 /// Followers of region 1. Each receives a heartbeat and responds to it.
 const FOLLOWERS: u64 = 2;
 
-/// Ticks the stores of sleeping regions.
+/// Ticks stores whose user regions are all asleep.
 pub struct IdleTick {
     cluster: Cluster,
     sent_before: u64,
