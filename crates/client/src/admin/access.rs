@@ -19,8 +19,8 @@ use crate::error::{Error, Result};
 const ATTEMPT_TIMEOUT_MIN: Duration = Duration::from_secs(8);
 /// Interval between requests while a keyspace is being changed.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// How long the change of a keyspace may wait for the same thing, unless the operation timeout is
-/// longer.
+/// How long a keyspace change may go without progress. If the operation timeout is longer, it
+/// applies instead.
 const STEP_TIMEOUT: Duration = Duration::from_secs(60);
 
 impl Admin {
@@ -59,7 +59,8 @@ impl Admin {
         })
     }
 
-    /// Returns the users, grants and keyspaces, and with `with_stores` the state of each store.
+    /// Returns the users, grants and keyspaces. If `with_stores` is set, also returns the access
+    /// control state of each store.
     ///
     /// # Errors
     /// [`Error::Refused`] if the caller is not an administrator or the node runs an older version,
@@ -124,7 +125,9 @@ impl Admin {
     }
 }
 
-/// Reduces a node's sentence to the name that [`Error::NotFound`] holds, or else to `fallback`.
+/// [`Error::NotFound`] must hold only the name of what is missing, but a node sends the whole
+/// message "NAME does not exist". Extracts the name, or uses `fallback` if the message has another
+/// form.
 fn name_missing(error: Error, fallback: &str) -> Error {
     let Error::NotFound(message) = &error else {
         return error;
