@@ -24,10 +24,10 @@ pub trait HotPath {
     /// An operation fails.
     fn run(&mut self, operations: u64) -> anyhow::Result<()>;
 
-    /// Checks that the runs so far have completed `operations` operations in total.
+    /// Checks that the calls of `run` so far have completed `operations` operations in total.
     ///
     /// # Errors
-    /// Some work is missing.
+    /// Fewer operations were completed than expected.
     fn check(&self, operations: u64) -> anyhow::Result<()>;
 }
 
@@ -43,7 +43,7 @@ pub fn check_count(what: &str, found: u64, expected: u64) -> anyhow::Result<()> 
     Ok(())
 }
 
-/// Prepares a path. The directory is for paths that need a disk.
+/// Prepares a benchmark. Benchmarks that need a disk keep their files in the given directory.
 type Prepare = fn(&Path) -> anyhow::Result<Box<dyn HotPath>>;
 
 /// The name, size and constructor of one benchmark.
@@ -171,8 +171,8 @@ pub static PATHS: [PathEntry; 18] = [
     },
 ];
 
-/// The paths that `scripts/bench/access_cost.py` compares. They run only on demand, because adding
-/// the users is slow.
+/// The paths that `scripts/bench/access_cost.py` compares. They run only on demand, because their
+/// setup creates many users, which is slow.
 pub static ACCESS_PATHS: [PathEntry; 4] = [
     PathEntry {
         name: "server-tls-get",
@@ -200,7 +200,7 @@ pub static ACCESS_PATHS: [PathEntry; 4] = [
     },
 ];
 
-/// Stands in for the [`ACCESS_PATHS`] in [`check_all`].
+/// A benchmark with only two users, which [`check_all`] runs instead of the slow [`ACCESS_PATHS`].
 static FEW_USERS: PathEntry = PathEntry {
     name: "server-few-users",
     operations: 0,
@@ -216,8 +216,8 @@ pub fn find(name: &str) -> Option<&'static PathEntry> {
         .find(|path| path.name == name)
 }
 
-/// Runs each path for a few operations, and verifies that its check accepts the true count and
-/// rejects a higher one.
+/// Runs each path for a few operations, and verifies that the path's `check` method accepts the
+/// actual number of operations and rejects a higher number.
 ///
 /// # Errors
 /// A path fails. The error names the first such path.

@@ -1,5 +1,5 @@
-//! Benchmarks of one replica's log (`PeerStorage`). They exclude writing its batches to an engine,
-//! which `raft_log` measures.
+//! Benchmarks of one replica's log (`PeerStorage`). They build write batches, but do not write them
+//! to an engine. The `raft_log` module measures that write.
 
 use std::hint::black_box;
 

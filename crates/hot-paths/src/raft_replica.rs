@@ -13,8 +13,8 @@ pub const PEERS: [u64; 3] = [1, 2, 3];
 /// The fixed time that is passed with every input. The replicas are never ticked, so nothing times
 /// out.
 const NOW: Duration = Duration::from_secs(1);
-/// Minimum number of entries that the log retains; it is compacted at twice this number. Fewer
-/// entries than this are ever in flight or unapplied.
+/// Minimum number of entries that the log retains. The log is compacted when it reaches twice this
+/// length. The number of entries that are in flight or unapplied always stays below this minimum.
 const KEPT_ENTRIES: usize = 1024;
 
 /// A summary of the applied entries, to compare replicas.
@@ -35,8 +35,8 @@ pub struct Replica {
 }
 
 impl Replica {
-    /// Creates a replica with an empty log. Its limits match a store's, except for the number of
-    /// in-flight messages.
+    /// Creates a replica with an empty log. It uses the same Raft limits as a real store, except
+    /// for the number of in-flight messages.
     pub fn new(id: PeerId) -> Self {
         let config = Config {
             id,
@@ -121,7 +121,7 @@ struct Log(Rc<RefCell<LogState>>);
 #[derive(Default)]
 struct LogState {
     entries: Vec<Entry>,
-    /// Index and term of the entry before the first.
+    /// Index and term of the entry that precedes the first retained entry.
     truncated: (u64, u64),
 }
 

@@ -1,4 +1,5 @@
-//! RocksDB reads and writes with the data engine's options. RocksDB's C++ code is counted too.
+//! RocksDB reads and writes with the data engine's options. The instruction count includes
+//! RocksDB's C++ code.
 
 use std::path::Path;
 

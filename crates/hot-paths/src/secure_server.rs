@@ -1,7 +1,8 @@
 //! Calls to a whole node over TLS, with and without access control.
 //!
-//! The client has its own thread, so that its instructions do not dilute the cost of access
-//! control. Otherwise the count covers the same parts of the node as in [`crate::server`].
+//! The client runs on a separate thread that is not measured, so that its instructions do not make
+//! the relative cost of access control look smaller. Apart from that, the count covers the same
+//! parts of the node as in [`crate::server`].
 
 use std::path::Path;
 use std::sync::Arc;
@@ -126,7 +127,8 @@ async fn enable_access(admin: &Admin, users: u64) -> anyhow::Result<()> {
     changes.push(Change::Enable(true));
     let until = Instant::now() + START_MAX;
     for change in changes {
-        // Retry, because a new cluster reaches its level in the background.
+        // Retry, because a new cluster raises its cluster level in the background, and refuses
+        // access changes until the level is high enough.
         while let Err(error) = admin.change_access(change.clone()).await {
             ensure!(Instant::now() < until, "{change:?} failed: {error}");
             tokio::time::sleep(POLL).await;

@@ -41,13 +41,13 @@ pub enum Call {
     Put,
 }
 
-/// A single node, which runs whenever a thread blocks on its runtime.
+/// A single node. Its tasks run only while a thread is blocked on `runtime`.
 pub struct Node {
     /// Runs the node's tasks.
     pub runtime: Runtime,
     /// The address on which the node listens.
     pub address: String,
-    /// Stops the node when it is dropped.
+    /// Dropping this sender stops the node.
     running: Option<oneshot::Sender<()>>,
     task: JoinHandle<()>,
 }
@@ -129,7 +129,8 @@ impl ServerCall {
     }
 }
 
-/// Returns generous timeouts, so that a slow machine adds few ticks to the count and no call fails.
+/// Returns a configuration with long timeouts, so that on a slow machine no call fails, and timer
+/// ticks add little to the instruction count.
 pub fn config() -> Config {
     let mut config = Config::default();
     config.raft.tick_interval = Duration::from_millis(250);
