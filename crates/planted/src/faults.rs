@@ -19,7 +19,7 @@ macro_rules! faults {
         impl Fault {
             /// The faults that the simulator must detect.
             pub const ALL: &'static [Fault] = &[$(Fault::$fault),+];
-            /// The faults that a directed scenario of the simulator must detect.
+            /// The faults that the simulator must detect in a directed scenario.
             pub const DIRECTED: &'static [Fault] = &[$(Fault::$directed),+];
             /// The remaining faults, which the scripted tests of `strata-txn` must detect.
             pub const SCRIPTED: &'static [Fault] = &[$(Fault::$scripted),+];
@@ -42,7 +42,7 @@ faults! {
     AcknowledgeBeforeSync = "acknowledge before sync",
     /// A replica forgets its vote when it starts.
     VoteTwiceAfterRestart = "vote twice after restart",
-    /// A leader reads under its lease although it has told a transferee to campaign.
+    /// A leader serves lease reads although it has told a transferee to campaign.
     LeaseReadAfterTransfer = "lease read after a transfer",
     /// A snapshot omits the region's sessions.
     SnapshotWithoutSessions = "skip the session table in a snapshot",
@@ -57,15 +57,17 @@ faults! {
     ConfStateIgnored = "ignore the conf state",
     /// A leader compacts its entire log, including unapplied entries.
     CompactAboveApplied = "compact above applied",
-    /// A leader counts its own entries towards a commit before they are synced.
+    /// A leader counts itself towards the quorum for entries that it has not synced yet.
     OwnLogCountedBeforeSync = "count the local log before its sync",
     /// Committed entries are applied before they are synced locally.
     AppliedBeforeOwnSync = "apply before the local sync",
-    /// A replica votes immediately after a restart, ignoring any lease that it granted.
+    /// A replica votes immediately after a restart, although a leader may still hold a lease that
+    /// this replica acknowledged.
     LeaseForgottenAfterRestart = "forget the lease after a restart",
     /// The lease starts when a quorum responds, instead of when the heartbeats were sent.
     LeaseFromResponse = "lease measured from the response time",
-    /// Missed ticks are replayed in a burst, and vote withholding is measured in ticks.
+    /// Missed ticks are replayed in a burst, and the period for which a replica withholds its vote
+    /// is measured in ticks instead of by the clock.
     TickBurst = "burst of missed ticks",
     /// A replica campaigns at the request of a leader of an earlier term.
     LateTimeoutNow = "TimeoutNow accepted late",
@@ -103,8 +105,9 @@ faults! {
     ClockLostBySplit = "clock lost by a split",
     /// A message creates a peer although another region covers its range.
     CoveredRangeIgnored = "peer created in a covered range",
-    /// When a reported range overlaps part of a region in the scheduler's directory, the scheduler
-    /// drops that whole region instead of keeping the rest.
+    /// When a reported range overlaps only part of a region in the scheduler's directory, the
+    /// scheduler drops that whole region instead of keeping the part that the report does not
+    /// cover.
     UncoveredRangeDropped = "directory drops what a report does not cover",
     /// The scheduler promotes a learner without waiting for its snapshot.
     PromotedBeforeCatchUp = "promotion before catch-up",
@@ -115,7 +118,8 @@ faults! {
     StepWithoutEpochCheck = "step without its epoch check",
     /// The scheduler allocates timestamps without confirming that it is still the leader.
     TimestampWithoutLease = "timestamp without a lease",
-    /// A handshake is accepted although the store has another data directory than before.
+    /// A handshake is accepted although the store's incarnation shows that its data directory was
+    /// replaced.
     IncarnationNotChecked = "incarnation not checked",
     /// The cluster level is raised without waiting for the stores that have not reported yet.
     LevelIgnoresSilentStores = "level raised without the silent stores",
@@ -123,8 +127,8 @@ faults! {
     EvacuatedToStoppingStore = "leaders evacuated to a stopping store",
     /// The stores at both ends of a cut link keep their leaders.
     LeadersStayAtCutLink = "leaders stay at a cut link",
-    /// A transactional command's writes are proposed in a later term than the one in which it took
-    /// its snapshot.
+    /// A transactional command's writes are proposed even if the term has changed since the command
+    /// took its snapshot.
     ChangesInAnotherTerm = "changes proposed in another term",
     /// Latches and in-flight locks are released at the caller's deadline, while the entry is still
     /// pending.
@@ -146,16 +150,16 @@ faults! {
     FutureTimestampAccepted = "future timestamp accepted",
     /// A transaction that started before the safe point acquires a lock.
     LockBelowSafePoint = "lock below the safe point",
-    /// A leader scans for old locks to resolve before GC, without waiting for earlier commands to
-    /// finish.
+    /// A leader starts the scan for old locks that precedes GC without waiting for earlier commands
+    /// to finish.
     RoundWithoutBarrier = "locks resolved before earlier commands finish",
     /// Versions are deleted up to the safe point of an incomplete GC round.
     CollectedBeforeRoundEnds = "versions deleted before the round is complete",
     /// A delete marker is removed while an older version is kept.
     MarkerDeletedFirst = "delete marker removed first",
-    /// A read before the GC safe point is served.
+    /// A read is served although its timestamp is below the GC safe point.
     ReadBelowSafePoint = "read below the safe point",
-    /// The rollback of a missing lock leaves no record.
+    /// Rolling back a key that has no lock writes no rollback record.
     RollbackWithoutRecord = "rollback without a record",
     /// KvBatchRollback and KvCleanup remove a prewritten lock without checking whether its
     /// transaction has committed.
@@ -168,18 +172,21 @@ faults! {
     /// A client's status check with the maximum timestamp expires a live transaction.
     MaximumExpiresLiveLock = "a client's GC expires a live lock",
     ;
-    /// A quiet leader keeps its lease without heartbeats.
+    /// A quiet leader, which has stopped sending periodic heartbeats, keeps its lease.
     QuietLeaderKeepsLease = "keep the lease while asleep",
     /// A peer without a leader falls asleep.
     LeaderlessPeerSleeps = "sleep without a leader",
     /// A vote request wakes neither a leader nor a follower.
     VoteRequestDoesNotWake = "vote request does not wake",
-    /// A follower trusts any process of its leader's store, and vote requests do not wake it.
+    /// A follower considers its leader alive even if the leader's store has restarted with a new
+    /// boot number. In addition, vote requests do not wake the follower.
     BootNumberIgnored = "boot number ignored",
-    /// A link counts as working however old its pulses' echo is, and vote requests wake no peer.
+    /// A link counts as working even if its pulses echo only old pulses. In addition, vote requests
+    /// wake no peer.
     EchoIgnored = "echo of a pulse ignored",
-    /// Balancing moves replicas to a store regardless of its headroom and of earlier moves that its
-    /// reports do not reflect yet. A full store also keeps its replicas.
+    /// Balancing moves replicas to a store without considering the store's free space, or earlier
+    /// moves that the store's reports do not reflect yet. In addition, no replicas are moved off a
+    /// full store.
     DiskSpaceIgnored = "disk space ignored by moves",
     /// The source of a merge is sealed once a majority of its replicas has confirmed.
     SealedByMajority = "source sealed by a majority",
@@ -187,13 +194,15 @@ faults! {
     FrozenCheckedTooEarly = "freeze checked before the engine snapshot",
     /// A replica confirms a merge without flushing the data engine.
     ConfirmedBeforeFlush = "merge confirmed before the flush",
-    /// A replica confirms a merge although the target on its store does not expect it.
+    /// A replica of the source confirms a merge although the target's replica on the same store has
+    /// not applied `Expect`.
     ConfirmedWithoutTarget = "merge confirmed without the target",
-    /// A sealed source thaws.
+    /// The source of a merge applies `Thaw` although it has already applied `Seal`.
     ThawedAfterSeal = "thaw after the seal",
-    /// A target stops expecting a source that has not ended the attempt.
+    /// The target of a merge is released although the source has not ended the merge attempt.
     ReleasedTooEarly = "target released too early",
-    /// The source is destroyed when the target's snapshot is reserved, before it is installed.
+    /// The source of a merge is destroyed as soon as the range for the target's snapshot is
+    /// reserved, instead of after that snapshot is installed.
     SourceRemovedBeforeInstall = "source removed before the install",
     /// A snapshot omits the merge that its region expects.
     SnapshotWithoutExpectation = "snapshot without the expected merge",
@@ -203,19 +212,21 @@ faults! {
     TargetVersionIgnored = "target version not compared",
     /// A merged source is destroyed although the target on its store has yet to absorb it.
     SourceRemovedWhileExpected = "source removed while it is expected",
-    /// Any newer region that overlaps a replica is taken as proof that it was merged away.
+    /// Any newer region that overlaps a replica is taken as proof that the replica's region was
+    /// absorbed in a merge.
     MergedByAnyOverlap = "any overlap proves a merge",
-    /// A frozen peer that has a leader never asks the scheduler whether it was merged away.
+    /// A frozen peer that has a leader never asks the scheduler whether its region was absorbed.
     OnlyLeaderlessPeersAsk = "only leaderless peers ask",
     /// The target keeps its client sessions when it absorbs the source.
     SessionsSurviveMerge = "sessions survive a merge",
-    /// The merged region keeps the target's clock, although the source's is later.
+    /// The merged region keeps the target's region clock, although the source's clock is later.
     TargetClockKept = "source's clock lost by a merge",
     /// The clock of a frozen region advances.
     ClockRunsWhileFrozen = "clock runs while frozen",
     /// A write that follows the freeze in the log is executed.
     WrittenWhileFrozen = "write executed while frozen",
-    /// The merged region's version is derived from the target's, although the source's is higher.
+    /// The merged region's version is derived from the target's version alone, although the
+    /// source's version is higher.
     SourceVersionIgnored = "source's version lost by a merge",
     /// Regions merge across a protected boundary.
     ProtectedBoundaryIgnored = "protected boundary merged",
@@ -228,11 +239,12 @@ faults! {
     InFlightRemovedBeforeApply = "in-flight locks removed before apply",
     /// Status checks, existence checks and pessimistic locks do not raise `max_ts`.
     ObservedWithoutMaxTs = "timestamp observed without raising max_ts",
-    /// A request that waits for a lock releases its latch first, and enqueues afterwards.
+    /// A request that must wait for a lock releases its latch before it joins the wait queue,
+    /// instead of afterwards.
     EnqueuedAfterLatch = "waiter enqueued after releasing its latch",
-    /// A read is checked against the GC safe point as it was before the read took its snapshot.
+    /// A read is checked against a GC safe point that was loaded before the read took its snapshot.
     SafePointBeforeSnapshot = "safe point read before the snapshot",
-    /// A rollback at or below the transaction safe point leaves a record.
+    /// A rollback at or below the transaction safe point writes a rollback record.
     RollbackBelowSafePoint = "rollback recorded below the safe point",
     /// A leader does not synchronize with region 1 again after its region has absorbed another.
     WidenedRegionNotSynced = "merged region served without a new timestamp",
@@ -276,7 +288,8 @@ pub fn is_planted(fault: Fault) -> bool {
     PLANTED.get() == Some(fault)
 }
 
-/// Exposes the current store's wall clock to planted faults in code that normally cannot read it.
+/// Makes the current store's wall-clock time available to planted faults, because the code that
+/// contains them normally has no access to that clock.
 pub fn show_wall_ms(wall_ms: u64) {
     WALL_MS.set(wall_ms);
 }

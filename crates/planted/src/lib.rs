@@ -3,7 +3,7 @@
 //! 1. A test plants one `Fault` and runs clusters in the simulator.
 //! 2. The code that enforces the rule checks [`planted!`], and breaks the rule if the fault is
 //!    planted. A comment next to the check names the rule.
-//! 3. The checkers that all runs share must report a violation within a few seeds.
+//! 3. The simulator's standard checkers must report a violation within a few seeds.
 //!
 //! The faults exist only with the cargo feature `planted-faults`, which only the tests of
 //! `strata-sim` and `strata-txn` enable. Without the feature, the macro is the constant `false`, so
@@ -11,8 +11,9 @@
 //!
 //! The planted fault is thread-local state, although the project otherwise avoids globals. The
 //! faults are so deep in the call stack that passing a switch down would change the code under
-//! test. This is safe because the state exists only in test builds, and because a simulated cluster
-//! runs on one thread, so a fault affects only the clusters of the thread that planted it.
+//! test. The thread-local state is safe because it exists only in test builds, and because a
+//! simulated cluster runs on one thread, so a fault affects only the clusters of the thread that
+//! planted it.
 //!
 //! Faults outside the core, such as disks that ignore syncs, are in `planted` in `strata-sim`.
 
