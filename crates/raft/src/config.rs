@@ -51,14 +51,15 @@ pub struct Config {
     /// Whether a replica runs a pre-vote before it increments its term. Default true.
     pub pre_vote: bool,
     /// Whether to piggyback the commit index on the next append or heartbeat instead of sending a
-    /// separate message. Followers then apply entries up to `heartbeat_ticks` later. The commit
-    /// index is still sent immediately during a membership change or leader transfer, and to a
-    /// follower with a pending read, if that follower's log is known to match. Default false.
+    /// separate message. Followers then apply entries up to `heartbeat_ticks` later. If a
+    /// follower's log is known to match, it still gets the commit index immediately in three cases:
+    /// during a membership change, during a leader transfer, and while the follower has a pending
+    /// read. Default false.
     pub lazy_commit: bool,
     /// Whether a replica syncs its commit index before it applies a committed change or tells
-    /// followers that the change is committed. A change is a membership change or an entry from
-    /// [`RawNode::propose_change`](crate::RawNode::propose_change). Enable this if the driver may
-    /// lose an applied change in a crash and replay it from the log. Default false.
+    /// followers that the change is committed. Here, a "change" is a membership change or an entry
+    /// from [`RawNode::propose_change`](crate::RawNode::propose_change). Enable this if the driver
+    /// may lose an applied change in a crash and replay it from the log. Default false.
     pub sync_changes: bool,
     /// Whether to refrain from voting and campaigning for one `election_timeout` after starting.
     /// This protects a leader's lease: the replica may have acknowledged a heartbeat just before it

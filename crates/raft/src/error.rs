@@ -1,8 +1,8 @@
 //! Errors that a raw node returns.
 //!
-//! An error leaves the node unchanged, with one exception: a message that is refused for its
-//! contents may have raised the term, and may count as contact with a leader. The driver can count
-//! refused messages, but does not have to handle them otherwise.
+//! An error leaves the node unchanged, with one exception: a message that is refused because of its
+//! contents may already have raised the replica's term, and may count as contact with a leader. The
+//! driver can count refused messages, but does not have to handle them otherwise.
 
 use std::time::Duration;
 
@@ -38,11 +38,11 @@ pub enum Error {
         /// The leader's term.
         term: Term,
     },
-    /// The leader has reached its limit of reads that wait for a heartbeat round.
+    /// Too many reads are already waiting on the leader for a heartbeat round.
     #[error("too many pending reads")]
     TooManyReads,
-    /// Campaigning now could violate a leader's lease: this replica heard from a leader, or
-    /// started, less than one election timeout ago.
+    /// Campaigning now could violate a leader's lease, because less than one election timeout has
+    /// passed since this replica started or last heard from a leader.
     #[error("cannot campaign before {until:?}")]
     CampaignTooEarly {
         /// Earliest time on the driver's clock at which the replica may campaign.

@@ -127,9 +127,10 @@ impl MemStorage {
         Ok(())
     }
 
-    /// Creates a snapshot of the state machine at `index`, and keeps it for followers. `conf_state`
-    /// defaults to the saved membership. Fails with `Compacted` if the kept snapshot is at `index`
-    /// or later, and with `Unavailable` if the log does not reach `index`.
+    /// Creates a snapshot of the state machine at `index`, and stores it for followers.
+    /// `conf_state` defaults to the saved membership. Fails with `Compacted` if a snapshot at
+    /// `index` or later is already stored, and with `Unavailable` if the log does not reach
+    /// `index`.
     pub fn create_snapshot(
         &self,
         index: Index,
@@ -153,7 +154,7 @@ impl MemStorage {
         Ok(core.snapshot.clone())
     }
 
-    /// Returns the kept snapshot. Its index is 0 if none was kept.
+    /// Returns the snapshot that is stored for followers. Its index is 0 if there is none.
     pub fn kept_snapshot(&self) -> Snapshot {
         self.lock().snapshot.clone()
     }

@@ -54,8 +54,8 @@ impl<S: Storage> RawNode<S> {
         let replica = Replica::new(config, storage, now)?;
         Ok(Self {
             soft_state: replica.soft_state(),
-            // Start from the saved state, so that the first Ready contains any difference, such as
-            // a commit index that was raised to the truncation point.
+            // Start from the saved hard state, so that the first Ready reports any change made
+            // during startup, such as a commit index that was raised to the truncation point.
             hard_state: saved,
             replica,
             number: 0,
@@ -89,8 +89,9 @@ impl<S: Storage> RawNode<S> {
         self.replica.skip_ticks(ticks);
     }
 
-    /// Sends a round of heartbeats now, for a driver that does not tick an idle leader. Returns the
-    /// round's number (see [`Progress::acked_round`]), or 0 if this replica is not the leader.
+    /// Sends a round of heartbeats now. A driver needs this if it stops ticking idle leaders.
+    /// Returns the round's number (see [`Progress::acked_round`]), or 0 if this replica is not the
+    /// leader.
     pub fn send_heartbeats(&mut self, now: Duration) -> u64 {
         self.replica.set_now(now);
         self.replica.send_heartbeats()
@@ -163,7 +164,7 @@ impl<S: Storage> RawNode<S> {
     }
 
     /// Appends a membership change to the leader's log and returns its index. An empty change makes
-    /// the group leave its joint membership.
+    /// the group exit its joint membership.
     ///
     /// # Errors
     /// `NotLeader`, `ProposalDropped`, `ConfChangePending`, `ConfChange`.
@@ -217,9 +218,9 @@ impl<S: Storage> RawNode<S> {
         !replica.messages.is_empty() || !replica.messages_after_sync.is_empty()
     }
 
-    /// Takes the queued messages without building a Ready, which is how most heartbeats and
-    /// heartbeat responses are sent. Returns `None` if a Ready would contain other work, or if a
-    /// message has to wait for a sync. Do not call `advance*` afterwards.
+    /// Takes the queued messages without building a Ready. Most heartbeats and heartbeat responses
+    /// are sent this way. Returns `None` if a Ready would contain other work, or if a message has
+    /// to wait for a sync. Do not call `advance*` afterwards.
     pub fn take_unsynced_messages(&mut self) -> Option<Vec<Message>> {
         let replica = &self.replica;
         let only_messages = !self.taken
@@ -237,8 +238,8 @@ impl<S: Storage> RawNode<S> {
         only_messages.then(|| take_if_nonempty(&mut self.replica.messages))
     }
 
-    /// Takes the effects of all inputs since the previous Ready. This is also when appends, and the
-    /// heartbeat round for pending reads, are built.
+    /// Takes the effects of all inputs since the previous Ready. This call also builds the append
+    /// messages, and the heartbeat round that pending reads need.
     ///
     /// # Panics
     /// If the last Ready was not advanced.
@@ -339,7 +340,7 @@ impl<S: Storage> RawNode<S> {
         let now = self.replica.hard_state();
         if (now.term, now.vote) == (self.hard_state.term, self.hard_state.vote) {
             // Return messages only if the term and vote have not changed since `ready`. Otherwise
-            // they must wait for the next Ready, which saves the change.
+            // the messages must wait for the next Ready, which saves the new term or vote.
             self.replica.send_appends();
             light.messages = take_if_nonempty(&mut self.replica.messages);
         }
@@ -399,7 +400,8 @@ impl<S: Storage> RawNode<S> {
     /// Reports that all entries up to `applied` are applied.
     ///
     /// # Panics
-    /// If no Ready has returned that entry as committed, or `applied` is below an earlier report.
+    /// If no Ready has returned the entry at `applied` as committed, or if an earlier call reported
+    /// a higher index.
     pub fn advance_apply_to(&mut self, applied: Index) {
         self.replica.applied_to(applied);
     }
@@ -414,9 +416,9 @@ impl<S: Storage> RawNode<S> {
     }
 
     /// Returns the time on the driver's clock until which this leader may serve reads locally.
-    /// Returns `None` if this replica is not the leader, has not applied an entry of its term, has
-    /// no heartbeat round acknowledged by a quorum, or has told a transferee to campaign in this
-    /// term, or if `check_quorum` or `leases` is off.
+    /// Returns `None` if this replica is not the leader, or if `check_quorum` or `leases` is off. A
+    /// leader also has no lease until it has applied an entry of its term and a quorum has
+    /// acknowledged a heartbeat round, nor after it has told a transferee to campaign in this term.
     pub fn lease_until(&self) -> Option<Duration> {
         self.replica.lease_until()
     }
@@ -427,8 +429,8 @@ impl<S: Storage> RawNode<S> {
         self.replica.transfer_leader(to);
     }
 
-    /// Reports that the fetch of entries for the peer `reader`, started by [`Storage::prefetch`],
-    /// has finished or failed.
+    /// Reports that a background fetch of entries has finished or failed. [`Storage::prefetch`]
+    /// started the fetch on behalf of the peer `reader`.
     pub fn on_entries_fetched(&mut self, reader: PeerId) {
         self.replica.set_fetching(reader, false);
     }

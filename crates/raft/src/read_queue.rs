@@ -1,9 +1,9 @@
 //! Linearizable reads that are waiting for a quorum to confirm the leadership.
 //!
 //! A read records the commit index when it arrives. All reads since the previous Ready share one
-//! new heartbeat round. Once a quorum has acknowledged that round or a later one, no other leader
-//! can have committed anything before the read arrived, so its index can be returned (Raft thesis,
-//! 6.4).
+//! new heartbeat round. A quorum's acknowledgement of that round, or of a later one, proves that no
+//! newer leader had committed anything when the read arrived. The recorded commit index can then be
+//! returned as the read index (Raft thesis, 6.4).
 //!
 //! Invariants: round numbers never decrease along the queue, and reads without a round are at its
 //! end.
@@ -14,8 +14,9 @@ use bytes::Bytes;
 
 use crate::types::{Index, PeerId};
 
-/// Maximum number of pending reads on a leader. A quorum responds within milliseconds or the leader
-/// steps down, so only a flood reaches this limit.
+/// Maximum number of pending reads on a leader. Reads do not wait long: either a quorum responds
+/// within milliseconds, or the leader steps down. Only a flood of reads therefore reaches this
+/// limit.
 const WAITING_MAX: usize = 1 << 16;
 
 /// A pending read.
@@ -73,8 +74,8 @@ impl ReadQueue {
         self.without_round = 0;
     }
 
-    /// Takes the oldest read if it is confirmed, given that a quorum has acknowledged heartbeat
-    /// round `round`.
+    /// Removes and returns the oldest read if its heartbeat round is at most `round`, the latest
+    /// round that a quorum has acknowledged.
     pub fn take_confirmed(&mut self, round: u64) -> Option<WaitingRead> {
         let confirmed = self.waiting.front()?.round? <= round;
         if confirmed {

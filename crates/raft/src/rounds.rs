@@ -1,9 +1,9 @@
 //! A leader's heartbeat rounds and their send times.
 //!
 //! Rounds are numbered from 1 within a term, and followers echo the number. The lease starts at the
-//! send time of the latest round that a quorum has acknowledged. It cannot start when the responses
-//! arrive, because a follower may have received the round, and started withholding votes, right
-//! after it was sent.
+//! send time of the latest round that a quorum has acknowledged. Starting it when the responses
+//! arrive would be unsafe: a follower withholds its vote for a fixed period from when it receives
+//! the heartbeat, which may be right after the round was sent.
 
 use std::collections::VecDeque;
 use std::time::Duration;

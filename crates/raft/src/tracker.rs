@@ -1,7 +1,8 @@
 //! The membership, with the votes and the progress of its members.
 //!
 //! Only a leader tracks progress, for every member including itself. Votes are tracked during an
-//! election. A member without progress counts as index 0, so it never contributes to a quorum.
+//! election. A member that has no `Progress` is treated as having match index 0, so it never
+//! contributes to a quorum.
 
 use std::collections::BTreeMap;
 
@@ -116,8 +117,8 @@ impl Tracker {
         self.membership.voters.agreed(matched)
     }
 
-    /// Returns the highest round that a quorum has acknowledged. The local replica, `own`, counts
-    /// as having acknowledged `current`.
+    /// Returns the highest heartbeat round that a quorum has acknowledged. The local replica,
+    /// `own`, counts as having acknowledged round `current`.
     pub fn confirmed_round(&self, own: PeerId, current: u64) -> u64 {
         let acknowledged = |id| match self.progress(id) {
             _ if id == own => current,

@@ -153,8 +153,8 @@ fn announced_commit(messages: &[Message]) -> Index {
 }
 
 /// A membership change is applied only after its commit index is synced. If a crash loses the
-/// applied change, the replica must know from its own disk that it is committed, because the change
-/// may have removed the peers that could tell it so.
+/// applied change, the replica must know from its own disk that the change is committed. It cannot
+/// rely on other peers for that, because the change may have removed them.
 #[test]
 fn membership_change_waits_for_its_commit_index_to_be_synced() {
     let (mut node, storage) = leader();
@@ -304,8 +304,8 @@ fn heartbeat_responses_do_not_wait_for_unsynced_entries() {
 }
 
 /// The term must be on disk before the first heartbeat response is sent. That response grants the
-/// leader a lease, and after a crash, the replica honours the lease only if its hard state differs
-/// from the bootstrap state.
+/// leader a lease. After a crash, the replica honours the lease by withholding its vote, but only
+/// if its saved hard state differs from the bootstrap state.
 #[test]
 fn first_heartbeat_response_waits_for_the_term_to_be_synced() {
     let (mut node, storage) = node(&[1, 2, 3], &[]);
@@ -322,8 +322,8 @@ fn first_heartbeat_response_waits_for_the_term_to_be_synced() {
 
 /// Vote responses carry the commit index. A membership takes effect when it is applied, so a
 /// replica that missed the commit of the last change still requests votes from the removed voters.
-/// They can no longer lead, but they reject the candidate if their logs are longer. The candidate
-/// can then make progress only by learning the commit index from them.
+/// The removed voters can no longer become leader, but they reject the candidate if their logs are
+/// longer. The candidate can then make progress only by learning the commit index from them.
 #[test]
 fn candidate_learns_the_commit_index_from_vote_responses() {
     let (mut node, storage) = node(&[1, 2, 3], &[]);
@@ -430,7 +430,8 @@ fn heartbeat(term: Term) -> Message {
 fn messages_bypass_ready_only_if_there_is_no_other_work() {
     let (mut node, storage) = node(&[1, 2, 3], &[]);
     assert_eq!(node.take_unsynced_messages(), None, "nothing was sent");
-    // A new term must be synced before the response, which grants a lease in that term.
+    // A new term must be synced before the heartbeat response is sent, because the response grants
+    // a lease in that term.
     node.step(NOW, heartbeat(3)).unwrap();
     assert_eq!(node.take_unsynced_messages(), None, "the term is new");
     let ready = write(&mut node, &storage);

@@ -2,7 +2,8 @@
 //!
 //! A single change takes one step, because the old and new majorities overlap. Several changes, or
 //! one that requests a joint transition, go through a joint membership, which requires both
-//! majorities. An empty change leaves the joint membership (Raft paper, section 6; thesis, 4.3).
+//! majorities. An empty change makes the group exit the joint membership (Raft paper, section 6;
+//! thesis, 4.3).
 
 use strata_proto::eraftpb::{ConfChangeSingle, ConfChangeTransition, ConfChangeType, ConfChangeV2};
 
@@ -100,7 +101,8 @@ fn apply_changes(
             ConfChangeType::RemoveNode => next.voters.incoming.remove(id),
             ConfChangeType::AddLearnerNode => {
                 next.voters.incoming.remove(id);
-                // An outgoing voter becomes a learner when the joint membership is left.
+                // An outgoing voter becomes a learner only when the group exits the joint
+                // membership.
                 if next.voters.outgoing.contains(id) {
                     next.learners_next.insert(id);
                 } else {

@@ -20,9 +20,9 @@ pub struct Membership {
     pub voters: Joint,
     /// Members that receive the log but do not vote.
     pub learners: BTreeSet<PeerId>,
-    /// Outgoing voters that become learners when the joint membership is left.
+    /// Outgoing voters that become learners when the group exits the joint membership.
     pub learners_next: BTreeSet<PeerId>,
-    /// Whether the leader leaves the joint membership automatically.
+    /// Whether the leader automatically proposes to exit the joint membership.
     pub auto_leave: bool,
 }
 

@@ -17,9 +17,9 @@
 //!   before that snapshot is synced;
 //! * `first - 1 <= committed`; `committed` never decreases, and committed entries never change.
 //!
-//! If the log is truncated while a write is in flight, that write persists entries only up to the
-//! log's new end. A later Ready writes the entries after that point again, even if their index and
-//! term are the same.
+//! If the log is truncated while a write is in flight, the entries of that write count as persisted
+//! only up to the log's new end. Entries that are then appended after that point are written by a
+//! later Ready, even if they have the same index and term as the removed entries.
 
 mod synced_commit;
 mod unstable;
@@ -237,7 +237,7 @@ impl<S: Storage> RaftLog<S> {
     }
 
     /// Returns whether the entries from `low` can be read without waiting for the disk, like
-    /// [`Storage::prefetch`]. Unstable entries are in memory, so they always can.
+    /// [`Storage::prefetch`]. Unstable entries are in memory, so reading them never waits.
     pub fn prefetch(&self, reader: PeerId, low: Index, calls: usize) -> bool {
         low >= self.unstable.offset() || self.storage.prefetch(reader, low, calls)
     }
@@ -321,9 +321,9 @@ impl<S: Storage> RaftLog<S> {
         self.check_invariants();
     }
 
-    /// Returns the largest index up to `index` whose term is at most `term`, and that term if it is
-    /// known. If another log has `term` at `index`, the two logs cannot match after the returned
-    /// index (section 5.3, fast backtracking).
+    /// Finds the last entry at or before `index` whose term is at most `term`. Returns that entry's
+    /// index, and its term if known. If another log has `term` at `index`, the two logs cannot
+    /// match after the returned index (section 5.3, fast backtracking).
     pub fn find_conflict_by_term(&self, index: Index, term: Term) -> (Index, Option<Term>) {
         let mut at = index;
         if at > self.last_index() {
@@ -345,9 +345,9 @@ impl<S: Storage> RaftLog<S> {
         self.has_snapshot() || !self.unstable.entries().is_empty()
     }
 
-    /// Returns the entries that Ready `number` must write, and records the write, including any
-    /// snapshot. The caller must call `stable` before the next call. `new_term_or_vote` is set if
-    /// the Ready also contains a new term or vote.
+    /// Returns the entries that Ready `number` must write, and records that this write, including
+    /// any snapshot, is in flight. The caller must call `stable` before it calls this function
+    /// again. `new_term_or_vote` is set if the Ready also contains a new term or vote.
     pub fn take_write(&mut self, number: u64, new_term_or_vote: bool) -> Vec<Entry> {
         let entries = self.unstable.copy_entries();
         let snapshot = self.unstable.snapshot_id().map(|id| id.index);
@@ -404,8 +404,9 @@ impl<S: Storage> RaftLog<S> {
         }
     }
 
-    /// Withholds the new commit index from followers until it is synced, if it commits a change
-    /// (see `is_change`). Called when this leader's commit index has advanced from `before`.
+    /// Called when this leader's commit index has advanced from `before`. If the newly committed
+    /// entries include a change (see `is_change`), followers are not sent the new commit index
+    /// until the leader has synced it.
     pub fn withhold_changes(&mut self, before: Index) {
         if self.synced_commit.is_none() {
             return;
@@ -468,8 +469,8 @@ impl<S: Storage> RaftLog<S> {
         self.writes.has_term_or_vote()
     }
 
-    /// Returns the highest index that may be applied. It is committed, persisted locally, and
-    /// precedes any change that is waiting for a synced commit index.
+    /// Returns the highest index that may be applied. The entry at that index is committed and
+    /// locally persisted, and precedes any change that is waiting for a synced commit index.
     fn applicable_index(&self) -> Index {
         // The planted fault applies entries before they are synced locally (rule
         // `apply-after-sync`).

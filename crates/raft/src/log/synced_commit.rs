@@ -26,8 +26,9 @@ pub(super) struct SyncedCommit {
     unsynced: VecDeque<(u64, Index)>,
     /// Index of the change that is waiting to be applied, or 0.
     waiting: Index,
-    /// On a leader: the index of the last change that followers must not yet see as committed, and
-    /// the older commit index to send them instead.
+    /// Set on a leader while a commit is hidden from followers. The first index is the last change
+    /// that followers must not yet see as committed. The second is the older commit index to send
+    /// them instead.
     withheld: Option<(Index, Index)>,
 }
 
@@ -36,7 +37,8 @@ impl SyncedCommit {
         index <= self.synced
     }
 
-    /// Blocks applying at `change` until a synced commit index covers it.
+    /// Prevents the entry at index `change`, and all later entries, from being applied until a
+    /// synced commit index covers `change`.
     pub fn hold(&mut self, change: Index) {
         self.waiting = change;
     }
@@ -50,7 +52,7 @@ impl SyncedCommit {
     }
 
     /// Hides the commit of `change` from followers until the commit index is synced. `before` is
-    /// the previous commit index, which they are sent instead.
+    /// the previous commit index, which followers receive in the meantime.
     pub fn withhold(&mut self, change: Index, before: Index) {
         if !self.covers(change) {
             let announced = self.withheld.filter(|(change, _)| !self.covers(*change));

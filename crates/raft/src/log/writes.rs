@@ -1,8 +1,8 @@
 //! Tracks writes that the driver has received but not yet reported as synced.
 //!
-//! Each Ready that must be synced has one record, in order. Truncating the log also truncates the
-//! records: the removed entries may still reach the disk, but a later write replaces them, so they
-//! must never count as persisted.
+//! Each Ready that must be synced has one record, in order. Truncating the log also removes the
+//! truncated entries from these records. Those entries may still reach the disk, but a later write
+//! replaces them, so they must never count as persisted.
 
 use std::collections::VecDeque;
 
@@ -64,8 +64,8 @@ impl Writes {
             .copied()
     }
 
-    /// Records that the log was truncated after `index`, so that no write in flight counts later
-    /// entries as persisted.
+    /// Records that the log was truncated after `index`. When the writes in flight are synced,
+    /// entries after `index` then do not count as persisted.
     pub fn truncate_after(&mut self, index: Index) {
         for record in &mut self.records {
             record.last = record.last.map(|last| last.min(index));

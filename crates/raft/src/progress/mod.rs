@@ -7,7 +7,8 @@
 //!   arrived or failed.
 //!
 //! A rejection moves the follower from Replicate to Probe, and an acknowledgement from Probe to
-//! Replicate. Both states move to Snapshot if the required entries are compacted.
+//! Replicate. From either state, the follower moves to Snapshot if the entries that it needs are
+//! compacted.
 //!
 //! Invariant: `matched < next`. `matched` never decreases during the leader's term, unless the peer
 //! is removed and added again.
@@ -50,10 +51,11 @@ pub struct Progress {
     pub recent_active: bool,
     /// The last index of each non-empty append in flight.
     pub inflights: Inflights,
-    /// Highest commit index sent in an append that is not known to be lost.
+    /// Highest commit index that was sent to the follower in an append. Appends that are known to
+    /// be lost do not count.
     pub sent_commit: Index,
-    /// Whether a read on the follower is waiting for the commit index, which is then sent
-    /// immediately, even with [`Config::lazy_commit`](crate::Config::lazy_commit).
+    /// Whether a read on the follower is waiting for the commit index. If so, the leader sends the
+    /// commit index immediately, even with [`Config::lazy_commit`](crate::Config::lazy_commit).
     pub needs_commit: bool,
     /// Whether to send an append even without new entries, because the follower is lagging and may
     /// have missed the previous append.
@@ -163,7 +165,8 @@ impl Progress {
     pub fn maybe_decrease(&mut self, rejected: Index, hint: Index) -> bool {
         if rejected <= self.matched {
             // Ignore the rejection, because a matched entry stays matched for the whole term. A
-            // follower that claims otherwise has lost its log, and would be probed forever.
+            // follower that rejects a matched entry has lost its log. If the leader acted on such
+            // rejections, it would probe that follower forever.
             return false;
         }
         match self.state {

@@ -75,12 +75,13 @@ impl Majority {
             *slot = number_of(id);
         }
         numbers.sort_unstable();
-        // The voters with the highest numbers form a quorum. Return the lowest of their numbers.
+        // The `quorum()` voters with the highest numbers form a quorum, and all of them have
+        // reached the lowest of those numbers.
         numbers[numbers.len() - self.quorum()]
     }
 
-    /// Returns the result of a vote. `vote_of` returns each voter's vote, if cast. An empty set
-    /// always wins.
+    /// Returns the result of a vote. `vote_of` returns each voter's vote, if cast. If the set has
+    /// no voters, the vote counts as won.
     pub fn vote_result(&self, vote_of: impl Fn(PeerId) -> Option<bool>) -> VoteResult {
         if self.voters.is_empty() {
             return VoteResult::Won;

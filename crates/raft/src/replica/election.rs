@@ -13,11 +13,12 @@
 //! * For one election timeout after it starts, a replica neither votes nor campaigns, not even for
 //!   a transfer, because it no longer knows when it last heard from a leader.
 //!
-//! Each vote response carries the responder's commit index and that entry's term (subject to
-//! `log::synced_commit`). This is needed because a membership takes effect only when it is applied.
-//! A candidate that missed the commit of a change may still ask voters that the change removed. If
-//! their logs are longer, they reject the candidate, and only their responses can tell it that the
-//! change is committed.
+//! Each vote response carries the responder's commit index, and the term of the entry at that
+//! index. (`log::synced_commit` may substitute an older commit index.) This is needed because a
+//! membership takes effect only when it is applied. A candidate that does not know that a change is
+//! committed may still request votes from the voters that the change removed. If their logs are
+//! longer, they reject the candidate. Their responses are then the candidate's only way to learn
+//! that the change is committed.
 //!
 //! A vote request implies the candidate's vote for itself, so it waits for a sync like any other
 //! vote. An election thus takes two syncs in sequence, which on a slow disk may exceed the election
@@ -37,8 +38,8 @@ use crate::quorum::VoteResult;
 use crate::storage::Storage;
 use crate::types::{EntryId, NO_PEER, Role, Term};
 
-/// Maximum by which a slow vote sync, or a late vote response, may extend the election timeout, in
-/// multiples of `election_ticks_max`.
+/// Limit on how much a slow vote sync, or a late vote response, may extend the election timeout.
+/// The limit is this number times `election_ticks_max`.
 const SLOW_DISK_TIMEOUTS: usize = 16;
 
 impl<S: Storage> Replica<S> {
@@ -128,9 +129,9 @@ impl<S: Storage> Replica<S> {
 
     /// Returns whether this replica could become leader: it is a voter, no snapshot is pending, and
     /// all committed membership changes are applied. The last condition stops an outdated
-    /// membership from electing a second leader. An append that carries a change also carries a
-    /// commit index that covers the previous change, so a candidate's membership is at most one
-    /// change behind its log.
+    /// membership from electing a second leader. It is sufficient, because an append that carries a
+    /// change also carries a commit index that covers the previous change. A candidate's log
+    /// therefore contains at most one change that the candidate has not applied.
     pub(super) fn is_promotable(&self) -> bool {
         self.tracker.is_voter(self.id)
             && self.term < u64::MAX
@@ -202,8 +203,8 @@ impl<S: Storage> Replica<S> {
         if transfer || !self.config.check_quorum {
             return false;
         }
-        // A leader ignores vote requests for later terms. If it has lost its quorum, it steps down
-        // by itself.
+        // A leader ignores vote requests for later terms. That does not block elections, because a
+        // leader that has lost its quorum steps down by itself.
         let leads = self.is_leader() && message.term > self.term;
         leads || self.no_campaign_until().is_some()
     }
@@ -220,9 +221,9 @@ impl<S: Storage> Replica<S> {
         };
         let is_up_to_date = self.log.is_up_to_date(last);
         if !is_up_to_date && self.role != Role::Candidate {
-            // This replica's log is newer than the candidate's, so it should campaign soon. Stop
-            // extending the timeout for late vote responses: a paused process may have delayed
-            // them, rather than a slow disk.
+            // This replica's log is newer than the candidate's, so this replica should campaign
+            // soon. Remove the part of the election timeout that was added for late vote responses,
+            // because their cause may have been a paused process rather than a slow disk.
             self.late_ticks = 0;
         }
         let granted = free && is_up_to_date;
@@ -283,8 +284,8 @@ impl<S: Storage> Replica<S> {
         }
     }
 
-    /// Adopts the commit index of a vote response if the local log contains that entry, in which
-    /// case both logs are identical up to it (section 5.3).
+    /// Adopts the commit index in a vote response if the local log has an entry with the same index
+    /// and term. In that case, both logs are identical up to that entry (section 5.3).
     fn learn_commit(&mut self, message: &Message) {
         let id = EntryId {
             term: message.log_term,

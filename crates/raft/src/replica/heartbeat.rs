@@ -2,8 +2,8 @@
 //!
 //! The leader sends a round of heartbeats to all members every `heartbeat_ticks`, and when reads
 //! are pending. Responses echo the round number. The latest round that a quorum has acknowledged
-//! confirms pending reads, and its send time starts the lease. A heartbeat also carries the commit
-//! index, capped at the follower's match index.
+//! confirms pending reads, and the lease starts at the time when that round was sent. A heartbeat
+//! also carries the commit index, capped at the follower's match index.
 //!
 //! Every `election_ticks`, the leader checks whether it has heard from a quorum, and steps down if
 //! it has not (thesis, 6.2).

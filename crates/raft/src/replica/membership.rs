@@ -6,8 +6,9 @@
 //! * Leave: with `auto_leave`, the leader proposes an empty change once it has applied the change
 //!   that entered the joint membership.
 //!
-//! A leader sends the commit index to a removed member before it drops that member's progress. A
-//! leader that is no longer a voter sends the commit index to all others, then steps down.
+//! A leader sends the commit index to a removed member before it drops that member's progress. If
+//! the leader itself is no longer a voter, it sends the commit index to all other members, and then
+//! steps down.
 
 use bytes::Bytes;
 use prost::Message as _;
@@ -39,8 +40,8 @@ impl<S: Storage> Replica<S> {
         Ok(index)
     }
 
-    /// Appends a command, such as a split, that is serialized with membership changes: only one of
-    /// them may be pending.
+    /// Appends a command, such as a split, that is serialized with membership changes: at most one
+    /// such command or membership change may be pending at a time.
     pub fn propose_change(&mut self, entry: Entry) -> Result<Index, Error> {
         self.check_change()?;
         let index = self.append_proposal(entry)?;

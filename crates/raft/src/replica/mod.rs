@@ -76,8 +76,9 @@ pub(crate) struct Replica<S> {
     /// Term and start time of this replica's last two campaigns, latest first. They are used to
     /// measure the latency of late vote responses.
     campaigns: [(Term, Duration); 2],
-    /// The seed of the election timeouts, and the position in its random stream. The generator
-    /// itself would add 320 bytes to every replica, and is rarely needed.
+    /// The seed of the election timeouts, and the position in its random stream. These are stored
+    /// instead of the generator itself, which would add 320 bytes to every replica and is rarely
+    /// needed.
     seed: u64,
     random_position: u64,
 
@@ -85,7 +86,8 @@ pub(crate) struct Replica<S> {
     term_start: Index,
     /// Index that must be applied before another change can be proposed.
     pending_conf_index: Index,
-    /// Bytes that this leader has proposed in its term and not yet returned as committed.
+    /// Total size of the proposals that this leader has accepted in its term, and that no Ready has
+    /// returned as committed yet.
     uncommitted_bytes: u64,
     rounds: Rounds,
     /// Start of the lease: the send time of the latest heartbeat round that a quorum has
@@ -113,8 +115,9 @@ impl<S: Storage> Replica<S> {
         let truncated = storage.first_index()?.saturating_sub(1);
         let last = storage.last_index()?;
         let applied = config.applied.max(truncated);
-        // Raise the commit index to the applied index. The saved commit index may lag, because it
-        // is not synced on its own, but applied and compacted entries are always committed.
+        // Raise the commit index to the applied index. The saved commit index may be lower, because
+        // a change of the commit index alone does not cause a sync. Raising it is safe, because
+        // applied and compacted entries are always committed.
         let committed = state.hard_state.commit.max(applied);
         if committed > last {
             return Err(Error::CorruptState(format!(
@@ -369,8 +372,9 @@ impl<S: Storage> Replica<S> {
         Ok(index)
     }
 
-    /// Subtracts the committed `entries` from the uncommitted bytes. Entries that the leader
-    /// created itself are subtracted although they were never added, so the count saturates at 0.
+    /// Subtracts the size of the committed `entries` from `uncommitted_bytes`. Entries that the
+    /// leader generated itself were never added to that count, but are subtracted like any other.
+    /// The subtraction therefore saturates at 0.
     pub fn release_uncommitted(&mut self, entries: &[Entry]) {
         if self.uncommitted_bytes == 0 {
             return;

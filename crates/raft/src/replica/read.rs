@@ -1,8 +1,9 @@
 //! Linearizable reads that bypass the log (ReadIndex; thesis, 6.4).
 //!
 //! * Request: the leader records its commit index. A follower forwards the request.
-//! * Confirm: a later heartbeat round that a quorum acknowledges proves that no other leader
-//!   committed anything before the request. One round serves all requests since the last Ready.
+//! * Confirm: a later heartbeat round that a quorum acknowledges proves that no newer leader had
+//!   committed anything when the request arrived. One round serves all requests since the last
+//!   Ready.
 //! * Respond: the index is returned as a local read state, or sent to the follower that asked.
 //!
 //! A leader that has committed nothing in its term does not know the commit index yet, and refuses
@@ -98,8 +99,8 @@ impl<S: Storage> Replica<S> {
         message.index = index;
         message.context = context;
         self.send(message);
-        // Send the follower the commit index promptly if it lacks it, because it can serve the read
-        // only once it knows that the read index is committed.
+        // If the follower does not have the commit index yet, send it promptly. The follower can
+        // serve the read only once it knows that the read index is committed.
         if let Some(progress) = self.tracker.progress_mut(to) {
             progress.needs_commit = progress.sent_commit < index;
         }

@@ -106,15 +106,16 @@ impl<S: Storage> Replica<S> {
         true
     }
 
-    /// Suspends or resumes the appends to a follower whose entries are read from disk.
+    /// Suspends the appends to a follower while the entries that it needs are read from disk, or
+    /// resumes the appends afterwards.
     pub fn set_fetching(&mut self, to: PeerId, fetching: bool) {
         if let Some(progress) = self.tracker.progress_mut(to) {
             progress.fetching = fetching;
         }
     }
 
-    /// Pauses a follower until its next heartbeat response, because the entries or the snapshot
-    /// cannot be read now.
+    /// Pauses replication to a follower until its next heartbeat response. Called when the entries
+    /// or the snapshot that it needs cannot be read at the moment.
     pub(super) fn retry_after_heartbeat(&mut self, to: PeerId) {
         if let Some(progress) = self.tracker.progress_mut(to) {
             progress.become_probe();
@@ -223,8 +224,9 @@ impl<S: Storage> Replica<S> {
             ProgressState::Probe => {}
             ProgressState::Replicate => progress.inflights.free_to(message.index),
             ProgressState::Snapshot => {
-                // Resume replication if the follower has reached the pending snapshot, or has
-                // caught up with the retained log in another way, such as from an earlier snapshot.
+                // Resume replication if the follower's log has reached the index of the pending
+                // snapshot. Also resume if the leader still has all entries that the follower
+                // lacks, for example because the follower has installed an earlier snapshot.
                 let reached = progress.matched >= progress.pending_snapshot;
                 if advanced && (reached || progress.matched + 1 >= first_index) {
                     progress.become_replicate();

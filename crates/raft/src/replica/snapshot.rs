@@ -22,8 +22,8 @@ impl<S: Storage> Replica<S> {
     /// Sends a snapshot to a follower whose next entry is compacted.
     pub(super) fn send_snapshot(&mut self, to: PeerId) {
         let active = self.tracker.progress(to).is_some_and(|p| p.recent_active);
-        // Request a snapshot that covers all compacted entries. With an older one, the follower
-        // would immediately need another.
+        // Request a snapshot that covers all compacted entries. After installing an older snapshot,
+        // the follower would still need compacted entries, and therefore a second snapshot.
         let useful = self.log.first_index() - 1;
         let snapshot = match active {
             true => self.log.storage().snapshot(useful, to).ok(),
@@ -90,15 +90,16 @@ impl<S: Storage> Replica<S> {
             return Ok(());
         }
         if !stale && self.log.matches(id) {
-            // The log already has all entries that the snapshot covers, so keep it and any later
-            // entries.
+            // The log already has all entries that the snapshot covers, so keep the whole log,
+            // including any later entries, and only advance the commit index.
             self.log.commit_to(id.index);
             return Ok(());
         }
         let meta = snapshot.metadata.clone().unwrap_or_default();
         let membership = Membership::from_conf_state(&meta.conf_state.unwrap_or_default());
-        // Do not require this replica to be a member: the snapshot may predate its addition to the
-        // group. A later entry then adds it, and until then it cannot campaign.
+        // Do not require the snapshot's membership to include this replica, because the snapshot
+        // may have been taken before this replica was added. In that case a later entry adds the
+        // replica, which cannot campaign until then.
         let known = |membership: &Membership| !membership.voters.incoming.is_empty();
         let Some(membership) = membership.ok().filter(known) else {
             return Err(Error::Malformed { from, reason });

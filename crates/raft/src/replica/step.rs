@@ -2,8 +2,9 @@
 //!
 //! * Validate: a message that no correct replica would send is refused here. Handlers can then
 //!   trust its fields, so a later assertion failure is a bug in this crate.
-//! * Compare terms: a higher term makes this replica a follower. A lower term gets a response that
-//!   updates the sender (section 5.1). Votes and pre-votes have their own rules.
+//! * Compare terms: a higher term makes this replica a follower. A message with a lower term gets a
+//!   response that tells the sender the current term (section 5.1). Votes and pre-votes have their
+//!   own rules.
 //! * Dispatch by message type and role.
 
 use strata_planted::planted;
@@ -219,8 +220,9 @@ impl<S: Storage> Replica<S> {
     /// leader's messages and vote requests get such a response.
     fn respond_to_lower_term(&mut self, message: &Message, msg_type: MessageType) {
         let response = match msg_type {
-            // The old leader steps down when it sees the higher term. With pre-vote, a replica
-            // whose term is higher than the leader's has no other way to rejoin the group.
+            // The old leader steps down when it sees the higher term in this response. With
+            // pre-vote, this is the only way for a replica whose term is higher than the leader's
+            // to rejoin the group.
             MessageType::MsgAppend | MessageType::MsgHeartbeat | MessageType::MsgSnapshot => {
                 MessageType::MsgAppendResponse
             }

@@ -1,14 +1,15 @@
 //! Leader transfer (thesis, 3.10).
 //!
-//! 1. The leader records the transferee and refuses proposals during the transfer. A follower
-//!    forwards the request.
+//! 1. The leader records the transferee and refuses proposals during the transfer. A follower that
+//!    receives a transfer request forwards it to the leader.
 //! 2. The transferee catches up on the log.
 //! 3. `MsgTimeoutNow` tells the transferee to campaign immediately, without a pre-vote. It is
 //!    repeated with each heartbeat, because the transferee may have to apply a membership change
 //!    first. From then on, the leader has no lease in this term, because followers vote for the
 //!    transferee even if they have just heard from the leader.
 //! 4. The transferee's higher term deposes the leader. If that does not happen within an election
-//!    timeout, the leader continues, and serves reads with heartbeat rounds.
+//!    timeout, the leader abandons the transfer. It stays leader, but has no lease, so it confirms
+//!    reads with heartbeat rounds.
 //!
 //! Limitation: the old leader's final commit index is sent after `MsgTimeoutNow`. By then the
 //! transferee has a new term and drops that message, so its commit index advances only when its own
@@ -22,8 +23,8 @@ use crate::storage::Storage;
 use crate::types::{PeerId, Role};
 
 impl<S: Storage> Replica<S> {
-    /// Starts a leader transfer to `to`. Naming the leader itself cancels a transfer. Has no effect
-    /// if `to` is not a voter or is already the transferee.
+    /// Starts a leader transfer to `to`. If `to` is the leader itself, any transfer in progress is
+    /// cancelled. Has no effect if `to` is not a voter or is already the transferee.
     pub fn transfer_leader(&mut self, to: PeerId) {
         if !self.is_leader() {
             return self.forward_transfer(to);

@@ -7,9 +7,8 @@
 //! * `render` prints messages, entries and state in a compact notation.
 //!
 //! Each block's output is compared with the file. With `STRATA_REWRITE=1`, the file is rewritten
-//! instead, and its diff must be reviewed line by line. In every script, the world checks after
-//! each command that no term has two leaders and that all nodes applied the same entry at each
-//! index.
+//! instead, and its diff must be reviewed line by line. After each command of every script, `world`
+//! checks that no term has two leaders and that all nodes applied the same entry at each index.
 
 #[path = "../support/mod.rs"]
 mod support;
@@ -27,7 +26,8 @@ use world::World;
 
 /// Runs all scripts of one subject and compares or rewrites their output.
 fn run_directory(subject: &str) {
-    // Read at run time, because several checkouts may share one target directory.
+    // Read the variable at run time instead of at compile time, because several checkouts may share
+    // one target directory, and therefore this binary.
     let package = std::env::var_os("CARGO_MANIFEST_DIR").expect("run by cargo");
     let dir = Path::new(&package).join("testdata").join(subject);
     let listing = std::fs::read_dir(&dir).expect("the script directory exists");

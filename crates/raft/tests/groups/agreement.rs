@@ -78,8 +78,8 @@ fn no_agreement_if_too_many_followers_disconnect() {
     let (index, ..) = scenario
         .start(leader)
         .expect("the new leader accepts commands");
-    // The upper bound is one higher than in MIT 6.824, because a new leader here appends an empty
-    // entry.
+    // The upper bound is one higher than in MIT 6.824, because in this implementation a new leader
+    // appends an empty entry.
     assert!(
         (first + 1..=first + 3).contains(&index),
         "unexpected index {index}"
@@ -141,7 +141,8 @@ fn agreement_is_reached_on_an_unreliable_network() {
     scenario.end();
 }
 
-/// An isolated leader's proposals are discarded, and its successors' commits survive.
+/// An isolated leader's proposals are discarded, and the entries that later leaders committed
+/// survive.
 #[test]
 fn rejoin_of_partitioned_leader_discards_its_uncommitted_entries() {
     let mut scenario = Scenario::begin(

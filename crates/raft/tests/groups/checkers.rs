@@ -42,8 +42,8 @@ pub struct History {
     leader_log: BTreeMap<Term, Index>,
     /// The committed entries. Index `i` is at position `i - 1`.
     committed: Vec<Committed>,
-    /// For each index, the entry's digest and the state machine's digest on the first server that
-    /// applied it. Index `i` is at position `i - 1`.
+    /// For each index, the digest of the entry and the digest of the resulting state machine, both
+    /// taken from the first server that applied the entry. Index `i` is at position `i - 1`.
     applied: Vec<(u64, u64)>,
     /// The index at which each command was applied.
     command_indexes: BTreeMap<CommandId, Index>,
@@ -148,8 +148,8 @@ impl History {
             disks[&id].current(|image| self.on_leader(id, new.term, image));
         }
         if new.commit > old.commit {
-            // If a leader advanced its commit index and stepped down in the same step, for example
-            // by applying its own removal, check the commit as a leader's.
+            // A leader may advance its commit index and step down in the same step, for example by
+            // applying its own removal. The rules for a leader's commit still apply in that case.
             let led = old.role == Role::Leader && old.term == new.term;
             if leads || led {
                 self.on_leader_commit(id, new, disks, conf);
@@ -250,8 +250,8 @@ impl History {
         }
     }
 
-    /// Checks a server's write of `entries`. `before` is its log before the write, and `leading` is
-    /// its term if it is the leader.
+    /// Checks a server's write of `entries`. `before` is the server's log before the write.
+    /// `leading` is the server's term if the server is the leader.
     pub fn on_write(
         &mut self,
         id: PeerId,
@@ -301,8 +301,8 @@ impl History {
         }
     }
 
-    /// Checks that a server may apply `entry`. `service` is its resulting state, and `before` is
-    /// its previous applied index.
+    /// Checks that a server may apply `entry`. `service` is the server's state after applying the
+    /// entry, and `before` is the server's previous applied index.
     pub fn on_apply(
         &mut self,
         id: PeerId,
@@ -381,7 +381,7 @@ impl History {
         }
     }
 
-    /// Checks a snapshot that a server installs. `before` is its previous applied index.
+    /// Checks a snapshot that a server installs. `before` is the server's previous applied index.
     pub fn on_install(&mut self, id: PeerId, before: Index, service: &Service) {
         self.installs += 1;
         let index = service.applied.index;

@@ -87,8 +87,8 @@ fn acknowledged_commands_survive_churn_on_an_unreliable_network() {
     run_churn("(2C): unreliable churn", true);
 }
 
-/// A client that proposes its command on all servers, waits briefly for it to commit, and continues
-/// with the next.
+/// A client that proposes its command on all servers, waits briefly for the command to commit, and
+/// then moves on to its next command.
 struct ChurnClient {
     number: u64,
     waits_for: Option<(Index, CommandId)>,

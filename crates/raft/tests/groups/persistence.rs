@@ -35,7 +35,8 @@ fn basic_persistence_keeps_commits_across_restarts() {
     scenario.end();
 }
 
-/// Majorities that overlap in one server take turns, with restarts in between.
+/// Two majorities that share only one server commit commands in turn, and servers restart in
+/// between.
 #[test]
 fn persistence_keeps_commits_when_more_servers_restart() {
     let mut scenario = Scenario::begin("(2C): more persistence", 5, Baseline::seconds(19.3));

@@ -14,7 +14,7 @@ use crate::random_schedule::{isolate_slow_leader, run_schedule};
 use crate::rules::Rule;
 use crate::schedule::Schedule;
 
-/// Maximum number of seeds to try before a fault must be detected.
+/// Maximum number of seeds to try. The test fails if none of them reveals the fault.
 const SEEDS: u64 = 100;
 
 /// Runs schedules with `fault` until one breaks a rule, which must be one of `rules`.
@@ -43,7 +43,8 @@ fn expect(fault: Fault, schedule: Schedule, rules: &[Rule]) {
     }
 }
 
-/// The checkers detect a forgotten vote, a response before its sync, and a faulty service.
+/// The checkers detect a forgotten vote, a response that is sent before its write is synced, and a
+/// faulty service.
 #[test]
 fn planted_faults_fail_the_raft_group_harness() {
     let crashes = Schedule::CRASHES;

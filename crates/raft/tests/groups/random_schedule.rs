@@ -2,8 +2,8 @@
 //!
 //! * Faults: after each short pause, a weighted random action is taken: a proposal, or a fault that
 //!   the `Schedule` enables. The seed also determines the group's size and delays.
-//! * Healing: faults stop and all servers are started. The members of the newest leader's group
-//!   must agree on a new command within 30 s of simulated time.
+//! * Healing: faults stop and all servers are started. All servers in the newest leader's
+//!   membership must agree on a new command within 30 s of simulated time.
 
 use std::time::Duration;
 
@@ -298,7 +298,8 @@ impl<'a> Run<'a> {
         _ = self.group.propose_conf_change(leader, change);
     }
 
-    /// Returns one random change. `voters` counts the voters that remain.
+    /// Returns one random membership change. `voters` is the number of remaining voters, and is
+    /// decremented if the change removes or demotes one.
     fn any_change(&mut self, conf: &ConfState, voters: &mut usize) -> ConfChangeSingle {
         let fresh = self.group.ids().len() as PeerId + 1;
         let member = *conf.voters.choose(&mut self.group.rng).unwrap_or(&1);
@@ -350,8 +351,9 @@ impl<'a> Run<'a> {
             {
                 return self.final_checks();
             }
-            // Keep proposing, and wait for the lowest index proposed so far. Even if a deposed
-            // leader's proposal is lost, a later entry reuses its index.
+            // Keep proposing, and wait until the lowest index proposed so far is applied. That
+            // index is reached even if a deposed leader loses the proposal, because a later entry
+            // then takes the same index.
             let newer = self.propose_at_newest_leader();
             proposed = proposed.min(newer).or(proposed).or(newer);
         }
@@ -430,9 +432,9 @@ impl<'a> Run<'a> {
         let Some(interval) = self.group.options.snapshot_interval else {
             return Ok(());
         };
-        // Before checking the log limits, apply another snapshot interval of entries, because
-        // crashes may have lost checkpoints. This may take retries: a leader refuses commands
-        // during a transfer, and a deposed leader loses them.
+        // Crashes may have lost checkpoints, so apply enough entries to trigger another snapshot
+        // before checking the log limits. This may take retries: a leader refuses commands during a
+        // transfer, and a deposed leader loses them.
         let goal = self.applied_by_newest_leader() + interval;
         for _ in 0..100 {
             if self.applied_by_newest_leader() >= goal {

@@ -1,8 +1,8 @@
 //! Snapshots and log compaction. Ported from MIT 6.824, lab 2D. Every server takes a snapshot and
 //! compacts its log once per ten entries.
 //!
-//! These scenarios may not use more RPCs per committed command than the better of two published
-//! runs of the original tests.
+//! These scenarios must not use more RPCs per committed command than the more efficient of two
+//! published runs of the original tests.
 
 use crate::harness::options::SNAPSHOT_INTERVAL;
 use crate::harness::scenario::{Baseline, Scenario};

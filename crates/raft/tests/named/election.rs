@@ -61,7 +61,8 @@ fn leader_election_needs_a_majority_of_votes() {
         assert_eq!(net.role(1), wanted, "{responsive:?}");
         assert_eq!(net.nodes[&1].term(), 1, "{responsive:?}");
     }
-    // Three of the five nodes have longer logs, so they reject the candidate in its own term.
+    // Three of the five nodes have longer logs than the candidate, so they reject it. It becomes a
+    // follower in the term in which it campaigned.
     let voters = [1, 2, 3, 4, 5];
     let mut net = Network::with(vec![
         Some(Node::of(1, &voters)),

@@ -164,8 +164,8 @@ fn automatically_leaving_a_joint_membership_needs_both_majorities() {
         (vec![1, 4, 5], vec![1, 2, 3])
     );
     assert!(joint.auto_leave);
-    // The leader automatically appends the entry that leaves the joint membership. The old majority
-    // is not enough to commit it.
+    // The leader automatically appends the entry that exits the joint membership. A majority of the
+    // old voters is not enough to commit that entry.
     assert_eq!(node.last_index(), 3);
     node.step(append_response(2, 1, 1, 3));
     node.step(append_response(3, 1, 1, 3));
@@ -180,7 +180,8 @@ fn automatically_leaving_a_joint_membership_needs_both_majorities() {
     assert!(!left.auto_leave);
 }
 
-/// Reads and leases need both majorities, because either could elect a leader.
+/// In a joint membership, reads and leases need majorities of both the old and the new voters,
+/// because either set could elect a leader.
 #[test]
 fn reads_in_a_joint_membership_need_both_majorities() {
     let confirmed = |voters: &[u64]| {

@@ -28,8 +28,8 @@ fn raw_node_commits_a_proposed_command_and_conf_change() {
             learners_next: next.to_vec(),
             auto_leave,
         };
-    // Each case is a change proposed on the single node 1, the resulting membership and, if that is
-    // joint, the membership after leaving it.
+    // Each case has three parts: a change that is proposed on the single node 1, the resulting
+    // membership, and the membership after exiting the joint membership, if the change entered one.
     let cases: [(ConfChangeV2, ConfState, Option<ConfState>); 7] = [
         (
             change(AddNode, 2),
@@ -65,7 +65,7 @@ fn raw_node_commits_a_proposed_command_and_conf_change() {
             Some(conf(&[1], &[], &[2, 3], &[], false)),
         ),
         (
-            // A demoted voter stays in the outgoing half until the joint membership is left.
+            // A demoted voter remains an outgoing voter until the group exits the joint membership.
             explicit(&[(AddNode, 2), (AddLearnerNode, 1), (AddLearnerNode, 3)]),
             conf(&[2], &[1], &[3], &[1], false),
             Some(conf(&[2], &[], &[1, 3], &[], false)),

@@ -114,7 +114,8 @@ fn temporarily_unavailable_snapshot_is_requested_again() {
             .iter()
             .any(|m| m.to == 3)
     );
-    // The next heartbeat response triggers a retry. The failed attempt must not block the follower.
+    // The next heartbeat response triggers a retry. The failed attempt must not leave replication
+    // to the follower paused forever.
     node.disk.set_snapshot_unavailable(false);
     node.tick();
     node.step(message(
@@ -130,7 +131,8 @@ fn temporarily_unavailable_snapshot_is_requested_again() {
 
 #[test]
 fn probe_below_first_index_leads_to_snapshot_without_panic() {
-    // The follower rejects the probe at the truncation point, so every hint leads to a snapshot.
+    // The follower rejects the probe at the truncation point. Any earlier entry is compacted, so
+    // the leader must send a snapshot whatever the follower's hint is.
     for hint in [0, 1, 4, 5] {
         let mut node = leader_with_compacted_log();
         node.step(Message {

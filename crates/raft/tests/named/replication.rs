@@ -247,8 +247,8 @@ fn handle_msg_append_updates_log_and_commit_index() {
     ];
     for (before, entries, leader_commit, (last, commit, refused)) in cases {
         let mut node = Node::at(1, &[1, 2], 2, 0, &[1, 2], 0);
-        // Raise the message's term to that of the previous entry if needed, because a message with
-        // entries from a later term is refused as malformed.
+        // Raise the message's term to the term of the previous entry if needed, because a message
+        // that refers to an entry from a later term than its own is refused as malformed.
         node.step(append(
             2,
             1,

@@ -47,7 +47,7 @@ fn follower_restores_its_log_and_membership_from_a_snapshot() {
             .collect::<Vec<_>>(),
         [(2, 11, false)]
     );
-    // The same snapshot again changes nothing.
+    // Receiving the same snapshot again changes nothing.
     node.step(snapshot_message(2, 1, 11, wanted));
     assert_eq!(node.installed.len(), 1);
     assert_eq!((node.last_index(), node.commit()), (11, 11));

@@ -47,7 +47,7 @@ fn leader_transfer_from_a_follower_is_forwarded_to_the_leader() {
 fn leader_transfer_to_an_up_to_date_node_can_be_requested_from_a_follower() {
     for mut net in [Network::of(3), Network::with_production_config(3)] {
         net.campaign(1);
-        // Node 3 forwards the request and must not be mistaken for its target.
+        // Node 3 forwards the request, and the leader must not mistake node 3 for the transferee.
         net.transfer(3, 2);
         net.assert_leader(2);
         net.propose(2, "some data");
@@ -144,7 +144,7 @@ fn leader_transfer_ends_when_a_higher_term_vote_is_received() {
     let requests = net.node(2).sent();
     let request = requests.into_iter().find(|sent| sent.to == 1).unwrap();
     assert_eq!(request.msg_type(), MessageType::MsgRequestVote);
-    // The request alone ends the transfer, before the election has a winner.
+    // The vote request alone ends the transfer, before the election has a winner.
     net.node(1).step(request);
     assert_eq!((net.role(1), transferee(&net, 1)), (Role::Follower, None));
     assert_eq!((net.nodes[&1].term(), net.nodes[&1].vote()), (2, 2));
@@ -299,8 +299,8 @@ fn transfer_waits_while_the_target_is_sent_a_snapshot() {
 }
 
 /// Right after it starts, a node does not vote even for a transferee. The transfer may have been
-/// requested by a deposed leader, while a newer leader holds a lease that this node granted before
-/// it restarted.
+/// requested by a deposed leader, while a newer leader holds a lease based on a heartbeat that this
+/// node acknowledged before it restarted.
 #[test]
 fn newly_started_node_withholds_its_vote_even_from_a_transferee() {
     let disk = disk_at(&[1, 2, 3], 1, 1, &[1], 1);

@@ -292,8 +292,9 @@ fn recv_msg_beat_from_a_peer_is_refused() {
 }
 
 /// Late vote responses normally extend the next election timeout, because they suggest a slow disk.
-/// They can also result from a paused process. If another candidate turns out to have a shorter
-/// log, this replica must drop the extension, because the group may need it as leader.
+/// They can also result from a paused process. If a vote request shows that another candidate has a
+/// shorter log, this replica must return to the normal timeout, because the group may need this
+/// replica as its leader.
 #[test]
 fn replica_with_the_longest_log_campaigns_soon_after_a_pause() {
     let disk = disk_at(&[1, 2, 3], 1, 0, &[1, 1], 0);

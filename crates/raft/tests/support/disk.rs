@@ -17,7 +17,7 @@ use strata_raft::{Index, PeerId, RaftState, Storage, StorageError, Term};
 pub struct Content {
     pub hard_state: HardState,
     pub conf_state: ConfState,
-    /// Index and term of the entry before the first.
+    /// Index and term of the entry that precedes the first retained entry.
     pub truncated: (Index, Term),
     pub entries: Vec<Entry>,
     /// The snapshot that is sent to followers that need one.
@@ -169,8 +169,9 @@ impl Disk {
         state.synced = state.written.clone();
     }
 
-    /// Makes `content`, an earlier copy of the written state, the durable state. Later writes stay
-    /// unsynced, except that a membership applied since then is kept.
+    /// Makes `content`, an earlier copy of the written state, the durable state. Writes made after
+    /// that copy stay unsynced. The exception is a membership that was applied after the copy,
+    /// which stays durable.
     pub fn sync_to(&self, content: Content) {
         let mut state = self.0.borrow_mut();
         let conf_state = state.written.conf_state.clone();

@@ -231,8 +231,8 @@ impl Node {
         sent
     }
 
-    /// Makes the node campaign and grants it just enough votes to win. Its messages so far are
-    /// dropped, and its empty entry stays unacknowledged.
+    /// Makes the node campaign and grants it just enough votes to win. The messages that it has
+    /// sent so far are dropped, so no follower acknowledges the new leader's empty entry.
     pub fn lead(&mut self) {
         self.campaign();
         for voter in self.voters() {

@@ -114,7 +114,7 @@ impl Image {
 pub struct Batch {
     /// A snapshot from the leader, which clears the log and becomes the checkpoint.
     pub install: Option<Rc<Checkpoint>>,
-    /// Entries to append. They overwrite the log from the first one's index onwards.
+    /// Entries to append. They overwrite the log from the first entry's index onwards.
     pub entries: Vec<Entry>,
     /// The new hard state.
     pub hard_state: Option<HardState>,

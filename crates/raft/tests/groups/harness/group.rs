@@ -209,8 +209,8 @@ impl Group {
         Ok(index)
     }
 
-    /// Requests a read index from a server. The checkers compare the result with the current commit
-    /// index.
+    /// Requests a read index from a server. The checkers later compare the result with the group's
+    /// commit index at the time of this request.
     pub fn read(&mut self, id: PeerId) {
         self.next_read += 1;
         let number = self.next_read;
@@ -304,7 +304,8 @@ impl Group {
         }
     }
 
-    /// Defers an event until its paused server resumes. The missed ticks collapse into one.
+    /// Defers an event until its paused server resumes. All ticks that the server misses are
+    /// replaced by a single tick.
     fn postpone(&mut self, scheduled: Scheduled) {
         let wake = self.servers[&scheduled.server].paused_until;
         self.event_number += 1;

@@ -112,8 +112,8 @@ pub struct Counters {
     /// Number of requests: appends, votes, pre-votes, snapshots, heartbeats, read indexes and
     /// leader transfers. Responses are not counted.
     pub calls: u64,
-    /// The `calls` that commands and real elections caused. Excludes pre-votes, heartbeats and
-    /// appends for a leader's empty entry.
+    /// The subset of `calls` that was caused by commands and by real elections. It excludes
+    /// pre-votes, heartbeats, and appends that only replicate or commit a new leader's empty entry.
     pub busy_calls: u64,
     /// `busy_calls` by message type.
     pub busy_by_kind: BTreeMap<i32, u64>,

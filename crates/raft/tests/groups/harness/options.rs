@@ -25,7 +25,8 @@ pub struct Options {
     /// Number of entries that compaction retains below a snapshot's index, for slightly lagging
     /// followers.
     pub kept_entries: Index,
-    /// Only every n-th snapshot request succeeds. The others find it still being generated.
+    /// Only every n-th snapshot request succeeds. The others fail as if the snapshot were still
+    /// being generated.
     pub snapshot_every: u64,
     /// Range of the time that a sync takes, in microseconds.
     pub sync_us: (u64, u64),
@@ -33,7 +34,7 @@ pub struct Options {
     pub apply_us: (u64, u64),
     /// Maximum clock drift in either direction, in parts per million.
     pub drift_ppm: u64,
-    /// Whether the sender is notified of lost requests, as by a broken connection.
+    /// Whether the sender is notified of a lost request, as it would be if a real connection broke.
     pub reports_failures: bool,
     /// Whether the service's latest applied state may survive a crash, instead of only its last
     /// checkpoint.

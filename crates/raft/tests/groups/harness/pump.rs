@@ -279,8 +279,8 @@ impl Group {
         let Some(process) = server.process.as_mut() else {
             return;
         };
-        // Report the applied index first. To the replica, a log that is compacted past its applied
-        // index would look like a newly installed snapshot.
+        // Report the applied index before compacting. Otherwise the log would be compacted past the
+        // replica's applied index, which the replica would mistake for a newly installed snapshot.
         process.node.advance_apply_to(entry.index);
         let checkpoint = Rc::new(process.service.checkpoint());
         let truncated = server.disk.current(|log| {

@@ -27,8 +27,9 @@ const LOG_BYTES_MAX: usize = 2_000;
 /// commands, and empty entries.
 const LOG_ENTRIES_MAX: usize = 3 * SNAPSHOT_INTERVAL as usize;
 /// Timeout for agreeing on one command, and for all servers to converge. It is three times the
-/// timeout in MIT 6.824, because pre-vote doubles an election's round trips, and few elections
-/// succeed in the unreliable Figure 8 scenario, where most responses are up to two seconds late.
+/// timeout in MIT 6.824, to allow for the unreliable Figure 8 scenario. There, most responses are
+/// up to two seconds late, and pre-vote doubles an election's round trips, so few elections
+/// succeed.
 const AGREEMENT_TIMEOUT: Duration = Duration::from_secs(30);
 /// Polling interval of a waiting client.
 const POLL: Duration = Duration::from_millis(20);
@@ -36,8 +37,8 @@ const POLL: Duration = Duration::from_millis(20);
 /// Limits for a scenario, taken from published runs of the original MIT 6.824 test.
 #[derive(Clone, Copy, Debug)]
 pub struct Baseline {
-    /// Minimum duration of the scenario in seconds. If two runs were published, this is the
-    /// duration of the longer run.
+    /// Minimum duration of the scenario in seconds. If results of two runs of the original test
+    /// were published, this is the duration of the longer run.
     pub seconds: f64,
     /// Limit on RPCs per command, as the (calls, commands) of the most efficient published run.
     pub limit: Option<(u64, u64)>,
@@ -113,7 +114,7 @@ impl Scenario {
         self.group.servers.len()
     }
 
-    /// Returns the server `steps` after `id`, wrapping around.
+    /// Returns the ID of the server that is `steps` positions after server `id`, wrapping around.
     pub fn after(&self, id: PeerId, steps: u64) -> PeerId {
         (id - 1 + steps) % self.servers() as u64 + 1
     }

@@ -1,8 +1,9 @@
 //! Tests that no malformed message makes a node panic, roll back its state or stop working.
 //!
-//! The messages consist of boundary values and are sent to a node in each role, from tables here
-//! and at random in `random`. A peer that lies convincingly can of course corrupt the group, but a
-//! message must never crash a node or make its own state inconsistent.
+//! The messages consist of boundary values, and are sent to a node in each role. This module lists
+//! them in tables, and `random` generates them at random. A peer that sends plausible but false
+//! messages can of course corrupt the group, but a message must never crash a node or make its own
+//! state inconsistent.
 
 mod random;
 

@@ -40,7 +40,8 @@ fn any_entry() -> impl Strategy<Value = Entry> {
     })
 }
 
-/// Generates entries. Half of the lists are consecutive, as message validation requires.
+/// Generates lists of entries. Half of the lists have consecutive indexes, which message validation
+/// requires.
 fn any_entries() -> impl Strategy<Value = Vec<Entry>> {
     let list = proptest::collection::vec(any_entry(), 0..4);
     (list, any::<bool>(), edge(), edge()).prop_map(|(mut list, joined, first, term)| {

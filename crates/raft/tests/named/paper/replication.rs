@@ -94,7 +94,8 @@ fn leader_commits_once_a_majority_acknowledges() {
     }
 }
 
-/// Section 5.3: a commit covers all entries before it, also those of earlier leaders.
+/// Section 5.3: committing an entry also commits all preceding entries, including those of earlier
+/// leaders.
 #[test]
 fn leader_commits_all_preceding_entries_with_its_own() {
     let cases: [&[Term]; 4] = [&[], &[2], &[1, 2], &[1]];
@@ -233,7 +234,7 @@ fn leader_syncs_each_follower_log_with_its_own() {
     ];
     for terms in followers {
         let voters = [1, 2, 3];
-        // Node 3 only supplies a vote, so that node 2 alone shows how the leader repairs a log.
+        // Node 3 only supplies a vote. The test observes how the leader repairs the log of node 2.
         let mut net = Network::with(vec![
             Some(Node::at(1, &voters, 8, 0, leader_terms, 10)),
             Some(Node::at(2, &voters, 7, 0, terms, 0)),
