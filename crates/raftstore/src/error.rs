@@ -107,8 +107,8 @@ pub enum Error {
         limit_bytes: u64,
     },
     /// The result of a read exceeds the maximum response size. The client must request fewer rows
-    /// or keys. The protocol has no region error for this, so it is sent as RaftEntryTooLarge,
-    /// which existing clients report without retrying.
+    /// or keys. TiKV's protocol has no region error for this case, so it is sent as
+    /// RaftEntryTooLarge, which TiKV clients return to the application without retrying.
     #[error(
         "region {region_id}: the response is larger than {limit_bytes} bytes \
          (store.max-answer-size): request fewer rows or keys at a time"

@@ -1,4 +1,5 @@
-//! Errors of reads and of applying entries. Except for a damaged file, they stop the process.
+//! Errors that occur while reading data or applying entries. All of them stop the process, except
+//! those that are caused by a damaged file.
 
 use strata_storage::raw_value;
 
@@ -19,7 +20,8 @@ pub enum ReadError {
 }
 
 impl ReadError {
-    /// Describes the damaged file that caused the error, in which case the store continues.
+    /// If a damaged file caused the error, returns a description of the damage. The store keeps
+    /// running after such an error.
     pub(crate) fn damage(&self) -> Option<&str> {
         match self {
             ReadError::Storage(error) => error.damage(),
@@ -65,7 +67,7 @@ pub enum ApplyError {
         /// Index of the entry.
         index: u64,
     },
-    /// The store has no frozen replica of the region that an entry absorbs.
+    /// An entry absorbs the source of a merge, but this store has no frozen replica of that source.
     #[error("region {region_id}: cannot absorb region {source_id}, which is not frozen here")]
     SourceMissing {
         /// The region.

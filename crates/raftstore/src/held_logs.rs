@@ -9,10 +9,10 @@
 //! * Together, a store's oversized logs may use half of the free space above `store.reserve-space`,
 //!   up to [`HELD_LOG_BYTES_MAX`].
 //! * This space is allocated first come, first served. A follower needs the whole log after its
-//!   snapshot, so with equal shares all regions could run out at once, and none would recover. The
-//!   log that has been retained longest may use all of the space, the next log whatever is left,
-//!   and so on. When space runs short, the newest log is compacted first. Age is measured by the
-//!   leader's wall clock, so all stores agree on the order.
+//!   snapshot, so if all logs had equal shares, they could all reach their limits at once, and no
+//!   follower would recover. The log that has been retained longest may use all of the space, the
+//!   next log whatever is left, and so on. When space runs short, the newest log is compacted
+//!   first. Age is measured by the leader's wall clock, so all stores agree on the order.
 //!
 //! See `peer::compact_log` for when a log is retained and when it is compacted.
 
@@ -24,9 +24,9 @@ use parking_lot::Mutex;
 
 /// Maximum total size of the logs that a store retains for recovering followers.
 pub const HELD_LOG_BYTES_MAX: u64 = 4 << 30;
-/// The logs may use the free space above the reserve, divided by this number.
+/// Together, the retained logs may use the free space above the reserve divided by this number.
 const FREE_SPACE_PARTS: u64 = 2;
-/// A log is no longer tracked if its limit has not been requested for this long.
+/// A log is no longer tracked if `capacity_for` has not been called for it for this long.
 const FORGOTTEN_AFTER: Duration = Duration::from_secs(10);
 
 /// Divides a store's disk space among the Raft logs that are retained for followers recovering from
@@ -76,8 +76,9 @@ impl HeldLogs {
     }
 
     /// Returns the size up to which a region's log may grow on this store. If the log already
-    /// exceeds `ordinary` bytes, its size is also deducted from the limits of newer logs, until the
-    /// caller stops asking about it.
+    /// exceeds `ordinary` bytes, it is also tracked, and its size is deducted from the limits of
+    /// newer logs. The tracking ends if this function is not called for the log for
+    /// `FORGOTTEN_AFTER`.
     pub(crate) fn capacity_for(&self, now: Duration, log: LongLog, ordinary: u64) -> u64 {
         let mut logs = self.logs.lock();
         logs.retain(|_, log| now < log.asked_at + FORGOTTEN_AFTER);

@@ -39,9 +39,10 @@ pub const RESTORE_LEVEL: u64 = 5;
 pub const ROLLBACK_POINTER_LEVEL: u64 = 6;
 /// Minimum level at which region 1 can hold a random cluster ID for clients.
 pub const CLIENT_CLUSTER_ID_LEVEL: u64 = 6;
-/// Minimum level for pulses. Older versions would close the stream that carries one.
+/// Minimum level for pulses. An older version would close the stream when it received a pulse.
 pub const PULSE_LEVEL: u64 = 7;
-/// Minimum level at which idle regions sleep. Older versions would campaign without heartbeats.
+/// Minimum level at which idle regions sleep. A sleeping leader sends no heartbeats, so followers
+/// on an older version would start an election.
 pub const SLEEP_LEVEL: u64 = 8;
 /// Minimum level for region merges. Older versions do not know the commands.
 pub const MERGE_LEVEL: u64 = 9;

@@ -1,9 +1,10 @@
 //! Which stores are running. Sleeping regions rely on this instead of heartbeats (`peer::sleep`).
 //!
-//! There are two thresholds. After an election timeout without pulses, a store is *late*, which
-//! wakes only the regions in use. After a few seconds, it is no longer *alive*, which wakes idle
-//! regions too. The reason is that a busy machine sometimes delays pulses. If a short delay woke
-//! every region, the extra work would delay the pulses further.
+//! There are two thresholds. After an election timeout without pulses, a store is *late*, and only
+//! the regions that are in use wake up. After a few seconds without pulses, the store is no longer
+//! *alive*, and idle regions wake up too. Idle regions wait longer because a busy machine sometimes
+//! delays pulses. If a short delay woke every region, the extra work would delay the pulses
+//! further.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 /// which is never 0.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Liveness {
-    /// This store's boot number once the cluster level allows regions to sleep, and 0 before.
+    /// This store's boot number, or 0 until the cluster level allows regions to sleep.
     pub own_boot: u64,
     /// The boot number of each other store that is alive.
     pub boots: BTreeMap<u64, u64>,

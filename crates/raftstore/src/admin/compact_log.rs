@@ -4,8 +4,9 @@
 use strata_proto::raft_cmdpb::CompactLogRequest;
 use strata_proto::stratapb::RaftApplyState;
 
-/// Returns false for a command that would move the truncated index backwards, or to an unapplied
-/// index. Such a command is harmless, because a leader may propose the same compaction twice.
+/// Advances the truncated index and term. Returns false, and changes nothing, if the command would
+/// not advance the truncated index or would move it to an unapplied index. Such a command is not
+/// treated as an error, because a leader may propose the same compaction twice.
 pub(super) fn compact_log(state: &mut RaftApplyState, request: &CompactLogRequest) -> bool {
     // The applied index is already that of the CompactLog entry. An entry cannot compact itself, so
     // the compact index must be lower.

@@ -3,7 +3,8 @@
 //!
 //! 1. The gate validates a request (`check_admin_form`), which then waits in the `queue`.
 //! 2. The leader turns it into a command (`prepare_admin`), and proposes that in an entry of its
-//!    own (`propose_admin`). The leader's own commands, such as compactions, have no request.
+//!    own (`propose_admin`). Commands that the leader initiates itself, such as log compactions,
+//!    skip step 1.
 //! 3. Every replica applies the entry (`apply_admin`).
 //! 4. The shard handles the resulting change (`on_region_change`, `on_applied_without_peer`).
 //!
@@ -122,7 +123,8 @@ impl<E: Engine> Peer<E> {
                     .prepare_merge(context, request)?
                     .map(AdminCommand::Merge));
             }
-            // Callers retry this error, whereas they treat `ServerIsBusy` as final.
+            // Refuse other changes during a merge. Use `NotLeader`, because callers retry that
+            // error, whereas they treat `ServerIsBusy` as final.
             _ if self.is_merging() => {
                 let leader = None;
                 return Err(Error::NotLeader { region_id, leader });
@@ -138,7 +140,8 @@ impl<E: Engine> Peer<E> {
             } => {
                 let mut split = split::region::prepare_split(&self.region, keys, ids.clone())
                     .map_err(|cause| InvalidRequest::Split { region_id, cause })?;
-                // Older versions would drop the field, so the replicas' regions would differ.
+                // Set the field only if all stores support merges. Older versions would ignore it,
+                // so their region records would differ from those of the other replicas.
                 if context.options.cluster_level.get() >= crate::level::MERGE_LEVEL {
                     split.strata_keep_until_ms = *keep_until_ms;
                 }
@@ -235,8 +238,8 @@ impl<E: Engine> Shard<E> {
 }
 
 impl<E: Engine> ApplyBatch<'_, E> {
-    /// Applies an admin entry, which the apply state already records as applied. `command` is
-    /// `None` for a conf change entry, which carries the command in its context.
+    /// Applies an admin entry. The caller has already advanced the applied index to this entry.
+    /// `command` is `None` for a conf change entry, which carries the command in its context.
     pub(crate) fn apply_admin(
         &mut self,
         peer: &mut ApplyPeer,
@@ -261,7 +264,8 @@ impl<E: Engine> ApplyBatch<'_, E> {
         if let (AdminCommand::ChangePeers(changes), Some(conf)) = (&admin, &conf) {
             let expected = raft_change_of(changes);
             if (expected.transition, &expected.changes) != (conf.transition, &conf.changes) {
-                // Applying both would give the Raft core and the region different memberships.
+                // The entry's conf change and its admin command disagree. Applying both would give
+                // the Raft core and the region different memberships.
                 return Err(corrupt());
             }
         }

@@ -1,11 +1,13 @@
 //! Decides when a leader proposes each admin command.
 //!
-//! A region has at most one waiting request. It is proposed once all earlier changes have been
-//! applied and the region has left any joint membership, or refused after `park_time`.
+//! A region has at most one waiting request. The request is proposed once all earlier changes have
+//! been applied and the region has left any joint membership. If that takes longer than
+//! `park_time`, the request is refused.
 //!
-//! Invariant: the leader's own commands neither wait for that request nor take its place. The
-//! request may be waiting for the region to leave its joint membership, and the log must be
-//! compacted however long a change takes.
+//! Invariant: commands that the leader initiates itself neither wait behind that request nor
+//! replace it in the queue. There are two reasons. The request may itself be waiting for the
+//! leader's command that exits a joint membership. Also, the log must be compacted however long a
+//! change takes.
 
 use strata_planted::planted;
 use strata_storage::Engine;
@@ -91,8 +93,9 @@ impl<E: Engine> Peer<E> {
             Ok(None) => self.admin.waiting = Some(pending),
             Err(error) => {
                 if matches!(body, RequestBody::Merge(_)) {
-                    // Report again, because the scheduler may have acted on an outdated report that
-                    // arrived out of order.
+                    // The merge step was refused. Report the region again, because the scheduler
+                    // may have requested the step based on an outdated report that arrived out of
+                    // order.
                     self.report_if_leader(context);
                 }
                 context.out.replies.push((pending.reply, Err(error)));

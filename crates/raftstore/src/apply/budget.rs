@@ -2,10 +2,10 @@
 //!
 //! * A batch accepts no more entries once its writes and responses reach `batch_bytes`.
 //! * A quick batch is one that a Raft shard applies inline, on its own task, which must not block.
-//!   Such a batch also ends before the first entry whose size does not predict its cost: a one-byte
-//!   append rewrites a whole value, a compare-and-swap reads a value, a range deletion looks up its
-//!   keys, the first session command loads the region's session table, and a conf change or admin
-//!   command may change the region.
+//!   Such a batch also ends before the first entry that may be expensive despite being small: a
+//!   one-byte append rewrites a whole value, a compare-and-swap reads a value, a range deletion
+//!   looks up its keys, the first session command loads the region's session table, and a conf
+//!   change or admin command may change the region.
 
 use strata_proto::eraftpb::{Entry, EntryType};
 use strata_proto::stratapb::data_command::Body;

@@ -39,9 +39,9 @@ pub(crate) struct CommandContext<'a, E> {
     pub clock_ms: u64,
     /// Index of the entry.
     pub index: u64,
-    /// Whether a command that needs a value in a damaged file may fail without halting the replica.
-    /// True only if the region has no other replica, and the entry is certainly not being replayed
-    /// after a restart.
+    /// Whether a command that needs a value from a damaged file may simply fail, instead of halting
+    /// the replica. True only if the region has no other replica, and the entry is certainly not
+    /// being replayed after a restart.
     pub may_skip: bool,
 }
 
@@ -132,7 +132,8 @@ impl<E: Engine> CommandContext<'_, E> {
                 Ok(CommandOutcome::Refused)
             }
         };
-        // These commands read before they write, so a failed one has changed nothing.
+        // These commands do all their reads before their first write, so a command that fails on a
+        // read has changed nothing.
         outcome.or_else(|cause| match cause.damage() {
             Some(damage) if self.may_skip => Ok(CommandOutcome::Unreadable(damage.to_owned())),
             _ => Err(cause),

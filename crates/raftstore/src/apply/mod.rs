@@ -15,13 +15,14 @@
 //! * The result depends only on the log, not on this store's clock, role or clients. Replicas that
 //!   have applied the same entries hold the same bytes.
 //! * A region's entries arrive without gaps. A gap stops the process.
-//! * A batch ends after the entry that fills it. It is measured by what the entries write, not by
-//!   their size, because an Append command rewrites the whole value. Batch boundaries only limit
-//!   memory use and do not affect results.
+//! * A batch ends after the entry that fills it. The batch's size is the amount of data that the
+//!   entries write, not the size of the entries, because an Append command rewrites the whole
+//!   value. Batch boundaries only limit memory use and do not affect results.
 //! * A refused command changes nothing and does not affect the commands after it.
-//! * An entry that needs a damaged file is undone, and the replica halts before it, because the
-//!   other replicas execute it (rule `unreadable-entry-halts`). If the region has no other replica,
-//!   only the affected command fails.
+//! * If an entry needs a damaged file, its changes are undone and the replica halts before that
+//!   entry. Skipping the entry would make the replica diverge, because the other replicas execute
+//!   it (rule `unreadable-entry-halts`). If the region has no other replica, only the affected
+//!   command fails.
 //!
 //! See also: `message::apply` (input and output), `command` (data commands), `crate::admin` (admin
 //! commands), `budget` (batch size), `overlay` (reading from the batch) and `sessions`
@@ -109,7 +110,8 @@ impl ApplyShard {
         self.peers.insert(peer.region.id, peer);
     }
 
-    /// Sets the merge status of a newly added region to the one that is stored on disk.
+    /// Sets the merge status of a newly added region. The caller passes the status that is stored
+    /// on disk.
     pub fn set_merge(&mut self, region_id: u64, status: MergeStatus) {
         if let Some(peer) = self.peers.get_mut(&region_id) {
             peer.set_merge(status);
@@ -119,7 +121,7 @@ impl ApplyShard {
     /// Executes tasks into one batch until the batch is full. Always executes at least one entry.
     ///
     /// # Errors
-    /// See [`ApplyError`]. No output may be used, and the process must stop.
+    /// See [`ApplyError`]. The caller must not use any output, and the process must stop.
     ///
     /// # Panics
     /// If entries of a region are missing, or a task names a region that was not added.
@@ -378,7 +380,7 @@ impl<E: Engine> ApplyBatch<'_, E> {
         Ok(None)
     }
 
-    /// Applies an entry, and responds to the requests in `waiting` unless it fails.
+    /// Applies an entry. On success, also responds to the requests in `waiting`.
     fn apply_entry(
         &mut self,
         peer: &mut ApplyPeer,
@@ -424,12 +426,14 @@ impl<E: Engine> ApplyBatch<'_, E> {
             self.refuse(take(waiting), &Error::EpochNotMatch { region_id, current });
             return Ok(());
         }
-        // If no request waits for the entry, it may be a replay. A client may then already have its
-        // outcome, so no command may be skipped.
+        // If no request waits for the entry, the entry may be a replay after a restart. A client
+        // may then already have been told the entry's outcome, so no command may be skipped.
         let may_skip = peer.region.peers.len() == 1 && !waiting.is_empty();
         let outcomes = self.execute_all(peer, entry.index, &command.commands, may_skip)?;
         if may_skip && (outcomes.iter()).any(|one| matches!(one, CommandOutcome::Unreadable(_))) {
-            // Sync the batch, because a replay could not repeat this outcome.
+            // A command was skipped because its data is unreadable. Sync the batch so that the
+            // entry is never replayed, because a replay never skips commands and so could not
+            // produce the same outcome.
             self.output.durability = Durability::Synced;
         }
         self.response_bytes += outcomes.iter().map(CommandOutcome::bytes).sum::<usize>();

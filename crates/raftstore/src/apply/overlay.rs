@@ -18,8 +18,8 @@ use strata_storage::{Cf, Change, Direction, EngineError, ReadView, Visitor, Writ
 
 use crate::system::{SystemView, SystemViewError, SystemWrites, system_bounds};
 
-/// Minimum size at which an overwritten value is dropped from the batch. Dropping a value leaves a
-/// deletion in its place, so it would save little for smaller values.
+/// Minimum size at which an overwritten value is dropped from the batch. A dropped value is
+/// replaced by a deletion of its key, so dropping a smaller value would save little.
 const SUPERSEDED_BYTES_MIN: usize = 4 << 10;
 
 /// The latest pending change to a key: its position in the batch, and the value (`None` for a
@@ -43,8 +43,9 @@ pub(crate) struct Overlay {
     ranges: Vec<RangeChange>,
     /// Number of changes before the current entry.
     entry_start: usize,
-    /// Positions of overwritten values before `entry_start`. They are dropped only when the entry
-    /// ends, because undoing it could make them current again.
+    /// Positions of the values that earlier entries wrote and the current entry has overwritten.
+    /// These values are dropped only when the current entry ends, because they are needed again if
+    /// it is undone.
     superseded: Vec<usize>,
 }
 
@@ -185,8 +186,8 @@ impl Overlay {
 pub(crate) struct OverlaySystemView<'a, V> {
     overlay: &'a Overlay,
     engine: &'a V,
-    /// The error of the first read that failed on a damaged file. It is kept here, because the
-    /// state machine returns errors only as text.
+    /// The error of the first read that failed on a damaged file. It is kept here because the
+    /// system region's state machine converts errors to text, which loses their type.
     damage: OnceLock<EngineError>,
 }
 

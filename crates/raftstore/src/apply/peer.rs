@@ -14,11 +14,13 @@ pub(crate) struct ApplyPeer {
     pub region: Arc<Region>,
     pub state: RaftApplyState,
     pub sessions: SessionTable,
-    /// Set while the region expects a source or is frozen.
+    /// Set while the region takes part in a merge, as a target that expects a source or as a frozen
+    /// source.
     pub merge: Option<Box<MergeStatus>>,
     /// Whether an entry has removed this store's peer. Later entries are not applied on this store.
     pub removed: bool,
-    /// Whether the next entry needs a damaged file. Later entries are dropped.
+    /// Whether the replica has halted because its next entry needs a damaged file. Later entries
+    /// are dropped.
     pub(super) is_halted: bool,
 }
 
@@ -42,9 +44,9 @@ impl ApplyPeer {
         (self.merge.as_ref()).is_some_and(|merge| merge.frozen.is_some())
     }
 
-    /// Advances the region clock to an entry's time. A frozen region's clock does not advance.
-    /// Otherwise a replica could drop values as expired although they are still live in the merged
-    /// region.
+    /// Advances the region clock to an entry's time. The clock of a frozen merge source does not
+    /// advance. If it did, a replica could drop values as expired although they are still live in
+    /// the merged region.
     pub(crate) fn advance_clock(&mut self, leader_clock_ms: u64) {
         if !self.is_frozen() || planted!(ClockRunsWhileFrozen) {
             self.state.region_clock_ms = self.state.region_clock_ms.max(leader_clock_ms);

@@ -15,8 +15,9 @@ use crate::message::apply::ApplyTask;
 /// them.
 pub(crate) const PREFETCH_KEYS_MAX: usize = 1024;
 
-/// Returns the engine keys that the first commands will read. Skips entries that cannot be decoded,
-/// because apply reports them.
+/// Returns the engine keys that the commands in `tasks` will read, up to the first
+/// `PREFETCH_KEYS_MAX`. Skips entries that cannot be decoded, because that error is reported when
+/// they are applied.
 pub(crate) fn keys_to_read(tasks: &[ApplyTask]) -> BTreeSet<(Cf, Vec<u8>)> {
     let entries = tasks.iter().flat_map(|task| match task {
         ApplyTask::Entries(task) => &task.entries[..],

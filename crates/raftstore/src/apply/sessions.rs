@@ -6,8 +6,8 @@
 //!   session's next number is executed, and its full response is retained. An operation that
 //!   repeats the last number is a retry, and receives the retained response. Any other number is
 //!   refused, as is an unknown session.
-//! * Ownership: with access control, a session belongs to the client user who opened it. For any
-//!   other caller, it does not exist.
+//! * Ownership: with access control, a session belongs to the client user who opened it. Any other
+//!   caller is told that the session is unknown.
 //! * Size limit: a region retains at most a few megabytes of responses. Above that limit, sessions
 //!   with responses are evicted in expiry order. A client that retries an operation of an evicted
 //!   session is told that the outcome is unknown.
@@ -27,15 +27,15 @@
 //! every replica.
 //!
 //! Sessions are ordered by expiry time, then by the entry that last used them, then by ID. The
-//! entry breaks ties, which are common while the leader's clock is behind the region clock, because
-//! the region clock then stands still.
+//! second criterion matters while the leader's clock is behind the region clock: the region clock
+//! then stands still, so many sessions get the same expiry time.
 //!
 //! Invariants:
 //! * Once a batch is written, the records and the in-memory table hold the same sessions with the
 //!   same sequence numbers.
 //! * A refused command changes no session and consumes no sequence number.
 //! * Expired sessions are removed lazily, by the region's next session command, before it reads the
-//!   table. They therefore never affect a result.
+//!   table. An expired session therefore never affects a result.
 //!
 //! See also: `request::limits` (limits) and `client::clerk` (the client side).
 
@@ -198,9 +198,10 @@ impl SessionTable {
 
     /// Decides whether to execute a session operation, or to respond without executing it.
     ///
-    /// An apparent retry is refused if the retained response is a compare-and-swap result but
-    /// `is_compare_and_swap` is false, because the client has then reused the sequence number.
-    /// Treating it as a retry would rewrite the session's record, which may hold a large value.
+    /// An operation that repeats the last sequence number is normally a retry. But if the retained
+    /// response is a compare-and-swap result and `is_compare_and_swap` is false, the client has
+    /// reused the number for another operation, which is refused. Treating that operation as a
+    /// retry would rewrite the session's record, which may hold a large value.
     ///
     /// # Errors
     /// The engine failed or holds corrupt records.
@@ -285,8 +286,9 @@ impl SessionTable {
         }
     }
 
-    /// Enforces the size limit on retained responses before a split. To keep the tables identical,
-    /// every replica must call this, even if its store creates no peer for a new region.
+    /// Enforces the size limit on retained responses before a split. Every replica must call this,
+    /// even if its store creates no peer for a new region, so that the session table stays
+    /// identical on all replicas.
     ///
     /// # Errors
     /// The engine failed or holds corrupt records.
@@ -316,8 +318,9 @@ impl SessionTable {
             .collect()
     }
 
-    /// Deletes all sessions. Marks the empty table as loaded, because a load reads the engine
-    /// directly and would miss the deletion in the pending batch.
+    /// Deletes all sessions. The empty table is marked as loaded. Otherwise the next session
+    /// command would load it from the engine, and would miss the deletion, which is still in the
+    /// pending batch.
     pub(crate) fn clear(&mut self, region_id: u64, overlay: &mut Overlay) {
         let (start, end) = keys::session_range(region_id);
         overlay.batch_mut().delete_range(Cf::Raft, start, end);

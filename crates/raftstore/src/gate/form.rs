@@ -113,9 +113,9 @@ fn check_write(
 }
 
 /// Returns whether the commands restore exactly one pair whose value is within the entry size
-/// limit. Such a request may exceed that limit: appends can grow a value up to the limit, so the
-/// value and its key together may be larger. The entry can still be replicated, because messages
-/// may be twice as large as the limit.
+/// limit. The entry for such a request is allowed to exceed the limit. Appends can grow a value
+/// right up to the limit, so restoring that value together with its key takes a larger entry. The
+/// entry can still be replicated, because messages may be twice as large as the limit.
 fn is_single_load(options: &StoreOptions, commands: &[DataCommand]) -> bool {
     let [
         DataCommand {
@@ -130,7 +130,8 @@ fn is_single_load(options: &StoreOptions, commands: &[DataCommand]) -> bool {
     matches!(&load.pairs[..], [pair] if pair.value.len() <= limit && pair.key.len() <= limit / 2)
 }
 
-/// Returns the size of a command within an entry, including the limits that the leader adds.
+/// Returns the size of a command within an entry, including the limits that the leader attaches to
+/// the command (`attach_limits`).
 pub(crate) fn command_bytes(command: &DataCommand) -> usize {
     let length = command.encoded_len() + attached_bytes(command);
     length + 1 + prost::length_delimiter_len(length)
@@ -206,8 +207,9 @@ fn check_ttl(seconds: u64) -> Result<(), InvalidRequest> {
 }
 
 /// Validates the key of a write. The empty key is refused until the cluster level guarantees that
-/// all stores can apply such writes. Reads of the empty key are always allowed, because clients use
-/// them to probe the first region's leader and would mistake an error for success.
+/// all stores can apply such writes. Reads of the empty key are always allowed. Clients send such
+/// reads to test whether a peer leads the first region, and would mistake a validation error for a
+/// successful test.
 fn check_key(options: &StoreOptions, space: RawSpace, key: &Bytes) -> Result<(), InvalidRequest> {
     if key.is_empty() && options.cluster_level.get() < EMPTY_KEY_LEVEL {
         return Err(InvalidRequest::EmptyKey);

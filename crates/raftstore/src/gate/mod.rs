@@ -7,8 +7,8 @@
 //!   be committed. The gate takes an engine snapshot, checks that the peer's leadership and range
 //!   did not change meanwhile, and serves the read. The calling thread also runs Raft, so it serves
 //!   only point reads that need no disk access.
-//! * Writes and all other requests go to the region's shard, which checks the address again,
-//!   because the published view may be stale by then.
+//! * Writes and all other requests go to the region's shard, which checks the request's region,
+//!   leader, term and epoch again, because the published view may be stale by then.
 //!
 //! All threads share the gate, and it changes no state.
 //!
@@ -172,7 +172,8 @@ impl<E: Engine> Gate<E> {
             leader: entry.leader(),
         };
         let route = match check_address(self.store_id, header, body, &facts) {
-            // Only the shard can tell whether a quiet leader is still running.
+            // A quiet leader sends no periodic heartbeats, and only the shard can tell whether it
+            // is still running. So pass the request to the shard instead of redirecting the client.
             Err(Error::NotLeader { .. }) if entry.view.has_quiet_leader() => Route::NoLeader,
             route => route?,
         };
@@ -343,9 +344,9 @@ impl<E: Engine> Gate<E> {
         }
     }
 
-    /// Serves a single-key get without taking an engine snapshot. That is safe if the key is absent
-    /// or never expires, because the region clock does not have to be read along with it. Returns
-    /// `None` if the normal path is required.
+    /// Serves a single-key get without taking an engine snapshot. The snapshot is needed only to
+    /// read the value and the region clock consistently, so it can be omitted if the key is absent
+    /// or never expires. Returns `None` if the normal path is required.
     fn get_plain(
         &self,
         region: &Region,

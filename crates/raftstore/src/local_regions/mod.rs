@@ -21,8 +21,9 @@ use strata_storage::snapshot::overlaps;
 use view::ViewChanges;
 pub use view::{HeldFor, LaggingPeer, LogHold, PeerNumbers, PeerView};
 
-/// Identifies a state of a store's regions. Take the stamp before computing a result from the
-/// regions. The result then stays valid for as long as the stamp is unchanged.
+/// A version stamp for a store's regions, which tells whether a cached result is outdated. Take the
+/// stamp before computing a result from the regions. The result then stays valid for as long as the
+/// stamp is unchanged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RegionsStamp(u64, u64);
 
@@ -86,7 +87,8 @@ pub struct LocalRegions {
     /// Peers that were created by a message, by region ID. They have no range until their first
     /// snapshot.
     pub creating: OrdMap<u64, Peer>,
-    // Persistent maps share unchanged parts with their copies, so a change stays cheap with 50,000 regions.
+    // These maps are persistent data structures: a copy shares its unchanged parts with the
+    // original, so a change stays cheap even with 50,000 regions.
     by_id: OrdMap<u64, Arc<LocalRegion>>,
     /// Region IDs by start key. Excludes the system region, which has no range.
     by_start: OrdMap<Bytes, u64>,
@@ -213,12 +215,13 @@ impl LocalRegions {
         self.by_start.len()
     }
 
-    /// Returns a stamp that changes with the regions, their terms, leaders and lagging replicas.
+    /// Returns a stamp that changes whenever the regions, or their terms, leaders or lagging
+    /// replicas, change.
     pub fn leaders_stamp(&self) -> RegionsStamp {
         RegionsStamp(self.generation, self.changes.leaders.load(Ordering::SeqCst))
     }
 
-    /// Returns a stamp that changes with the regions and their clocks.
+    /// Returns a stamp that changes whenever the regions or their region clocks change.
     pub(crate) fn clocks_stamp(&self) -> RegionsStamp {
         RegionsStamp(self.generation, self.changes.clocks.load(Ordering::SeqCst))
     }

@@ -11,8 +11,8 @@
 //!    updates `LocalRegions`, and the scheduler receives a report. A removed peer is destroyed
 //!    (`destroy`).
 //! 5. Once a joint membership is applied and no other change is pending, the leader proposes the
-//!    conf change that leaves it, and retries on every tick. A new or restarted leader does the
-//!    same.
+//!    conf change that exits the joint membership, and retries on every tick. A new or restarted
+//!    leader does the same.
 //!
 //! Invariants:
 //! * A region has at most one unapplied change.
@@ -80,9 +80,9 @@ impl<E: Engine> Peer<E> {
     }
 
     /// Returns whether a majority of the voters in `next` can commit entries without first
-    /// receiving a snapshot, based on their match indexes. Always true if the region currently has
-    /// a single voter. Otherwise a second voter could never be added, because it has no match index
-    /// yet.
+    /// receiving a snapshot, judging by their match indexes. Always returns true if the region
+    /// currently has a single voter. Without that exception, a second voter could never be added,
+    /// because a new peer has no match index yet.
     fn majority_is_caught_up(&self, next: &Region) -> bool {
         let voters = conf_state_of(&self.region).voters.len();
         let Ok(membership) = Membership::from_conf_state(&conf_state_of(next)) else {
@@ -190,8 +190,8 @@ pub(super) fn changes_of(request: &ChangePeerV2Request) -> Option<Vec<PeerChange
     request.changes.iter().map(change).collect()
 }
 
-/// Returns the conf change for the Raft core. Several changes use an explicit transition, so
-/// leaving the joint membership takes a separate entry.
+/// Returns the conf change for the Raft core. A list of several changes uses an explicit joint
+/// transition, so exiting the joint membership takes a separate entry.
 pub(super) fn raft_change_of(changes: &[PeerChange]) -> ConfChangeV2 {
     let transition = if changes.len() > 1 {
         ConfChangeTransition::Explicit

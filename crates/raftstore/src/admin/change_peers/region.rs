@@ -3,8 +3,9 @@
 //!
 //! A single change takes one step. Multiple changes enter a joint membership: a new voter becomes
 //! an `IncomingVoter`, a demoted voter becomes a `DemotingVoter`, and entries need both majorities
-//! until the region leaves the joint membership. `conf_ver` increases by the number of changes. On
-//! leaving, it increases by the number of peers whose role changes, as in TiKV.
+//! until the region leaves the joint membership. `conf_ver` increases by the number of changes.
+//! When the region leaves the joint membership, `conf_ver` increases again, by the number of peers
+//! whose role changes, as in TiKV.
 //!
 //! Invariants:
 //! * The roles determine the membership, so a replica that starts from the stored region has the
@@ -63,8 +64,9 @@ pub(crate) fn change_region(
         apply_change(&mut next, change, joint)?;
     }
     if joint && !is_joint(&next) {
-        // Only learners changed. A joint membership is recorded in the voters' roles, so the region
-        // would not show that Raft has entered one.
+        // Refuse a joint change that affects only learners. The region records a joint membership
+        // only in its voters' roles, so it would not show that the Raft core has entered a joint
+        // membership.
         return Err(PeerChangeError::OnlyLearners);
     }
     let votes = |peer: &Peer| matches!(peer.role(), PeerRole::Voter | PeerRole::IncomingVoter);

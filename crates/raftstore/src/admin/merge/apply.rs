@@ -47,7 +47,8 @@ impl<E: Engine> ApplyBatch<'_, E> {
             Step::Absorb => self.absorb(peer, &attempt, command)?,
             Step::Release | Step::Unspecified => {}
         }
-        // The target may already have replaced a sealed source's record with a tombstone.
+        // `Seal` does not write the source's record, because the target on this store may already
+        // have applied `Absorb` and replaced that record with a tombstone.
         if step != Step::Seal || planted!(SealWritesRecord) {
             let state = live_region_state(&peer.region, &next);
             write_region_state(self.overlay.batch_mut(), &state);
@@ -91,19 +92,20 @@ impl<E: Engine> ApplyBatch<'_, E> {
             ..(*peer.region).clone()
         });
         if !planted!(TargetClockKept) {
-            // Values that have expired in the source must not reappear.
+            // Take the later of the two region clocks, so that values that have expired in the
+            // source do not reappear.
             peer.state.region_clock_ms = peer.state.region_clock_ms.max(command.source_clock_ms);
         }
         if !planted!(SessionsSurviveMerge) {
-            // A split copies each session to both regions, so the target's copy is outdated if the
-            // session has since been used in the source. The source's sessions are deleted when it
-            // is destroyed.
+            // Delete the target's sessions. A split copies each session to both regions, so the
+            // target's copy is outdated if the session has since been used in the source. The
+            // source's sessions are deleted when the source is destroyed.
             peer.sessions.clear(peer.region.id, &mut self.overlay);
         }
         Ok(())
     }
 
-    /// Reads this store's replica of the source, if it is frozen for the attempt.
+    /// Reads this store's replica of the source, if that replica is frozen for this merge attempt.
     fn frozen_source(&mut self, attempt: &MergeAttempt) -> Result<Option<Region>, ReadError> {
         let key = keys::region_state(attempt.source_id);
         let Some(stored) = self.overlay.get(self.kv, Cf::Raft, &key)? else {

@@ -3,9 +3,10 @@
 //!
 //! 1. A frozen peer, which no longer serves reads, passes a job to the log GC worker.
 //! 2. The worker checks in the data engine that the source is frozen and that the target expects
-//!    it. It then makes the engine durable, once for all waiting merges. If the check fails, the
-//!    peer's next tick repeats the job.
-//! 3. A follower names the attempt in its heartbeat responses from then on.
+//!    it. The worker then flushes the data engine, once for all waiting merges. If the check fails,
+//!    the peer's next tick repeats the job.
+//! 3. From then on, a follower confirms the merge attempt by including it in its heartbeat
+//!    responses.
 //!
 //! A confirmation stays true until the source thaws, which ends the attempt.
 
@@ -21,7 +22,8 @@ use crate::message::job::RegionJob;
 use crate::peer::Peer;
 use crate::peer::context::StepContext;
 
-/// Part of the `extra_ctx` of a heartbeat response. `LogCapacity` uses the lower tags.
+/// A replica's confirmation of a merge attempt, sent in the `extra_ctx` of a heartbeat response.
+/// `LogCapacity` is encoded in the same bytes, and uses the lower protobuf tags.
 #[derive(Clone, Copy, PartialEq, prost::Message)]
 struct Confirmation {
     #[prost(message, optional, tag = "3")]
@@ -40,7 +42,8 @@ pub(crate) fn may_confirm(kv: &impl ReadView, attempt: &MergeAttempt) -> Result<
 }
 
 impl<E: Engine> Peer<E> {
-    /// Asks the log GC worker to confirm the attempt that this peer is frozen for, if necessary.
+    /// If this peer is frozen and has not confirmed the merge attempt yet, asks the log GC worker
+    /// to check that it may confirm.
     pub(super) fn maybe_confirm(&mut self, context: &mut StepContext<'_>) {
         if let Some(merge) = &mut self.merge
             && let Some(attempt) = merge.status.frozen
@@ -86,8 +89,8 @@ impl<E: Engine> Peer<E> {
         }
     }
 
-    /// Returns whether every replica has confirmed. A majority is not enough, because any other
-    /// replica may still hold a lease, or lose the freeze in a crash.
+    /// Returns whether every replica has confirmed. A majority is not enough, because a replica
+    /// that has not confirmed may still hold a lease, or may lose its frozen state in a crash.
     pub(super) fn is_confirmed(&self) -> bool {
         let count = self.merge.as_ref().map_or(0, |merge| merge.confirmed.len());
         let members = self.region.peers.len();

@@ -1,10 +1,11 @@
 //! Removes a source replica that is left over after a merge. This happens if the target's replica
-//! has left the store, or if it receives a snapshot that was taken after a later split and so no
-//! longer covers the source's range.
+//! has been removed from the store. It also happens if the target's replica catches up from a
+//! snapshot that no longer covers the source's range, because the merged region has split again.
 //!
-//! Any region that supersedes the source proves that the merge has happened. The scheduler looks
-//! for such a region in its directory when the leftover peer asks. The store FSM checks whether a
-//! message that it holds back comes from such a region.
+//! A region supersedes the source if it has a higher version and contains the source's last key.
+//! Any such region proves that the merge has happened. The scheduler looks for such a region in its
+//! directory when the leftover peer asks. The store FSM checks whether a message that it holds back
+//! comes from such a region.
 
 use strata_planted::planted;
 use strata_proto::metapb::{Peer as PeerMeta, Region};
@@ -28,8 +29,8 @@ pub fn merged_message(region_id: u64, peer: Option<PeerMeta>) -> RaftMessage {
     }
 }
 
-/// Returns the tombstone of an absorbed source. It has the source's final epoch, so no message can
-/// create another peer.
+/// Returns the tombstone of an absorbed source. The tombstone has the source's final epoch, so no
+/// message can create a new peer of the source on this store.
 pub(crate) fn tombstone_of_source(source: &Region) -> RegionLocalState {
     RegionLocalState {
         state: PeerState::Tombstone.into(),
@@ -38,8 +39,8 @@ pub(crate) fn tombstone_of_source(source: &Region) -> RegionLocalState {
     }
 }
 
-/// If a held message comes from a region that supersedes a frozen replica on this store, returns
-/// the message that tells this replica that it was absorbed.
+/// Checks whether the held-back message `held` comes from a region that supersedes a frozen replica
+/// on this store. If so, returns a message that tells the frozen replica that it was absorbed.
 pub(crate) fn superseded_by(
     local_regions: &LocalRegions,
     held: &RaftMessage,
@@ -65,15 +66,16 @@ impl<E: Engine> Peer<E> {
     /// responsible for that (rule `source-goes-with-target`).
     pub(crate) fn on_merged_away(&mut self, context: &mut StepContext<'_>) {
         if let Some(attempt) = self.merge_status().frozen {
-            // Read from the data engine, because the target peer's in-memory state may be newer or
-            // older. Read the target before the source: if `Absorb` is applied between the two
-            // reads, the second read finds the source's tombstone.
+            // Read from the data engine, because the target peer's in-memory state may be ahead of
+            // the stored state or behind it. Read the target before the source: if `Absorb` is
+            // applied between the two reads, the second read finds the source's tombstone.
             let is_expected = match self.read_neighbour(attempt.target_id) {
                 Ok(target) => target.is_some_and(|(_, status)| status.expects == Some(attempt)),
                 Err(_) => true,
             };
-            // If the tombstone is written, the store FSM starts the destruction once it has widened
-            // the target. Starting earlier would clear the target's data.
+            // If the source's tombstone is already written, do not destroy the peer here. The store
+            // FSM does that after it has widened the target. Destroying the peer earlier would
+            // clear data that belongs to the target.
             let is_live = matches!(self.read_neighbour(self.region.id), Ok(Some(_)));
             if !is_live || is_expected && !planted!(SourceRemovedWhileExpected) {
                 return;

@@ -1,9 +1,11 @@
-//! Merges a region, the *source*, into its right neighbour, the *target*. Both must have only
-//! voters, on the same stores, so no data moves. The target keeps serving throughout.
+//! Merges a region, the *source*, into its right neighbour, the *target*. Both regions must have
+//! their voters on the same stores and have no learners, so no data moves. The target keeps serving
+//! throughout.
 //!
 //! The source's epoch and the target's version identify an attempt. Each step is an entry that the
-//! Raft core treats like a conf change. The leader validates it against its store's replica of the
-//! other region (`propose`), and every replica checks it again against its own log (`apply`).
+//! Raft core treats like a conf change. The leader validates the step against its store's replica
+//! of the other region (`propose`). Every replica checks the step again against the state that its
+//! own log has produced (`apply`).
 //!
 //! | step | log | effect |
 //! |---|---|---|
@@ -15,18 +17,19 @@
 //! | `Release` | target | stops expecting a source that has ended the attempt |
 //!
 //! The scheduler requests all steps but `Seal`, possibly late or twice. The source's leader
-//! proposes `Seal` once all replicas have confirmed. It proposes `Thaw` if the confirmations time
-//! out, which they do immediately on a new leader. The target's leader proposes `Absorb` when the
-//! source on its store is sealed. A store that misses `Absorb` receives a snapshot of the target
-//! instead, or finds out that the source is gone (`leftover`).
+//! proposes `Seal` once all replicas have confirmed. It proposes `Thaw` if the confirmations do not
+//! arrive in time. A newly elected leader does not wait for them. The target's leader proposes
+//! `Absorb` when the source on its store is sealed. A store that misses `Absorb` receives a
+//! snapshot of the target instead, or finds out that the source is gone (`leftover`).
 //!
 //! Invariants:
 //! * If the source is sealed, each of its replicas is durably frozen or destroyed, and the target
 //!   on the same store durably expects it or has absorbed it (rule `frozen-before-confirm`).
-//! * While a store's target can still apply `Absorb`, the store keeps the source. Its tombstone is
-//!   in the batch that widens the target (rule `source-goes-with-target`). So `Absorb` never waits
-//!   for another region, not even in a replay.
-//! * A region's end key never changes, and the version of a key's owner only rises.
+//! * While a store's target can still apply `Absorb`, the store keeps the source. The source's
+//!   tombstone is in the batch that widens the target (rule `source-goes-with-target`). So `Absorb`
+//!   never waits for another region, not even in a replay.
+//! * A region's end key never changes, and the version of the region that contains a given key
+//!   never decreases.
 
 mod apply;
 pub(crate) mod confirm;

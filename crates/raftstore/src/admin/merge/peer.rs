@@ -15,13 +15,15 @@ use crate::peer::context::StepContext;
 use crate::peer::state::merge::Merging;
 use crate::shard::Shard;
 
-/// How long a frozen source waits for confirmations, unless two election timeouts are longer.
+/// How long a frozen source waits for confirmations. The actual wait is at least two election
+/// timeouts.
 const FREEZE_TIME: Duration = Duration::from_secs(1);
-/// Maximum interval at which a frozen peer asks the scheduler whether it was merged away.
+/// Maximum interval at which a frozen peer asks the scheduler whether its region was absorbed.
 const ASK_INTERVAL: Duration = Duration::from_secs(5);
 
 impl<E: Engine> Peer<E> {
-    /// Returns whether this peer expects a source or is frozen.
+    /// Returns whether this peer takes part in a merge, as a target that expects a source or as a
+    /// frozen source.
     pub fn is_merging(&self) -> bool {
         self.merge.is_some()
     }
@@ -86,7 +88,9 @@ impl<E: Engine> Peer<E> {
         });
     }
 
-    /// Runs on every tick.
+    /// Runs on every tick of a merging peer. A frozen source retries its confirmation, and
+    /// periodically asks the scheduler whether it was absorbed. A target schedules a check for
+    /// whether its source is sealed.
     pub(crate) fn tick_merge(&mut self, context: &mut StepContext<'_>) {
         let Some(merge) = &mut self.merge else {
             return;
@@ -96,8 +100,8 @@ impl<E: Engine> Peer<E> {
             context.options.stale_time().min(ASK_INTERVAL),
         );
         merge.checks_source = true;
-        // Ask even if there is a leader, because the leftover replicas of an absorbed region can
-        // keep a leader among themselves forever.
+        // Ask the scheduler even if this peer has a leader, because the leftover replicas of an
+        // absorbed region can keep a leader among themselves forever.
         let asks = merge.status.frozen.is_some() && !planted!(OnlyLeaderlessPeersAsk);
         if asks && *merge.asked_at.get_or_insert(now) + interval <= now {
             merge.asked_at = Some(now);
@@ -107,7 +111,8 @@ impl<E: Engine> Peer<E> {
         self.maybe_confirm(context);
     }
 
-    /// Returns the source that a snapshot absorbs, as noted when its range was reserved.
+    /// If `snapshot` widens this region, returns the merge source whose range it takes over.
+    /// `accepts_for_merge` recorded that source when the snapshot's range was reserved.
     pub(crate) fn take_absorbed_source(&mut self, snapshot: &Region) -> Option<Region> {
         let source = self.merge.as_mut()?.reserved_source.take();
         source.filter(|_| snapshot.start_key < self.region.start_key)
@@ -136,7 +141,8 @@ impl<E: Engine> Peer<E> {
 }
 
 impl<E: Engine> Shard<E> {
-    /// Handles a step that was applied just before its peer's tombstone.
+    /// Handles a merge step whose peer is already being destroyed, because the step was applied
+    /// just before the peer's tombstone was written.
     pub(crate) fn on_merge_of_destroyed(&mut self, step: MergeApplied) {
         let (region, Some(source_id)) = (step.region, step.absorbed) else {
             return;

@@ -17,7 +17,8 @@ use crate::peer::Peer;
 use crate::peer::context::StepContext;
 
 /// How far a region's clock may be ahead of the wall clock when a merge begins. The merged region
-/// takes the later clock, which would expire the other region's values early.
+/// takes the later of the two clocks, so a clock that is far ahead would expire the other region's
+/// values early.
 const CLOCK_LEAD_MAX_MS: u64 = 1000;
 
 /// Validates a requested step as far as possible without knowing its region.
@@ -74,7 +75,8 @@ impl<E: Engine> Peer<E> {
         let is_current = is_allowed(step, &attempt, &self.region, &self.merge_status());
         require(is_current, "the step does not fit the region's state")?;
         if step == Step::Freeze && self.lagging_stores().next().is_some() {
-            // A queued `Freeze` blocks writes, so wait only for followers that can catch up.
+            // `Freeze` waits for lagging followers, and blocks writes while it waits. So refuse it
+            // unless every lagging follower's store responds, and the follower can catch up.
             let are_running = (self.lagging_stores()).all(|id| context.liveness.is_on_time(id));
             require(are_running, "a lagging follower's store does not respond")?;
             return Ok(None);
@@ -118,8 +120,9 @@ impl<E: Engine> Peer<E> {
         Ok(Some(command_of(step, attempt)))
     }
 
-    /// Returns the stores of the followers that lack committed entries. A frozen region generates
-    /// no snapshot, so a follower that needed one could not help to thaw it.
+    /// Returns the stores of the followers that lack committed entries. `Freeze` waits for these
+    /// followers, because a frozen region generates no snapshots. A follower that needed a snapshot
+    /// could then not help to commit `Thaw`.
     fn lagging_stores(&self) -> impl Iterator<Item = u64> {
         let commit = self.raft.status().hard_state.commit;
         let lagging = (self.raft.followers()).filter(move |(_, one)| one.matched < commit);
@@ -158,8 +161,8 @@ impl<E: Engine> Peer<E> {
 
     fn absorb_if_sealed(&self, attempt: MergeAttempt) -> Option<MergeCommand> {
         let source = self.read_neighbour(attempt.source_id).ok()??;
-        // Compare the attempts, because a leftover replica may be sealed for a merge that an
-        // earlier version of the target has already completed.
+        // Check that the source is sealed for this attempt. A leftover replica of the source may be
+        // sealed for an earlier attempt, which the target has already completed.
         let is_same = source.1.frozen == Some(attempt) || planted!(TargetVersionIgnored);
         (is_same && source.1.is_sealed).then(|| absorb_command(attempt, source))
     }

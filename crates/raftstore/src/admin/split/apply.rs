@@ -62,7 +62,7 @@ impl<E: Engine> ApplyBatch<'_, E> {
     }
 
     /// Writes the records of a new region. If this store's peer of that region has already been
-    /// removed, deletes its data instead and returns `None`.
+    /// removed, deletes the new region's data instead and returns `None`.
     fn create_part(
         &mut self,
         peer: &mut ApplyPeer,
@@ -86,8 +86,9 @@ impl<E: Engine> ApplyBatch<'_, E> {
             .transpose()
             .map_err(ReadError::from)?;
         if let Some(found) = found {
-            // The new region can only have a tombstone here. Before the old region arrived on this
-            // store, one message created the new region's peer and a later message destroyed it.
+            // The only record that the new region can already have is a tombstone. That happens if,
+            // before the old region arrived on this store, one message created the new region's
+            // peer and a later message destroyed it.
             assert_eq!(
                 found.state(),
                 PeerState::Tombstone,

@@ -6,9 +6,9 @@
 //! at a time.
 //!
 //! If the region is too large, the result contains split keys, and the leader requests a split from
-//! the driver, which allocates the new IDs from region 1. The region is measured again if it has
-//! not been split within [`SPLIT_TIME`], or after a delay if the search for split keys was
-//! abandoned.
+//! the driver, which allocates the new IDs from region 1. If the region has not been split within
+//! [`SPLIT_TIME`], it is measured again. If the search for split keys was abandoned, the region is
+//! also measured again after a delay.
 
 use std::time::Duration;
 
@@ -28,7 +28,7 @@ const PARTS: u64 = 16;
 const SPLIT_TIME: Duration = Duration::from_secs(10);
 /// Delay before a region is measured again after the search for split keys was abandoned.
 const ABANDONED_SEARCH_DELAY: Duration = Duration::from_secs(60);
-/// Minimum interval between the measurements that deletions cause.
+/// Minimum interval between two measurements that are triggered by deletions.
 const SHRINK_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 impl<E: Engine> Peer<E> {
@@ -75,7 +75,8 @@ impl<E: Engine> Peer<E> {
         });
     }
 
-    /// Handles the region worker's measurement of the region at the given range version.
+    /// Handles the region worker's measurement, which was taken when the region's epoch had the
+    /// given version.
     pub(crate) fn on_measured(
         &mut self,
         context: &mut StepContext<'_>,

@@ -46,8 +46,8 @@ impl<E: Engine> Peer<E> {
                     region: Some((**region).clone()),
                     leader: Some(*peer),
                     term: BOOTSTRAP_TERM,
-                    // Report all followers as pending. Nothing is known about them yet, so the
-                    // scheduler must not promote a learner.
+                    // Report all followers as pending. Their progress in the new region is not
+                    // known yet, so the scheduler must not promote a learner.
                     pending_peers: region
                         .peers
                         .iter()

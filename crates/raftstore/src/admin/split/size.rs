@@ -3,13 +3,13 @@
 //! Sizes are engine estimates, which require no data reads but include deleted data until it is
 //! compacted. A region that looks too large is therefore measured again, counting only the key
 //! ranges that still hold data ([`live_spans`]). That second measurement determines whether and
-//! where the region is split. A region without any live key has size 0, so that it can be merged
-//! before it is compacted.
+//! where the region is split. A region without any live key is reported with size 0, so that it can
+//! be merged without waiting for a compaction.
 //!
 //! Split keys are memcomparable-encoded where possible, because transactional clients decode region
 //! boundaries. If two adjacent raw keys share their first eight bytes, no encoded key lies between
-//! them, so the second key is used as it is. The versions of a transactional key are never
-//! separated.
+//! them, so the second raw key becomes the split key, without encoding. The versions of a
+//! transactional key are never separated.
 
 use bytes::Bytes;
 use strata_proto::metapb::Region;
@@ -18,8 +18,8 @@ use strata_storage::{Cf, Direction, Engine, EngineError, LiveSpan, keys, live_sp
 use super::region::MAX_SPLIT_KEYS;
 use crate::message::split::Measured;
 
-/// Target size of the parts as a percentage of the limit, so that they do not need another split
-/// soon.
+/// Target size of each part of a split, as a percentage of the region size limit. It is below the
+/// limit, so that the parts do not need another split soon.
 const PART_PERCENT: u64 = 75;
 /// No part is smaller than the target size divided by this number. A tiny region would only be
 /// merged again.

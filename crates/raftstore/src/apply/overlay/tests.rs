@@ -12,8 +12,8 @@ fn key(at: u8) -> Vec<u8> {
     vec![at]
 }
 
-/// Makes random changes, of which half are written and half stay pending. Reads through the overlay
-/// must match a plain map.
+/// Makes random changes. Half of them are written to the engine, and half stay pending in the
+/// batch. Reads through the overlay must match a plain map.
 #[test]
 fn overlay_reads_match_a_plain_map() {
     for seed in 0..50 {
@@ -145,7 +145,7 @@ fn system_region_scans_match_a_plain_map() {
 }
 
 #[test]
-fn undone_entry_leaves_the_values_that_it_overwrote() {
+fn undoing_an_entry_restores_the_values_that_it_overwrote() {
     let engine = strata_storage::MemEngine::new_pair().kv;
     let large = |byte| Bytes::from(vec![byte; SUPERSEDED_BYTES_MIN]);
     let mut overlay = Overlay::default();

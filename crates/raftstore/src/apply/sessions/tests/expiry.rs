@@ -71,7 +71,7 @@ fn least_recently_used_session_is_evicted_at_the_limit() {
             CommandOutcome::Done
         );
     }
-    // A smaller limit takes effect with the command that carries it.
+    // A lower session limit takes effect as soon as a command that carries it is applied.
     assert!(matches!(
         replica.one(9, open(1)),
         CommandOutcome::SessionOpened(_)
