@@ -27,8 +27,8 @@ pub struct StoreOptions {
     pub election_ticks: usize,
     /// Maximum election timeout, in ticks.
     pub election_ticks_max: usize,
-    /// Whether idle regions sleep once the cluster level allows it. Tests turn this off to cover
-    /// the lower levels.
+    /// Whether idle regions sleep once the cluster level allows it. Tests turn this off to exercise
+    /// the behaviour of lower cluster levels.
     pub sleep: bool,
     /// How often each sleeping leader sends a heartbeat, measures its region and reports it.
     pub sweep_interval: Duration,
@@ -54,13 +54,14 @@ pub struct StoreOptions {
     /// Maximum number of appends and compare-and-swaps that share an entry. They can cost far more
     /// than their size suggests, because they write or return a whole value.
     pub shared_entry_rewrites: usize,
-    /// Size at which an apply batch accepts no more entries, including the values in its responses.
+    /// Size at which an apply batch accepts no more entries. The size includes the values in the
+    /// batch's responses.
     pub max_apply_batch_bytes: usize,
     /// Maximum size of a region's proposed but uncommitted entries.
     pub max_uncommitted_bytes: u64,
-    /// Maximum size of a region's committed entries that wait in memory to be applied. Further
-    /// entries are read back from the log, and a leader accepts no writes while it is over the
-    /// limit.
+    /// Maximum size of a region's committed entries that wait in memory to be applied. Entries
+    /// beyond the limit are read back from the log later. A leader accepts no writes while its
+    /// backlog is over the limit.
     pub max_apply_backlog_bytes: usize,
     /// Total size of the applied entries that all regions cache for lagging followers.
     pub entry_cache_bytes: u64,
@@ -79,8 +80,8 @@ pub struct StoreOptions {
     /// Maximum number of batches that a shard may have outstanding at one apply shard.
     pub apply_credits: usize,
     /// Maximum number of messages for unknown regions that a shard may have outstanding at the
-    /// store FSM. The same limit applies to the messages that the FSM holds back until their range
-    /// is free, and to the peers that wait for their first snapshot.
+    /// store FSM. The same value also limits the number of messages that the FSM holds back until
+    /// their range is free, and the number of peers that wait for their first snapshot.
     pub max_pending_messages: usize,
     /// How long a peer goes without hearing from a leader before it checks whether it is still a
     /// member.
@@ -104,8 +105,8 @@ pub struct StoreOptions {
     /// Maximum time between flushes of a data engine that has no WAL, while compacted log entries
     /// wait to be deleted. They can be deleted only after a flush.
     pub flush_interval: Duration,
-    /// Growth of the Raft logs, in bytes, that triggers a flush of such an engine before
-    /// `flush_interval` has passed.
+    /// If the data engine has no WAL and the Raft logs grow by this many bytes, the engine is
+    /// flushed even before `flush_interval` has passed.
     pub flush_log_bytes: u64,
     /// How often a leader checks whether its log should be compacted.
     pub log_gc_tick_interval: Duration,

@@ -230,8 +230,8 @@ pub trait StoreApi: Send + Sync {
     fn report_snapshot_progress(&self, region_id: u64, to_peer_id: u64, held_bytes: Option<u64>);
 
     /// Checks whether a peer on this store can use an offered snapshot, before any data is sent. A
-    /// snapshot that passes may still be refused later. The caller keeps the grant while it
-    /// receives the files.
+    /// snapshot that passes may still be refused later. The returned grant reserves disk space, so
+    /// the caller must keep it while receiving the files.
     ///
     /// # Errors
     /// `NoSuchRegion` if the peer neither exists nor is being created. Otherwise `Stale`,
@@ -261,14 +261,15 @@ pub trait StoreApi: Send + Sync {
     /// Tells this store which stores are running. Its sleeping regions rely on that information.
     fn set_liveness(&self, liveness: crate::Liveness);
 
-    /// Wakes the peers of a region on all its stores, because a client is waiting for its leader.
+    /// Wakes the peers of a region on all its stores, because a client is waiting for the region to
+    /// have a leader.
     fn wake(&self, region: metapb::Region);
 
-    /// Notifies the store of the stores that lack disk space. A region that depends on them refuses
-    /// writes, but deletes and reads continue.
+    /// Tells this store which stores lack disk space. A region that cannot commit without those
+    /// stores refuses writes, but still serves deletions and reads.
     fn set_shortages(&self, shortages: Shortages);
 
-    /// Sets the space that [`StoreApi::check_snapshot`] grants to incoming snapshots.
+    /// Sets how much disk space [`StoreApi::check_snapshot`] may grant to incoming snapshots.
     fn set_snapshot_space(&self, space: SnapshotSpace);
 
     /// Sets how the store behaves while it is damaged.
@@ -281,8 +282,8 @@ pub trait StoreApi: Send + Sync {
     /// [`WriteRate`](crate::WriteRate).
     fn set_write_rate(&self, bytes_per_second: Option<u64>);
 
-    /// Sets the disk's free space above the reserve, in bytes. This limits how much log the store
-    /// retains for followers recovering from a snapshot.
+    /// Sets the disk's free space above the reserve, in bytes. This limits the size of the logs
+    /// that the store retains for followers recovering from a snapshot.
     fn set_free_space(&self, above_reserve: u64);
 
     /// Asks the engines to free the space of deleted data, which may take a long time. See

@@ -1,8 +1,9 @@
-//! What a store knows about the disk space in its cluster, and what follows from it for a region.
+//! What a store knows about the disk space in its cluster, and which writes and snapshots it
+//! refuses as a result.
 //!
-//! A store is *short* of space below its reserve, and *paused* below a lower floor. The space
-//! between the two thresholds lets the store keep replicating until its replicas have moved, and
-//! lets it commit deletions.
+//! A store is *short* of space when its free space is below the reserve, and *paused* when it is
+//! below a lower threshold, the floor. The space between the two thresholds lets the store keep
+//! replicating until its replicas have moved, and lets it commit deletions.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -16,7 +17,7 @@ use strata_storage::snapshot::{SNAPSHOT_DIR, SnapshotError, total_bytes};
 use crate::error::{DiskShortage, Error};
 use crate::local_regions::{SYSTEM_REGION_ID, find_peer};
 
-/// The stores that lack disk space. The default means that none does.
+/// The stores that lack disk space. The default value means that all stores have enough space.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Shortages {
     /// Set while this store is short of space.
@@ -25,13 +26,15 @@ pub struct Shortages {
     pub is_paused: bool,
     /// The other stores that are known to be short of space.
     pub short: BTreeSet<u64>,
-    /// The other stores that this one reaches, and that have space. Empty if no store is short.
+    /// The other stores that are reachable from this store and have space. Empty if no store is
+    /// short of space.
     pub with_space: BTreeSet<u64>,
 }
 
 impl Shortages {
-    /// Returns the error for a write that needs space, if the region cannot commit it without a
-    /// store that is short of space. That store would eventually pause, and block deletions too.
+    /// Returns the error for a write that needs space, if the region cannot commit the write
+    /// without a store that is short of space. If such writes were accepted, that store would
+    /// eventually pause, and the region could then not commit deletions either.
     pub(crate) fn refusal(&self, own_id: u64, region: &Region) -> Option<Error> {
         let is_short = |id: u64| match id == own_id {
             true => self.own.is_some(),
@@ -60,27 +63,32 @@ impl Shortages {
 /// The disk space that incoming snapshots may use, in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SnapshotSpace {
-    /// The free space above the reserve, which limits a replica that moves to this store.
+    /// The free space above the reserve. This is the limit for the snapshot of a replica that is
+    /// moving to this store.
     pub above_reserve: u64,
-    /// The free space above the floor, which limits a voter that catches up.
+    /// The free space above the floor. This is the limit for the snapshot of a voter that is
+    /// catching up.
     pub above_floor: u64,
 }
 
-/// Accepts snapshots while they fit. It has no limit until the free space is known.
+/// Grants disk space to incoming snapshots as long as they fit. There is no limit until the free
+/// space has been measured.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct SnapshotBudget(Arc<Mutex<Budget>>);
 
 #[derive(Debug, Default)]
 struct Budget {
     measured: Option<SnapshotSpace>,
-    /// The size of the snapshots in flight. Their received parts also reduce the measured space,
-    /// which errs on the safe side.
+    /// The space granted to the snapshots in flight. Bytes that have already been received also
+    /// reduce the measured free space. They are therefore counted twice, which errs on the safe
+    /// side.
     granted: u64,
-    /// The size of the snapshots that have arrived since the measurement.
+    /// The space granted to the snapshots that have been completed since the free space was last
+    /// measured.
     arrived: u64,
 }
 
-/// Reserves disk space for an incoming snapshot until it is dropped.
+/// A reservation of disk space for an incoming snapshot. Dropping the grant ends the reservation.
 #[derive(Debug, Default)]
 pub struct SnapshotGrant {
     budget: SnapshotBudget,
@@ -127,7 +135,8 @@ impl SnapshotBudget {
 }
 
 impl SnapshotGrant {
-    /// Keeps the space of a complete snapshot reserved until the next measurement includes it.
+    /// Marks the snapshot as complete. Its space stays reserved until the next measurement of the
+    /// free space, which accounts for its files.
     pub fn complete(self) {
         let mut budget = self.budget.0.lock();
         budget.arrived = budget.arrived.saturating_add(self.bytes);
@@ -162,7 +171,7 @@ mod tests {
         }
     }
 
-    /// Returns the store that store 1 names in its refusal.
+    /// Returns the store that store 1's `DiskFull` error names, or `None` if the write is accepted.
     fn blamed(roles: &[PeerRole], short: &[u64], with_space: &[u64]) -> Option<u64> {
         let own = DiskShortage {
             free_bytes: 1,
@@ -187,7 +196,7 @@ mod tests {
         assert_eq!(blamed(&three, &[3], &[2]), None);
         assert_eq!(blamed(&three, &[2, 3], &[]), Some(2));
         assert_eq!(blamed(&three, &[3, 1], &[2]), Some(1));
-        // A store that is down, or sends no pulses, has no space to offer.
+        // A store that is down, or sends no pulses, does not count as having space.
         assert_eq!(blamed(&three, &[3], &[]), Some(3));
         assert_eq!(blamed(&three, &[1], &[]), Some(1));
         assert_eq!(blamed(&three, &[4], &[]), None);

@@ -19,8 +19,8 @@ const RATE_MIN: f64 = (1 << 20) as f64;
 const SMOOTHING: f64 = 0.25;
 /// Smoothed pressure below which writes are not limited.
 const PRESSURE_MIN: f64 = 0.04;
-/// Writes may run this far ahead of the rate, because a waiting write is checked again only on the
-/// next tick.
+/// A write may be released this much earlier than the rate allows, because a waiting write is not
+/// checked again until the next tick.
 const BURST: Duration = Duration::from_millis(50);
 
 /// Derives a store's write rate from measurements of its engines.
@@ -34,9 +34,9 @@ impl WriteRate {
     /// Time between two measurements.
     pub const INTERVAL: Duration = Duration::from_millis(250);
 
-    /// Updates the pressure with the higher [`percent`](strata_storage::EnginePressure::percent) of
-    /// the two engines. Returns the bytes per second that each shard may propose, or `None` for no
-    /// limit.
+    /// Updates the smoothed pressure with a new measurement, which is the higher of the two
+    /// engines' [`percent`](strata_storage::EnginePressure::percent) values. Returns the bytes per
+    /// second that each shard may propose, or `None` for no limit.
     pub fn update(&mut self, percent: u64) -> Option<u64> {
         self.pressure += (percent as f64 / 100.0 - self.pressure) * SMOOTHING;
         let rate = RATE_MAX * (RATE_MIN / RATE_MAX).powf(self.pressure);

@@ -18,8 +18,9 @@ pub struct Now {
 /// A store uses its own wall clock only if it is at most this far ahead of the majority of stores.
 pub const WALL_AHEAD_MAX: Duration = Duration::from_secs(60);
 
-/// The difference between a store's wall clock and its monotonic clock, in milliseconds. It is
-/// constant while both run, which allows comparing wall clocks that were read at different times.
+/// The difference between a store's wall clock and its monotonic clock, in milliseconds. The offset
+/// stays constant as long as both clocks run normally, so it can be used to compare wall clocks
+/// that were read at different times.
 pub type WallOffset = i64;
 
 /// Returns the offset between a wall clock and a monotonic clock that were read at the same time.
@@ -30,8 +31,8 @@ pub fn wall_offset(wall_ms: u64, monotonic: Duration) -> WallOffset {
 }
 
 /// Returns the wall clock time that a store uses, in milliseconds since 1970. This is normally the
-/// store's own time. If that is more than [`WALL_AHEAD_MAX`] ahead of the majority of stores, their
-/// time is returned instead.
+/// store's own time. If the store's time is more than [`WALL_AHEAD_MAX`] ahead of the majority of
+/// stores, the majority's time is returned instead.
 #[must_use]
 pub fn trusted_wall_ms(wall_ms: u64, monotonic: Duration, majority_offset: WallOffset) -> u64 {
     let ahead_max = WALL_AHEAD_MAX.as_millis() as i64;

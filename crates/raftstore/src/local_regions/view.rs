@@ -54,9 +54,9 @@ pub struct PeerView {
     truncated: AtomicU64,
     truncated_term: AtomicU64,
     clock_ms: AtomicU64,
-    /// How far the region clock is ahead of the monotonic clock, in milliseconds: the largest
-    /// difference seen so far. `region_time_ms` adds it to the monotonic clock to extrapolate the
-    /// region clock.
+    /// The largest amount, in milliseconds, by which the region clock has been ahead of the
+    /// monotonic clock so far. `region_time_ms` adds this amount to the monotonic clock to
+    /// extrapolate the region clock.
     clock_lead_ms: AtomicU64,
     log_bytes: AtomicU64,
     size_bytes: AtomicU64,
@@ -228,7 +228,7 @@ impl PeerView {
         (now.as_nanos() as u64) < self.lease_until.load(Ordering::SeqCst)
     }
 
-    /// Asks the leader to renew its lease, because a read has used it.
+    /// Records that a read has used the lease, so that the leader renews the lease.
     pub(crate) fn note_lease_use(&self) {
         // Most reads only load the flag, so that threads do not contend for its cache line.
         if !self.is_lease_used.load(Ordering::Relaxed) {
@@ -249,8 +249,8 @@ impl PeerView {
     }
 
     /// Returns whether the peer has applied every entry that it knows to be committed. Followers
-    /// apply only entries that their leader knows to be committed. So if this is true on the
-    /// leader, its data is at least as new as any read that a follower has served.
+    /// apply only entries that their leader knows to be committed. So if this function returns true
+    /// on the leader, the leader's data is at least as new as any data that a follower has served.
     pub fn is_applied_to_commit(&self) -> bool {
         let committed = self.committed.load(Ordering::SeqCst);
         self.applied.load(Ordering::SeqCst) >= committed
@@ -326,9 +326,9 @@ impl PeerView {
         lease_until: Option<Duration>,
         now: Duration,
     ) {
-        // These values must never decrease. The range version is not checked, because it can: a
-        // peer created by a message starts with the sender's version, and may then receive an older
-        // snapshot.
+        // These values must never decrease. The range version is not checked, because it can
+        // decrease: a peer that is created by a message starts with the sender's version, and may
+        // then receive a snapshot with an older version.
         for (name, known, new) in [
             ("term", &self.term, numbers.term),
             ("commit index", &self.committed, numbers.committed),

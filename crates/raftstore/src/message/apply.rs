@@ -156,7 +156,7 @@ impl Waiting {
         out.extend(reply.map(|reply| (reply, Err(error))));
     }
 
-    /// Takes the reply if its deadline has passed.
+    /// Takes the reply if the request's deadline has passed.
     pub(crate) fn take_late(&mut self, now: Duration) -> Option<Reply> {
         match self {
             Waiting::Write {
@@ -191,8 +191,8 @@ pub enum RegionChange {
         /// The region without the removed peer.
         region: Arc<Region>,
     },
-    /// The next entry needs a damaged file, which the string describes. No more entries are applied
-    /// until a snapshot is installed.
+    /// Applying the next entry requires reading a damaged file, which the string describes. No more
+    /// entries are applied until a snapshot is installed.
     Halted(String),
     /// The batch of [`ApplyTask::BeginInstall`] has been synced.
     InstallBegun,
@@ -259,7 +259,8 @@ pub struct Applied {
 pub struct ApplyOutput {
     /// The batch to write to the data engine.
     pub batch: WriteBatch,
-    /// Synced if the batch begins an install, destroys a peer or skips an unreadable command.
+    /// Whether the batch must be synced. A sync is needed if the batch begins an install, destroys
+    /// a peer or skips a command whose data is unreadable.
     pub durability: Durability,
     /// Replies with their results.
     pub replies: Vec<(Reply, Result<RegionResponse, Error>)>,
@@ -292,8 +293,8 @@ impl ApplyOutput {
     /// # Errors
     /// Same as [`Engine::write`].
     pub fn write_at_once<E: Engine>(&self, kv: &E) -> Result<bool, EngineError> {
-        // If tasks remain, leave this batch to the apply thread too. That thread applies them, and
-        // must write the batch first because they may read its data.
+        // If tasks remain, do not write the batch here. The apply thread applies those tasks, and
+        // must write this batch first because the tasks may read its data.
         let waits = self.durability == Durability::Synced || !self.rest.is_empty();
         if waits {
             return Ok(false);

@@ -49,8 +49,8 @@ pub enum RegionJob {
         term: u64,
     },
     /// Clears a destroyed peer's data, except for ranges that live regions cover when the job runs,
-    /// and then deletes its sessions and apply state. The tombstone must be synced and the region's
-    /// Raft state deleted (rule `tombstone-before-log`).
+    /// and then deletes the peer's sessions and apply state. Before this job, the tombstone must
+    /// have been synced and the region's Raft state deleted (rule `tombstone-before-log`).
     Clear {
         /// The region as it was before the peer was destroyed.
         region: Region,
@@ -63,8 +63,8 @@ pub enum RegionJob {
         /// The truncated index according to the shard.
         to_index: u64,
     },
-    /// Checks that the source of a merge is frozen and that its target expects it, and makes both
-    /// facts durable (rule `frozen-before-confirm`).
+    /// Checks that the source of a merge is frozen and that the target has applied `Expect` for
+    /// that source, and makes both states durable (rule `frozen-before-confirm`).
     ConfirmMerge {
         /// The merge.
         attempt: MergeAttempt,

@@ -43,8 +43,8 @@ pub enum ShardEvent {
     Applied {
         /// The apply shard.
         apply_shard: usize,
-        /// Number of the shard's outstanding apply batches that are now complete, counted from the
-        /// oldest. 0 means that the oldest batch has been only partly applied.
+        /// Number of the shard's outstanding apply batches that this event completes. Batches
+        /// complete oldest first, so 0 means that the oldest batch has been only partly applied.
         batches: usize,
         /// Progress of the regions of this shard.
         regions: Vec<Applied>,
@@ -70,11 +70,11 @@ pub enum ShardEvent {
     /// Allows the store to take part in Raft (true) or stops it from doing so (false), depending on
     /// whether its cluster has admitted it.
     Admitted(bool),
-    /// The stores that are running have changed.
+    /// The set of running stores has changed.
     Liveness(Box<Liveness>),
     /// A client is waiting for a region that has no known leader, and whose peers may be asleep.
     Wake(Box<Region>),
-    /// The stores that lack disk space have changed.
+    /// The set of stores that lack disk space has changed.
     Shortages(Box<Shortages>),
     /// The rate at which each shard may propose writes, in bytes per second, or `None` for no
     /// limit.
@@ -125,9 +125,10 @@ pub enum ShardEvent {
         /// The absorbed region.
         region_id: u64,
     },
-    /// Drops a peer that is waiting for its first snapshot. Another region's snapshot is about to
-    /// cover the peer's range, and a later split of that region creates the peer again. The
-    /// response is [`StoreRequest::Withdrawn`], unless the peer cannot be dropped.
+    /// Drops a peer that is waiting for its first snapshot, because another region's snapshot is
+    /// about to cover the peer's range. A later split of that other region creates the peer again.
+    /// The response is [`StoreRequest::Withdrawn`]. There is no response if the peer cannot be
+    /// dropped.
     Withdraw {
         /// The region.
         region_id: u64,
@@ -216,9 +217,9 @@ pub struct LogBatch {
     /// Whether the batch must be synced before the response. False if it contains only commit
     /// indexes, which are safe to lose.
     pub sync: bool,
-    /// Messages, by store, that require the batch to be durable, such as votes and append
-    /// responses. They are sent right after the sync, without another step of the shard, and may be
-    /// lost.
+    /// Messages that may be sent only once the batch is durable, such as votes and append
+    /// responses, grouped by destination store. They are sent right after the sync, without another
+    /// step of the shard, and may be lost.
     pub after_sync: BTreeMap<u64, Vec<RaftMessage>>,
 }
 

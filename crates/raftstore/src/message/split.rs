@@ -15,8 +15,8 @@ pub struct Measured {
     pub bytes: u64,
     /// Split keys in ascending order. Empty if the region is small enough or cannot be split.
     pub split_keys: Vec<Bytes>,
-    /// Whether the search was abandoned because of too many deleted keys. A split may still be
-    /// possible.
+    /// Whether the search for split keys was abandoned because it met too many deleted keys. A
+    /// split may still be possible.
     pub search_abandoned: bool,
 }
 

@@ -30,8 +30,8 @@ pub struct KeySample {
     pub key: Bytes,
     /// Whether the key was written rather than read.
     pub is_write: bool,
-    /// Whether this is the first key of its request. Such samples are used to count requests rather
-    /// than keys.
+    /// Whether this is the first key of its request. Counting only the samples with this flag
+    /// estimates the number of requests rather than keys.
     pub is_first: bool,
 }
 

@@ -70,7 +70,7 @@ impl LastTicks {
         self.0.lock().insert(shard, at);
     }
 
-    /// Returns the last tick of the shard that has gone longest without one.
+    /// Returns the time of the last tick on the shard that has gone longest without a tick.
     pub fn oldest(&self) -> Option<Duration> {
         self.0.lock().values().min().copied()
     }

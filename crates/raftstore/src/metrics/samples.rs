@@ -1,5 +1,5 @@
-//! Samples of individual calls, for diagnosing slow calls in one region. The histograms cover only
-//! all regions together.
+//! Samples of individual calls, for diagnosing slow calls in one region. The histograms cannot do
+//! that, because they aggregate all regions.
 //!
 //! One call in [`SAMPLED_EVERY`] is sampled, as is every call that takes [`SLOW`] or longer. The
 //! oldest samples are dropped first.

@@ -15,17 +15,17 @@
 //! together when the response is delivered, so their counts are equal and their sums add up to
 //! `total`. A write that is refused, or whose client has stopped waiting, is not recorded.
 //!
-//! Two more stages measure the log on both leaders and followers. `log_queue` is recorded for each
-//! synced batch, and `log_write` for each write, which combines all waiting batches. On a leader,
-//! both are part of `commit`:
+//! Two more stages measure the log on both leaders and followers. `log_queue` is recorded once for
+//! each synced batch. `log_write` is recorded once for each write to the Raft engine, which
+//! combines all waiting batches. On a leader, both stages are part of `commit`:
 //!
 //! | stage | starts when | ends when |
 //! |---|---|---|
 //! | `log_queue` | the shard submits the batch | the log writer dequeues it |
 //! | `log_write` | the log writer starts gathering batches | they are written and synced |
 //!
-//! "Flush" means `Shard::flush`. It reads the clock when it begins, so its own duration counts
-//! towards the following stage.
+//! "Flush" means `Shard::flush`. A flush is timestamped when it begins, so the time that it takes
+//! counts towards the following stage.
 //!
 //! The state machines never read a clock, and use the timestamps of their events instead. For the
 //! stages that end between two events, the runtime reads the clock once per batch.

@@ -9,8 +9,8 @@
 //!
 //! Policy:
 //! * Entries that every member has are removed once there are at least `log_gc_threshold` of them.
-//!   A leader whose log starts at an installed snapshot does not wait for that many, because its
-//!   followers may still hold the log that was retained for its recovery.
+//!   A leader whose log starts at an installed snapshot does not wait for the threshold, because
+//!   its followers may still hold the long log that was retained while it was recovering.
 //! * Once the log exceeds its entry or size limit, members that have been unresponsive for two
 //!   election timeouts are ignored. For a responsive but lagging follower, the log can grow to
 //!   twice the limits.
@@ -22,8 +22,8 @@
 //!     `store.reserve-space`, up to [`HELD_LOG_BYTES_MAX`](crate::HELD_LOG_BYTES_MAX) (4 GiB). The
 //!     log that has been retained longest has priority (`held_logs`).
 //!   - The leader's heartbeats ask the followers for their limits (`log_capacity`). A store that
-//!     reports none runs an older version, which may fail to start with many log files. For such a
-//!     store, the log is capped at four times the size limit.
+//!     reports no limit runs an older version, which may fail to start if it has many log files.
+//!     For such a store, the log is capped at four times `log_gc_size_limit`.
 //!   - The log may have at most [`HELD_ENTRIES_MAX`] entries.
 //!   - A log that exceeds these limits is no longer retained at all, because a partial log would be
 //!     useless. The other rules then apply again.
@@ -78,8 +78,8 @@ pub(crate) struct LogFacts {
 }
 
 impl LogFacts {
-    /// Returns the index up to which the log must be compacted to shrink to `times` times its
-    /// limits, assuming that all entries have the same size.
+    /// Returns the index up to which the log must be compacted so that it fits within its limits
+    /// multiplied by `times`, assuming that all entries have the same size.
     fn horizon(&self, limits: &LogLimits, times: u64) -> u64 {
         let count = self.last.saturating_sub(self.truncated).max(1);
         let average = (self.bytes / count).max(1);
@@ -179,8 +179,9 @@ impl<E: Engine> Peer<E> {
             facts.applied
         );
         if facts.recovers_from().is_some_and(|from| from < index) {
-            // This compaction gives up on a recovering follower. Reset the retention time, so that
-            // the region goes to the back of the queue for disk space (`held_logs`).
+            // This compaction removes entries that a recovering follower needs. Reset the time at
+            // which retention started, so that this region has the lowest priority for disk space
+            // (`held_logs`).
             self.snapshots.since_ms = Some(context.now.wall_ms);
         }
         Some(CompactLogRequest {
@@ -252,8 +253,8 @@ impl<E: Engine> Peer<E> {
         });
     }
 
-    /// Handles the log GC worker's response. It may be meant for an earlier peer of the region that
-    /// has since been destroyed.
+    /// Handles the log GC worker's response. The response may be meant for an earlier peer of this
+    /// region, if that peer was destroyed while the job was pending.
     pub(crate) fn on_log_deleted(&mut self, context: &mut StepContext<'_>, index: u64) {
         if !self.log_gc.outstanding {
             return;

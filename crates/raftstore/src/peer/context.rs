@@ -3,10 +3,10 @@
 //! A peer receives a [`StepContext`] with the time, the settings and its shard's [`Outbox`], and
 //! puts all its effects into the outbox.
 //!
-//! On a flush, the shard turns the outbox into actions. Messages that need no sync are sent
+//! In `Shard::flush`, the shard turns the outbox into actions. Messages that need no sync are sent
 //! immediately. The log records of all peers become one `LogBatch`, which also carries votes and
-//! append responses. The log writer sends those right after the sync, without another step of the
-//! shard.
+//! append responses. The log writer sends those messages right after the sync, without another step
+//! of the shard.
 //!
 //! Invariant: a message in `after_sync` and the log records that it acknowledges are added by the
 //! same step, so they are in the same batch.
@@ -53,8 +53,8 @@ pub(crate) struct StepContext<'a> {
 #[derive(Debug, Default)]
 pub(crate) struct Outbox {
     pub messages: BTreeMap<u64, Vec<RaftMessage>>,
-    /// The largest number of messages to one store in the last flush, used to preallocate for the
-    /// next flush.
+    /// The largest number of messages that the last `Shard::flush` sent to one store. It is used to
+    /// preallocate the message buffers for the next flush.
     pub messages_expected: usize,
     pub replies: Vec<(Reply, Result<RegionResponse, Error>)>,
     pub reads: Vec<ReadTask>,

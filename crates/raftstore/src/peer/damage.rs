@@ -7,7 +7,8 @@
 //!   may still campaign, because it may be the only replica with a complete log. If elected, it
 //!   transfers the leadership.
 //!
-//! Both continue to vote and to append entries, which needs only the Raft engine.
+//! Withdrawn and halted peers both continue to vote and to append entries, because these operations
+//! need only the Raft engine.
 
 use std::time::Duration;
 
@@ -49,8 +50,9 @@ impl<E: Engine> Peer<E> {
         });
     }
 
-    /// Returns whether a message must be dropped, because it could make this peer the leader. A
-    /// campaign starts only with a pre-vote or at the leader's request.
+    /// Returns whether a message must be dropped to keep a withdrawn or halted peer from becoming
+    /// the leader. Checking two message types is enough, because a campaign starts only with an
+    /// outgoing pre-vote request or with the leader's `MsgTimeoutNow`.
     pub(crate) fn avoids_leading(&self, message: MessageType, is_outgoing: bool) -> bool {
         match message {
             MessageType::MsgRequestPreVote if is_outgoing => self.is_withdrawn(),

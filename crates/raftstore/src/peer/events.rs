@@ -164,8 +164,8 @@ impl<E: Engine> Peer<E> {
             self.propose_writes(context);
             self.ask_reads(context);
             if self.has_deferred() && self.fresh.is_empty() && !self.raft.has_messages() {
-                // Apply is lagging, so further committed entries can wait. Taking only one Ready
-                // per flush gives the shard's other peers a turn.
+                // Apply is lagging, so further committed entries can wait. Take only one Ready per
+                // `Shard::flush`, so that the shard's other peers are not delayed.
                 break;
             }
         }
@@ -189,7 +189,8 @@ impl<E: Engine> Peer<E> {
         self.sleep.follower.timer_at = now;
         self.sleep.turn_until = self.sleep.turn_until.filter(|_| !led_before);
         if led_before && self.leader == 0 && context.liveness.own_boot != 0 {
-            // The scheduler would otherwise rely on this peer's last report indefinitely.
+            // Report that this peer has stepped down. Otherwise the scheduler would rely
+            // indefinitely on the last report that the peer sent as leader.
             self.report_no_leader(context, Duration::ZERO);
         }
         self.admin.release_writes(None);
@@ -198,7 +199,8 @@ impl<E: Engine> Peer<E> {
         }
         if self.leads() {
             self.lost_leadership_at = None;
-            // Clear the list of lagging followers, because none has responded to this leader yet.
+            // Clear the list of lagging followers, because no follower has responded to this leader
+            // yet.
             self.view.set_lagging(Vec::new());
             self.snapshots.leads_since = Some(now);
             self.size.forget();

@@ -20,7 +20,8 @@ use crate::peer::Peer;
 use crate::peer::context::StepContext;
 use crate::peer::state::log_gc::LogCapacity;
 
-/// The limit for a store that reports none, as a multiple of `log_gc_size_limit`.
+/// The log size limit that is assumed for a store that does not report its own, as a multiple of
+/// `log_gc_size_limit`.
 const FALLBACK_LIMIT_FACTOR: u64 = 4;
 
 impl<E: Engine> Peer<E> {
@@ -54,9 +55,9 @@ impl<E: Engine> Peer<E> {
         held_logs.capacity_for(context.now.monotonic, log, ordinary)
     }
 
-    /// Handles the log size negotiation in an incoming message. A leader records the contact and
-    /// any limit that the follower reported. A follower computes its limit if a heartbeat requests
-    /// it.
+    /// Handles the log size negotiation in an incoming message. A leader records that it has heard
+    /// from the follower, along with any limit that the follower reported. A follower computes its
+    /// limit if the message is a heartbeat that requests the limit.
     pub(crate) fn note_log_capacity(
         &mut self,
         context: &StepContext<'_>,

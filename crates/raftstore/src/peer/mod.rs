@@ -74,8 +74,8 @@ pub struct Peer<E: Engine> {
     /// Whether the peer has handled an event since the last `Shard::flush`.
     pub(crate) touched: bool,
     pub(crate) region: Arc<Region>,
-    /// The regions that the last split created, as they were at that time. They are included in
-    /// errors for clients that still send those regions' keys to this peer.
+    /// The regions that the last split created, as they were at that time. If a client still sends
+    /// this peer a key of one of those regions, the error lists the regions.
     pub(crate) split_off: Arc<[Region]>,
     pub(crate) peer: metapb::Peer,
     pub(crate) raft: RawNode<PeerStorage<E>>,
@@ -94,8 +94,9 @@ pub struct Peer<E: Engine> {
     /// normally equals `applying_index`, and is higher only while the apply backlog is full, a
     /// snapshot is being installed, or entries are being read from the log.
     pub(crate) applicable_index: u64,
-    /// The commit index on disk at startup, up to which the log must be replayed. Until then,
-    /// `region` may be outdated, because a crash can lose applied splits and membership changes.
+    /// The commit index on disk at startup, up to which the log must be replayed. Until the replay
+    /// has finished, `region` may be outdated, because a crash can lose applied splits and
+    /// membership changes.
     replay_to: u64,
     /// Readys that are not synced yet, oldest first.
     pub(crate) unsynced: VecDeque<UnsyncedReady>,
@@ -117,7 +118,7 @@ pub struct Peer<E: Engine> {
     pub(crate) reads: Reads,
     pub(crate) transfer: Option<Box<Transfer>>,
     pub(crate) admin: AdminQueue,
-    /// Set while the region expects a source or is frozen.
+    /// The merge state. Set while the region is a target that expects a source, or a frozen source.
     pub(crate) merge: Option<Box<Merging>>,
     /// For a peer that waits for its first snapshot: the range in the message that created it.
     pub(crate) expected_range: Option<Box<(Bytes, Bytes)>>,
@@ -132,11 +133,11 @@ pub struct Peer<E: Engine> {
     pub(crate) reported_at: Option<Duration>,
     /// IDs of the peers that the last report to the scheduler listed as pending.
     pub(crate) reported_pending: Vec<u64>,
-    /// The size in the last report.
+    /// The region size in the last report to the scheduler.
     pub(crate) reported_size: Option<u64>,
     pub(crate) clock_proposed_at: Option<Duration>,
-    /// Start of the current wait for a leader: when this peer last heard from one, or last asked
-    /// whether it is still a member.
+    /// Start of the current wait for a leader: the time when this peer last heard from a leader, or
+    /// last asked whether it is still a member.
     pub(crate) leader_contact_at: Option<Duration>,
     /// Total length of the earlier waits for a leader. When it reaches `peer_stale_time`, this peer
     /// asks the other members whether it is still a member, and resets the total.
@@ -151,7 +152,8 @@ pub struct Peer<E: Engine> {
     pub(crate) snapshots: SnapshotSends,
     /// The snapshot that this peer is installing, if any.
     pub(crate) install: Option<Install>,
-    /// Set while the peer cannot apply its next entry, because that needs a damaged file.
+    /// Set while the peer cannot apply its next entry, because the entry needs data in a damaged
+    /// file.
     pub(crate) halt: Option<damage::Halt>,
     /// Whether the peer is waiting for the store FSM to reserve a snapshot's range.
     pub(crate) reservation_pending: bool,
@@ -179,7 +181,8 @@ impl<E: Engine> Peer<E> {
         let apply_state = *storage.apply_state();
         let hard_state = *storage.hard_state();
         // A replica with the bootstrap state, or with no state, has never voted or acknowledged a
-        // leader. No lease can depend on it, so it needs no quiet period after it starts.
+        // leader. No lease can depend on this replica, so it does not have to wait for an election
+        // timeout after startup before it votes or campaigns.
         let never_led = hard_state.term == BOOTSTRAP_TERM && hard_state.vote == 0;
         let fresh = never_led || hard_state == HardState::default();
         let install = storage
@@ -289,7 +292,8 @@ impl<E: Engine> Peer<E> {
         find_peer(&self.region, self.leader)
     }
 
-    /// Adds the increase in the Raft core's counters since the last call to the metrics.
+    /// Adds to the metrics the amount by which the Raft core's counters have grown since the last
+    /// call.
     pub(crate) fn note_counts(&mut self, metrics: &StoreMetrics) {
         let counts = self.raft.counts();
         let before = std::mem::replace(&mut self.counted, counts);
@@ -381,11 +385,11 @@ fn raft_config(
         max_committed_bytes_per_ready: MAX_COMMITTED_BYTES_PER_READY,
         check_quorum: true,
         pre_vote: true,
-        // Send commit indexes with the next append or heartbeat. Otherwise, with sequential writes,
-        // half of all messages would carry only a commit index.
+        // Send a new commit index with the next append or heartbeat, not in a message of its own.
+        // Otherwise, with sequential writes, half of all messages would carry only a commit index.
         lazy_commit: true,
-        // Sync the commit index of region changes. Applying such a change does not flush the data
-        // engine, so it must be replayed from the log after a crash (rule
+        // Sync a commit index that covers a region change. The data engine is not flushed when such
+        // a change is applied, so the change must be replayed from the log after a crash (rule
         // `commit-before-change`).
         sync_changes: true,
         quiet_after_start,
@@ -395,8 +399,9 @@ fn raft_config(
 
 #[cfg(test)]
 mod tests {
-    /// A store may have 100,000 peers, and a peer above 3 KiB would take 3,584 bytes, the
-    /// allocator's next size class. If this test fails, box state that a peer rarely needs.
+    /// A store may have 100,000 peers, so their size matters. A `Peer` larger than 3 KiB would take
+    /// 3,584 bytes, the allocator's next size class. If this test fails, move rarely used state
+    /// into a `Box`.
     #[test]
     fn peer_fits_into_three_kibibytes() {
         let size = size_of::<super::Peer<strata_storage::DiskEngine>>();

@@ -56,7 +56,7 @@ const WAIT_ALWAYS_ACCEPTED: Duration = Duration::from_millis(500);
 const NO_DEADLINE: Duration = Duration::MAX;
 
 impl<E: Engine> Peer<E> {
-    /// Queues a write for the next flush to propose, or refuses it.
+    /// Queues a write to be proposed in the next `Shard::flush`, or refuses the write.
     pub(crate) fn on_write(&mut self, context: &mut StepContext<'_>, mut pending: PendingRequest) {
         assert!(
             self.leads(),
@@ -90,8 +90,8 @@ impl<E: Engine> Peer<E> {
         if is_throttled {
             wait = wait.max(context.throttle.wait(now));
         }
-        // Allow half of the time until the deadline. The rest covers the write itself and any
-        // underestimate.
+        // The write may wait for at most half of the time until its deadline. The other half is for
+        // executing the write, and for the case that the wait was underestimated.
         let left = pending.request.header.deadline.saturating_sub(now) / 2;
         let max_wait = context
             .options
@@ -116,13 +116,13 @@ impl<E: Engine> Peer<E> {
         self.writes.push_back(pending);
     }
 
-    /// Proposes queued writes until too many are uncommitted or unapplied.
+    /// Proposes queued writes, and stops when too many writes are uncommitted or unapplied.
     pub(crate) fn propose_writes(&mut self, context: &mut StepContext<'_>) {
         self.propose_clock(context);
         while self.leads()
             && !self.writes.is_empty()
-            // Hold writes back during a split or merge. They would be applied after it, and then
-            // refused.
+            // Hold writes back during a split or merge. If they were proposed now, they would
+            // follow that change in the log and be refused when they are applied.
             && !self.admin.holds_writes()
             && self.apply_backlog_bytes <= context.options.max_apply_backlog_bytes
             && !self.has_deferred()
@@ -233,8 +233,8 @@ impl<E: Engine> Peer<E> {
 
     /// Handles a read that found a value that has expired by the leader's time but not by the
     /// region clock. The read waits for a clock entry, which advances the region clock. At most one
-    /// such entry is proposed per second. In between, the read is served using the region clock as
-    /// it is.
+    /// such entry is proposed per second. If it is too soon for another entry, the read is served
+    /// using the current region clock.
     pub(crate) fn on_needs_clock_entry(
         &mut self,
         context: &mut StepContext<'_>,
@@ -319,8 +319,8 @@ impl<E: Engine> Peer<E> {
         let leads = self.leads();
         for proposal in &mut self.proposals {
             // A proposal from an earlier term may have been overwritten, and an idle region may
-            // never apply another entry at its index. If it has no deadline, fail it now, or it
-            // could wait forever.
+            // never apply another entry at the proposal's index. So fail such a proposal now if it
+            // has no deadline, because it could otherwise wait forever.
             let is_of_past_term = leads && proposal.id.term < self.term;
             for waiting in &mut proposal.waiting {
                 let ends = is_of_past_term
@@ -341,8 +341,9 @@ impl<E: Engine> Peer<E> {
     }
 
     /// Fails earlier proposals at or after the index of `id` with `Undetermined`, because this
-    /// leader's log now has different entries there. They may still be executed: until an entry of
-    /// this term is committed, a replica with the old entries can win an election and commit them.
+    /// leader's log has different entries at those indexes. The proposals may still be executed:
+    /// until an entry of this term is committed, a replica with the old entries can win an election
+    /// and commit them.
     pub(crate) fn drop_overwritten(&mut self, context: &mut StepContext<'_>, id: EntryId) {
         while self
             .proposals

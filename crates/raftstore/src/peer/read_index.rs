@@ -89,7 +89,8 @@ impl<E: Engine> Peer<E> {
             .rounds
             .iter()
             .position(|round| round.context == state.request_context);
-        // The round is gone if it was requested twice and this is the second response.
+        // The round is not found if its read index was requested twice and the first response has
+        // already completed it.
         let Some(round) = found.and_then(|at| self.reads.rounds.remove(at)) else {
             return;
         };
@@ -109,8 +110,8 @@ impl<E: Engine> Peer<E> {
     }
 
     /// Revalidates the reads that have no read index yet, after the region's range has changed.
-    /// They are refused if a snapshot is being installed. Reads that have an index are checked when
-    /// they are served.
+    /// They are refused if a snapshot is being installed. Reads that already have a read index are
+    /// validated later, when they are served.
     pub(crate) fn recheck_reads(&mut self, context: &mut StepContext<'_>) {
         for pending in self.reads.take_unconfirmed() {
             self.on_request(context, pending);
@@ -133,8 +134,8 @@ impl<E: Engine> Peer<E> {
         context.out.reads.extend(waiting.map(|(_, task)| task));
     }
 
-    /// Refuses reads that were cancelled or have waited too long, and retries a follower's rounds,
-    /// whose messages may have been lost.
+    /// Refuses reads that were cancelled or have waited too long. On a follower, also repeats
+    /// unanswered read index requests, because their messages may have been lost.
     pub(crate) fn expire_reads(&mut self, context: &mut StepContext<'_>) {
         if self.reads.is_empty() {
             return;

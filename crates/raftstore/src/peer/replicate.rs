@@ -99,7 +99,8 @@ impl<E: Engine> Peer<E> {
             self.region.id,
             self.fresh.len()
         );
-        // The empty entry of a new leader is not a write.
+        // Note whether the message carries a write. The empty entry that a new leader appends does
+        // not count.
         let is_write = (message.entries.last()).is_some_and(|entry| !entry.data.is_empty());
         if self.raft.step(context.now.monotonic, message).is_err() {
             context.metrics.messages_dropped_refused.increment();
@@ -115,8 +116,8 @@ impl<E: Engine> Peer<E> {
     }
 
     /// Returns whether a message is for this peer and its sender has not been removed from the
-    /// region. Schedules this peer's destruction if the message is for a newer peer on this store,
-    /// or says that this peer was removed or its region absorbed.
+    /// region. Also schedules this peer's destruction if the message is addressed to a newer peer
+    /// on this store, or reports that this peer was removed or that its region was merged away.
     fn is_for_this_peer(&mut self, context: &mut StepContext<'_>, envelope: &RaftMessage) -> bool {
         let Some(to) = envelope
             .to_peer
@@ -167,8 +168,8 @@ impl<E: Engine> Peer<E> {
             self.write_log(context, &mut ready);
             self.raft.advance_append_async(ready);
         }
-        // If neither this Ready nor an earlier one is waiting for a sync, it counts as persisted
-        // now.
+        // If neither this Ready nor an earlier one is waiting for a sync, this Ready counts as
+        // persisted immediately.
         self.on_persisted(context, 0);
         self.take_committed(context, committed);
         for state in read_states {
@@ -242,8 +243,8 @@ impl<E: Engine> Peer<E> {
         self.unsynced.push_back(ready);
     }
 
-    /// Handles the sync of all Readys up to `number`. Later Readys also count as synced, up to the
-    /// next one that requires a sync.
+    /// Handles the sync of all Readys up to `number`. The Readys that follow also count as synced,
+    /// until one of them requires a sync of its own.
     pub(crate) fn on_persisted(&mut self, context: &mut StepContext<'_>, number: u64) {
         let mut last_synced = None;
         while let Some(front) = self.unsynced.front()
@@ -420,7 +421,7 @@ impl<E: Engine> Peer<E> {
             self.on_region_change(context, change);
         }
         if self.is_halted() {
-            // The apply shard drops the entries that it still has.
+            // The apply shard drops a halted region's remaining entries, so reset the backlog.
             (self.applying_index, self.apply_backlog_bytes) = (applied.state.applied_index, 0);
         }
         if self.is_installing() {

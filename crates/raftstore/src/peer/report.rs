@@ -1,8 +1,9 @@
 //! Region heartbeats: a leader's reports to the scheduler.
 //!
-//! A leader reports when it is elected, when the region changes, and when the scheduler requests all
-//! reports. Every `report_interval`, and before it falls asleep, it reports again if its size or its
-//! pending peers have changed. If regions do not sleep yet, it repeats unchanged reports too.
+//! A leader reports when it is elected, when the region changes, and when the scheduler requests
+//! all reports. Every `report_interval`, and before it falls asleep, it reports again if the
+//! region's size or pending peers have changed. While region sleep is not enabled, it repeats
+//! unchanged reports too.
 //!
 //! Peers that are unresponsive or far behind are reported as pending. Replica moves wait for
 //! pending peers, so a leader also reports as soon as such a peer has caught up.
@@ -50,8 +51,9 @@ impl<E: Engine> Peer<E> {
         self.ask_scheduler(context, self.term, since);
     }
 
-    /// Asks the scheduler whether this peer is still a member of an existing region. If the peer
-    /// was the leader in `term`, the question also means that it has stepped down.
+    /// Asks the scheduler whether the region still exists and this peer is still a member. If the
+    /// peer was the leader in `term`, this report also tells the scheduler that the peer has
+    /// stepped down.
     pub(crate) fn ask_scheduler(&self, context: &mut StepContext<'_>, term: u64, since: Duration) {
         let mut region = (*self.region).clone();
         if let Some(range) = &self.expected_range {

@@ -14,7 +14,8 @@ impl<E: Engine> Peer<E> {
     /// Addresses a Raft message and puts it into the outbox.
     pub(crate) fn send(&mut self, context: &mut StepContext<'_>, message: Message) {
         if self.avoids_leading(message.msg_type(), true) {
-            // The other peers may be asleep, and must elect a leader without this one.
+            // This peer must not campaign, so the other peers have to elect a leader. They may be
+            // asleep, so send a wake-up instead of the pre-vote request.
             if let Some(to) = find_peer(&self.region, message.to) {
                 self.send_wake_up(context, to);
             }

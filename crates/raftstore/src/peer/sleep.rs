@@ -1,20 +1,22 @@
 //! Lets an idle region sleep: its peers get no ticks and send no messages.
 //!
-//! * A leader's appends and heartbeats are *quiet*: they carry its store's boot number. A follower
-//!   stops its election timer for as long as that process sends pulses ([`Liveness`]).
-//! * A quiet leader ticks its Raft core only while it is stalled, for example because a response
-//!   has been outstanding for a whole tick. So even a busy region has no periodic heartbeats. The
-//!   leader sends a round of heartbeats to announce the last commit index, to renew a lease that
-//!   reads use, and on request.
-//! * A follower *doubts* its leader after a vote request, a client's request or a gap in the pulses.
-//!   It then requests a heartbeat and runs its election timer until one arrives.
-//! * A peer that has no pending work, but lacks a leader or a majority, ticks only during its
-//!   *turn*. The shard limits the number of turns (`shard::tick`).
+//! * A leader's appends and heartbeats are *quiet*: they carry the boot number of the leader's
+//!   store, which identifies its current process. A follower that receives a quiet message stops
+//!   its election timer for as long as that process sends pulses ([`Liveness`]).
+//! * A leader that sends quiet messages ticks its Raft core only while replication is stalled, for
+//!   example because a response has been outstanding for a whole tick. So even a busy region has no
+//!   periodic heartbeats. The leader sends a round of heartbeats only to announce the last commit
+//!   index, to renew a lease that reads use, or on request.
+//! * A follower *doubts* its leader after a vote request, a client's request or a gap in the
+//!   pulses. It then requests a heartbeat, and runs its election timer until the heartbeat arrives.
+//! * A peer that has no pending work, but lacks a leader or a majority, ticks only during a limited
+//!   period, its *turn*. The shard limits how many peers have a turn at once (`shard::tick`).
 //!
 //! To Raft, sleep only delays ticks, so it does not affect safety. Leases come from a region's own
 //! heartbeats, never from pulses, and a leader sleeps only after its lease has ended.
 //!
-//! Invariant: everything that [`Peer::on_tick`] waits for also keeps the peer awake.
+//! Invariant: a peer stays awake as long as it has any timer or request that [`Peer::on_tick`] must
+//! handle.
 //!
 //! [`Liveness`]: crate::Liveness
 
@@ -34,19 +36,21 @@ use crate::options::StoreOptions;
 use crate::peer::Peer;
 use crate::peer::context::StepContext;
 
-/// Length of a turn in maximum election timeouts, which allows for one split vote.
+/// Length of a turn, as a multiple of the maximum election timeout. It is long enough for a second
+/// election after a split vote.
 const TURN_TIMEOUTS: u32 = 2;
-/// Delay of the first candidate, so that the other voters have noticed the failure too.
+/// Number of ticks that the first candidate (see `is_first_candidate`) waits before it campaigns,
+/// so that the other voters have time to notice the leader's failure too.
 const FIRST_CANDIDATE_TICKS: usize = 2;
 /// A region counts as in use for this long after a write.
 const IN_USE_TIME: Duration = Duration::from_secs(10);
-/// Number of sweeps without a message from the leader after which a follower doubts it.
+/// A follower doubts its leader after this many sweep intervals without a message from the leader.
 const MISSED_SWEEPS_MAX: u32 = 2;
 
 /// Whether a peer needs ticks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Need {
-    /// It has pending work.
+    /// The peer has pending work.
     Ticks,
     /// The peer lacks a leader, a majority or a heartbeat response, but has no pending work, so it
     /// can wait for its turn.
@@ -54,8 +58,8 @@ pub(crate) enum Need {
     Nothing,
 }
 
-/// Returns a message that asks a leader for a heartbeat, or makes a follower doubt its leader. If
-/// the sender's ID is 0, a client is waiting for the region.
+/// Returns a wake-up message. A leader that receives it sends a heartbeat, and a follower doubts
+/// its leader. A sender ID of 0 means that a client is waiting for the region.
 pub(crate) fn wake_up(region_id: u64, from: metapb::Peer, to: metapb::Peer) -> RaftMessage {
     RaftMessage {
         region_id,
@@ -79,7 +83,7 @@ impl<E: Engine> Peer<E> {
         !self.sleep.is_awake
     }
 
-    /// Decides before each tick whether this peer still needs it.
+    /// Returns whether this peer still needs ticks. Called before each tick.
     pub(crate) fn need(&self, context: &StepContext<'_>) -> Need {
         let need = match self.leads() {
             true => self.leader_need(context),
@@ -111,7 +115,9 @@ impl<E: Engine> Peer<E> {
         !waits
     }
 
-    /// Frees what only an active peer needs, and sends the report that no later tick would send.
+    /// Puts this peer to sleep, and frees the buffers that only an active peer needs. Any changes
+    /// are reported to the scheduler first, because a sleeping peer gets no tick on which to report
+    /// them.
     pub(crate) fn fall_asleep(&mut self, context: &mut StepContext<'_>) {
         self.sleep.is_awake = false;
         self.sleep.turn_until = None;
@@ -143,7 +149,8 @@ impl<E: Engine> Peer<E> {
         {
             self.send_wake_up(context, leader);
         }
-        // The election timer was stopped, so make up for the time that the peer has waited.
+        // The election timer did not run while the peer was waiting for its turn, so advance the
+        // timer to make up for that time.
         let has_waited = self.sleep.follower.timer_at + options.election_timeout() / 2 <= now;
         if has_waited && !self.leads() && !self.sees_leader(context.liveness) {
             let idle = self.raft.idle_ticks();
@@ -156,13 +163,15 @@ impl<E: Engine> Peer<E> {
         }
     }
 
-    /// Returns whether this peer campaigns before the other voters, which avoids split votes.
+    /// Returns whether this peer is the voter that campaigns first. Giving one voter a head start
+    /// avoids split votes.
     pub(crate) fn is_first_candidate(&self, liveness: &Liveness) -> bool {
         let voters = (self.region.peers.iter()).filter(|peer| peer.role() == PeerRole::Voter);
         let running = voters.filter(|peer| {
             peer.id == self.peer.id || peer.id != self.leader && liveness.is_on_time(peer.store_id)
         });
-        // The hash spreads the first candidates evenly, whatever the pattern of the IDs.
+        // Hash the region ID, so that the first candidates of different regions are spread evenly
+        // over the voters, whatever the pattern of the IDs.
         let hash = (self.region.id.wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 32) as usize;
         let position = hash.checked_rem(running.clone().count());
         let first = position.and_then(|position| running.clone().nth(position));
@@ -186,8 +195,8 @@ impl<E: Engine> Peer<E> {
         }
     }
 
-    /// Returns whether the ten-minute sweep must give this peer a turn. The sweep limits the harm of
-    /// any wake-up that was lost.
+    /// Returns whether the periodic sweep over all peers must give this peer a turn. The sweep
+    /// ensures that a peer whose wake-up was lost does not sleep forever.
     pub(crate) fn on_sweep(&mut self, context: &StepContext<'_>) -> bool {
         if self.leads() {
             self.size.expire();
@@ -199,7 +208,8 @@ impl<E: Engine> Peer<E> {
             .is_some_and(|at| at + silence <= context.now.monotonic)
     }
 
-    /// Returns whether this peer must check on a store whose liveness has changed from `before`.
+    /// Returns whether the change in store liveness from `before` to `after` requires this peer to
+    /// check its contact with its leader or followers.
     pub(crate) fn depends_on_change(
         &self,
         now: Duration,
@@ -254,7 +264,8 @@ impl<E: Engine> Peer<E> {
         {
             return Need::Turn;
         }
-        // The report must list a follower on a failed store as pending before this leader sleeps.
+        // Stay awake while a follower on a failed store still counts as responsive. The leader must
+        // report that follower to the scheduler as pending before it sleeps.
         let is_failing = |peer: &metapb::Peer| {
             !context.liveness.is_alive(peer.store_id)
                 && self.log_gc.is_live(peer.id, now, context.options)
@@ -268,9 +279,9 @@ impl<E: Engine> Peer<E> {
         }
     }
 
-    /// Returns whether this leader may be quiet. Heartbeats must continue during a membership
-    /// change, because the leader might leave the region without its followers noticing. They also
-    /// continue during a merge, and in region 1, which needs its lease.
+    /// Returns whether this leader may stop its periodic heartbeats. They must continue during a
+    /// membership change, because the leader might leave the region without its followers noticing.
+    /// They also continue during a merge, and in region 1, which needs its lease.
     fn is_settled(&self, context: &StepContext<'_>) -> bool {
         context.liveness.own_boot != 0
             && self.region.id != SYSTEM_REGION_ID
@@ -317,13 +328,15 @@ impl<E: Engine> Peer<E> {
             || !self.reaches_majority(context.liveness)
     }
 
-    /// Returns whether half of the lease has passed, and a read has used it.
+    /// Returns whether the lease must be renewed, because half of it has elapsed and a read has
+    /// used it.
     fn must_renew_lease(&self, now: Duration, timeout: Duration) -> bool {
         let lease = self.raft.lease_until();
         lease.is_some_and(|until| until < now + timeout / 2) && self.view.take_lease_use()
     }
 
-    /// Sends a round that stops the followers' timers and gives them the commit index.
+    /// Sends a round of quiet heartbeats, which stop the followers' election timers and give them
+    /// the commit index.
     fn request_round(&mut self, context: &StepContext<'_>) {
         let now = context.now.monotonic;
         let is_complete = (self.reachable_followers(context.liveness))
@@ -332,12 +345,13 @@ impl<E: Engine> Peer<E> {
         quiet.is_on = true;
         quiet.announced = if is_complete { self.committed } else { 0 };
         quiet.round = self.raft.send_heartbeats(now);
-        // This leader may be asleep when its log is next due for a check.
+        // Make the log compaction check due now, because this leader may be asleep at the time of
+        // the next regular check.
         self.log_gc.next_at = Some(now);
     }
 
-    /// Records a contact with each follower that has no outstanding response and whose store is
-    /// alive, as if that follower had just responded.
+    /// Treats each follower as if it had just responded, provided that its store is alive and the
+    /// leader is not waiting for a response from it.
     pub(crate) fn refresh_contacts(&mut self, context: &StepContext<'_>) {
         let quiet = &self.sleep.leader;
         if !quiet.is_on {
@@ -369,7 +383,8 @@ impl<E: Engine> Peer<E> {
         voters.clone().filter(is_reached).count() * 2 > voters.count()
     }
 
-    /// Returns the boot number that makes an outgoing message quiet, or 0.
+    /// Returns the boot number to put into an outgoing message to mark it as quiet, or 0 if the
+    /// message is not quiet.
     pub(crate) fn quiet_boot(&mut self, context: &StepContext<'_>, kind: MessageType) -> u64 {
         if !self.sleep.leader.is_on || !is_from_leader(kind) {
             return 0;
@@ -387,7 +402,8 @@ impl<E: Engine> Peer<E> {
     fn follower_need(&self, context: &StepContext<'_>) -> Need {
         let watch = &self.sleep.follower;
         if self.trusts_leader(context.liveness) {
-            // Stay awake between the writes of a busy region, to keep its buffers.
+            // Stay awake for an election timeout after the leader's last message, so that a busy
+            // region does not free its buffers between writes.
             return match context.now.monotonic < watch.timer_at + context.options.election_timeout()
             {
                 true => Need::Ticks,
@@ -407,7 +423,8 @@ impl<E: Engine> Peer<E> {
         }
     }
 
-    /// Returns whether the process of this follower's quiet leader is alive.
+    /// Returns whether this follower has a quiet leader, and the process that sent the leader's
+    /// last message is still running.
     fn leader_is_alive(&self, liveness: &Liveness) -> bool {
         let is_running = |(store_id, boot)| {
             let current = liveness.boots.get(&store_id);
@@ -416,7 +433,8 @@ impl<E: Engine> Peer<E> {
         self.sleep.follower.process.is_some_and(is_running) && self.has_quiet_leader()
     }
 
-    /// Returns whether the process of this follower's quiet leader is alive and not late.
+    /// Like `leader_is_alive`, but also requires that the pulses from the leader's store are not
+    /// late.
     fn sees_leader(&self, liveness: &Liveness) -> bool {
         let is_late = |(store_id, _)| liveness.late.contains(&store_id);
         self.leader_is_alive(liveness) && !self.sleep.follower.process.is_some_and(is_late)
@@ -468,8 +486,9 @@ impl<E: Engine> Peer<E> {
             .send_to(to.store_id, is_known.then_some(message));
     }
 
-    /// Reacts to a client's request on a peer that is not the leader: the client may have failed to
-    /// reach the leader. Returns false if the known leader's process has stopped.
+    /// Handles a client's request on a peer that is not the leader. The client may have come here
+    /// because it could not reach the leader, so a follower checks on a leader that has been
+    /// silent. Returns false if the known leader's process has stopped.
     pub(crate) fn vouches_for_leader(&mut self, context: &mut StepContext<'_>) -> bool {
         let (now, timeout) = (context.now.monotonic, context.options.election_timeout());
         let is_silent = self.has_quiet_leader()
@@ -484,9 +503,9 @@ impl<E: Engine> Peer<E> {
         !is_doubted || self.sees_leader(context.liveness)
     }
 
-    /// Wakes the region for a vote request. Returns whether this follower must ignore the request
-    /// while it waits for its leader's response. If followers voted immediately, every restart of a
-    /// store would depose the leaders on the other stores.
+    /// Wakes the region when a vote request arrives. Returns whether this follower must ignore the
+    /// request while it waits for a heartbeat from its leader. If followers voted immediately,
+    /// every restart of a store would depose the leaders on the other stores.
     pub(crate) fn withholds_vote(&mut self, context: &mut StepContext<'_>, vote: &Message) -> bool {
         let is_request = matches!(
             vote.msg_type(),
@@ -509,8 +528,8 @@ impl<E: Engine> Peer<E> {
             && self.sleep.follower.doubted_at.is_none_or(waits)
     }
 
-    /// Updates the watch after the Raft core has handled a message. `process` is the sender's store
-    /// and the boot number in the message.
+    /// Updates what this follower knows about its leader (`Watch`), after the Raft core has handled
+    /// a message. `process` is the sender's store ID and the boot number in the message.
     pub(crate) fn watch_sender(
         &mut self,
         now: Duration,

@@ -2,10 +2,11 @@
 //!
 //! * The leader refuses writes that need space unless a majority of the voters has space.
 //! * A follower on a [paused](crate::space) store drops appends that store values. It still accepts
-//!   other entries, so a deletion in a region without new values frees its space.
-//! * If the region lacks a majority with space, the leader refuses new values, so only a few can
-//!   still be in flight. The follower accepts these, because the region may need its
-//!   acknowledgement to commit them and the deletions after them.
+//!   other entries, so deletions can free space on that store as long as the region receives no new
+//!   values.
+//! * If no majority of the voters has space, the leader refuses new values, so only a few writes of
+//!   values can still be in flight. A paused follower accepts these writes, because the region may
+//!   need its acknowledgement to commit them and the deletions that follow them.
 //! * Once the other replicas have committed an entry that the follower has dropped, the follower
 //!   stops responding to heartbeats. The leader then treats it as down, and sends neither entries
 //!   nor snapshots. The follower still receives heartbeats, so it does not campaign.
@@ -24,15 +25,15 @@ use crate::peer::context::StepContext;
 use crate::request::RequestBody;
 
 impl<E: Engine> Peer<E> {
-    /// Returns the error with which this leader refuses a write for lack of space, if it does.
+    /// Returns an error if this leader must refuse a write for lack of disk space.
     pub(crate) fn check_space(
         &self,
         context: &StepContext<'_>,
         body: &RequestBody,
     ) -> Option<Error> {
         let refusal = context.shortages.refusal(context.store_id, &self.region);
-        // This error is used only if `refusal` is `None`. The followers then have space, so one of
-        // them is about to take over.
+        // `busy` is returned only if `refusal` is `None`, which means that enough followers have
+        // space. One of them is then about to take over the leadership.
         let busy = context.shortages.is_paused.then(|| Error::ServerIsBusy {
             reason: "the leader's disk is full, and another store has yet to take over",
             backoff_ms: context.options.election_timeout().as_millis() as u64,
@@ -52,7 +53,8 @@ impl<E: Engine> Peer<E> {
         let last = self.raft.storage().last().index;
         let is_behind = message.commit > last;
         let is_dropped = if message.index > last {
-            // Raft would reject the append, and the leader would respond with older entries.
+            // The append starts beyond the end of this log. If it were not dropped, Raft would
+            // reject it, and the leader would respond by sending the earlier entries.
             is_behind
         } else {
             let end = message.index.saturating_add(message.entries.len() as u64);

@@ -1,8 +1,8 @@
 //! Transfers the leadership of a region to the peer on another store.
 //!
 //! The leader starts the transfer in its Raft core, which refuses proposals until the transfer
-//! ends. The request is refused if the target lags far behind. It succeeds when the target becomes
-//! leader, and fails when another peer does, or after two election timeouts.
+//! ends. The request is refused if the target lags far behind. The request succeeds when the target
+//! becomes leader. It fails when another peer becomes leader, or after two election timeouts.
 //!
 //! Invariant: a region has at most one leader transfer at a time.
 

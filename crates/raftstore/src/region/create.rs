@@ -7,9 +7,10 @@
 //!    request or a leader's first heartbeat creates a peer. Any other message is dropped, because
 //!    it must be for a peer that used to exist on this store and has lost its data.
 //! 3. While a live region covers part of the message's range, the message is held back (rule
-//!    `covered-range-waits`). Either that region has not applied its split yet, or its peer does
-//!    not know yet that it was removed or merged away. Held messages are re-evaluated whenever a
-//!    region changes its range or is removed. Their number and holding time are limited.
+//!    `covered-range-waits`). Such an overlap means that the covering region has not applied its
+//!    split yet, or that its peer does not know yet that it was removed or merged away. Held
+//!    messages are re-evaluated whenever a region changes its range or is removed. Their number and
+//!    holding time are limited.
 //! 4. The shard opens the replica. The hard state and log are read from the Raft engine (rule
 //!    `vote-read-first`), so that an earlier vote is not forgotten. The peer then handles the
 //!    message. It can vote, but has no range, membership or data until its first snapshot.
@@ -50,8 +51,8 @@ use crate::region::stale_peer::{expects_reply, tombstone_response};
 use crate::shard::Shard;
 use crate::time::Now;
 
-/// How long a message is held back while another region covers its range. Dropping it afterwards is
-/// harmless, because its sender resends it much sooner.
+/// How long a message is held back while another region covers its range. Dropping the message
+/// after this time is harmless, because its sender resends it at much shorter intervals.
 const HOLD_TIME: Duration = Duration::from_secs(10);
 /// Maximum number of held messages per region: enough for a vote request and a heartbeat from each
 /// of several members.
@@ -101,8 +102,8 @@ enum Decision {
     },
 }
 
-/// Reads a region's tombstone: the region as the destroyed peer last knew it, with that peer among
-/// the members. Fails if the record is in a damaged file.
+/// Reads a region's tombstone. A tombstone contains the region as the destroyed peer last knew it,
+/// and lists that peer among the members. Fails if the record is in a damaged file.
 pub(crate) type TombstoneOf =
     Box<dyn Fn(u64) -> Result<Option<Region>, strata_storage::Error> + Send + Sync>;
 
@@ -224,8 +225,8 @@ impl Creations {
                 Some(self.response(region_id, event))
             }
             Decision::Hold => {
-                // Wake the peer that covers the range. It may have been removed from its region,
-                // and would not notice that while asleep.
+                // Wake the local peer whose region covers the range. That peer may have been
+                // removed from its region, and would not notice the removal while asleep.
                 let sleeping = (covered.local_regions)
                     .between(&message.start_key, &message.end_key)
                     .find(|one| one.view.has_quiet_leader());
@@ -334,7 +335,8 @@ fn may_create(message: &RaftMessage) -> bool {
     };
     match inner.msg_type() {
         MessageType::MsgRequestVote | MessageType::MsgRequestPreVote => true,
-        // A commit index of 0 means that this peer has never responded to the leader.
+        // A heartbeat with commit index 0 means that its recipient has never responded to the
+        // leader.
         MessageType::MsgHeartbeat => inner.commit == 0,
         _ => false,
     }
@@ -362,9 +364,9 @@ impl<E: Engine> Shard<E> {
         self.out.store.push(StoreRequest::Unknown { message });
     }
 
-    /// Wakes a follower whose response is addressed to a leader that no longer exists on this
-    /// store. Otherwise, the follower would sleep for as long as this store is alive, and not find
-    /// out that it was removed or merged away.
+    /// Wakes a follower that has sent a response to a leader that no longer exists on this store.
+    /// Otherwise, the follower would sleep for as long as this store is alive, and would not find
+    /// out that it was removed or that its region was merged away.
     fn wake_orphan(&mut self, message: &RaftMessage) {
         let is_response = matches!(
             message.message.as_ref().map(|inner| inner.msg_type()),

@@ -168,8 +168,8 @@ impl<E: Engine> Shard<E> {
         }
     }
 
-    /// Handles a split that was applied before the tombstone. The new regions and their data are
-    /// kept.
+    /// Handles a split that the apply shard applied before it wrote the peer's tombstone. The new
+    /// regions and their data are kept.
     pub(crate) fn on_split_of_destroyed(&mut self, split: SplitApplied) {
         let region_id = split.region.id;
         let destroying = self.destroying.get_mut(&region_id);
@@ -196,7 +196,8 @@ impl<E: Engine> Shard<E> {
     /// starts clearing the region's data (step 4).
     pub(crate) fn on_log_of_destroyed(&mut self, region_id: u64, number: u64) {
         if number != LOG_DELETED {
-            // This is an earlier Ready of the destroyed peer.
+            // The batch did not delete the log. It contained an earlier Ready of the destroyed
+            // peer.
             return;
         }
         self.advance_destroy(region_id, Phase::Log, Phase::Clear);

@@ -13,14 +13,14 @@
 //! Invariants:
 //! * Tombstone messages are sent only for removals that are committed and applied, so a current
 //!   member is never destroyed, no matter how old its state is. A peer that waits for its first
-//!   snapshot knows an epoch but no membership, so neither that peer nor its tombstone triggers
-//!   such messages.
+//!   snapshot knows an epoch but no membership. It therefore never sends tombstone messages, and if
+//!   it is destroyed, its store sends none based on its tombstone record.
 //! * Messages from removed peers do not reach the Raft core, so they cannot disrupt elections.
 //!
 //! Asking the other members may not be enough, because they may all have left the region while the
 //! peer was partitioned. After `StoreOptions::stale_time`, the peer therefore also asks the
-//! scheduler, by sending it a report without a leader. If the peer was removed, it receives a
-//! tombstone message from there.
+//! scheduler, by sending a report that names no leader. If the peer was removed, the scheduler
+//! responds with a tombstone message.
 
 use std::time::Duration;
 

@@ -11,7 +11,8 @@
 //!   `version` is still that of the snapshot. Without these checks, another leader or another
 //!   region could have written the same keys in the meantime.
 //! * Proposed changes have no deadline. They receive a response when they are applied or refused.
-//!   If this peer loses leadership first, they fail only after other threads can see that loss.
+//!   If this peer loses leadership first, the error is returned only after the loss of leadership
+//!   is visible to other threads.
 
 use std::sync::Arc;
 

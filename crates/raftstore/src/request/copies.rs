@@ -7,8 +7,8 @@ use bytes::{Bytes, BytesMut};
 const COPIES_BYTES_MIN: usize = 512;
 const COPIES_BYTES_MAX: usize = 64 << 10;
 
-/// Copies the keys and values of one response into shared chunks of memory. They are freed together
-/// anyway, and allocating each separately would cost as much as the lookup.
+/// Copies the keys and values of one response into shared chunks of memory. The copies are freed
+/// together anyway, and a separate allocation for each would cost as much as looking up the key.
 #[derive(Default)]
 pub(super) struct Copies {
     chunk: BytesMut,
@@ -18,8 +18,8 @@ pub(super) struct Copies {
 
 impl Copies {
     pub(super) fn copy(&mut self, bytes: &[u8]) -> Bytes {
-        // Allocate large copies separately. If one did not fit in the current chunk, the rest of
-        // that chunk would be wasted.
+        // Allocate large copies separately. Otherwise a large copy that did not fit in the current
+        // chunk would waste the rest of that chunk.
         if bytes.is_empty() || bytes.len() > COPIES_BYTES_MAX / 8 {
             return Bytes::copy_from_slice(bytes);
         }

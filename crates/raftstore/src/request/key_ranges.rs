@@ -1,4 +1,4 @@
-//! A set of key ranges, to which access control limits a caller.
+//! A set of key ranges. Access control uses it to restrict the keys that a caller may access.
 
 use std::sync::Arc;
 

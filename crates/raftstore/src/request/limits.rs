@@ -8,9 +8,9 @@ use strata_proto::stratapb::{DataCommand, data_command::Body};
 use crate::level::SPLIT_LEVEL;
 use crate::options::StoreOptions;
 
-/// Maximum total size of the responses that a region's sessions retain, excluding the latest one.
-/// Splits also enforce this limit. Changing it requires a new cluster level (`level`), or replicas
-/// would diverge.
+/// Maximum total size of the responses that a region's sessions retain, excluding the latest
+/// response. The limit is also enforced when a region is split. Changing the value requires a new
+/// cluster level (`level`), because replicas would otherwise diverge.
 pub(crate) const MAX_RESPONSES_BYTES: u64 = 4 << 20;
 /// Maximum number of bytes that [`attach_limits`] adds to a command's body: two fields, each with a
 /// tag byte and a varint, plus two bytes for each of the two enclosing length prefixes.

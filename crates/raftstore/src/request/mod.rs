@@ -93,11 +93,12 @@ pub enum RequestBody {
         /// Cluster-wide unique IDs for the new regions and their peers.
         /// [`split_ids`](crate::split_ids) returns how many are needed.
         ids: std::ops::Range<u64>,
-        /// No automatic merge removes the new boundaries before this time, in milliseconds since
-        /// 1970. It is ignored below [`MERGE_LEVEL`](crate::MERGE_LEVEL).
+        /// The new boundaries are protected from automatic merges until this time, in milliseconds
+        /// since 1970. The field is ignored while the cluster level is below
+        /// [`MERGE_LEVEL`](crate::MERGE_LEVEL).
         keep_until_ms: u64,
     },
-    /// Takes a step of a merge, in the log of its source or target. Response:
+    /// Executes one step of a merge, as an entry in the log of the source or the target. Response:
     /// [`RegionResponse::Done`] once the step is applied.
     Merge(MergeCommand),
     /// Reads the system region, linearizably. Response: [`RegionResponse::System`].
@@ -173,11 +174,11 @@ pub enum ReadCommand {
         end: Bytes,
         /// Maximum number of pairs in the response.
         limit: u32,
-        /// Whether to return empty values.
+        /// Whether to return only the keys, with empty values.
         key_only: bool,
         /// Whether to scan in descending order.
         reverse: bool,
-        /// If set, all other keys are skipped, and do not count towards the limit.
+        /// If set, keys outside these ranges are skipped, and do not count towards the limit.
         within: Option<KeyRanges>,
     },
     /// Reads the pairs in several ranges, one range after another. Response:
@@ -189,11 +190,11 @@ pub enum ReadCommand {
         ranges: Vec<(Bytes, Bytes)>,
         /// Maximum number of pairs per range.
         each_limit: u32,
-        /// Whether to return empty values.
+        /// Whether to return only the keys, with empty values.
         key_only: bool,
         /// Whether to scan each range in descending order.
         reverse: bool,
-        /// If set, all other keys are skipped, and do not count towards the limit.
+        /// If set, keys outside these ranges are skipped, and do not count towards the limit.
         within: Option<KeyRanges>,
     },
     /// Computes the XOR of each pair's CRC-64/XZ, taken over the key and then the value. Expiry is

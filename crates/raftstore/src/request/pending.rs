@@ -134,13 +134,13 @@ pub struct ReadTask {
 }
 
 impl ReadTask {
-    /// Returns an error if the read's engine snapshot may not hold the region's data, because the
-    /// data was cleared, or the region is frozen or has another range. Must be called after the
-    /// snapshot was taken.
+    /// Returns an error if the read's engine snapshot may not hold the region's data. That is the
+    /// case if the data was cleared, the region is frozen, or the region's range has changed. Must
+    /// be called after the snapshot was taken.
     pub(crate) fn superseded(&self) -> Option<Error> {
         let region_id = self.region.id;
         if self.view.range_version() != range_version(&self.region) {
-            // An empty list makes the client look up the region again.
+            // An empty list of current regions makes the client look up the region again.
             let current = Vec::new();
             return Some(Error::EpochNotMatch { region_id, current });
         }

@@ -9,10 +9,10 @@
 //! The apply thread takes batches in order, several at a time, and reports its progress to the
 //! shards.
 //!
-//! Invariant: a region's tasks are applied in the order in which its shard emits them. While the
-//! apply thread has one of a shard's batches, that shard's next batches also go to the thread.
-//! Batches from other shards may be applied in between, because they belong to other regions and
-//! share no data.
+//! Invariant: a region's tasks are applied in the order in which its Raft shard emits them. While
+//! the apply thread has an unfinished batch from a Raft shard, that shard's later batches also go
+//! to the thread instead of being applied inline. Batches from other Raft shards may be applied in
+//! between, because they belong to other regions and share no data.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -191,9 +191,9 @@ impl<E: Engine> ApplyThread<E> {
         other
     }
 
-    /// Applies and writes one batch after another until no task remains. `batches` is the number of
-    /// batches that each Raft shard submitted, and is reported as complete only after the last
-    /// write.
+    /// Applies and writes one batch after another until no task remains. `batches` says, for each
+    /// Raft shard, how many of its submitted batches are combined in `work`. Those batches are
+    /// reported as complete only after the last write.
     fn apply_all(&self, mut work: ThreadWork, batches: &[usize]) {
         let none = vec![0; batches.len()];
         loop {

@@ -96,7 +96,7 @@ impl Inbox {
     }
 }
 
-/// Passes a read that needs the region clock to be advanced to its shard, or refuses it if the
+/// Passes a read to its shard so that the region clock can be advanced, or refuses the read if the
 /// inbox is full. Such reads count towards the inbox limit, because clients can cause any number of
 /// them by reading values that have just expired.
 pub(super) fn request_clock_entry(inbox: &Inbox, task: ReadTask) {

@@ -31,7 +31,8 @@ const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 /// Delay between two steps of reclaiming space.
 const RECLAIM_INTERVAL: Duration = Duration::from_millis(10);
 
-/// Limits after which jobs stop waiting for the engine to flush on its own.
+/// Limits on how long jobs wait for the data engine to flush on its own. When either is reached,
+/// the worker forces a flush.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct FlushLimits {
     /// Maximum time since the data engine was last known to be durable.
@@ -40,8 +41,8 @@ pub(super) struct FlushLimits {
     pub log_bytes: u64,
 }
 
-/// Runs the log GC worker until all shards have stopped. Jobs that are still waiting then are
-/// dropped, and a later compaction deletes their entries.
+/// Runs the log GC worker until all shards have stopped. Jobs that are still waiting at that point
+/// are dropped, and a later log compaction deletes their entries.
 pub(super) fn run_log_gc_worker<E: Engine>(
     engines: &Engines<E>,
     jobs: &Receiver<RegionJob>,
@@ -86,9 +87,9 @@ pub(super) fn run_log_gc_worker<E: Engine>(
     }
 }
 
-/// Decides when to force a flush of the data engine, from the time that has passed and the log
-/// growth since the engine was last known to be durable. The worker learns that the engine has
-/// flushed on its own only when this lets a waiting job complete.
+/// Decides when to force a flush of the data engine, based on the elapsed time and the log growth
+/// since the engine was last known to be durable. If the engine flushes on its own, the worker
+/// notices only when that flush allows a waiting job to complete.
 struct FlushPace<'a, E> {
     engines: &'a Engines<E>,
     since: Duration,
@@ -131,7 +132,7 @@ impl<'a, E: Engine> FlushPace<'a, E> {
         let is_grown = self.seen_bytes >= self.held_bytes.saturating_add(limits.log_bytes);
         if !done.is_empty() {
             // Jobs completed, so the data engine has become durable. Any remaining jobs arrived
-            // after that, so their limits start counting now.
+            // after that point, so measure the elapsed time and log growth from now.
             *self = Self::new(self.engines);
         } else if worker.has_work() {
             let is_late = clock::monotonic() >= self.since + limits.interval;
@@ -223,8 +224,8 @@ mod tests {
     }
 
     impl Running {
-        /// Waits for a job on an unknown region. The worker completes it immediately, and measures
-        /// the logs while doing so.
+        /// Submits a job for an unknown region, and waits for the response. The worker completes
+        /// such a job immediately, and measures the logs while doing so.
         fn wait_until_logs_are_measured(&self) {
             let job = RegionJob::GcLog {
                 region_id: 99,

@@ -1,7 +1,8 @@
 //! A shard's log writer. It has its own thread, so that no tick waits for the disk.
 //!
 //! [`log_write`](crate::worker::log_write) merges batches, and returns the messages that may be
-//! sent after the sync. A failed write stops the process, because none of its messages may be sent.
+//! sent after the sync. A failed write stops the process, because the messages that wait for the
+//! write must not be sent.
 //!
 //! The shard receives an event for each write, but is woken only if the event gives it work. A
 //! follower with nothing to apply, for example, handles the event along with its next message or

@@ -8,8 +8,8 @@
 //! * There is one receiver, either a thread ([`MailReceiver::wait`]) or a task
 //!   ([`MailReceiver::arrival`]).
 //! * After the last sender is dropped, the receiver gets the remaining mail and then sees that the
-//!   mailbox is closed. After the receiver is dropped, queued mail is dropped and further sends
-//!   return their mail.
+//!   mailbox is closed. After the receiver is dropped, queued mail is dropped, and further sends
+//!   fail and hand the mail back to the caller.
 //!
 //! The queues are unbounded, so callers must limit what they send. `Inbox` limits external input,
 //! and each shard limits the batches that it has outstanding.

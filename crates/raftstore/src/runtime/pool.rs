@@ -3,8 +3,8 @@
 //! Most such jobs hit the page cache and take less time than a context switch. The pool therefore
 //! wakes only one thread at a time. Once that thread is running, it wakes another if jobs remain.
 //! As a result, a few threads handle all jobs while reads are fast, and the whole pool is soon in
-//! use when threads block on the disk. Threads are started on demand, and the most recently idle
-//! thread is woken first.
+//! use when threads block on the disk. Threads are started on demand, and the thread that became
+//! idle last is woken first.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

@@ -89,7 +89,7 @@ impl<E: Engine> Readers<E> {
         };
         let (Engines { kv, raft }, shards) = (engines.clone(), inboxes.to_vec());
         let prefetch = move |job: Prefetch| {
-            // Ignore errors, because the apply shard reads the key again and handles them.
+            // Ignore read errors. The apply shard reads the key again, and handles any error then.
             if job.bytes.load(Relaxed) < PREFETCH_BYTES_MAX
                 && let Ok(Some(value)) = kv.get(job.cf, &job.key)
             {

@@ -1,10 +1,10 @@
 //! The thread that frees the space of expired and deleted values. It runs one round every
 //! `expiry_interval`.
 //!
-//! A round finds expired and deleted data, asks leaders to advance the region clocks that still
-//! prevent its removal, passes the clocks to the engine, and compacts. An advanced clock takes
-//! effect in the next round. The decisions are made in [`expiry`](crate::store::expiry) and in the
-//! engine.
+//! A round finds expired and deleted data, and asks leaders to advance any region clock that is too
+//! far behind for that data to be removed. It then passes the region clocks to the engine, and runs
+//! compactions. An advanced clock takes effect in the next round. The decisions are made in
+//! [`expiry`](crate::store::expiry) and in the engine.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -78,7 +78,8 @@ impl<E: Engine> ReclaimThread<E> {
         Ok(())
     }
 
-    /// Requests a new measurement of each large region in these ranges that this store leads.
+    /// Requests a new size measurement for each large region that this store leads and that
+    /// overlaps these compacted ranges.
     fn report_compacted(&self, ranges: &[KeyRange]) {
         let (regions, mut shrunk) = (self.local_regions.load(), BTreeSet::new());
         let bound = |key| keys::parse_data_key(key).unwrap_or_default();
@@ -95,8 +96,8 @@ impl<E: Engine> ReclaimThread<E> {
         }
     }
 
-    /// Returns a closure that returns true until `time` after its first call, or until the store
-    /// stops.
+    /// Returns a closure that tells its caller whether to continue. The closure returns false once
+    /// `time` has passed since its first call, or once the store stops.
     fn proceed_for(&self, time: Duration) -> impl FnMut() -> bool {
         let mut end = None;
         move || {

@@ -173,8 +173,8 @@ impl JobLog<'_> {
         }
     }
 
-    /// Records the end of a job and returns its duration in seconds. The metrics count the time of
-    /// concurrent jobs only once.
+    /// Records the end of a job and returns its duration in seconds. Time during which several jobs
+    /// ran concurrently is added to the metrics only once.
     fn end(&mut self, now: Duration, region_id: u64, install: bool) -> String {
         let of_kind = self
             .started

@@ -234,8 +234,8 @@ impl<E: SnapshotEngine> Running<E> {
     fn applier(&self, shard: ApplyShard) -> Arc<Applier<E>> {
         Arc::new(Applier {
             shard: Mutex::new(shard),
-            // Allow twice the entry limit, because a write takes more bytes in a batch than in an
-            // entry.
+            // Allow the engine batch to be twice as large as the limit on inline entries, because a
+            // write takes more bytes in a batch than in an entry.
             inline_batch_bytes: self.options.inline_apply_bytes.saturating_mul(2),
             kv: self.engines.kv.clone(),
             readers: self.readers.clone(),

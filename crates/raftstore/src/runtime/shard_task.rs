@@ -46,8 +46,8 @@ use crate::time::Ticker;
 /// Maximum number of inbox items that a shard handles before it calls `Shard::flush`.
 const DRAIN_MAILS: usize = 1024;
 
-/// A Raft shard's access to an apply shard: directly for inline batches, and through its thread for
-/// all others.
+/// A Raft shard's two ways to use an apply shard: directly for inline batches, and through the
+/// apply thread for all other batches.
 pub(super) struct ApplyLane<E: Engine> {
     pub applier: Arc<Applier<E>>,
     pub thread: Sender<ApplyMail>,
@@ -110,7 +110,7 @@ impl<E: Engine> ShardTask<E> {
         }
     }
 
-    /// Handles mail and any due tick, then flushes. Returns false if the task must stop.
+    /// Handles mail and any due tick, then flushes the shard. Returns false if the task must stop.
     fn step(&mut self, ticker: &mut Ticker, mails: &mut VecDeque<ShardMail>) -> bool {
         let count = mails.len().min(DRAIN_MAILS);
         for mail in mails.drain(..count) {
@@ -231,8 +231,8 @@ impl<E: Engine> ShardTask<E> {
     }
 
     fn execute_action(&self, action: ShardAction) {
-        // A closed channel means that the store is stopping. Losing an action is then equivalent to
-        // a crash, and dropped replies still respond to their clients.
+        // A closed channel means that the store is stopping. Dropping an action is then safe: it
+        // has the same effect as a crash, and a dropped `Reply` still sends an error to its client.
         match action {
             ShardAction::Send {
                 to_store_id,

@@ -14,8 +14,8 @@ pub(super) const GATHER_BYTES: usize = 8 << 20;
 /// Logs the reason and aborts the process (rule `failed-write-ends-the-process`). The logger must
 /// write critical messages synchronously.
 pub fn stop_process(logger: &Logger, why: &str) -> ! {
-    // Only the first failing thread proceeds. Later failures are consequences of the first, and
-    // must not abort the process before its message is written.
+    // Only the first failing thread gets past this lock. Later failures are consequences of the
+    // first, and their threads must not abort the process before the first message is written.
     static FIRST: Mutex<()> = Mutex::new(());
     let _first = FIRST.lock();
     crit!(logger, "fatal store error, exiting"; "reason" => why);

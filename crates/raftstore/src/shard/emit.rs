@@ -1,4 +1,5 @@
-//! Turns the effects of a flush into actions, and tracks the log and apply batches in flight.
+//! Turns the effects that `Shard::flush` collects into actions, and tracks the log and apply
+//! batches in flight.
 //!
 //! * Messages that need no sync are sent immediately. A store that is not admitted sends none.
 //! * The log records of all peers form one batch. It is emitted when one of its records must be

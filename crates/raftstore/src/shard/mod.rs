@@ -12,7 +12,8 @@
 //! * Each peer is owned by exactly one shard.
 //! * Ticks and heartbeats never wait for a write. When the log writer or an apply shard has the
 //!   maximum number of batches in flight (`emit`), work queues up in the shard, but messages are
-//!   still sent. Other threads read the log entries for lagging followers and deferred apply.
+//!   still sent. Log entries that are needed for a lagging follower, or whose apply was deferred,
+//!   are read on other threads.
 //! * A message that depends on this store's log is sent only after the log batch is synced.
 //! * A peer's view is published before any message of the same flush is sent.
 //!
@@ -259,7 +260,7 @@ impl<E: Engine> Shard<E> {
             peer.touched = false;
         }
         // Put the emptied vector back to reuse its allocation. The loop marked no peer as dirty, so
-        // nothing is lost.
+        // the assignment does not overwrite any region IDs.
         self.dirty = dirty;
         self.begin_destroys(now);
         let mut actions = Vec::new();
@@ -435,8 +436,8 @@ impl<E: Engine> Shard<E> {
     }
 
     fn on_unreachable(&mut self, now: Now, store_id: u64) {
-        // Skip sleeping peers: a leader sleeps only if it has no appends in flight to any store
-        // that is alive.
+        // Skip sleeping peers. They are not affected, because a leader sleeps only if it has no
+        // appends in flight to any store that is alive.
         for region_id in Vec::from_iter(self.ticks.awake.iter().copied()) {
             self.step(now, region_id, |peer, _| peer.on_unreachable(store_id));
         }

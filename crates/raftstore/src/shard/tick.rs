@@ -1,9 +1,11 @@
-//! Ticks the peers of a shard that are awake, and paces the others (`peer::sleep`).
+//! Ticks the peers of a shard that are awake, and limits how many sleeping peers wake up at once
+//! (`peer::sleep`).
 //!
-//! Any event wakes a peer, and it falls asleep before the first tick that it does not need. When a
-//! store fails or returns, thousands of idle regions need an election or a heartbeat at once. They
-//! wait in a queue, and only a limited number have their turn at a time, so that no message queue
-//! overflows. A region that a client requests takes its turn immediately.
+//! Any event wakes a peer, and the peer falls asleep again as soon as it needs no more ticks. When
+//! a store fails or returns, thousands of idle regions need an election or a heartbeat at once.
+//! Their peers wait in a queue for a *turn*, a limited period in which they are ticked. Only a
+//! limited number of peers have a turn at the same time, so that no message queue overflows. A
+//! region that a client is waiting for gets its turn immediately.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::ops::Bound;
@@ -17,12 +19,13 @@ use crate::peer::sleep::{Need, wake_up};
 use crate::shard::Shard;
 use crate::time::Now;
 
-/// Maximum number of peers of a store that have their turn.
+/// Maximum number of a store's peers that have a turn at the same time.
 const TURNS_MAX: usize = 512;
-/// Peers without a majority get a turn only while fewer than this many peers have one.
+/// A peer that cannot reach a majority gets a turn only while fewer than this many turns are in
+/// progress on the store.
 const STRANDED_TURNS_MAX: usize = 128;
 
-/// The peers that need ticks, by region ID. An ID may outlive its peer.
+/// The peers that need ticks, by region ID. An ID may remain listed after its peer was destroyed.
 #[derive(Debug, Default)]
 pub(crate) struct Ticks {
     pub awake: BTreeSet<u64>,
@@ -33,7 +36,8 @@ pub(crate) struct Ticks {
     stranded: VecDeque<u64>,
     /// The last region that the sweep has visited.
     swept: u64,
-    /// Number of peers that the sweep is due to visit, times the number of ticks in a sweep.
+    /// Number of visits that the sweep is due to make, multiplied by the number of ticks per sweep
+    /// so that fractions of a visit can accumulate.
     sweep_credit: u128,
 }
 
@@ -54,12 +58,13 @@ impl<E: Engine> Shard<E> {
         let metrics = &self.metrics;
         metrics.last_ticks.note(self.index, now.monotonic);
         metrics.peer_ticks.add(self.ticks.awake.len() as u64);
-        // A changed commit index does not trigger a log write of its own. If no other write is in
-        // flight, write it now, once per tick.
+        // A changed commit index does not trigger a log write of its own. So on each tick, write
+        // any pending commit indexes, unless another log write is in flight.
         self.out.log_sync |= !self.out.log.is_empty() && self.log.in_flight.is_empty();
     }
 
-    /// Stops ticking the peers that need nothing or have no turn. Returns the number of turns.
+    /// Stops ticking the peers that need no ticks, or that must wait for a turn. Returns the number
+    /// of peers whose turn continues.
     fn put_to_sleep(&mut self, now: Now) -> usize {
         let mut turns = 0;
         let mut awake = std::mem::take(&mut self.ticks.awake);
@@ -70,7 +75,8 @@ impl<E: Engine> Shard<E> {
             let has_turn = (peer.sleep.turn_until).is_some_and(|until| now.monotonic < until);
             let need = peer.need(&context);
             match need {
-                // The peer's events have not been flushed yet, so they may still cause work.
+                // `Shard::flush` has not run since the peer's last event, so that event may still
+                // cause work. Keep the peer awake.
                 _ if peer.touched => turns += usize::from(has_turn),
                 Need::Turn if has_turn => turns += 1,
                 Need::Ticks if peer.leader == 0 => turns += usize::from(has_turn),

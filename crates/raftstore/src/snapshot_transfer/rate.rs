@@ -1,8 +1,9 @@
 //! Rate limit for snapshots: one token bucket for all of a store's outgoing transfers.
 //!
 //! A sender takes the tokens for its bytes before sending them, even if the bucket has too few, and
-//! waits until the deficit has been refilled. The next sender waits after it. Senders therefore
-//! share the rate in the order of their requests, regardless of their chunk sizes.
+//! waits until the deficit has been refilled. The next sender adds to the deficit, and so waits
+//! longer. Senders therefore share the rate in the order of their requests, regardless of their
+//! chunk sizes.
 
 use std::time::Duration;
 
@@ -15,7 +16,7 @@ pub struct RateLimit {
     /// The rate, or 0 for no limit.
     bytes_per_second: u64,
     /// The time at which the tokens taken so far will have been refilled. To limit bursts, `take`
-    /// treats it as no earlier than [`BURST_TIME`] ago.
+    /// first moves this time forward if it is more than [`BURST_TIME`] in the past.
     paid_until: Duration,
 }
 

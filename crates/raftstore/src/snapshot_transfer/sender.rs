@@ -21,8 +21,9 @@ use strata_storage::snapshot::{CHUNK_BYTES, FileStore, SnapshotError, SnapshotRe
 
 use super::{TransferOptions, WINDOW_CHUNKS};
 
-/// The slowest rate, in bytes per second, at which a receiver is assumed to verify its files. The
-/// stall timeout is extended accordingly after the offer and after the end frame.
+/// The slowest rate, in bytes per second, at which a receiver is assumed to verify its files. After
+/// the offer and after the end frame, the stall timeout is extended by the time that verification
+/// would take at this rate.
 const READ_BACK_BYTES_PER_SECOND: u64 = 64 << 20;
 
 /// Maximum length of a refusal's reason, in characters. Longer reasons are truncated.
@@ -77,8 +78,8 @@ enum Phase {
     Done,
 }
 
-/// The next frame to send. If it is a chunk, the sender already counts it as sent, but its data is
-/// read from the file only by `into_frame`.
+/// The next frame to send. For a chunk, the sender already counts the bytes as sent, although they
+/// are not read from the file until `into_frame` is called.
 #[derive(Debug)]
 pub struct NextFrame<F: FileStore>(Source<F>);
 

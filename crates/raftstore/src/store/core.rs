@@ -283,8 +283,8 @@ impl<E: SnapshotEngine> StoreCore<E> {
         }
     }
 
-    /// Handles a request without flushing, so that several requests can be batched. The caller must
-    /// step the store soon afterwards.
+    /// Handles a request without calling `Shard::flush`, so that several requests can be batched.
+    /// The caller must step the store soon afterwards.
     pub fn admit(
         &mut self,
         now: Now,
@@ -346,8 +346,8 @@ impl<E: SnapshotEngine> StoreCore<E> {
         self.apply_tasks(now, (shard, apply_shard), tasks, quick, effects);
     }
 
-    /// Executes tasks into a batch. If `quick` is set, applies only what a shard's task may apply
-    /// inline, up to that many bytes.
+    /// Executes tasks and collects their writes in a batch. If `quick` is set, executes only what a
+    /// Raft shard may apply inline, and `quick` is the size limit of the batch in bytes.
     fn apply_tasks(
         &mut self,
         now: Now,

@@ -12,7 +12,7 @@
 //! | `Job` | passes the job to the appropriate worker, in order | `JobDone` |
 //! | `SendSnapshot` | delivers the files and message to a store, or drops them | `SnapshotSent`, always |
 //! | `Report` | delivers the reports to the scheduler, or drops them | none |
-//! | `ProposeSplit` | requests a split with new IDs from the region's leader, or does nothing | none |
+//! | `ProposeSplit` | obtains new IDs and asks the region's leader to split, or does nothing | none |
 //! | `Fatal` | stops the process | none |
 
 use std::time::Duration;
@@ -81,11 +81,11 @@ pub enum StoreEvent {
     /// Allows the store to take part in Raft (true) or stops it from doing so (false), depending on
     /// whether its cluster has admitted it.
     Admitted(bool),
-    /// The stores that are running have changed.
+    /// The set of running stores has changed.
     Liveness(Box<Liveness>),
     /// A client is waiting for a region that has no known leader, and whose peers may be asleep.
     Wake(Box<Region>),
-    /// The stores that lack disk space have changed.
+    /// The set of stores that lack disk space has changed.
     Shortages(Box<Shortages>),
     /// The rate at which each shard may propose writes, in bytes per second, or `None` for no
     /// limit.

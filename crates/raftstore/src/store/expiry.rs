@@ -9,8 +9,8 @@
 //! 4. An idle region's clock does not advance. If that keeps expired values on disk, the region's
 //!    leader proposes an entry that only advances the clock.
 //!
-//! The clocks are collected again only after one has changed, and a clock that is known to be
-//! flushed is not read again.
+//! To save work, the clocks are collected again only after one of them has changed, and a clock
+//! that is known to be flushed is not read from the engine again.
 //!
 //! Invariant: a key has no clock, and is therefore kept, if no region on this store covers it or if
 //! its region is installing a snapshot.
@@ -26,20 +26,22 @@ use crate::local_regions::{LocalRegions, RegionsStamp, SYSTEM_REGION_ID, range_v
 #[derive(Debug, Default)]
 pub struct ClockPublisher {
     published: Option<Arc<RegionClocks>>,
-    /// The regions' stamp at the time when `applied` was collected.
+    /// The value of `LocalRegions::clocks_stamp` when `applied` was collected, used to detect
+    /// changes.
     stamp: Option<RegionsStamp>,
     applied: Arc<RegionClocks>,
-    /// If the data engine has no WAL, each clock is capped at its flushed value. This avoids
-    /// flushing just for the clocks, which would create small tables.
+    /// The clocks from `applied`. If the data engine has no WAL, each is capped at its flushed
+    /// value. This avoids flushing just for the clocks, which would create small tables.
     durable: Arc<RegionClocks>,
-    /// One of the regions whose clocks are capped. A flush covers all regions, so a change in this
-    /// region's flushed clock signals that the others must be read again.
+    /// Any one region whose clock in `durable` is capped. A flush covers all regions, so a change
+    /// in this region's flushed clock signals that the other regions' clocks must be read again
+    /// too.
     unflushed: Option<u64>,
 }
 
 impl ClockPublisher {
     /// Passes the region clocks to the engine if any has changed. Forces a flush only if a range in
-    /// `expired` cannot be compacted without it. Returns the regions that this store leads and
+    /// `expired` cannot be compacted without a flush. Returns the regions that this store leads and
     /// whose clocks must be advanced before their expired values can be removed.
     ///
     /// # Errors
@@ -144,7 +146,7 @@ impl RegionClocks {
     }
 
     /// Caps each clock at the value in the region's flushed apply state. The clocks in `known` are
-    /// flushed already.
+    /// already flushed, so a clock that equals its value there is not read from the engine.
     fn flushed(&self, kv: &impl Engine, known: &RegionClocks) -> Result<Self, Error> {
         let mut by_region = Vec::new();
         for (&region_id, &clock_ms) in &self.by_region {
@@ -210,7 +212,8 @@ mod tests {
         };
         let flushed = clocks.flushed(&kv, &RegionClocks::default()).unwrap();
         assert_eq!(flushed.by_region, [(2, 100), (3, 250)].into());
-        // Only capped clocks are read again, so an empty engine still yields region 3.
+        // Only capped clocks are read from the engine again. Region 3's clock was not capped, so it
+        // is returned even though this engine is empty.
         let again = clocks.flushed(&MemEngine::new(EngineKind::Kv), &flushed);
         assert_eq!(again.unwrap().by_region, [(3, 250)].into());
     }

@@ -10,8 +10,8 @@
 //!
 //! Invariants:
 //! * No two regions in `LocalRegions` overlap.
-//! * A region is in `LocalRegions` if and only if a shard owns its peer. An absorbed source
-//!   leaves just before its peer is destroyed.
+//! * A region is in `LocalRegions` if and only if a shard owns its peer. As an exception, the
+//!   absorbed source of a merge is removed from `LocalRegions` just before its peer is destroyed.
 //!
 //! See `strata_storage` for what bootstrapping writes to an empty store.
 
@@ -485,8 +485,8 @@ impl<E: SnapshotEngine> StoreFsm<E> {
     }
 }
 
-/// Returns a function that reads tombstones from disk on demand, because there is one for every
-/// peer that was ever destroyed.
+/// Returns a function that reads tombstones from disk on demand. They are not kept in memory,
+/// because there is a tombstone for every peer that was ever destroyed.
 fn tombstones_in<E: Engine>(kv: E) -> TombstoneOf {
     Box::new(move |region_id| {
         let state = read_region_state(&kv, region_id).inspect_err(|error| {

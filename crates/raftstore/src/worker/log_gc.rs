@@ -68,9 +68,9 @@ impl<E: Engine> LogGcWorker<E> {
         }
     }
 
-    /// Checks all waiting merges, and then makes the data engine durable once for those that have
-    /// passed. The driver must call this without delay, because each source serves no requests
-    /// while it is frozen.
+    /// Checks all waiting merges, and then makes the data engine durable once for all merges that
+    /// passed the check. The driver must call this without delay, because the source of a merge
+    /// serves no requests while it is frozen.
     ///
     /// # Errors
     /// An engine failed, and the process must stop.
@@ -200,8 +200,8 @@ fn durable_index<E: Engine>(
     if let Some(state) = of(read_durable_apply_state(kv, region_id))? {
         return Ok((state.truncated_index >= to_index).then_some(to_index));
     }
-    // A region with no apply state was destroyed, along with its log, so later jobs need not wait
-    // for it.
+    // A region with no apply state was destroyed, along with its log. Its job can complete at once,
+    // so that it does not block the jobs behind it.
     let is_destroyed = kv.is_durable_by_flush() && of(read_apply_state(kv, region_id))?.is_none();
     Ok(is_destroyed.then_some(0))
 }

@@ -2,8 +2,8 @@
 //!
 //! 1. The batches that arrived while the writer was busy are merged in order, up to a size limit.
 //! 2. They are written to the Raft engine as one batch, with a sync if any of them requires it.
-//! 3. Their messages are sent. Only [`write_log`] returns the messages, so they cannot be sent
-//!    before the sync that they depend on.
+//! 3. Their messages are sent. The caller can obtain the messages only from [`write_log`], so it
+//!    cannot send them before the sync that they depend on.
 
 use std::collections::{BTreeMap, VecDeque};
 

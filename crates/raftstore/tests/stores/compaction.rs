@@ -1,5 +1,5 @@
-//! Log compaction: how logs are truncated, which entries are deleted, and what a crash between the
-//! two steps leaves (rule `truncate-before-delete`).
+//! Log compaction: how logs are truncated, which entries are deleted, and what happens after a
+//! crash between truncation and deletion (rule `truncate-before-delete`).
 
 use std::collections::VecDeque;
 use std::ops::ControlFlow;
@@ -83,7 +83,7 @@ fn region_with_log(last: u64) -> Engines<MemEngine> {
     engines
 }
 
-/// Writes the apply state as applying a `CompactLog` does, without syncing.
+/// Writes the apply state that applying a `CompactLog` would write, without syncing it.
 fn truncate(engines: &Engines<MemEngine>, applied: u64, truncated: u64) {
     let mut kv = WriteBatch::new();
     write_apply_state(&mut kv, REGION, &state(applied, truncated));

@@ -13,7 +13,8 @@ pub(crate) struct Transfer {
     pub pending: PendingRequest,
 }
 
-/// The admin commands that a leader has yet to propose, and the change that holds back its writes.
+/// The admin commands that a leader has yet to propose, and the proposed change, if any, that
+/// blocks its writes.
 #[derive(Debug, Default)]
 pub(crate) struct AdminQueue {
     /// An admin request that has not been proposed yet.
@@ -36,16 +37,16 @@ impl AdminQueue {
         self.holds_until = Some(index);
     }
 
-    /// Ends the wait for a proposed change once `applied` has reached its index. `None`
-    /// means that the leader has changed, and always ends the wait.
+    /// Stops holding writes back once `applied` has reached the index of the proposed change.
+    /// `None` means that the leader has changed, and always releases the writes.
     pub(crate) fn release_writes(&mut self, applied: Option<u64>) {
         self.holds_until = self
             .holds_until
             .filter(|index| applied.is_some_and(|applied| applied < *index));
     }
 
-    /// Returns whether writes are waiting for a change. They also wait while a freeze is queued, so
-    /// that the slowest follower can catch up.
+    /// Returns whether writes must wait for a proposed change to be applied. Writes also wait while
+    /// a freeze is queued, so that the slowest follower can catch up.
     pub(crate) fn holds_writes(&self) -> bool {
         let is_freeze = |pending: &PendingRequest| match &pending.request.body {
             RequestBody::Merge(command) => command.step() == Step::Freeze,

@@ -12,7 +12,8 @@ pub(crate) enum Phase {
     /// held back until then.
     Beginning {
         raft: WriteBatch,
-        /// The source whose tombstone is in the data engine batch, if any.
+        /// The merge source that the snapshot has absorbed, if any. Its tombstone is in the data
+        /// engine batch.
         absorbed: Option<u64>,
         ready: UnsyncedReady,
     },

@@ -33,8 +33,8 @@ pub(crate) struct LogGc {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct LastContact {
     at: Duration,
-    /// Maximum log size on the follower's store. `None` if the last heartbeat did not request it,
-    /// or if the store runs an older version.
+    /// Maximum log size that the follower's store can hold. `None` if the last heartbeat did not
+    /// request this limit, or if the store runs an older version.
     capacity: Option<u64>,
 }
 

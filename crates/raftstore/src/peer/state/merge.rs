@@ -10,17 +10,19 @@ use strata_proto::stratapb::MergeStatus;
 #[derive(Debug, Default)]
 pub(crate) struct Merging {
     pub status: MergeStatus,
-    /// IDs of the source's peers that have confirmed, including this one.
+    /// IDs of the source's peers that have confirmed the merge, including this peer.
     pub confirmed: BTreeSet<u64>,
-    /// Whether the log GC worker is checking this peer's confirmation.
+    /// Whether the log GC worker is checking that this store can confirm the merge.
     pub is_confirming: bool,
-    /// When the source's leader stops waiting for confirmations. A new leader does not wait.
+    /// When the source's leader stops waiting for confirmations and proposes `Thaw`. `None` after a
+    /// leader change, because a new leader does not wait.
     pub thaw_at: Option<Duration>,
     /// When the source last asked the scheduler whether it was merged away.
     pub asked_at: Option<Duration>,
     /// Whether the target's leader is due to check if the source is sealed.
     pub checks_source: bool,
-    /// The source, if the target has reserved a snapshot that covers its last key.
+    /// The source region. Set once the target has reserved the range of a snapshot that covers the
+    /// source's last key.
     pub reserved_source: Option<Region>,
 }
 

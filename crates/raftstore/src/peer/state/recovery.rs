@@ -46,8 +46,8 @@ pub(crate) struct Recovery {
     pub matched: u64,
     /// When the follower last made progress.
     progressed_at: Duration,
-    /// Whether a new leader has only assumed that this follower is recovering, and has seen no
-    /// progress since. Such a follower may simply have crashed.
+    /// Whether the recovery is only an assumption: a new leader found this follower lagging, and
+    /// has seen no progress since. Such a follower may simply have crashed.
     pub is_inherited: bool,
 }
 

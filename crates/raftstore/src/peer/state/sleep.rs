@@ -21,8 +21,9 @@ pub(crate) struct Sleep {
     pub removed: Vec<Removed>,
 }
 
-/// A removed peer. It may have missed its removal while asleep, so the remaining peers wake it
-/// several times. If all wake-ups are lost in an outage, the missing pulses wake it instead.
+/// A removed peer. It may have been asleep and missed its removal, so the remaining peers send it
+/// several wake-ups. If an outage loses all of them, the same outage interrupts the pulses, which
+/// also wakes the peer.
 #[derive(Debug)]
 pub(crate) struct Removed {
     pub peer: Peer,
@@ -44,12 +45,13 @@ impl Removed {
     }
 }
 
-/// How a follower watches its leader.
+/// What a follower tracks to decide whether its leader is still alive.
 #[derive(Debug, Default)]
 pub(crate) struct Watch {
     /// The leader's store and its boot number, if the leader's last message was quiet.
     pub process: Option<(u64, u64)>,
-    /// When the follower began to doubt its leader, unless it has heard from it since.
+    /// When the follower began to doubt its leader. Cleared by the leader's next append or
+    /// heartbeat.
     pub doubted_at: Option<Duration>,
     /// When the last write arrived.
     pub written_at: Option<Duration>,
@@ -57,15 +59,17 @@ pub(crate) struct Watch {
     pub timer_at: Duration,
 }
 
-/// What a leader has told its followers.
+/// A leader's state for suspending its periodic heartbeats.
 #[derive(Debug, Default)]
 pub(crate) struct Quiet {
-    /// Whether all messages since the last requested round were quiet. Clearing this requests a
-    /// round on the next tick.
+    /// Whether all messages since the heartbeat round `round` were quiet. Setting this to false
+    /// makes the leader start a new round on the next tick.
     pub is_on: bool,
-    /// The last requested round, which every reachable follower must acknowledge.
+    /// The heartbeat round that last told the followers to stop their election timers. Every
+    /// reachable follower must acknowledge it.
     pub round: u64,
-    /// The commit index that the round gave to all reachable followers, or 0.
+    /// The commit index that this round announced, or 0 if a reachable follower's log did not reach
+    /// that index yet.
     pub announced: u64,
     /// The last index of the log at the previous tick, and when it last changed.
     pub last_index: u64,

@@ -2,13 +2,13 @@
 //! delay writes.
 //!
 //! * A write is in flight from its proposal until its entry is applied locally.
-//! * The rate is the number of writes applied per second in the best of the last few periods. It
+//! * The rate is the highest number of writes applied per second in any of the last few periods. It
 //!   excludes stalls of the disk or a follower, and the writes that piled up during a stall. The
 //!   rate counts as known only after a period with many writes in flight, because a lightly loaded
 //!   region does not show how fast it could be.
-//! * The estimated wait is the number of writes ahead divided by the rate. The time since a write
-//!   was last applied is added, on the assumption that a stall will last as long again as it
-//!   already has.
+//! * The estimated wait is the number of writes ahead divided by the rate, plus the time since a
+//!   write was last applied. The second term assumes that a stall will continue for as long as it
+//!   has already lasted.
 //! * While the writes in flight would take more than [`INFLIGHT_TIME_MAX`] to apply, new writes
 //!   wait in the queue instead of being proposed. A queued write can still be refused safely,
 //!   whereas the outcome of a proposed write would be unknown.
@@ -21,16 +21,16 @@
 //!
 //! The estimate is zero unless both of these conditions hold:
 //! * At least [`INFLIGHT_WRITES_MIN`] writes are ahead.
-//! * The oldest of them was proposed at least [`LAGS_AFTER`] ago. An idle region, whose rate is
-//!   unknown, therefore accepts a whole burst.
+//! * The oldest of those writes was proposed at least [`LAGS_AFTER`] ago. An idle region, whose
+//!   rate is unknown, therefore accepts a whole burst.
 //!
 //! Invariant: `inflight_writes` is the total over `entries`, which are in index order.
 
 use std::collections::VecDeque;
 use std::time::Duration;
 
-/// Number of writes that a region accepts no matter how slow it is. This usually exceeds the number
-/// of synchronous clients, and gives the region work to do when a stall ends.
+/// Number of pending writes that a region accepts no matter how slow it is. This usually exceeds
+/// the number of synchronous clients, and gives the region work to do when a stall ends.
 const INFLIGHT_WRITES_MIN: usize = 512;
 /// A region is lagging once its oldest write in flight is this old.
 const LAGS_AFTER: Duration = Duration::from_millis(125);
@@ -235,8 +235,9 @@ mod tests {
         longest_in_flight: Duration,
     }
 
-    /// Each millisecond, offers `offered` writes and executes as many as `served` returns. Each
-    /// write is its own entry, proposed as soon as the window allows.
+    /// Simulates a region. In each millisecond, `offered` writes arrive, and `served` returns how
+    /// many writes are executed. Each write is its own entry, proposed as soon as the window
+    /// allows.
     fn run(offered: u64, served: impl Fn(u64) -> u64, seconds: u64) -> Run {
         run_as(|_| offered, served, seconds)
     }
@@ -307,8 +308,8 @@ mod tests {
         }
     }
 
-    /// The disk repeatedly stalls for most of a second and clears the backlog in between, or it is
-    /// temporarily slow.
+    /// Covers two cases: a disk that repeatedly stalls for most of a second and clears the backlog
+    /// in between, and a disk that is temporarily slow.
     #[test]
     fn temporary_backlog_causes_no_refusals() {
         let pauses = |at| if at % 5000 >= 4200 { 0 } else { 15 };

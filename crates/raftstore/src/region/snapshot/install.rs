@@ -17,8 +17,8 @@
 //! Invariants:
 //! * Between steps 2 and 4, the peer takes no other Ready, so none of the region's entries or votes
 //!   is written between the two batches. An earlier commit index may still be written. That is
-//!   harmless: it is below the snapshot's index, so a restart still sees that the Raft batch is
-//!   missing, and writes it.
+//!   harmless, because it is below the snapshot's index: after a crash, startup still detects that
+//!   the Raft batch is missing, and writes that batch.
 //! * Until step 5, the peer appends entries and responds as a follower. It does not tick, campaign,
 //!   apply entries or serve reads.
 //! * The view's data epoch changes before the shard emits the data engine batch. That batch clears
@@ -170,16 +170,17 @@ impl<E: Engine> Peer<E> {
             .hard_state
             .unwrap_or(*self.raft.storage().hard_state());
         let own = Some(&*self.region).filter(|own| !own.peers.is_empty());
-        // Pass no live regions: none overlaps this region, so any part of its old range that the
-        // snapshot does not cover can safely be cleared.
+        // Pass an empty list of live regions. No other region overlaps this one, so any part of its
+        // old range that the snapshot does not cover can safely be cleared.
         let mut begun = begin_install(own, [], &meta, &hard_state)
             .unwrap_or_else(|error| panic!("region {region_id}: cannot start an install: {error}"));
         let region = Arc::new(meta.region.clone().unwrap_or_default());
         let source = self.take_absorbed_source(&region);
         if let Some(source) = &source {
-            // Rule `source-goes-with-target`. The tombstone cannot be written earlier, because the
-            // Raft core may refuse the snapshot and catch up from the log instead. Applying
-            // `Absorb` would then need the source.
+            // Write the merge source's tombstone in the same batch (rule
+            // `source-goes-with-target`). It cannot be written earlier, because the Raft core might
+            // still refuse the snapshot and catch up from the log instead. Applying `Absorb` would
+            // then need the source.
             write_region_state(&mut begun.kv, &tombstone_of_source(source));
         }
         let merge = MergeStatus {
@@ -195,7 +196,8 @@ impl<E: Engine> Peer<E> {
             &ready.entries,
             &mut raft,
         );
-        // The snapshot replaces the entries of all proposals, and any entry that halted the peer.
+        // The snapshot replaces the log, including the entries of all pending proposals and any
+        // entry that halted the peer.
         self.abandon_proposals(context);
         self.halt = None;
         self.view.set_installing(true);

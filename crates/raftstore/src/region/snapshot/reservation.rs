@@ -5,14 +5,14 @@
 //! earlier reservation may overlap the range.
 //!
 //! A reservation normally ends with `EndReservation`, which the peer sends once `LocalRegions`
-//! covers the range, or if the snapshot was not used. `SetRegion` alone does not end it, because a
-//! membership change may send that request before the Raft core sees the snapshot. A reservation
-//! also ends when the peer is destroyed, and when the region splits. In the latter case, the
-//! snapshot predates the split, and the Raft core will refuse it.
+//! covers the range, or if the snapshot was not used. `SetRegion` alone does not end a reservation,
+//! because a membership change may also send `SetRegion`, before the Raft core has seen the
+//! snapshot. A reservation also ends when the peer is destroyed, and when the region splits. In the
+//! latter case, the snapshot predates the split, and the Raft core will refuse it.
 //!
 //! Invariants:
-//! * No two reservations overlap, and no reservation overlaps a region in `LocalRegions` other than
-//!   its own, or the source that its snapshot has absorbed.
+//! * No two reservations overlap. In `LocalRegions`, a reservation may overlap only its own region
+//!   and a merge source that its snapshot has absorbed.
 //! * A snapshot's files are kept for as long as its reservation lasts.
 
 use std::collections::BTreeMap;

@@ -12,9 +12,10 @@
 //! 5. The follower receives the entries after the snapshot. They are retained until it has caught
 //!    up (`peer::state::recovery`, `peer::compact_log`).
 //!
-//! The snapshot is reused for every follower that needs one, until compaction passes its index or
-//! `snapshot_keep_time` elapses. After a failed transfer, the region worker checks that the files
-//! still exist and have not been found corrupt. Otherwise a new snapshot is generated.
+//! The snapshot is reused for every follower that needs one, until the log is compacted beyond the
+//! snapshot's index or `snapshot_keep_time` elapses. After a failed transfer, the region worker
+//! checks that the files still exist and have not been found corrupt. If the check fails, a new
+//! snapshot is generated.
 //!
 //! See also: `worker::region` (generation), `snapshot_transfer` and the server (transfer), and
 //! `install` (the follower's side).

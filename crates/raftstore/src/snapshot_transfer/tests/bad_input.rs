@@ -137,8 +137,8 @@ fn bad_input_snapshot_with_an_older_epoch_or_index_is_refused() {
     assert!(is_abandoned(&unwanted(error)));
     let error = check_install(snapshot.meta(), Some((&region(), 17)), []).unwrap_err();
     assert!(matches!(error, SnapshotError::Stale { .. }), "{error}");
-    // A snapshot with an old index must be acknowledged as done. Otherwise a leader that does not
-    // know that the follower has caught up would offer it forever (found by simulator seed 149).
+    // A snapshot with an old index must be acknowledged as done. Otherwise the leader would offer
+    // it forever, not knowing that the follower has caught up (found by simulator seed 149).
     assert!(offer_unwanted(error).is_ok());
 }
 

@@ -48,8 +48,8 @@ impl Collector {
         for info in &listed {
             self.seen.entry(info.key).or_insert(now);
         }
-        // A sender may be about to open one of a region's older snapshots, so those are kept
-        // briefly too.
+        // A snapshot that is not its region's newest is still kept briefly, because a sender may be
+        // about to open it.
         let newest = |info: &SnapshotInfo| {
             let later = |other: &SnapshotInfo| {
                 (other.key.origin, other.key.region_id) == (info.key.origin, info.key.region_id)

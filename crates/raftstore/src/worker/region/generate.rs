@@ -1,8 +1,8 @@
 //! Generates snapshots, each from an engine snapshot that is taken when its job starts.
 //!
 //! Jobs start in arrival order. A job that is much smaller than all running jobs starts immediately
-//! and is interleaved with them. Jobs of similar size are not interleaved, because each would
-//! finish later, and its region would have to retain its Raft log for longer.
+//! and is interleaved with them. Jobs of similar size run one after another, because interleaving
+//! would make them finish later, and their regions would have to retain their Raft logs for longer.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -17,7 +17,8 @@ use crate::message::job::JobDone;
 
 /// Interval between progress reports.
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
-/// A job starts alongside the running jobs if each of them is more than this many times as large.
+/// A new job starts alongside the running jobs only if every running job is larger than the new job
+/// by more than this factor.
 const SIZE_RATIO: u64 = 4;
 /// Maximum number of running jobs. Each holds an engine snapshot and an open file.
 const RUNNING_MAX: usize = 4;

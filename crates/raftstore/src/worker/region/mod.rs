@@ -8,9 +8,9 @@
 //!   neither (`generate`).
 //! * Snapshot files that are no longer needed are removed between steps (`collect`).
 //!
-//! Invariant: the jobs of one region finish in order. An install or clear cancels the generation of
-//! the region's snapshot, and a later generation waits for it. So a new peer never receives an
-//! earlier peer's snapshot.
+//! Invariant: the jobs of one region finish in order. An install or clear cancels any generation of
+//! the region's snapshot, and a generation that is queued later waits for the install or clear. So
+//! a new peer never receives a snapshot that an earlier peer requested.
 
 mod collect;
 mod generate;

@@ -17,7 +17,7 @@ const NOW: Duration = Duration::from_secs(1);
 /// The size of a value, and the budget of a step.
 const VALUE_BYTES: usize = 256;
 
-/// Returns the region that covers the keys starting with its ID.
+/// Returns the region with the given ID. It covers the keys that start with that ID.
 fn region(id: u64) -> Region {
     Region {
         id,
@@ -202,7 +202,7 @@ fn snapshot_install_does_not_overtake_an_earlier_clear_job() {
     let mut worker = worker(&[]);
     receive(&mut worker, 2);
     for id in [13, 14] {
-        // These regions used to own the range of region 3.
+        // Clear two destroyed regions that have the same range as region 3.
         let region = Region { id, ..region(3) };
         worker.push(RegionJob::Clear { region });
     }

@@ -212,8 +212,9 @@ impl<E: SnapshotEngine> Writer<E> {
         (shared.kv.write(&last, Durability::Synced)).map_err(|error| failed(last_id, error))
     }
 
-    /// Returns regions whose data must be kept, including all that overlap `regions`. Installs and
-    /// clears ignore their own region in this list.
+    /// Returns the regions whose data must be kept. The list contains at least every live region
+    /// that overlaps one of `regions`. It may contain the region that is being installed or
+    /// cleared, which that job then ignores.
     fn live_regions<'a>(
         &mut self,
         shared: &Shared<E>,
@@ -221,8 +222,8 @@ impl<E: SnapshotEngine> Writer<E> {
     ) -> Vec<Region> {
         let local_regions = shared.local_regions.load();
         self.installed.retain(|region_id, region| {
-            // Drop this entry once `LocalRegions` has an epoch of the region that is at least as
-            // new.
+            // Drop this entry once the region's epoch in `LocalRegions` is at least as new as the
+            // installed epoch.
             let shown = local_regions.get(*region_id);
             let epoch = |region: &Region| region.region_epoch.unwrap_or_default();
             shown.is_none_or(|entry| {

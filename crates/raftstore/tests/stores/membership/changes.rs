@@ -74,9 +74,9 @@ fn conf_change_with_a_stale_epoch_is_refused() {
     assert_eq!(written(cluster.wait(&response)), [CommandOutcome::Done]);
 }
 
-/// Regression test for a bug that the simulator found (default swarm, seed 1138). A change that was
-/// queued behind a peer's removal added the peer back, although its store refuses to reuse a
-/// removed peer's ID.
+/// Regression test for a bug that the simulator found (default swarm, seed 1138). A change that is
+/// queued behind a peer's removal must not add that peer back, because the peer's store refuses to
+/// reuse a removed peer's ID.
 #[test]
 fn queued_conf_change_is_refused_if_the_epoch_has_changed() {
     let mut cluster = cluster(3);
@@ -218,7 +218,8 @@ fn next_leader_completes_a_joint_conf_change() {
     assert_eq!(cluster.get("a").as_deref(), Some("1"));
 }
 
-/// In a joint configuration, one majority alone cannot commit.
+/// In a joint configuration, a commit needs a majority of both the outgoing and the incoming
+/// voters.
 #[test]
 fn joint_conf_change_needs_both_majorities() {
     let mut cluster = cluster(3);
@@ -265,8 +266,8 @@ fn joint_conf_change_needs_both_majorities() {
     });
 }
 
-/// A leader that is demoted by a joint change leads until the joint configuration is left. It then
-/// steps down, and the next leader removes it.
+/// A leader that is demoted by a joint change keeps leading until the region leaves the joint
+/// configuration. It then steps down, and the next leader removes the demoted peer.
 #[test]
 fn joint_conf_change_demotes_and_then_removes_the_leader() {
     let mut cluster = cluster(3);

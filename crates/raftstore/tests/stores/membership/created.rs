@@ -168,8 +168,8 @@ fn crash_rule_peer_created_by_message_keeps_vote() {
 }
 
 /// Rule `covered-range-waits`: a message creates no peer while another region on the store covers
-/// its range, and any vote that is already stored for the new region is kept. Once the range is
-/// free, the peer is created with that vote.
+/// the new region's range. Any vote that is already stored for the new region is kept. Once the
+/// range is free, the peer is created with that vote.
 #[test]
 fn crash_rule_uncreated_child_region_keeps_its_vote() {
     let mut cluster = cluster(3);
