@@ -19,7 +19,7 @@ use strata_storage::snapshot::{MemFiles, SnapshotManager};
 use strata_storage::{Engine, Engines, MemEngine};
 
 const STORES: u64 = 3;
-/// The `life` of a step that survives a crash of its store.
+/// The value of `life` for a step that must run even if its store has restarted in the meantime.
 const ANY_LIFE: u64 = 0;
 /// API v1 keys in two different user regions.
 const KEYS: [&str; 2] = ["a", "z"];
@@ -40,9 +40,11 @@ enum Step {
 struct Node {
     core: StoreCore<MemEngine>,
     engines: Engines<MemEngine>,
-    /// Changes with every restart. Steps from an earlier life are dropped.
+    /// Identifies the current run of the store, and changes with every restart. Steps that were
+    /// scheduled in an earlier run are dropped.
     life: u64,
-    /// When the last queued write completes. This keeps the writes to each engine in order.
+    /// The time at which the last queued write completes. Later writes are scheduled after it,
+    /// which keeps the writes to each engine in order.
     log_free_at: u64,
     data_free_at: u64,
 }
@@ -221,7 +223,8 @@ impl World {
                 self.handle(id, StoreEvent::Apply(work));
             }
             StoreEffect::WriteData(write) => {
-                // Write immediately, because the apply shard's next batch must see this one.
+                // Write immediately, because the apply shard's next batch must see this batch's
+                // writes.
                 let _ = self.slot(id, |node| &mut node.data_free_at);
                 self.after(0, id, Step::Data(write));
                 self.settle_data(id);
@@ -280,7 +283,8 @@ impl World {
             .insert((self.now_ms + delay, self.order), (to, ANY_LIFE, step));
     }
 
-    /// Returns a random delay that does not overtake earlier writes to the same engine.
+    /// Returns a random delay for a write, long enough that it completes after all earlier writes
+    /// to the same engine.
     fn slot(&mut self, id: u64, field: impl Fn(&mut Node) -> &mut u64) -> u64 {
         let delay = self.rng.random_range(0..8);
         let now = self.now_ms;
@@ -376,7 +380,8 @@ impl Client {
     }
 
     /// Abandons the pending write and picks another store. The next write has a higher number, so
-    /// the abandoned write may take effect before it or never, without affecting the checks.
+    /// the checks hold whether the abandoned write takes effect before the next write or not at
+    /// all.
     fn retarget(&mut self, error: &Error) {
         self.write = None;
         self.target = match error {

@@ -89,7 +89,7 @@ fn session_limits_come_from_the_leader() {
         CommandOutcome::SessionExpired
     );
     assert_eq!(outcome(&sessions[1], 1, short / 2), CommandOutcome::Done);
-    // Using the session extends its life beyond the initial five seconds.
+    // Using the session extends its lifetime beyond the initial five seconds.
     assert_eq!(outcome(&sessions[1], 2, short), CommandOutcome::Done);
     assert_eq!(
         outcome(&sessions[2], 1, short),

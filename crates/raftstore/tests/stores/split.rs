@@ -184,7 +184,7 @@ fn split_is_refused_while_the_cluster_level_is_too_low() {
     assert_eq!(error, InvalidRequest::Split { region_id, cause }.into());
 }
 
-/// Writes that arrive after the split request wait for it. They are then executed or refused
+/// Writes that arrive after the split request wait for the split. They are then executed or refused
 /// without effect: none is lost, and none is executed by a region that no longer owns its key.
 #[test]
 fn writes_wait_while_their_region_is_split() {
@@ -276,7 +276,8 @@ fn crash_rule_uncommitted_split_is_decided_by_the_next_leader() {
     }
 }
 
-/// The commit index is synced before the split is applied, so even an isolated store reapplies it.
+/// The commit index is synced before the split is applied, so even an isolated store reapplies the
+/// split after a power cut.
 #[test]
 fn crash_rule_lost_split_is_reapplied_from_the_local_log() {
     let mut cluster = cluster_with(3, options());
@@ -390,8 +391,8 @@ fn short_logs() -> StoreOptions {
     }
 }
 
-/// A snapshot that was generated before the split arrives after it. It must not overwrite keys that
-/// now belong to another region.
+/// A snapshot that was generated before a split arrives after the split. The snapshot must not
+/// overwrite keys that the split has moved to another region.
 #[test]
 fn follower_converges_after_a_late_snapshot_from_before_a_split() {
     let mut cluster = cluster_with(3, short_logs());

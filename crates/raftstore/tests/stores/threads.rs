@@ -300,7 +300,7 @@ fn small_and_large_batches_of_a_region_are_applied_in_order() {
     };
     let mut writers = 4;
     // Repeat the writes as needed: a follower that was stalled catches up in a few large batches,
-    // and so may not have applied enough small ones.
+    // so it may not have applied enough small batches yet.
     until("every store applies batches both ways", || {
         write_round(writers);
         // Use only two writers from now on. Slow syncs group the writers' puts into the same
@@ -396,8 +396,8 @@ fn stalled_engine_write_is_left_to_the_apply_thread() {
     }
     let on_threads = || metrics.apply_batches_on_threads.get() - before;
     assert!(on_threads() >= 25, "{} of 50", on_threads());
-    // Retry until a batch is applied inline. While the apply thread is busy, it also gets the next
-    // batch, so a slow thread may have applied all batches so far.
+    // Retry until a batch is applied inline. As long as the apply thread is busy, the shard passes
+    // it the next batch too, so a slow apply thread may have applied all batches so far.
     until("the shard applies a batch itself again", || {
         let earlier = on_threads();
         cluster.call(region_id, &put("k", "last"));
@@ -493,7 +493,7 @@ fn partitioned_store_catches_up_from_a_snapshot() {
     until("the follower has applied all writes", || {
         state(away).applied_index >= last_here + 60
     });
-    // Both the leader and the returned store now serve the data.
+    // Both the leader and the reconnected store serve the data.
     cluster.call(region_id, &put("b", "after"));
     match cluster.call(region_id, &get("a59")) {
         RegionResponse::Value(Some(value)) => assert_eq!(&value[..], b"value"),

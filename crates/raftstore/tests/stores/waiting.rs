@@ -1,5 +1,5 @@
-//! Requests that wait for a leader, a quorum or capacity. Each gets a response by its deadline,
-//! which says whether it may have been executed.
+//! Requests that wait for a leader, a quorum or capacity. Each request gets a response by its
+//! deadline, and the response says whether the request may have been executed.
 //!
 //! The tests partition, overload or stop an in-memory cluster while requests are in flight. They
 //! check each response, and the cluster's data after it has recovered.
@@ -126,7 +126,8 @@ fn expired_and_cancelled_requests_are_never_proposed() {
     assert_eq!(cluster.get("a"), None);
 }
 
-/// Writes beyond the limit wait for capacity, and are refused as busy if none becomes free in time.
+/// Writes beyond the limit wait for capacity, and are refused as busy if no capacity becomes free
+/// in time.
 #[test]
 fn writes_beyond_the_uncommitted_limit_are_refused_as_busy() {
     let options = StoreOptions {
@@ -252,7 +253,7 @@ fn dropped_store_responds_to_all_pending_requests() {
 }
 
 /// A leader whose earlier proposal was overwritten in its log cannot assume that the proposal is
-/// lost. A replica that kept it may still be elected and commit it.
+/// lost. Another replica may still have the entry, be elected, and commit it.
 #[test]
 fn overwritten_proposal_is_reported_as_undetermined() {
     let options = StoreOptions {

@@ -24,7 +24,8 @@ fn destroyed_peer_leaves_a_tombstone() {
     assert_eq!(cluster.leader(region_id), Some(leader));
 
     // No message to the destroyed peer recreates it, regardless of the message's epoch. A message
-    // to a higher peer ID creates that peer, if its epoch is newer than the tombstone's.
+    // to a higher peer ID does create a new peer, if the message's epoch is newer than the
+    // tombstone's.
     let beat = |to: metapb::Peer, conf_ver| heartbeat(&region, leader, to, conf_ver);
     for conf_ver in [1, conf_ver(&region), 99] {
         cluster.event(other, StoreEvent::Message(beat(peer, conf_ver)));
@@ -77,8 +78,8 @@ fn newer_peer_ignores_log_gc_result_of_a_destroyed_peer() {
     assert!(has_peer(&cluster, other, region_id));
 }
 
-/// If a peer is removed while it installs a snapshot, the installation finishes first. Otherwise it
-/// would overwrite the tombstone.
+/// If a peer is removed while it installs a snapshot, the installation finishes first. Otherwise
+/// the installation would overwrite the tombstone.
 #[test]
 fn peer_is_destroyed_only_after_its_snapshot_is_installed() {
     let mut cluster = cluster(4);
@@ -154,7 +155,7 @@ fn crash_rule_destroy_recovers_from_a_power_cut_at_any_step() {
         assert_eq!(found, expected, "step {step}");
 
         // Simulate the vote of a newer peer that was created after the destruction. Startup must
-        // not delete it.
+        // not delete that vote.
         if step == 4 {
             let vote = HardState {
                 term: 30,

@@ -23,7 +23,8 @@ mod created;
 mod destroyed;
 mod stale;
 
-/// Creates a cluster whose peers check whether they are stale after one second without a leader.
+/// Creates a cluster in which a peer that has had no leader for one second checks whether it is
+/// stale.
 fn cluster(stores: u64) -> Cluster {
     let options = StoreOptions {
         peer_stale_time: Duration::from_secs(1),

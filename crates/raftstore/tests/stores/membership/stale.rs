@@ -87,7 +87,7 @@ fn uninitialized_stale_peer_is_garbage_collected() {
 }
 
 /// The tombstone of a peer that never received its snapshot has an epoch but no member list. The
-/// store must not conclude from it that a lagging member was removed.
+/// store must not conclude from the empty list that a lagging member was removed.
 #[test]
 fn tombstone_without_members_does_not_remove_a_lagging_peer() {
     let mut cluster = cluster(4);
@@ -135,8 +135,8 @@ fn tombstone_without_members_does_not_remove_a_lagging_peer() {
     });
 }
 
-/// A tombstone message destroys a peer only if it is addressed to that peer and has a newer
-/// `conf_ver` than the peer has applied.
+/// A tombstone message destroys a peer only if it is addressed to that peer and its `conf_ver` is
+/// newer than the one that the peer has applied.
 #[test]
 fn peer_is_destroyed_only_by_a_newer_tombstone_message() {
     let mut cluster = cluster(3);

@@ -112,8 +112,8 @@ fn received_snapshot_files_are_kept_only_while_needed() {
         let worker = &mut cluster.nodes.get_mut(&away).unwrap().workers.region;
         worker.step(now, 1).unwrap()
     };
-    // Give the follower the files of a snapshot that is ahead of it, without notifying its Raft
-    // core.
+    // Give the follower the files of a snapshot that is ahead of the follower's log, without
+    // notifying the follower's Raft core.
     let leader = cluster.leader(region).unwrap();
     received_from(&cluster, leader, away, region);
     assert_eq!(collect(&mut cluster, Duration::ZERO), None);
@@ -406,7 +406,7 @@ fn received_snapshot_files_are_deleted_after_installation() {
 }
 
 /// The worker reports each byte that it reads for a snapshot exactly once, because generation is
-/// rate-limited by that count. Jobs that read nothing report zero.
+/// rate-limited by the reported byte count. Jobs that read nothing report zero.
 #[test]
 fn worker_reports_the_bytes_that_it_reads_for_snapshots() {
     let (mut cluster, region, _) = one_away();

@@ -5,9 +5,9 @@ use super::*;
 
 use strata_raftstore::LogHold;
 
-/// Sets up a leader whose snapshot never arrives, then writes several kilobytes against a log size
-/// limit of 1 KiB. Returns the cluster, the region, the leader, the follower and the snapshot
-/// index.
+/// Sets up a leader whose snapshot never reaches the follower, then writes several kilobytes
+/// against a log size limit of 1 KiB. Returns the cluster, the region, the leader, the follower and
+/// the snapshot index.
 fn start_stalled_snapshot(change: impl FnOnce(&mut Cluster, u64)) -> (Cluster, u64, u64, u64, u64) {
     let (mut cluster, region, away) = one_away_with(StoreOptions {
         log_gc_size_limit: 1 << 10,
@@ -130,8 +130,8 @@ fn log_is_retained_until_the_follower_catches_up_after_its_snapshot() {
     assert_eq!(snapshots, 1);
 }
 
-/// A follower caught up by snapshot under the previous leader, and then lags again. The new leader
-/// retains its log, so that the follower needs no second snapshot.
+/// A follower catches up from a snapshot under one leader, and lags again under the next. The new
+/// leader retains its log, so that the follower needs no second snapshot.
 #[test]
 fn new_leader_retains_its_log_for_a_lagging_follower() {
     let (mut cluster, region, away) = one_away_with(StoreOptions {

@@ -197,7 +197,8 @@ fn changes_computed_before_a_split_are_refused() {
             keep_until_ms: 0,
         },
     );
-    // The key "c" is in the half that keeps the region's ID, so only the epoch check can refuse it.
+    // The key "c" is in the half that keeps the region's ID, so only the epoch check can refuse the
+    // write.
     let during = send(&mut cluster, leader, &before, vec![put("c")], true);
     cluster.release_apply(leader);
     cluster.wait(&split).unwrap();

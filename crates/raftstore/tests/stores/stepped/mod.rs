@@ -27,7 +27,8 @@ const SHORTAGE: DiskShortage = DiskShortage {
     reserve_bytes: 2 << 20,
 };
 
-/// Returns the event for a store that knows only about its own disk.
+/// Returns a `Shortages` event that gives the state of the store's own disk, and nothing about
+/// other stores.
 fn own_shortage(own: Option<DiskShortage>) -> StoreEvent {
     StoreEvent::Shortages(Box::new(Shortages {
         own,

@@ -15,7 +15,7 @@ fn clock_of(cluster: &Cluster, id: u64, region_id: u64) -> u64 {
 }
 
 /// Values expire only when a Raft entry advances the region clock. If a read finds a value that has
-/// expired by the leader's wall clock, the leader first proposes such an entry.
+/// expired by the leader's wall clock, the leader proposes such an entry before it serves the read.
 #[test]
 fn ttl_expires_by_region_clock() {
     let mut cluster = cluster(3);
@@ -175,9 +175,9 @@ fn remaining_ttl_is_reported_in_seconds() {
     assert_eq!(ttl(&mut cluster, "c"), None);
 }
 
-/// A read would have to propose an entry to advance the region clock, but arrives in the same batch
-/// as an append from a newer leader. The deposed leader serves the read at the current region clock
-/// instead.
+/// To serve a read, the leader would have to propose an entry that advances the region clock. But
+/// an append from a newer leader arrives in the same batch as the read. The deposed leader serves
+/// the read at the current region clock instead.
 #[test]
 fn read_of_an_expiring_value_survives_a_simultaneous_leader_change() {
     use strata_proto::eraftpb::{Entry, Message, MessageType};

@@ -2,8 +2,8 @@
 
 use super::*;
 
-/// Even if the followers have committed an entry, the leader does not apply it or respond until the
-/// entry is synced in its own Raft engine.
+/// Even if the followers have committed an entry, the leader neither applies it nor responds until
+/// the entry is synced in the leader's own Raft engine.
 #[test]
 fn crash_rule_entry_is_applied_only_after_it_is_synced() {
     let mut cluster = cluster(3);
@@ -279,8 +279,8 @@ fn apply_backlog_is_bounded() {
     // A heartbeat tells the follower that the last entries are committed.
     cluster.run(Duration::from_millis(200));
     let held: usize = cluster.nodes[&slow].held.iter().map(held_bytes).sum();
-    // The range is wide because the Raft shard may not have passed all entries to the apply shard
-    // yet.
+    // The accepted range is wide, because the Raft shard may not have passed all entries to the
+    // apply shard yet.
     assert!((1000..4000).contains(&held), "{held} bytes are held");
     cluster.release_apply(slow);
     cluster.run(Duration::from_millis(500));
