@@ -23,8 +23,8 @@ use crate::loads::LoadMeter;
 pub(crate) const PIN_TIME: Duration = Duration::from_secs(600);
 /// Maximum number of region reports in one message, which the scheduler handles under one lock.
 const REPORTS_PER_MESSAGE_MAX: usize = 1024;
-/// Pause between messages to the scheduler while operator steps or cluster decisions are expected.
-/// Otherwise, the pause doubles with each message.
+/// The pause between messages to the scheduler while the store expects operator steps or cluster
+/// decisions. At other times, the pause starts at this value and doubles with each message.
 const PAUSE_MIN: Duration = Duration::from_millis(50);
 /// The maximum pause, which bounds how long an operator's first step waits to reach its store.
 const PAUSE_MAX: Duration = Duration::from_secs(1);
@@ -51,7 +51,8 @@ pub enum Action {
 #[derive(Debug, Default)]
 pub struct Agent {
     waiting: BTreeMap<(u64, bool), RegionHeartbeatRequest>,
-    /// The leader of region 1 to which all regions were reported, and its term if known.
+    /// The leader of region 1 to which all regions were reported, and that leader's term if it is
+    /// known.
     reported_to: Option<(u64, u64)>,
     /// The term of region 1 in the scheduler's last response, or 0 if unknown.
     term: u64,
@@ -61,8 +62,8 @@ pub struct Agent {
     pause: Duration,
     decisions: Option<ClusterDecisions>,
     sent: StoreCondition,
-    /// Regions whose leadership a user has transferred away from this store, and until when
-    /// balancing must leave each of them alone.
+    /// Regions whose leadership a user has transferred away from this store, each with the time
+    /// until which balancing must not move its leader.
     pins: BTreeMap<u64, Duration>,
     has_sent_pins: bool,
     loads: LoadMeter,
@@ -103,7 +104,8 @@ impl Agent {
         self.loads.count(now, keys);
     }
 
-    /// Returns why the store has not caught up since it started, or `None` once it has.
+    /// Returns the reason why the store has not caught up since it started, or `None` once it has
+    /// caught up.
     #[must_use]
     pub fn lag(&self) -> Option<String> {
         match self.lagging_region {
@@ -195,7 +197,8 @@ impl Agent {
         // Report all regions again if the response has a new term. A store without a peer of region
         // 1 has no other way to see that the scheduler's leader was re-elected.
         let is_new_term = ![0, reply.term].contains(&std::mem::replace(&mut self.term, reply.term));
-        // Only reports from after a store's restart can show that the store has caught up.
+        // Likewise, report all regions again if any store has restarted. Only reports sent after
+        // the restart can show that the restarted store has caught up.
         let has_restart = std::mem::replace(&mut self.restarts, reply.restarts) < reply.restarts;
         let steps = reply.steps.into_iter().filter_map(request);
         let mut actions: Vec<_> = steps
@@ -235,8 +238,9 @@ fn request(step: RegionStep) -> Option<Action> {
     })
 }
 
-/// Returns a report's key in the queue: its region ID, and whether it has a term. A frozen leader
-/// sends both reports and inquiries. An inquiry has no term, so it never replaces a queued report.
+/// Returns a report's key in the queue: its region ID, and whether it has a term. The leader of a
+/// region that is frozen for a merge sends both reports and inquiries. An inquiry has no term, so
+/// it gets a separate key and never replaces a queued report.
 fn key_of(report: &RegionHeartbeatRequest) -> (u64, bool) {
     let region_id = report.region.as_ref().map_or(0, |region| region.id);
     (region_id, report.term != 0)

@@ -1,4 +1,4 @@
-//! How long each region boundary stays.
+//! How long each region boundary is protected from merges.
 //!
 //! A region's end key never changes, so the boundary at that key belongs to the region, and a merge
 //! removes both together.
@@ -16,13 +16,14 @@ use strata_proto::metapb::Region;
 use strata_raftstore::SplitCause;
 use strata_storage::bootstrap::{FIRST_ALLOCATED_ID, is_fixed_boundary};
 
-/// The protection of a boundary that no automatic merge removes.
+/// The protection deadline of a boundary that automatic merges must never remove.
 pub(crate) const FOREVER: u64 = u64::MAX;
-/// The number of merge delays for which a split by load protects its boundaries. By default, that
-/// is a day and a half, so that a daily load returns in time to renew the protection.
+/// The protection of a boundary from a split by load, as a multiple of the merge delay. By default,
+/// this is a day and a half, so a load that recurs daily renews the protection before it expires.
 pub(crate) const LOAD_DELAYS: u32 = 36;
 
-/// Returns until when a split with this cause protects its boundaries, in milliseconds since 1970.
+/// Returns the time until which the boundaries of a split with this cause are protected from
+/// automatic merges, in milliseconds since 1970.
 #[must_use]
 pub fn keep_until_ms(cause: SplitCause, wall_ms: u64, merge_delay: Duration) -> u64 {
     let time = match cause {
@@ -32,10 +33,11 @@ pub fn keep_until_ms(cause: SplitCause, wall_ms: u64, merge_delay: Duration) -> 
     wall_ms.saturating_add(time.as_millis() as u64)
 }
 
-/// Returns until when no automatic merge removes a region's end key.
+/// Returns the time until which the boundary at a region's end key is protected from automatic
+/// merges.
 pub(crate) fn kept_until_ms(region: &Region) -> u64 {
-    // Bootstrap regions are recognised by their IDs. They cannot carry a mark, because nodes of all
-    // versions must create identical ones.
+    // Bootstrap regions are recognised by their IDs. They cannot set `strata_keep_until_ms`,
+    // because nodes of all versions must create identical bootstrap regions.
     match region.id < FIRST_ALLOCATED_ID || is_fixed_boundary(&region.end_key) {
         true => FOREVER,
         false => region.strata_keep_until_ms,

@@ -1,7 +1,8 @@
-//! Running totals over the regions of the directory, so that no round or request visits them all.
+//! Running totals over the regions of the directory, so that no scheduling round or request has to
+//! visit every region.
 //!
 //! Regions whose peers have the same stores and roles form a *group*. Whether a region needs a
-//! repair depends only on these, so one region answers that question for its whole group.
+//! repair depends only on those stores and roles, so it is enough to check one region per group.
 //!
 //! Invariant: a region is counted again whenever its record or its report changes.
 
@@ -55,7 +56,8 @@ pub(crate) struct Census {
 }
 
 impl Census {
-    /// Counts a region that is not counted yet. `bytes` is `None` if it has not reported.
+    /// Counts a region that is not counted yet. `bytes` is `None` if the region has not been
+    /// reported.
     pub fn add(&mut self, region: &Region, leader: Option<Process>, bytes: Option<u64>) {
         let mut members =
             Vec::from_iter(region.peers.iter().map(|peer| (peer.store_id, peer.role)));
@@ -132,7 +134,8 @@ impl Census {
     }
 }
 
-/// Changes an entry, and removes it if `change` returns that nothing is left.
+/// Applies `change` to an entry, and removes the entry if `change` reports that it has become
+/// empty.
 fn subtract<K: Ord, V>(map: &mut BTreeMap<K, V>, key: &K, change: impl FnOnce(&mut V) -> bool) {
     if map.get_mut(key).is_some_and(change) {
         map.remove(key);

@@ -12,8 +12,8 @@
 //! * A store sets the flag at bootstrap. It clears the flag when it connects with a store that
 //!   lacks the flag, such as a store that runs an earlier version.
 //! * Every report carries the flag, so the scheduler's leader has seen all stores' flags by the
-//!   time it enables a cluster level. Later leaders learn both the level and the flag from its
-//!   decisions.
+//!   time it enables a cluster level. Later leaders learn both the level and the flag from that
+//!   leader's decisions.
 //! * Once [`CLIENT_CLUSTER_ID_LEVEL`] is in use, all stores refuse to talk to earlier versions.
 //!
 //! [`CLIENT_CLUSTER_ID_LEVEL`]: strata_raftstore::CLIENT_CLUSTER_ID_LEVEL

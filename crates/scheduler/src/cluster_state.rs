@@ -49,8 +49,8 @@ impl ClusterState {
         )
     }
 
-    /// Returns the number of user regions that a store has reported as their leader, even if it is
-    /// down.
+    /// Returns the number of user regions that a store leads according to the reports, even if the
+    /// store is down.
     pub fn leader_count(&self, store_id: u64) -> u64 {
         self.census.leaders(self.process(store_id))
     }

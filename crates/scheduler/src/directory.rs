@@ -79,7 +79,7 @@ pub enum ReportRefused {
     /// The epoch is the same, but the range or peers differ.
     #[error("region {0}: range or peers differ under the same epoch")]
     SameEpochDiffers(u64),
-    /// Another region that is not older holds part of the range.
+    /// Part of the range belongs to another region, which is not older than the reported one.
     #[error("region {region_id} overlaps region {other_id}, which is not older")]
     Overlaps {
         /// The reported region.
@@ -132,9 +132,9 @@ impl RegionDirectory {
     }
 
     /// Returns whether another region has absorbed this one. A region's end key never changes, so a
-    /// region was absorbed exactly if its last key belongs to another region with a higher version.
-    /// Returns false for an empty end key, which belongs to the last region or to a peer that does
-    /// not know its range yet.
+    /// region was absorbed if and only if the last key of its range belongs to another region with
+    /// a higher version. Returns false for an empty end key, which belongs to the last region or to
+    /// a peer that does not know its range yet.
     pub(crate) fn is_dead(&self, region: &Region) -> bool {
         let version = |region: &Region| region.region_epoch.unwrap_or_default().version;
         !region.end_key.is_empty()
@@ -283,8 +283,9 @@ impl RegionDirectory {
             .scan(&region.start_key, &region.end_key)
             .cloned()
             .collect();
-        // A gap could only appear beside the new range. Gaps that were there before are ignored,
-        // because releases below cluster level 2 left them.
+        // Remember the keys on both sides of the new range, because only there could this call
+        // create a gap. Existing gaps are ignored, because releases below cluster level 2 could
+        // leave gaps.
         let first = overlapped.first().map(|other| other.start_key.clone());
         let end = self.find(&region.end_key).map(|_| region.end_key.clone());
         for other in overlapped {

@@ -53,7 +53,8 @@ pub(crate) fn apply(mut state: GcState, now_ms: u64, change: Change) -> Result<G
 }
 
 /// Panics if a change has broken the module's invariants. Only a safe point that has moved is
-/// checked, so that no stored state, even a damaged one, can stop every replica.
+/// checked, so that a stored state that already breaks the invariants cannot make every replica
+/// panic.
 fn assert_moved_safely((old_txn, old_gc): (u64, u64), state: &GcState, now_ms: u64) {
     let (txn, gc) = (state.txn_safe_point, state.gc_safe_point);
     assert!(
@@ -77,9 +78,9 @@ fn set_service(state: &mut GcState, now_ms: u64, service: ServiceSafePoint) -> R
     }
     let is_removal = service.expires_ms <= now_ms;
     if !is_removal && service.safe_point < state.txn_safe_point {
-        // Ignore the request, because the transaction safe point has already passed it. The caller
-        // detects this from the safe point in the response. The service keeps its previous safe
-        // point.
+        // Ignore the request, because the transaction safe point has already passed the requested
+        // safe point. The caller detects this from the safe point in the response. The service
+        // keeps its previous safe point.
         return Ok(());
     }
     state

@@ -2,12 +2,12 @@
 //!
 //! 1. Support: a store's record contains the highest level that its binary supports. The cluster
 //!    level is the minimum over all records. A store that is down therefore blocks a new level,
-//!    unless it reported that level earlier or has been removed. The record of a removed store is
-//!    permanently a `Tombstone`.
+//!    unless it reported support for that level earlier, or has been removed. The record of a
+//!    removed store is permanently a `Tombstone`.
 //! 2. Follow: once a store learns of the level, it refuses stores whose binary does not support it,
 //!    and refuses to start with such a binary itself. It reports that it follows the level.
-//! 3. Use: once all stores follow the level, its commands may be sent, because every store
-//!    understands them.
+//! 3. Use: once all stores follow the level, the commands that the level introduces may be sent,
+//!    because every store understands them.
 //!
 //! If a store is downgraded before the cluster level has risen, the level in its record drops too.
 //!

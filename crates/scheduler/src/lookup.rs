@@ -33,9 +33,10 @@ pub fn choose_leader(
 /// Returns the peer to present as the leader of a leaderless region, preferably the one on
 /// `own_store`.
 ///
-/// PD names the last known leader, however old, and clients rely on getting one: the Python client caches a
-/// region without a leader permanently. A follower holds a request until the election ends, or responds with
-/// `NotLeader`, after which every client repeats the lookup.
+/// PD names the last known leader, however old, and clients rely on getting one: the Python client
+/// caches a region without a leader permanently. Naming a follower is safe: the follower holds a
+/// request until the election ends, or responds with `NotLeader`, after which every client repeats
+/// the lookup.
 pub fn substitute_leader(
     region: &Region,
     own_store: u64,

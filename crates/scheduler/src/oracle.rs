@@ -144,9 +144,10 @@ pub struct TimestampOracle {
     logical: u64,
     /// The replicated high-water mark. All allocated timestamps are below it.
     reserved_until_ms: u64,
-    /// The point from which timestamps advance while they are ahead of the wall clock: the last
-    /// wall clock reading that a timestamp used (initially the mark), and the monotonic time of
-    /// that reading. Measuring from a fixed point keeps rounding errors from accumulating.
+    /// The reference point from which timestamps advance while they are ahead of the wall clock. It
+    /// consists of the last wall clock reading that was used for a timestamp (initially the
+    /// high-water mark), and the monotonic time of that reading. Measuring from a fixed point keeps
+    /// rounding errors from accumulating.
     anchor: (u64, Duration),
 }
 
@@ -194,7 +195,8 @@ impl TimestampOracle {
         };
         if physical_ms >= self.reserved_until_ms {
             let until_ms = physical_ms + self.window_ms;
-            // Otherwise the driver would replicate the same mark forever.
+            // The new mark must be higher than the current one, or the driver would replicate the
+            // same mark forever.
             assert!(
                 until_ms > self.reserved_until_ms,
                 "the new mark {until_ms} is not above {}",
@@ -416,8 +418,8 @@ mod tests {
         assert!(first >= 53_000, "{first} is below the old mark");
     }
 
-    /// The old leader stays below the mark and the new one starts at it, regardless of their
-    /// clocks.
+    /// The old leader's timestamps stay below the mark and the new leader's start at the mark,
+    /// regardless of their clocks.
     #[test]
     fn two_leaders_never_allocate_the_same_timestamp() {
         for window_ms in [1, 2, 7] {

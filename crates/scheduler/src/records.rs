@@ -300,8 +300,9 @@ fn load_without_ranges(
     let mut directory = RegionDirectory::new(bootstrap.iter().cloned());
     let mut changed = Vec::new();
     visit(view, REGION_PREFIX, |id, value| {
-        // A record supersedes the region's bootstrap state. Remove all such regions before
-        // inserting any, so that no old range hides a new one with the same start key.
+        // A record supersedes the region's bootstrap state. Remove all regions that have a record
+        // before inserting any of them, so that no old range hides a new one with the same start
+        // key.
         directory.remove(id);
         if !value.is_empty() {
             changed.push(decode_region(id, value)?);

@@ -1,8 +1,9 @@
 //! The region leaders and statistics that stores report to the leader of region 1.
 //!
 //! Reports are kept only in memory. A new leader of region 1 starts with none, and every store
-//! reports all regions that it leads as soon as it learns of the new leader. A store whose regions
-//! sleep otherwise reports only changes, so its reports stay valid for as long as it runs.
+//! reports all regions that it leads as soon as it learns of the new leader. After that, a store
+//! whose regions can sleep reports only changes, so its reports stay valid for as long as the store
+//! runs.
 //!
 //! Invariants
 //! * A report from an older term never replaces one from a newer term.
@@ -28,13 +29,13 @@ pub struct StoreReport {
     pub at: Duration,
     /// `None` if the store's version cannot execute operator steps.
     pub condition: Option<StoreCondition>,
-    /// Since when the store has been up and caught up, with a healthy disk.
+    /// The time since which the store has been up and caught up, with a healthy disk.
     pub healthy_since: Duration,
     /// When this leader saw the store restart, or zero if it has not.
     pub restarted_at: Duration,
 }
 
-/// Returns whether a store should get no leaders, whatever its free space.
+/// Returns whether a store should lead no regions, regardless of its free space.
 pub(crate) fn is_impaired(store: &StoreCondition) -> bool {
     store.stopping || store.disk_slow || store.catching_up || store.refuses_leaders
 }
@@ -126,8 +127,8 @@ impl Reports {
         self.joined.insert(store_id, now);
     }
 
-    /// Discards the report of a store whose address another store has taken, so that it no longer
-    /// counts as alive.
+    /// Discards a store's report because another store has taken its address. The displaced store
+    /// then stops counting as alive.
     pub(crate) fn on_displaced(&mut self, store_id: u64) {
         self.stores.remove(&store_id);
     }
@@ -200,7 +201,8 @@ impl Reports {
         self.silence(now, store_id) > self.down_time
     }
 
-    /// Returns the time since the store's last report, or else since it joined or this term began.
+    /// Returns the time since the store's last report. If it has not reported in this term, returns
+    /// the time since it joined or since the term began.
     pub(crate) fn silence(&self, now: Duration, store_id: u64) -> Duration {
         let reported = self.stores.get(&store_id).map(|report| &report.at);
         let last_seen = reported.or_else(|| self.joined.get(&store_id));
@@ -212,8 +214,8 @@ impl Reports {
         now.saturating_sub(self.led_since) <= self.down_time
     }
 
-    /// Returns a region's report and its arrival time, unless the region must have lost its
-    /// leader since then. Includes region 1.
+    /// Returns a region's report and its arrival time, unless the report is no longer evidence that
+    /// the region has that leader. Includes region 1.
     pub(crate) fn recent(
         &self,
         now: Duration,

@@ -85,7 +85,7 @@ pub(crate) fn set_state(list: &mut StoreList, store_id: u64, state: NodeState) {
 pub(crate) struct Stores {
     by_id: BTreeMap<u64, Store>,
     list: Option<StoreList>,
-    /// The proposed list, whose write is retried until its outcome is known.
+    /// The proposed list. Its write is retried until the outcome is known.
     pub(crate) proposed: Option<StoreList>,
     is_writing: bool,
     /// How long each store had been silent, as recorded by earlier leaders of region 1.

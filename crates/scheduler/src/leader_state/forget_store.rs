@@ -110,7 +110,8 @@ impl LeaderState {
     }
 }
 
-/// Returns a region that would have no majority without this store and the already removed ones.
+/// Returns a region that would have no majority without this store and the stores that are already
+/// removed.
 fn needs<'a>(
     mut regions: impl Iterator<Item = &'a Region>,
     is_gone: impl Fn(u64) -> bool,

@@ -13,7 +13,8 @@ use crate::records::SYSTEM_REGION_ID;
 use crate::schedule::Settings;
 
 impl LeaderState {
-    /// Sets the wall clock, in milliseconds since 1970, by which boundaries lose their protection.
+    /// Sets the wall clock time, in milliseconds since 1970. It decides when the protection of a
+    /// boundary expires.
     pub fn on_wall_clock(&mut self, wall_ms: u64) {
         self.schedule.merges.wall_ms = wall_ms;
     }
@@ -32,8 +33,8 @@ impl LeaderState {
 
     /// Starts merging a region into its right neighbour, even while scheduling is paused or merging
     /// is off. A request without the region's end key starts nothing, and only returns that key.
-    /// The caller thus always knows the key, which identifies the merged region once the source no
-    /// longer exists.
+    /// The caller must repeat the request with that key, which identifies the merged region once
+    /// the source no longer exists.
     ///
     /// # Errors
     /// Returns [`ChangeRefused`] if the merge is impossible, or the request must be retried.

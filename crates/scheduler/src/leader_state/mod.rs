@@ -4,9 +4,9 @@
 //! 2. [`LeaderState::on_reports`] handles a store's reports. It returns differences from the
 //!    replicated state as [`Update`]s, each of which is replicated as one command.
 //! 3. [`LeaderState::on_response`] handles the outcome of an update. The directory changes only
-//!    then, so lookups find only replicated regions. A failed update of a store is retried
-//!    with its next report, and one of regions by a later tick. Changes reported during a
-//!    successful write are written immediately after it.
+//!    then, so lookups find only replicated regions. If the update of a store fails, the store's
+//!    next report retries it. If an update of regions fails, a later tick retries it. Changes
+//!    reported during a successful write are written immediately after it.
 //! 4. [`LeaderState::tick`] updates the store list and runs the scheduling policies.
 //! 5. The state is dropped when the term ends, because another leader may then write.
 //!
@@ -52,7 +52,8 @@ pub use store_requests::ChangeRefused;
 
 /// Maximum number of regions in one update.
 const REGIONS_IN_UPDATE: usize = 256;
-/// Maximum number of regions whose failed updates are retried at once, and the pause in between.
+/// Maximum number of regions whose failed updates are retried at once. `RETRY_PAUSE` separates two
+/// such retries.
 const REGIONS_IN_RETRY: usize = 4 * REGIONS_IN_UPDATE;
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
@@ -101,7 +102,8 @@ pub struct LeaderState {
     writing_stores: BTreeSet<u64>,
     /// Stores whose removal is in flight or has an unknown outcome.
     leaving: BTreeSet<u64>,
-    /// Regions whose update has failed. An idle region does not repeat its report.
+    /// Regions whose update has failed. They must be remembered for a retry, because an idle region
+    /// does not repeat its report.
     unwritten: BTreeSet<u64>,
     retry_at: Duration,
 }
@@ -246,8 +248,8 @@ impl LeaderState {
         }
     }
 
-    /// Copies a reported region's keys, or shares them with the directory. A decoded key would keep
-    /// the buffer of its whole message in memory.
+    /// Replaces a reported region's keys with copies, or with the directory's keys. A decoded key
+    /// is a slice of its message, and would keep the whole message in memory.
     fn detach_keys(&self, region: &mut Region) {
         let known = self.cluster.directory.by_id(region.id);
         let detach = |key: &Bytes, known: Option<&Bytes>| {
@@ -331,7 +333,7 @@ impl LeaderState {
         let id = region.id;
         if let ReportVerdict::Changed { replaced } = self.cluster.directory.take(region)? {
             for id in replaced.into_iter().chain([id]) {
-                // A region leaves the directory only once another one has absorbed it.
+                // A region leaves the directory only once another region has absorbed it.
                 if self.cluster.directory.by_id(id).is_none() {
                     self.cluster.reports.forget(id);
                 }
@@ -468,8 +470,8 @@ impl LeaderState {
         })
     }
 
-    /// Returns the number of user regions that a store has reported as their leader since it last
-    /// started, even if it is down.
+    /// Returns the number of user regions that a store leads according to the reports since its
+    /// last start, even if the store is down.
     #[must_use]
     pub fn leader_count(&self, store_id: u64) -> u64 {
         self.cluster.leader_count(store_id)

@@ -2,9 +2,9 @@
 //!
 //! The store's replicas stay members of their regions until repair replaces them with new peers.
 //! Meanwhile each region depends on its other replicas, so a majority must be running, caught up
-//! and verified. The removal is a change of the store list, and such changes are serialized. If two
-//! damaged stores ask at the same time, the check for the second therefore counts the first as
-//! removed.
+//! and verified. The removal is a change of the store list, and such changes are serialized. So if
+//! two damaged stores ask to be replaced at the same time, the check for the second store counts
+//! the first as removed.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -21,8 +21,8 @@ use crate::update::Update;
 /// Maximum number of store replacements at one address. A disk that keeps corrupting data must not
 /// use up the removals that the cluster can record.
 const REPLACEMENTS_MAX: usize = 8;
-/// The lowest ID of a store that replaces a damaged one. It leaves the lower IDs to operators and
-/// tools that number their nodes.
+/// The lowest ID of a store that replaces a damaged one. Lower IDs stay free for administrators and
+/// tools that assign store IDs themselves.
 const FIRST_REPLACEMENT_ID: u64 = 101;
 
 /// What is known about the files and the health of a store.
@@ -36,7 +36,8 @@ pub enum Integrity {
     Damaged,
     /// The verification failed for this reason.
     Unverifiable(String),
-    /// The store cannot be relied on now. The text completes "store N".
+    /// The store cannot be relied on at the moment. The text gives the reason, and follows the
+    /// words "store N" in a message.
     Impaired(&'static str),
 }
 
@@ -47,7 +48,8 @@ pub enum Replacement {
     Blocked(String),
     /// These stores must verify their files first.
     Verify(Vec<u64>),
-    /// The replacement is safe, but the node cannot hold both copies.
+    /// The replacement is safe, but the node has no disk space for both the damaged and the rebuilt
+    /// data.
     NoSpace,
     /// The store is removed once this update is replicated.
     Remove(Update),
@@ -123,7 +125,8 @@ impl LeaderState {
         if !unverified.is_empty() {
             return Ok(Replacement::Verify(unverified.into_iter().collect()));
         }
-        // A snapshot's files and its installed data exist side by side.
+        // Rebuilding a replica needs extra space, because the snapshot's files are on disk at the
+        // same time as the data installed from them.
         if request.spare_bytes <= largest_bytes {
             return Ok(Replacement::NoSpace);
         }
@@ -182,7 +185,8 @@ impl LeaderState {
     }
 }
 
-/// Refuses a region that is still being repaired after the replacement of another node's store.
+/// Returns an error if the region is still being repaired because a damaged store of another node
+/// was replaced.
 fn check_no_other_repair(list: &StoreList, region: &Region, own: &[u64]) -> Result<(), String> {
     let is_replaced = |id: &u64| find_record(list, *id).is_some_and(|(_, record)| record.replaced);
     let mut stores = region.peers.iter().map(|peer| peer.store_id);

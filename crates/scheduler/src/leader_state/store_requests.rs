@@ -23,8 +23,8 @@ use crate::update::Update;
 /// whole list.
 const RECORDS_MAX: usize = 768;
 const RECORD_BYTES_MAX: usize = 1200;
-/// How long a request waits for the first report of a joining store that it needs, measured from
-/// the join.
+/// If a request needs a store that is still joining, it waits for that store's first report until
+/// this long after the join.
 const JOIN_WAIT_MAX: Duration = Duration::from_secs(30);
 
 /// Why a change to the store list was refused.
@@ -203,7 +203,7 @@ impl LeaderState {
         Ok(())
     }
 
-    /// Checks whether the `missing` stores that a request still needs are already joining. If
+    /// A request needs `missing` more stores. Checks whether those stores are already joining. If
     /// enough joining stores satisfy `would_help`, returns an error that says so. The caller would
     /// otherwise tell the user to add a node, although the node is running and only its first
     /// report is outstanding.

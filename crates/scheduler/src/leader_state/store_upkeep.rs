@@ -12,8 +12,8 @@ use crate::schedule::Settings;
 use crate::stores::set_state;
 use crate::update::Update;
 
-/// The duration of a store's silence is replicated in this many increments of the maximum down
-/// time. A leader change therefore loses at most one increment.
+/// A store's silence is replicated in steps of the maximum down time divided by this number. A new
+/// leader therefore underestimates the silence by at most one step.
 const SILENCE_STEPS: u32 = 10;
 
 impl LeaderState {
@@ -116,8 +116,8 @@ impl LeaderState {
     }
 
     /// Returns whether the store has no replicas left. A learner is recorded in the directory
-    /// before it is promoted, so this sees every voter, even a voter that a delayed step of an
-    /// earlier leader creates.
+    /// before it is promoted, so this check cannot miss a voter, even if a delayed step from an
+    /// earlier leader of region 1 performs the promotion.
     fn is_drained(&self, now: Duration, store_id: u64) -> bool {
         let mut regions = self
             .cluster

@@ -224,7 +224,8 @@ fn possibly_removed_store_counts_as_removed_until_it_reports() {
     );
 }
 
-/// Either store could be removed alone, but together they are a majority of each region.
+/// Either store could be removed alone, but together they hold a majority of the replicas of each
+/// region.
 #[test]
 fn store_counts_as_removed_while_its_removal_is_in_flight() {
     let mut leader_state = at_split_level();

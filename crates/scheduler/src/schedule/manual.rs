@@ -93,8 +93,8 @@ impl super::Schedule {
     }
 }
 
-/// Plans the remaining part of a request, or returns why it is impossible. `failed` lists targets
-/// that have timed out.
+/// Plans the remaining part of a request, or returns why it is impossible. `failed` lists the
+/// target stores of moves that have timed out.
 fn plan(
     view: &View,
     region: &RegionView,

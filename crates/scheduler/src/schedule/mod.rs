@@ -48,9 +48,10 @@ const TRANSFERS_MAX: usize = 32;
 const OPERATORS_MAX: usize = 1024;
 /// Maximum regions that one round examines for repair, and separately for balancing.
 const SEARCHES_MAX: usize = 4096;
-/// How long balancing does not move a region's replicas after a completed move.
+/// After a completed move, balancing does not move the region's replicas for this long.
 const MOVE_COOLDOWN: Duration = Duration::from_secs(600);
-/// How long balancing moves neither a region's replicas nor its leader after a cancelled operator.
+/// After a cancelled operator, balancing moves neither the region's replicas nor its leader for
+/// this long.
 const FAILURE_COOLDOWN: Duration = Duration::from_secs(10);
 /// An operator that runs for longer than this is reported as slow.
 const SLOW_OPERATOR: Duration = Duration::from_secs(120);
@@ -68,10 +69,10 @@ pub struct Settings {
     pub max_store_down_time: Duration,
     /// How long a store must be healthy before balancing moves anything to it.
     pub balance_delay: Duration,
-    /// How long the regions of a split by size are not merged. It also scales the periods for
-    /// which merging leaves other regions alone.
+    /// How long the regions that result from a split by size are protected from merges. The other
+    /// waiting times of the merge policy are derived from this value.
     pub merge_delay: Duration,
-    /// The size at which regions split, which limits the size of those that merge.
+    /// The size at which regions split. The size limits for merging are derived from it.
     pub region_split_bytes: u64,
     /// The number of replicas per region, until a user changes it.
     pub bootstrap_replicas: u32,
@@ -101,8 +102,8 @@ pub struct EndedOperator {
 #[derive(Debug, Default)]
 struct Cooldown {
     replicas: Duration,
-    /// Until this time, the replicas do not move even to improve their placement. It follows a
-    /// user's request or a failure, but not an automatic move.
+    /// Until this time, the replicas do not move even to improve their placement. It is set after a
+    /// user's request or a failure, but not after an automatic move.
     placement: Duration,
     leader: Duration,
     /// Until this time, the leader is not transferred to balance load.
@@ -301,8 +302,9 @@ impl Schedule {
         let mut needs: Vec<_> = regions
             .filter_map(|region| Some((self.need(now, view, region)?, region)))
             .collect();
-        // Regions that already have a learner go first. A lost operator may have started a snapshot
-        // for that learner, which must be counted against the limits before new snapshots start.
+        // Regions that already have a learner go first. An operator that no longer exists may have
+        // started a snapshot for that learner, and that snapshot must be counted against the limits
+        // before new snapshots start.
         needs.sort_by_key(|(reason, region)| {
             (
                 !region.is_system(),
@@ -335,8 +337,8 @@ impl Schedule {
         view: &mut View,
         regions: impl Iterator<Item = &'a RegionView<'a>>,
     ) {
-        // Do not move replicas during repairs, which change store sizes anyway and need the
-        // bandwidth.
+        // Do not balance replicas while repairs are running. Repairs change the store sizes anyway,
+        // and they need the bandwidth.
         let is_repairing = self
             .operators
             .values()

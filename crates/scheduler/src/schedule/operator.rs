@@ -24,7 +24,7 @@ const RESEND_INTERVAL: Duration = Duration::from_secs(1);
 /// Timeout of a leader transfer. It is short, because each attempt stalls the region's writes.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum attempts to transfer leadership away from the replica that is being moved. After that,
-/// the replica is demoted while it still leads, if possible.
+/// the replica is demoted, if possible, even though it is still the leader.
 const TRANSFERS_MAX: u32 = 3;
 /// A move is cancelled after this time, plus the time to copy its data at
 /// [`MOVE_BYTES_PER_SECOND`].
@@ -121,8 +121,8 @@ impl Step {
         }
     }
 
-    /// Panics if a step that is about to be sent endangers the region. No report can cause that,
-    /// because the decision to send it was based on the same view.
+    /// Panics if a step that is about to be sent endangers the region. No report can trigger this
+    /// panic, because the check uses the same view as the decision to send the step.
     fn assert_safe(&self, view: &View, region: &RegionView) {
         let is_healthy = |store: &u64| view.is_healthy(region, *store);
         match self {
@@ -176,7 +176,8 @@ pub(super) struct Operator {
     /// Distinguishes this operator from earlier operators of the region.
     pub number: u64,
     /// IDs for the new peers. They are allocated after planning, because a store accepts a peer
-    /// only if its ID is higher than those of its earlier peers of the region.
+    /// only if the peer's ID is higher than the IDs of all earlier peers of that region on the
+    /// store.
     pub peer_ids: Vec<u64>,
     /// The store that receives the steps.
     pub leader: u64,
@@ -193,7 +194,8 @@ pub(super) struct Operator {
 impl Operator {
     pub fn new(now: Duration, number: u64, region: &RegionView, plan: Plan) -> Self {
         let steps = steps_of(region, &plan);
-        // The steps are derived from the region's peers, which must therefore be settled.
+        // The steps are derived from the region's current peers, so no membership change may be in
+        // progress.
         assert!(
             region.is_current && !is_joint(region.region),
             "{plan:?} is based on the outdated or joint {region:?}"

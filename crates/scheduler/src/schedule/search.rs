@@ -15,9 +15,9 @@ const GROUP_SEARCHES_MIN: usize = 4;
 
 /// Regions whose peers have the same stores and roles. Region 1 is a group of its own.
 pub(super) struct Group<'a> {
-    /// The region with the lowest ID, which stands for all.
+    /// The region with the lowest ID, which represents the whole group.
     pub sample: RegionView<'a>,
-    /// The IDs of all regions, or `None` for region 1.
+    /// The IDs of all regions in the group, or `None` for region 1.
     ids: Option<&'a BTreeSet<u64>>,
 }
 
@@ -57,7 +57,8 @@ impl Schedule {
         self.cursor = next.map_or(0, |region| region.id);
     }
 
-    /// Returns regions that may need a repair, with an equal share for each group.
+    /// Returns regions that may need a repair. The search limit is divided equally between the
+    /// groups that need one.
     pub(super) fn search_repairs<'a>(
         &self,
         now: Duration,
@@ -78,7 +79,8 @@ impl Schedule {
         .collect()
     }
 
-    /// Returns regions that balancing or a lack of space may move. A hot region may appear twice.
+    /// Returns regions that may have to move, for balancing or because a store lacks space. A hot
+    /// region may appear twice.
     pub(super) fn search_moves<'a>(
         &self,
         now: Duration,

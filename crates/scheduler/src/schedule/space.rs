@@ -9,8 +9,8 @@
 //! | less than the headroom after the move | it is a target only for repairs, drains and users |
 //! | less than half of the headroom | it sheds replicas to stores that keep their headroom |
 //!
-//! Invariant: only a move that cannot be avoided makes its target shed replicas. Balancing and
-//! shedding therefore cannot undo each other.
+//! Invariant: only a repair, a drain or a user's request can fill a store so far that it sheds
+//! replicas. Balancing and shedding therefore cannot undo each other.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -32,7 +32,8 @@ const ARRIVALS_MAX: usize = 4 * OPERATORS_MAX;
 
 impl RegionView<'_> {
     /// Returns the space that a new replica may need. It is twice the region's size, because that
-    /// is an estimate, and the snapshot files and the installed data may exist side by side.
+    /// size is only an estimate, and because the snapshot files and the installed data may exist
+    /// side by side.
     pub fn space_needed(&self) -> u64 {
         2 * self.bytes
     }
@@ -43,7 +44,8 @@ impl StoreView {
         self.reserve_bytes.max(self.bytes / HEADROOM_PARTS)
     }
 
-    /// Returns the spare space that would be left with a replica of the region, if that fits.
+    /// Returns the spare space that would be left if the store had a replica of the region, or
+    /// `None` if the replica does not fit.
     fn spare_with(&self, region: &RegionView) -> Option<u64> {
         let spare = self.spare_bytes.saturating_sub(self.incoming_bytes);
         match region.peer_on(self.id) {
@@ -106,7 +108,8 @@ impl Arrivals {
         }
     }
 
-    /// Forgets the replicas that their stores have reported, and counts the others.
+    /// Forgets the replicas that their stores' reports already include, and counts the others as
+    /// incoming bytes in `view`.
     pub fn count(&mut self, view: &mut View, cluster: &ClusterState) {
         self.0.retain(|arrival| {
             let report = cluster.reports.store(arrival.store_id);
@@ -142,7 +145,8 @@ impl Schedule {
                 continue;
             }
             let cooldown = self.cooldowns.get(&region.region.id);
-            // Region 1 is too small to free any space, and moves only to stay redundant.
+            // Moving region 1 would free almost no space, so it is moved only to keep its
+            // redundancy.
             let is_held =
                 region.is_system() || cooldown.is_some_and(|cooldown| now < cooldown.placement);
             let failed = cooldown.map_or(&[][..], |cooldown| &cooldown.failed);
@@ -154,8 +158,8 @@ impl Schedule {
 }
 
 /// Plans to move a replica off a store that lacks space. A move that worsens the placement, or
-/// moves a region that `is_held`, is planned only if the store is full, because its replicas may
-/// soon pause.
+/// moves a region that `is_held`, is planned only if the store is full, because the replicas on a
+/// full store may soon pause.
 fn shed(view: &View, region: &RegionView, is_held: bool, failed: &[u64]) -> Option<Plan> {
     view.wanted_voters(region)?;
     let stores = region.voters().map(|id| view.store(id));

@@ -37,9 +37,9 @@ pub(super) struct StoreView {
     pub spare_bytes: u64,
     /// The setting `store.reserve-space`. Valid only while the store has spare space.
     pub reserve_bytes: u64,
-    /// The space for new replicas that the last report may not include.
+    /// The space needed by new replicas that the store's last report may not include yet.
     pub incoming_bytes: u64,
-    /// The size of the replicas that running operators remove.
+    /// The total size of the replicas that running operators are removing from the store.
     pub leaving_bytes: u64,
     pub bytes: u64,
     pub leaders: u64,

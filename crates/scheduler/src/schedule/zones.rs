@@ -1,4 +1,5 @@
-//! Finds the regions that the loss of one zone would stop, although they could be placed safely.
+//! Finds the regions that would lose their majority if one zone failed, although a safe placement
+//! exists for them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,9 +13,9 @@ use crate::stores::PLACEMENT_LABELS;
 /// Maximum number of regions that are listed by ID.
 const REGIONS_NAMED: usize = 8;
 
-/// Returns the regions that depend on one zone needlessly, or `None` if there are none. To check
-/// whether other stores have space, all regions of a group are assumed to be as large as its sample
-/// region.
+/// Returns the regions that depend on one zone although a safe placement exists, or `None` if there
+/// are none. To check whether other stores have space, all regions of a group are assumed to be as
+/// large as its sample region.
 pub(super) fn badly_placed(
     cluster: &ClusterState,
     view: &View,
@@ -42,7 +43,8 @@ fn tolerated(region: &RegionView) -> usize {
     region.voters().count().saturating_sub(1) / 2
 }
 
-/// Returns a voter's store in a zone without which the region has no majority.
+/// If the loss of one zone would cost the region its majority, returns the store of a voter in that
+/// zone.
 fn in_critical_zone<'a>(view: &'a View, region: &RegionView) -> Option<&'a StoreView> {
     let mut stores = region.voters().map(|id| view.store(id));
     stores.find(|store| {
@@ -50,8 +52,8 @@ fn in_critical_zone<'a>(view: &'a View, region: &RegionView) -> Option<&'a Store
     })
 }
 
-/// Returns whether enough stores could hold the region's voters, with no more in any zone than the
-/// region can lose. A store without a zone counts as a zone of its own.
+/// Returns whether the region's voters could be placed so that no zone holds more voters than the
+/// region can afford to lose. A store without a zone counts as a zone of its own.
 fn can_be_safe(view: &View, region: &RegionView) -> bool {
     let usable = view.stores.iter().filter(|store| {
         let has_space = store.has_space_for(region) && store.has_headroom_for(region);

@@ -1,16 +1,17 @@
 //! Splits by load: finds a region that is busier than all others, and the keys to split it at.
 //!
-//! A region is too busy if it gets more than half of the requests of its store, and more than a limit, in
-//! [`PERIODS`] successive periods. It is split between its busy keys into up to [`PARTS`] parts of about the
-//! same load, which several threads and stores can share.
+//! A region is too busy if, in [`PERIODS`] successive periods, its requests exceed both a fixed
+//! limit and half of its store's requests. It is split between its busy keys into up to [`PARTS`]
+//! parts of about the same load, which several threads and stores can share.
 //!
 //! A request is counted once, at its first key, because splitting within a batch would only turn
 //! one large request into several smaller ones.
 //!
 //! Splitting does not help if the load is on a single key, or on a moving range such as ascending
 //! keys. A split key therefore qualifies only if both of its sides were busy in both halves of the
-//! observation window. The load may also move more slowly, so that each split helps only for a
-//! while. The pause between splits therefore doubles as long as one split follows another.
+//! observation window. If the load moves too slowly for this check to notice, each split helps only
+//! for a while. The pause between splits therefore doubles with each split that follows soon after
+//! the previous one.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -22,7 +23,8 @@ use strata_storage::memcomparable::is_encoding;
 /// Number of successive periods (calls of [`BusyRegions::observe`]) for which a region must be too
 /// busy before it is split.
 const PERIODS: usize = 10;
-/// Maximum number of parts in a split. A part may get slightly more than its share.
+/// Maximum number of parts in a split. A part may get slightly more than an equal share of the
+/// load.
 const PARTS: u64 = 4;
 /// Each part must have at least 1/`MIN_PART_DIVISOR` of the region's samples, in both halves of the
 /// window.
@@ -88,8 +90,8 @@ impl BusyRegions {
         let mut found = self.busiest(requests_max, allows_plain_keys)?;
         let pause = (PAUSE << self.cuts.min(32)).min(PAUSE_MAX);
         if self.now - self.busy_at > pause {
-            // No region was too busy for a whole pause, so the last split helped. Reset the
-            // backoff.
+            // No region was too busy for the length of a whole pause between splits, so the last
+            // split helped. Reset the backoff.
             self.cuts = 0;
         }
         self.busy_at = self.now;
@@ -302,7 +304,7 @@ mod tests {
         }
         assert!(cuts.len() < 10 && cuts.len() > 5, "{cuts:?}");
         assert!(futile > 9_000, "{futile}");
-        // A quiet time longer than the maximum pause resets the backoff.
+        // An idle period longer than the maximum pause resets the backoff.
         let spread = |_: usize, place: usize| format!("user{place:03}");
         for _ in 0..PAUSE_MAX + 1 {
             busy.observe(&[], 3000, true);

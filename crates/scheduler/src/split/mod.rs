@@ -26,7 +26,8 @@ pub use procedure::{IdBlock, Split, SplitStep};
 /// Timeout of an automatic split. The store proposes the split again while its cause persists.
 const SPLIT_TIME: Duration = Duration::from_secs(8);
 /// For how many seconds the store keeps reporting a busy region that a split would not help. This
-/// bridges pauses: after one quiet second, it takes ten seconds to detect the region again.
+/// keeps the report stable across short drops in load: after one quiet second, it takes ten seconds
+/// to detect the region again.
 const HOT_RANGE_SECONDS: u64 = 20;
 /// How long the store reports an oversized region that cannot be split. The region's leader
 /// proposes the split again every ten seconds, which renews the report.
@@ -40,7 +41,8 @@ pub struct AutoSplits {
     busy: BusyRegions,
     /// The busy region that is not being split, and for how many more seconds it is reported.
     hot_range: Option<(BusyRegion, u64)>,
-    /// For each oversized region: until when it is reported, and one of its unencoded split keys.
+    /// For each oversized region: the time until which it is reported, and one of its unencoded
+    /// split keys.
     oversized: BTreeMap<u64, (Duration, Bytes)>,
 }
 
@@ -60,8 +62,8 @@ impl AutoSplits {
         v1: Version1Use,
         led: impl Fn(u64) -> Option<Region>,
     ) {
-        // Allow unencoded split keys only if the API v1 mode is already raw. Such a split would
-        // otherwise set the mode permanently, and a burst of load is no reason to rule out
+        // Allow unencoded split keys only if the API v1 mode is already raw. Otherwise the split
+        // would permanently set the mode to raw, and a burst of load is no reason to rule out
         // transactions.
         let allows_plain_keys = v1 == Version1Use::Raw;
         let found = match requests_max {

@@ -5,8 +5,8 @@
 //!    uses no IDs, and does not set the API v1 mode.
 //! 2. Decide: transactional clients can decode only boundaries that are encoded keys. Before a
 //!    split at any other key, region 1 must have set the API v1 mode to raw.
-//! 3. Split: each group gets its IDs and is one atomic split. The last part is split again at the
-//!    next group.
+//! 3. Split: for each group of keys, new IDs are allocated and the region is split atomically. The
+//!    rightmost resulting region is then split at the keys of the next group.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -86,8 +86,8 @@ impl Split {
         }
     }
 
-    /// Lets automatic merges remove the new boundaries from this time on, in milliseconds since
-    /// 1970. Otherwise, they stay.
+    /// Lets automatic merges remove the new boundaries from this time on, in milliseconds
+    /// since 1970. Without this call, the boundaries are protected permanently.
     #[must_use]
     pub fn kept_until(self, keep_until_ms: u64) -> Self {
         Split {

@@ -62,7 +62,7 @@ impl Attempt {
         }
     }
 
-    /// Takes over an attempt that has lost its operator, in order to end it.
+    /// Takes over an attempt that no running merge owns, in order to end it.
     pub fn abandoned(id: MergeAttempt, target: &Region) -> Self {
         Attempt {
             id,
@@ -106,7 +106,7 @@ impl Attempt {
         if (self.step, self.leader) != (step, leader) {
             (self.step, self.leader, self.resend_at) = (step, leader, now);
         }
-        // The source's leader seals it without being asked.
+        // No request is sent for `Seal`, because the source's leader seals the source by itself.
         self.due = (step != Step::Seal).then(|| RegionStep {
             region_id,
             epoch,
@@ -116,7 +116,8 @@ impl Attempt {
         Progress::Running
     }
 
-    /// Returns the step that must take effect next, or else the attempt's progress.
+    /// Returns the step that must take effect next. If there is no such step, returns the attempt's
+    /// progress as `Err`.
     fn next_step(
         &self,
         now: Duration,
@@ -125,8 +126,8 @@ impl Attempt {
         target: Option<&RegionHeartbeatRequest>,
     ) -> Result<Step, Progress> {
         let epoch = self.id.source_epoch.unwrap_or_default();
-        // Require a newer epoch, not just a different one, because a deposed leader's directory may
-        // be outdated.
+        // Require a newer epoch, not just a different one, because this store may be a deposed
+        // leader of region 1, whose directory is older than the attempt.
         let newer = cluster
             .directory
             .find_before(&self.boundary)
@@ -155,7 +156,8 @@ impl Attempt {
             (None, Some(target)) if version(target) == self.id.target_version && !is_abandoned => {
                 Ok(Step::Expect)
             }
-            // If a delayed `Expect` takes effect after all, the target's report revives the attempt.
+            // Cancelling is safe: if a delayed `Expect` still takes effect, the target reports the
+            // attempt, and a new merge takes it over.
             _ => Err(Progress::Cancelled),
         }
     }
@@ -186,7 +188,7 @@ mod tests {
     use crate::reports::Reports;
     use crate::stores::Stores;
 
-    /// A deposed leader of region 1 may have an older directory than the attempt.
+    /// The directory of a deposed leader of region 1 may predate the attempt.
     #[test]
     fn target_is_released_only_if_the_directory_has_a_newer_source() {
         let (source, target) = (region(2, "", "m", 5, 5), region(3, "m", "", 5, 5));

@@ -1,7 +1,7 @@
 //! Handles a user's request to merge a region into its right neighbour.
 //!
-//! The caller repeats the request until the merge is complete, so it survives a failed attempt and
-//! a new leader of region 1. Sizes, load and protected boundaries do not matter.
+//! The caller repeats the request until the merge is complete, so the request survives a failed
+//! attempt and a new leader of region 1. Sizes, load and protected boundaries do not matter.
 
 use std::time::Duration;
 
@@ -78,7 +78,8 @@ impl Schedule {
         for region in pair.both() {
             let why = match (repair::need(view, region), self.need(now, view, region)) {
                 (Some(_), None) => Some("has an extra replica: run `strata region remove-peer`"),
-                // A surplus replica may have to wait for the others to catch up.
+                // A surplus replica is not checked for a repair plan, because its removal may only
+                // be waiting for the other replicas to catch up.
                 (_, Some(reason)) if reason != Reason::Surplus => {
                     repair::plan(view, region, reason, &[]).err()
                 }

@@ -32,7 +32,8 @@ use policy::Search;
 /// Maximum number of merges that the policy runs at a time. Users may start the same number in
 /// addition.
 const MERGES_MAX: usize = 64;
-/// Maximum number of replica moves for one merge: one for each replica, and two repetitions.
+/// Maximum number of replica moves for one merge: one for each of up to five replicas, plus two
+/// retries.
 const MOVES_MAX: u32 = 7;
 /// A merge is cancelled if it can neither move a replica nor begin its attempt for this long.
 const WAIT_MAX: Duration = Duration::from_secs(30);
@@ -72,12 +73,13 @@ impl Merge {
     }
 }
 
-/// The merges in progress, and what the policy remembers.
+/// The merges in progress, and the state that the merge policy keeps between searches.
 #[derive(Debug, Default)]
 pub(crate) struct Merges {
     /// Whether the cluster level allows merges.
     pub is_supported: bool,
-    /// Whether a restore is incomplete. Its regions are small only because they are still empty.
+    /// Whether a restore is incomplete. Its regions must not be merged: they are small only because
+    /// they are still empty.
     pub is_restoring: bool,
     /// The wall clock as of the last tick, in milliseconds since 1970.
     pub wall_ms: u64,
@@ -230,7 +232,7 @@ impl<'a> Pair<'a> {
     }
 
     /// Plans the move of one replica of region `mover` to a store of the other region. Returns the
-    /// region and the plan, or `None` if none of those stores can take it.
+    /// region and the plan, or `None` if none of those stores can take the replica.
     fn next_move(&self, view: &View, mover: u64) -> Option<(&RegionView<'a>, Plan)> {
         let (mover, other) = match mover == self.source.region.id {
             true => (&self.source, &self.target),
@@ -321,7 +323,8 @@ impl Schedule {
             *waits_until = now + WAIT_MAX;
             return Progress::Running;
         }
-        // Give way to a repair. Only a user's merge that moves nothing may go first.
+        // Cancel the merge if a region needs a repair. The exception is a merge that a user
+        // requested and that needs no replica moves.
         if pair.needs_repair(view) && !(merge.is_manual && pair.is_gathered()) {
             return Progress::Cancelled;
         }

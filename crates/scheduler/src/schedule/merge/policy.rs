@@ -8,7 +8,7 @@
 //!
 //! A split by load protects its boundaries for more than a day, and the protection is renewed
 //! whenever the load returns. Renewals are kept only in memory, so a new leader of region 1 may
-//! merge such regions once.
+//! merge such regions once, although their load still recurs.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -29,8 +29,8 @@ const SEARCH_INTERVAL: Duration = Duration::from_secs(2);
 const SMALLER_DIVISOR: u64 = 8;
 /// Both regions together must be under the split size divided by this number.
 const SUM_DIVISOR: u64 = 2;
-/// A region that was hot, or whose merge has failed, rests for the merge delay divided by this
-/// number.
+/// A region that was hot, or whose merge has failed, is not merged automatically for the merge
+/// delay divided by this number.
 const REST_DIVISOR: u32 = 6;
 /// Pause before a user's failed merge is retried, so that the source can serve its clients in
 /// between.
@@ -38,7 +38,8 @@ const RETRY_PAUSE: Duration = Duration::from_secs(2);
 /// A user's merge is refused after this many failures, until [`REFUSAL_TIME`] has passed.
 const FAILURES_MAX: u32 = 4;
 const REFUSAL_TIME: Duration = Duration::from_secs(10);
-/// How long failures are remembered, so that they outlast the moves before the next attempt.
+/// How long failures are remembered. This must be longer than the replica moves that precede the
+/// next attempt.
 const FAILURE_MEMORY: Duration = Duration::from_secs(3600);
 
 /// The times until which a region is not merged.
@@ -64,7 +65,8 @@ pub(super) struct Search {
     /// The key at which the next search starts.
     cursor: Bytes,
     rests: BTreeMap<u64, Rest>,
-    /// While merging is off: the candidates in the current pass of the cursor, and in the last one.
+    /// While merging is off: the number of merge candidates found in the cursor's current pass, and
+    /// in its previous pass.
     counted: u64,
     pub mergeable: u64,
 }
@@ -97,8 +99,9 @@ impl Search {
         for region in hot.filter_map(|id| cluster.directory.by_id(id)) {
             let rest = self.rests.entry(region.id).or_default();
             rest.hot = now + (delay / REST_DIVISOR).max(SEARCH_INTERVAL);
-            // Renew only the protection from a split by load. It is recognised by its length,
-            // because a split by size protects its boundaries for only one delay.
+            // Renew the protection only if it comes from a split by load. Such protection is
+            // recognised by its long remaining time, because a split by size protects its
+            // boundaries for only one merge delay.
             let left = Duration::from_millis(kept_until_ms(region).saturating_sub(wall_ms));
             if left > 2 * delay || now < rest.boundary {
                 rest.boundary = now + delay * LOAD_DELAYS;
@@ -122,7 +125,8 @@ fn are_small(settings: &Settings, cluster: &ClusterState, regions: [&Region; 2])
 }
 
 impl Schedule {
-    /// Examines the next regions if a search is due. While merging is off, it only counts them.
+    /// Examines the next regions if a search is due. While merging is off, it only counts the
+    /// regions that could be merged.
     pub(super) fn search_merges(
         &mut self,
         now: Duration,
@@ -136,7 +140,8 @@ impl Schedule {
         }
         search.next_at = now + SEARCH_INTERVAL;
         search.note_load(now, wall_ms, settings.merge_delay, cluster);
-        // A new leader does not know which regions were hot, or failed to merge, before its term.
+        // A new leader does not know which regions were hot, or failed to merge, before its term,
+        // so it first waits as long as such regions would be exempt from merging.
         let knows_rests =
             now >= *search.began.get_or_insert(now) + settings.merge_delay / REST_DIVISOR;
         let is_off = cluster.stores.list().is_some_and(|list| !list.merges);
@@ -188,8 +193,8 @@ impl Schedule {
         if !is_ready || pair.is_gathered() {
             return is_ready;
         }
-        // Replicas move under the same conditions as for balancing, so that neither a user's move
-        // nor the shedding of a full store is undone.
+        // Move replicas only under the conditions that apply to balancing. Otherwise a merge could
+        // undo a user's move, or return replicas to a full store that has just shed them.
         let cooldown = self.cooldowns.get(&pair.smaller());
         cooldown.is_none_or(|cooldown| now >= cooldown.placement)
             && pair

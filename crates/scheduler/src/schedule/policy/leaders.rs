@@ -54,9 +54,10 @@ pub(in crate::schedule) fn by_load(view: &View, region: &RegionView) -> Option<P
         .then(|| Plan::transfer(Reason::BalanceLoad, region, to.id))
 }
 
-/// Returns, for each region, the target stores to try as its next leader, in order. The order gives
-/// each of the `targets` about the same number of leaders. A store uses this to transfer all its
-/// leaders away, which must work even if the scheduler is unavailable.
+/// For each region, returns the stores to which its leadership may be transferred, in the order in
+/// which to try them. The order gives each of the `targets` about the same number of leaders. A
+/// store uses this to transfer all its leaders away, which must work even if the scheduler is
+/// unavailable.
 pub fn spread_leaders<'a>(
     regions: impl Iterator<Item = &'a Region>,
     targets: &BTreeSet<u64>,

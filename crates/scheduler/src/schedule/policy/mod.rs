@@ -18,7 +18,8 @@ fn is_worth_moving(from: u64, to: u64, weight: u64) -> bool {
 }
 
 /// Returns the best store for a new voter alongside the voters in `staying`. Concurrency limits are
-/// ignored, because waiting for this store is cheaper than moving the replica twice.
+/// ignored, because waiting until the best store is available is cheaper than using another store
+/// and moving the replica again later.
 pub(super) fn best_target<'a>(
     view: &'a View,
     region: &RegionView,

@@ -143,8 +143,8 @@ fn requests_that_need_a_joining_store_wait_for_its_first_report() {
 #[test]
 fn request_is_refused_if_a_joining_store_does_not_come_up_in_time() {
     let mut model = Model::balanced(3);
-    // Age the term, to show that the wait is measured from the join and not from the start of the
-    // term.
+    // Let time pass in this term first, to show that the wait is measured from the join and not
+    // from the start of the term.
     model.run(700);
     model.join(4);
     model.down.insert(4);
