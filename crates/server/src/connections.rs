@@ -93,7 +93,7 @@ impl Connections {
 
     /// Returns the channel for forwarded client calls. It is separate from the channel for the
     /// node's own calls, because a client that does not read its response would fill the HTTP/2
-    /// connection window and block them.
+    /// connection window and block the node's own calls.
     pub(crate) fn channel_for_clients(&self, store_id: u64) -> Option<Channel> {
         Some(self.channels(store_id)?.for_clients)
     }

@@ -50,7 +50,7 @@ impl DiskSpace {
         };
     }
 
-    /// Touches and syncs the directory, which needs the disk but no free space.
+    /// Touches and syncs the directory. This exercises the disk, but needs no free space.
     pub(crate) fn probe(&self) -> io::Result<()> {
         let dir = File::open(&self.dir)?;
         dir.set_modified(SystemTime::now())?;

@@ -16,13 +16,13 @@ use tokio::sync::Mutex;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, sleep_until};
 
-/// The time in which the background scrub reads all files.
+/// The time that one round of the background scrub takes to read all files.
 const ROUND_TIME: Duration = Duration::from_secs(7 * 24 * 3600);
 /// The longest pause between two files. A small store is therefore scrubbed more often.
 const PAUSE_MAX: Duration = Duration::from_secs(3600);
 /// The pause after startup, when the disk is busy with recovery.
 const FIRST_PAUSE: Duration = Duration::from_secs(600);
-/// The average rate that all verifications together may reach.
+/// The limit on the average read rate of all verifications together.
 const BYTES_PER_SECOND_MAX: f64 = (128 << 20) as f64;
 /// The file with the name of the last table that the background scrub has read.
 const POSITION_FILE: &str = "SCRUB";
@@ -67,8 +67,8 @@ impl Scrubber {
     async fn scrub_next(self: &Arc<Self>) -> Result<Duration, VerifyError> {
         let (tables, file) = (self.tables().await?, self.data_dir.join(POSITION_FILE));
         let total_bytes: u64 = tables.iter().map(|(table, _)| table.bytes).sum();
-        // Advance first, so that an unreadable table does not stop the round. If the position is
-        // lost, the round only starts again.
+        // Record the new position before verifying the table, so that an unreadable table does not
+        // stop the round. Losing the position is harmless: the round just starts again.
         let next = blocking(move || {
             let last = std::fs::read_to_string(&file).unwrap_or_default();
             let next = next_after(tables, &last, |(table, _)| position(&table.path));
@@ -130,7 +130,8 @@ impl Scrubber {
     async fn verify(self: &Arc<Self>, (table, engine): Listed) -> Result<(), VerifyError> {
         let (this, mut next_read) = (self.clone(), self.next_read.clone().lock_owned().await);
         sleep_until(*next_read).await;
-        // The job keeps the lock, because it continues if this future is dropped.
+        // The blocking job owns the lock guard, because the job keeps running if this future is
+        // dropped.
         blocking(move || {
             let share = Duration::from_secs_f64(table.bytes as f64 / BYTES_PER_SECOND_MAX);
             *next_read = Instant::now() + share;
@@ -167,7 +168,8 @@ fn next_after<T>(items: Vec<T>, last: &str, position: impl Fn(&T) -> String) -> 
     })
 }
 
-/// Returns a table's share of the round.
+/// Returns the pause after a table: a share of the round's time in proportion to the table's size,
+/// up to `PAUSE_MAX`.
 fn pause_after(bytes: u64, total_bytes: u64) -> Duration {
     let share = bytes as f64 / total_bytes.max(1) as f64;
     ROUND_TIME.mul_f64(share).min(PAUSE_MAX)

@@ -1,8 +1,8 @@
 //! Divides the process's open file limit between the engines and the connections.
 //!
 //! 1. The soft limit is raised to the hard limit before an engine is opened. The log engine keeps
-//!    all its files open, and no setting bounds their number. A log that grew while a follower was
-//!    down must still open after a restart.
+//!    all its files open, and no setting bounds their number. The limit must be high enough to
+//!    reopen, after a restart, a log that grew while a follower was down.
 //! 2. A share of the limit is reserved for log files. If that share is small, less log is retained
 //!    for followers that recover from a snapshot.
 //! 3. If too few descriptors remain, the connection limit is lowered. The process exits when an

@@ -17,7 +17,8 @@ const GIB: u64 = 1 << 30;
 pub const MEMORY_MIN: u64 = 256 * MIB;
 /// The limit if it is neither set nor detected.
 const MEMORY_UNKNOWN: u64 = 4 * GIB;
-/// Memory set aside for other uses before the block cache is sized.
+/// Memory that is reserved for other uses, and subtracted from the limit before the block cache is
+/// sized.
 const MEMORY_BASE: u64 = 192 * MIB;
 
 /// The settings that [`fit`] derives unless they are set.

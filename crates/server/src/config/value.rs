@@ -186,9 +186,9 @@ words!(
 words!(
     /// How a leader ensures that its reads are not stale.
     ReadMode {
-        /// It holds a lease, during which the followers do not vote.
+        /// The leader holds a lease, during which the followers vote for no other candidate.
         Lease = "lease",
-        /// It confirms its leadership with a quorum for each read.
+        /// The leader confirms its leadership with a quorum for each read.
         Quorum = "quorum",
     }
 );

@@ -44,7 +44,7 @@ pub enum Kind {
     TimestampsAhead,
     /// A replica lags far behind its leader.
     ReplicaLags,
-    /// Regions depend on one zone, although they could be placed safely.
+    /// Some regions would not survive the loss of one zone, although a safe placement exists.
     BadlyPlaced,
     /// Garbage collection of transactions does not advance.
     GcHeldUp,
@@ -222,8 +222,8 @@ impl Kind {
         }
     }
 
-    /// Returns whether the problem follows from which nodes can be reached, so that it depends on
-    /// where and when the cluster is observed.
+    /// Returns whether the problem is derived from which nodes are reachable. Such a finding
+    /// depends on which node observes the cluster, and when.
     #[must_use]
     pub fn is_about_reach(self) -> bool {
         matches!(

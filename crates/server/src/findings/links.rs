@@ -1,7 +1,7 @@
 //! Findings about the network: cut links, and nodes that are cut off from the majority.
 //!
-//! A node that is cut off sees all other nodes as unresponsive, although they may be serving. Its
-//! view must not lead to advice about them.
+//! A node that is cut off sees all other nodes as unresponsive, although they may be serving. The
+//! findings must therefore not blame those nodes based on what the cut-off node sees.
 
 use std::collections::BTreeSet;
 
@@ -9,8 +9,8 @@ use strata_proto::stratapb::Connectivity;
 
 use super::{Finding, Kind, NodeView, finding, listed};
 
-/// The system's error for a port without a listener. It shows that the network works and the node
-/// is down.
+/// The operating system's error for a port without a listener. It shows that the network works, but
+/// the node's process is not running.
 const REFUSED: &str = "connection refused";
 /// Maximum number of cut links that the finding names.
 const LINKS_NAMED: usize = 4;

@@ -52,8 +52,8 @@ const FILES_SHARE: f64 = 0.9;
 const STALLED_SHARE: f64 = 0.3;
 /// Share of a busy region's requests above which a single key is reported as the cause.
 const SINGLE_KEY_SHARE: f64 = 0.5;
-/// Elections per region in five minutes above which leaders count as unstable. Restarting all nodes
-/// causes three.
+/// Number of elections per region in five minutes above which leaders count as unstable. For
+/// comparison, restarting all nodes causes three elections per region.
 const ELECTIONS_PER_REGION: u64 = 6;
 
 /// A replica, as reported by its store.
@@ -157,7 +157,8 @@ pub fn groups(replicas: impl IntoIterator<Item = ReplicaReport>) -> Vec<ReplicaG
     }))
 }
 
-/// Combines the groups that have the same voters and leader, and keeps the most important ones.
+/// Combines the groups that have the same voters and leader, and keeps at most `GROUPS_MAX` of
+/// them. Leaderless groups come first, then those with the most regions.
 pub(crate) fn merge_groups(parts: impl IntoIterator<Item = ReplicaGroup>) -> Vec<ReplicaGroup> {
     let mut found: BTreeMap<(Vec<u64>, u64), ReplicaGroup> = BTreeMap::new();
     for mut part in parts {
@@ -285,8 +286,8 @@ fn check_regions(
     for node in links::cut_off(nodes) {
         responding.remove(&node.store_id);
     }
-    // If several stores report the same set of voters, trust the report with the most regions, and
-    // then the most leaders, as the most up to date.
+    // If several stores report the same set of voters, treat the report with the most regions as
+    // the most up to date. Break ties by the number of regions that have a leader.
     let mut by_voters: BTreeMap<Vec<u64>, VoterGroup> = BTreeMap::new();
     for summary in nodes.iter().filter_map(|node| node.summary.as_ref().ok()) {
         let mut own: BTreeMap<Vec<u64>, VoterGroup> = BTreeMap::new();
@@ -477,7 +478,7 @@ fn check_disk(id: u64, figures: &NodeFigures, add: &mut impl FnMut(Kind, String)
     }
 }
 
-/// Returns whether a replica lags too far to replace a failed one soon.
+/// Returns whether a replica lags so far that it could not soon stand in for a failed replica.
 #[must_use]
 pub fn is_behind(lag: &LaggingReplica) -> bool {
     lag.needs_snapshot || lag.entries >= LAG_ENTRIES

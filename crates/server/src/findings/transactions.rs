@@ -6,11 +6,10 @@ use strata_proto::stratapb::{GcSummary, NodeSummary, Version1Use};
 use super::{Finding, Kind, finding, lasting, named, size};
 use crate::findings::key_text::{boundary_shown, shown};
 
-/// Garbage collection is reported when it is late by more than this many intervals between GC
-/// rounds.
+/// Garbage collection is reported as late once its delay exceeds this many GC intervals.
 const LATE_ROUNDS: u64 = 3;
-/// Garbage collection may always be this late. With a short GC life time, GC rounds are so frequent
-/// that a single election delays several of them.
+/// A delay of garbage collection up to this value is never reported. With a short GC life time, GC
+/// rounds are so frequent that a single election delays several of them.
 const LATE_MS_MIN: u64 = 10_000;
 /// Largest timestamp offset that a normal failover can cause: the maximum
 /// `scheduler.timestamp-window` plus the tolerated clock skew.
@@ -95,8 +94,8 @@ pub(super) fn oversized<'a>(summaries: impl Iterator<Item = &'a NodeSummary>) ->
     })
 }
 
-/// Extends the advice for a full disk: a transaction deletes a key by writing a version, so its
-/// deletes are rejected too.
+/// Extends the advice for a full disk: a transaction deletes a key by writing a version, so a full
+/// disk rejects transactional deletes too.
 pub(super) fn amend_disk_advice<'a>(
     mut summaries: impl Iterator<Item = &'a NodeSummary>,
     found: &mut [Finding],

@@ -1,10 +1,11 @@
-//! Reports the regions that the loss of one zone would stop.
+//! Reports the regions that would lose their majority if one zone failed.
 
 use strata_proto::stratapb::NodeSummary;
 
 use super::{Finding, Kind, finding, have, named};
 
-/// Returns the finding in the summary of the scheduler's leader, if it has one.
+/// Returns the finding about badly placed regions, if the summary lists any. Only the summary of
+/// the scheduler's leader does.
 pub(super) fn badly_placed(summary: &NodeSummary) -> Option<Finding> {
     let scheduling = summary.scheduling.as_ref()?;
     let placed = scheduling.badly_placed.as_ref()?;

@@ -66,7 +66,8 @@ pub(super) async fn send(
                     let response = $client().$method(forwarding(message, time)).await;
                     Reply::$call(response.map_err(failed)?.into_inner())
                 })+
-                // Earlier versions do not serve this stream, so look up each region by itself.
+                // Earlier versions do not serve this stream, so look up each region with a separate
+                // call.
                 Call::QueryRegion(request) => {
                     let found = stream::iter(Vec::from_iter(Lookup::all_of(&request)))
                         .map(|lookup| look_up(pd(), lookup))
@@ -112,7 +113,7 @@ pub(super) async fn send(
     })
 }
 
-/// Has a store verify its files, and returns the damage that it has found.
+/// Asks a store to verify its files, and returns the damage that it has found.
 pub(super) async fn verify(channel: Channel, store_id: u64) -> Result<Option<String>, CallError> {
     let silent = |_| CallError::Unreachable("no response".to_owned());
     let mut client = StrataClient::new(channel);

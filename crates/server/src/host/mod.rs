@@ -49,7 +49,8 @@ pub(crate) struct NodeHost {
     pub(crate) callers: Arc<Callers>,
     pub(crate) load: Arc<Load>,
     pub(crate) watchers: Watchers,
-    /// Has one permit, which the thread that compacts deleted values holds.
+    /// Allows only one compaction of deleted values at a time. The compacting thread holds the
+    /// single permit.
     pub(crate) compaction: Arc<Semaphore>,
     pub(crate) logger: Logger,
 }

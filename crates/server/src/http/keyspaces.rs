@@ -28,7 +28,7 @@ const BODY_BYTES_MAX: usize = 4 << 10;
 const BODY_TIME: Duration = Duration::from_secs(10);
 /// Timeout for reading the keyspaces from region 1, which may have to elect a leader.
 const READ_TIME: Duration = Duration::from_secs(10);
-/// How long one request works on a change.
+/// Maximum time that one request spends on a keyspace change.
 const CHANGE_TIME: Duration = Duration::from_secs(30);
 
 type Failure = (StatusCode, Json<String>);
@@ -137,7 +137,8 @@ async fn by_id(State(state): Shared, Path(id): Path<String>) -> Outcome {
 /// Returns the caller and the body of a request for a change.
 ///
 /// A web page must not change keyspaces through its visitor's browser (see [`crate::protocol`]).
-/// Browsers add `Origin` to every POST and PUT, even after DNS rebinding, and no form sends JSON.
+/// Browsers add `Origin` to every POST and PUT, even after DNS rebinding, and an HTML form cannot
+/// send the JSON content type.
 async fn receive<T: DeserializeOwned>(request: Request) -> Result<(Arc<Caller>, T), Failure> {
     let (parts, body) = request.into_parts();
     if parts.headers.contains_key(header::ORIGIN) {
@@ -183,7 +184,8 @@ async fn set_state(State(state): Shared, Path(name): Path<String>, request: Requ
             ));
         }
     };
-    // PD's users set ARCHIVED and then TOMBSTONE, but the first request completes the deletion.
+    // With PD, users delete a keyspace by setting ARCHIVED and then TOMBSTONE. Here the first
+    // request already completes the deletion, so the second must succeed without a change.
     if action == Action::Delete {
         let mut named = all(&state).await?;
         named.retain(|keyspace| keyspace.name == name);

@@ -181,7 +181,7 @@ async fn replicas(State(state): Shared, RawQuery(query): RawQuery) -> Response {
         let groups = Vec::from_iter(groups.into_iter().map(GroupReport::from));
         return response(json!({ "groups": groups }));
     }
-    // A long list takes too long for a thread that runs Raft.
+    // Rendering a long list takes too long for a network thread, which also runs Raft.
     let regions = state.store.local_regions();
     let list = move || {
         response(json!(Vec::from_iter(

@@ -1,8 +1,8 @@
 //! Records the outcomes and durations of client calls.
 //!
 //! Calls are recorded in one histogram, labelled by call and outcome. For compatibility with
-//! earlier versions, a legacy histogram is derived from it, which has only two outcomes and no
-//! bucket above 2.5 seconds.
+//! earlier versions, a legacy histogram is derived from it. The legacy histogram has only two
+//! outcomes and no bucket above 2.5 seconds.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,8 +1,8 @@
 //! Structured log lines, written to standard error by their own thread.
 //!
-//! A slow reader of the log must not stall the node, so lines beyond the queue are dropped and
-//! counted. The exception is a critical line: the process aborts after it, so its caller waits
-//! until it is written.
+//! A slow reader of the log must not stall the node, so lines that do not fit in the queue are
+//! dropped and counted. The exception is a critical line: the process aborts after it, so its
+//! caller waits until it is written.
 
 use std::io::{BufWriter, Write};
 use std::sync::Arc;

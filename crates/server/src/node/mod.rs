@@ -148,7 +148,8 @@ async fn open_and_serve(
             node.serve(listener, shutdown.clone()).await
         }
         Err(NodeError::Damaged(damage)) => {
-            // Refuse connections meanwhile, so that clients and other nodes do not wait.
+            // Refuse connections while the damaged store is being replaced, so that clients and
+            // other nodes do not wait for a response.
             drop(listener);
             let dialer = GrpcDialer::new(connector);
             Err(tokio::select! {
@@ -159,7 +160,7 @@ async fn open_and_serve(
         Err(error) => Err(error),
     };
     match outcome {
-        // The next start continues the repair.
+        // Do not restart if a shutdown was requested. The next start continues the repair.
         Err(NodeError::Restart) if shutdown.now_or_never().is_some() => Ok(()),
         outcome => outcome,
     }

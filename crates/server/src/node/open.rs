@@ -1,7 +1,8 @@
 //! Opens the data directory. A new directory is bootstrapped or joins a cluster.
 //!
 //! An initialised directory holds the store's identity and layout. The command line must name the
-//! same store and the same initial store IDs; only the addresses are taken from it.
+//! same store and the same initial store IDs; only the stores' addresses are taken from the command
+//! line.
 
 use std::fs::File;
 use std::io::Read;
@@ -69,7 +70,7 @@ impl Records for DirectoryRecords {
 
 /// Opens the data directory, and bootstraps it if it is new. Blocks. For `small_disk_bytes`, see
 /// [`EngineOptions`](strata_storage::EngineOptions). With `--join`, the `join` callback contacts
-/// the cluster, given the identity and decisions found in the directory.
+/// the cluster. It receives the identity and the cluster decisions found in the directory.
 ///
 /// # Errors
 /// The directory cannot be used, or the join failed.

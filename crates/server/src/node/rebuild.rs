@@ -1,8 +1,8 @@
-//! Carries out the repair of a damaged store, which `strata_control` decides.
+//! Carries out the repair of a damaged store. The decisions are made in `strata_control`.
 //!
 //! Once the cluster has removed the store, the node records that and restarts its process. At
-//! startup, it sets the files aside and joins as a new store. A crash at any point thus leads to the
-//! same code as an undisturbed repair.
+//! startup, it sets the files aside and joins as a new store. Because every repair includes a
+//! restart, recovery from a crash at any point runs the same code as a normal repair.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -30,7 +30,8 @@ pub(super) struct Rebuilt {
     pub(super) copies: Vec<u64>,
 }
 
-/// Continues a repair, and adapts a command line that names a replaced store. Blocks.
+/// Continues a repair, if one is in progress. If the command line names a store that was replaced,
+/// adjusts `options` to start its replacement instead. Blocks.
 pub(super) fn resume(options: &mut NodeOptions) -> Result<Rebuilt, NodeError> {
     let path = options.data_dir.clone();
     let Some(record) = resume_rebuild(&path).map_err(refused)? else {
@@ -66,8 +67,8 @@ pub(super) fn resume(options: &mut NodeOptions) -> Result<Rebuilt, NodeError> {
     })
 }
 
-/// Has the cluster remove a store that cannot be opened because of `damage`. Returns the error with
-/// which the node restarts or exits.
+/// Asks the cluster to remove a store that cannot be opened because of `damage`. Returns the error
+/// with which the node restarts or exits.
 pub(super) async fn replace_unopened(
     options: &NodeOptions,
     dialer: &GrpcDialer,
@@ -124,7 +125,7 @@ pub(super) async fn replace_running(
     let is_movable = spawn_blocking(move || can_set_aside(&dir)).await;
     let removed = control.await_removal(&dialer, is_movable.unwrap_or(false));
     let others = removed.await;
-    // The store has left the cluster, so blocking delays nobody.
+    // This call blocks, which is harmless because the store has already left the cluster.
     begin(path, control.cluster().ident(), others, logger)
 }
 

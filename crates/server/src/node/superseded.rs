@@ -1,8 +1,8 @@
 //! Prevents a wiped bootstrap node from serving an empty cluster under its old cluster's ID.
 //!
-//! A cluster's only bootstrap node serves without contacting other stores, so it learns that it was
-//! wiped only when another store connects. A marker file then makes it refuse to start when its
-//! supervisor restarts it.
+//! If a cluster was bootstrapped with a single node, that node serves without contacting other
+//! stores. It therefore learns that it was wiped only when another store connects. A marker file
+//! then makes it refuse to start when its supervisor restarts it.
 
 use std::path::Path;
 

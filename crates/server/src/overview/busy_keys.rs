@@ -25,8 +25,8 @@ pub(crate) struct BusyKeys {
     last: u64,
     /// The counts of each period, oldest first.
     periods: VecDeque<KeyCounts>,
-    /// For each node, the number of the last period that it sent, and the local period that it was
-    /// added to.
+    /// For each node: the node's own number for the last period that it sent, and the number of the
+    /// local period to which those counts were added.
     nodes: BTreeMap<u64, (u64, u64)>,
     /// Whether `map` needs to be rebuilt.
     is_stale: bool,

@@ -5,9 +5,9 @@
 //!   renders the cluster page.
 //! * The `share` task sends this node's summary to every other node.
 //!
-//! Requests are served from memory, so they never wait for another node or a disk. No decision reads
-//! this state. The control plane does take a few measurements from the summaries of other nodes, as
-//! its [`PeerCondition`](strata_control::PeerCondition)s.
+//! Requests are served from memory, so they never wait for another node or a disk. This state is
+//! only for display: no decision depends on it. However, the control plane takes a few measurements
+//! from the summaries of other nodes, as its [`PeerCondition`](strata_control::PeerCondition)s.
 
 mod busy_keys;
 mod history;
@@ -165,8 +165,8 @@ impl Overview {
         state.on_summary(now, at_ms, summary.clone());
         let cluster = &self.connections.cluster;
         let mut addresses = cluster.addresses();
-        // If this store was removed, the other nodes ignore it. Drop them from this node's view, so
-        // that they are not reported as unresponsive.
+        // If this store was removed, the other nodes ignore it. Drop those nodes from this node's
+        // view, so that they are not reported as unresponsive.
         addresses.retain(|id, _| *id == cluster.store_id || !cluster.is_removed());
         let problems = state.own_problems.clone();
         state.tick(now, at_ms, addresses);

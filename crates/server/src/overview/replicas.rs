@@ -1,7 +1,7 @@
 //! Totals over this store's replicas, which are counted again only after a change.
 //!
-//! A sleeping replica notices late that its leader's store or its majority is gone. The totals are
-//! therefore corrected with the pulses, which show at once which stores are running.
+//! A sleeping replica is slow to notice that its leader's store or its majority is gone. The totals
+//! are therefore corrected with the pulses, which show at once which stores are running.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -16,8 +16,8 @@ use crate::findings::{REGIONS_NAMED, ReplicaReport, is_behind, merge_groups};
 
 /// Maximum number of lagging replicas in a summary.
 const LAGGING_MAX: usize = 20;
-/// A request counts up to this many regions itself. With more, it uses the last count of the
-/// `overview` thread, because requests share their threads with Raft.
+/// Up to this many regions, a request recounts the replicas itself. With more regions, it uses the
+/// last count of the `overview` thread, because requests share their threads with Raft.
 const COUNTED_IN_REQUEST_MAX: usize = 4096;
 
 /// The replicas of a store, including that of region 1.
@@ -31,7 +31,7 @@ pub(crate) struct Replicas {
     pub(super) lagging: Vec<LaggingReplica>,
     /// Number of replicas that [lag too far](is_behind).
     pub(super) behind: usize,
-    /// The most entries that any replica lacks.
+    /// The largest number of log entries by which any replica lags.
     pub(super) lag_entries: u64,
     /// Each group's leader is taken from the peers' views, and is not checked against the pulses.
     groups: Vec<ReplicaGroup>,

@@ -5,7 +5,8 @@
 //! Once a second, it detects unresponsive nodes and other problems, and tracks when each began.
 //!
 //! Nodes of earlier versions send no summary. They respond to this node's summary, so they count as
-//! alive, but their measurements are unknown. The same holds for a node beyond a cut link.
+//! alive, but their measurements are unknown. The same holds for a node that only other nodes can
+//! reach, because its link to this node is cut.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -44,7 +45,8 @@ pub(crate) struct KnownNode {
     pub(crate) summary: Option<NodeSummary>,
     /// When the summary arrived.
     pub(crate) received_at: Option<Duration>,
-    /// When the node last accepted this node's summary, or was reached only by other nodes.
+    /// When the node last accepted this node's summary, or was last known to be reachable through
+    /// other nodes.
     reached: Option<Duration>,
     /// Whether the node's version does not support summaries.
     is_outdated: bool,
@@ -212,7 +214,7 @@ impl State {
         }
     }
 
-    /// Returns the nodes that this node cannot reach, if it is cut off from the majority. The list
+    /// If this node is cut off from the majority, returns the nodes that it cannot reach. The list
     /// is empty until one of them has timed out, so that a brief interruption causes no finding.
     fn lost_with_majority(&self, now: Duration) -> &[u64] {
         let has_timed_out =
@@ -253,7 +255,8 @@ impl State {
                     (None, None) => "no report since this node started".to_owned(),
                 }),
             };
-            // Use only this node's diagnosis of the links. It covers all of them, and is the newest.
+            // Use only this node's diagnosis of the links. That diagnosis covers all links, and is
+            // newer than those of the other nodes.
             if let Ok(summary) = &mut summary {
                 summary.connectivity.take_if(|_| !self.is_own(*id));
                 if let Some(own) = &mut summary.connectivity {
@@ -332,7 +335,8 @@ impl State {
 fn grace_period(kind: Kind) -> Duration {
     Duration::from_secs(match kind {
         Kind::DiskFull | Kind::NodeSilent | Kind::CertificateExpiring => 0,
-        // This finding appears only after another node has timed out, which is delay enough.
+        // No grace period is needed, because this finding appears only after another node has timed
+        // out.
         Kind::CutOff => 0,
         // Connections are reopened at different times after a restart.
         Kind::LinkCut => 5,

@@ -31,8 +31,9 @@ impl FoundRegions {
         }
     }
 
-    /// Returns the limit for scanning the next range, or `None` if there are enough regions. It
-    /// allows one extra region, because a range's first region may be the previous range's last.
+    /// Returns the limit for scanning the next range, or `None` if there are enough regions. The
+    /// limit includes one extra region, because the first region of a range may repeat the last
+    /// region of the previous range.
     pub(super) fn next_limit(&self) -> Option<i32> {
         let left = self.limit.saturating_sub(self.regions.len());
         let repeated = usize::from(!self.regions.is_empty());

@@ -33,7 +33,7 @@ const SPLIT_TIME_MAX: Duration = Duration::from_secs(60);
 /// Maximum duration of a call for safe points, which may write to region 1.
 const SAFE_POINT_TIME_MAX: Duration = Duration::from_secs(3);
 
-/// The header with which a client that cannot reach the leader allows forwarding. Its value, the
+/// A client that cannot reach the leader sets this header to allow forwarding. Its value, the
 /// leader's address, is ignored: it may be outdated, and this node knows the leader.
 const FORWARDED_HOST: &str = "pd-forwarded-host";
 
@@ -89,7 +89,8 @@ impl PdService {
         }))
     }
 
-    /// Reads the safe points in place of a request that would move them.
+    /// Reads the safe points. This call replaces an update from a caller that is not allowed to
+    /// move them.
     async fn read_gc_state<Q>(
         &self,
         header: Option<RequestHeader>,
@@ -182,8 +183,9 @@ impl PdService {
     }
 }
 
-/// Returns whether a caller's GC takes effect. All applications share the safe points, so one client
-/// could otherwise shorten the history of the others.
+/// Returns whether the caller may move the safe points, which only an administrator may. All
+/// applications share the safe points, so one client could otherwise cause GC to delete versions
+/// that the others still need.
 fn may_move_safe_points<Q>(request: &Request<Q>) -> Result<bool, Status> {
     Ok((Caller::of(request.extensions())?.permissions()).has_role(Role::Admin))
 }
@@ -213,13 +215,14 @@ impl Pd for PdService {
         let (metadata, started) = (request.metadata(), Instant::now());
         let time = scheduler_time_within(metadata, self.forward_time());
         let ends_at = scheduler_time(metadata).map(|time| started + time);
-        // Without the client's permission, treat the stream like one that was already forwarded.
+        // If the client has not allowed forwarding, treat the stream as already forwarded, so that
+        // this node does not forward it.
         let origin = match metadata.contains_key(FORWARDED_HOST) {
             true => origin(metadata),
             false => Origin::Forwarded,
         };
         let requests = request.into_inner();
-        // The stream checks the header of each request.
+        // No header is checked here, because the stream checks the header of each request.
         await_cluster_id(&self.control, None, time).await?;
         let found = (self.control).find_leader(origin, time.saturating_sub(started.elapsed()));
         let stream = match found.await.map_err(status)? {
@@ -398,7 +401,8 @@ impl Pd for PdService {
     ) -> Result<Response<UpdateGcSafePointResponse>, Status> {
         let header = request.get_ref().header.clone();
         if !may_move_safe_points(&request)? {
-            // Clients treat any other value as a failure.
+            // Return the requested safe point although it was not applied, because clients treat
+            // any other value as a failure.
             let new_safe_point = request.get_ref().safe_point;
             let header = self.read_gc_state(header, request).await?.header;
             return Ok(Response::new(UpdateGcSafePointResponse {

@@ -1,7 +1,7 @@
 //! How calls to the leader of region 1, and their errors, look on the wire.
 //!
-//! A header marks a call that one node forwards to another. A node that refuses such a call because
-//! it is not the leader names the leader that it knows in the error's metadata.
+//! A header marks a call that one node forwards to another. If the receiving node is not the
+//! leader, it refuses the call, and puts the leader that it knows of in the error's metadata.
 
 use std::error::Error as _;
 use std::time::Duration;

@@ -176,7 +176,7 @@ impl<T: Tikv> PortServer<T> {
             .timer(TokioTimer::new())
             .max_concurrent_streams(self.server.max_connection_streams as u32)
             // While a node is stalled, clients cancel many calls before it reads them. With the
-            // default limit, hyper would take even a few such calls for an attack and close the
+            // default limit, hyper would mistake even a few such calls for an attack and close the
             // connection.
             .max_pending_accept_reset_streams(self.server.max_connection_streams as usize)
             .initial_stream_window_size(stream_window)
@@ -198,7 +198,7 @@ impl<T: Tikv> PortServer<T> {
         let mut stopping = self.stopping.clone();
         let time = self.transport.handshake_time;
         // Move the slot into the future along with the socket, so that the slot stays taken until
-        // the socket is closed, which a busy pool may delay.
+        // the socket is closed. A busy pool may delay that.
         let admitting = async move { (admit(stream, security.as_deref()).await, slot) };
         let admitting = match handshakes {
             Some(pool) => pool.offload().run(admitting).boxed(),
@@ -222,7 +222,8 @@ impl<T: Tikv> PortServer<T> {
                 name,
             } = admitted;
             slot.set_access(access);
-            // Only a connection with a certificate can be open when access control is enabled.
+            // Watch only connections with a certificate for revocation, because no other connection
+            // can be open at the time when access control is enabled.
             let has_certificate = socket.has_certificate();
             let caller = callers.map(|callers| callers.connect(name));
             let revoked = revoked(caller.clone().filter(|_| has_certificate));
@@ -283,7 +284,8 @@ impl<T: Tikv> PortServer<T> {
     }
 }
 
-/// Completes when a connection must be closed, because its caller may no longer use its streams.
+/// Completes when a connection must be closed, because its caller has lost the role that the
+/// connection's open streams need.
 async fn revoked(caller: Option<Arc<Caller>>) {
     match caller {
         Some(caller) => caller.lose_streams().await,

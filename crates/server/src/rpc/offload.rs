@@ -23,7 +23,7 @@ use tonic::body::Body;
 use tonic::codegen::Body as _;
 
 /// Size from which an uncompressed message is decoded or encoded in a pool. A message with a 1 MiB
-/// value is deliberately below it, because decoding that costs little more than a copy.
+/// value is deliberately below it, because decoding such a message costs little more than a copy.
 pub(crate) const LARGE_MESSAGE_BYTES: usize = 2 << 20;
 
 /// A thread pool that runs until it is dropped. The futures that it polls must not own it.

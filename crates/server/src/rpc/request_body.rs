@@ -30,8 +30,8 @@ impl Prefix {
     }
 }
 
-/// A body that can be read in pieces of any size. Flow control lets the client send more only as it
-/// is read.
+/// A body that can be read in pieces of any size. Flow control lets the client send more data only
+/// as the body is read.
 pub(crate) struct RequestBody<B> {
     body: B,
     /// Bytes that were received but not read yet.

@@ -172,8 +172,9 @@ impl RequestMemory {
         self.waits.inc_by(permit.is_none().into());
         let state = Arc::new(Mutex::new(State { bytes, permit }));
         let shared = state.clone();
-        // A separate task waits for the permit and later expires it, because the caller is not
-        // polled while its client reads no responses.
+        // A separate task waits for the permit, and releases it when the reservation expires. The
+        // caller cannot do that, because it is not polled as long as its client does not read
+        // responses.
         let task = tokio::spawn(async move {
             if let Some(granted) = granted {
                 let permit = free.acquire_many_owned(units).await.ok();

@@ -1,9 +1,9 @@
 //! Limits the memory of responses that clients have not read yet.
 //!
 //! A read reserves memory for its result. If not enough is free, the result is dropped, and the
-//! read waits for that much memory until its deadline and is then executed again. A waiting read
-//! therefore holds no memory, and no result is truncated. The memory is released when the last byte
-//! is written to the socket, or the client disconnects.
+//! read waits for that much memory, at most until its deadline. Once it has the memory, it is
+//! executed again. A waiting read therefore holds no memory, and no result is truncated. The memory
+//! is released when the last byte is written to the socket, or the client disconnects.
 //!
 //! A very large result is charged at most three quarters of the budget. Only one such result is
 //! therefore held at a time, and it is not blocked by a client that leaves a small response unread.

@@ -64,7 +64,7 @@ const STREAM_PATHS: [&str; 3] = [
 static ENCODING: http::HeaderName = http::HeaderName::from_static("grpc-encoding");
 static ACCEPT_ENCODING: http::HeaderName = http::HeaderName::from_static("grpc-accept-encoding");
 
-/// Responds to a `BatchCommands` call.
+/// The service that handles `BatchCommands` calls.
 pub(crate) type BatchService =
     Arc<dyn Fn(Offload, http::Request<CallBody>) -> http::Response<CallBody> + Send + Sync>;
 

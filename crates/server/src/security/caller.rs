@@ -1,7 +1,8 @@
 //! The user at the other end of a connection, and the check of each request against its role.
 //!
 //! A node that forwards a TiKV call names the original caller in a header, and the receiving store
-//! checks the call as that caller's. All other calls are checked before they are forwarded.
+//! checks the call against that caller's permissions. All other calls are checked before they are
+//! forwarded.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -28,7 +29,7 @@ static FORWARDED_HEADER: HeaderName = HeaderName::from_static(FORWARDED);
 /// Names the original caller of a forwarded TiKV call.
 static CALLER_HEADER: HeaderName = HeaderName::from_static("strata-caller");
 
-/// What all callers of a node share.
+/// The state that all callers of a node share.
 pub(crate) struct Callers {
     cluster: Arc<Cluster>,
     security: Option<Arc<Security>>,
@@ -78,7 +79,8 @@ impl Callers {
         })
     }
 
-    /// Returns what the leader of region 1 checks before access control is enabled.
+    /// Returns this store's access state, which the leader of region 1 checks before it enables
+    /// access control.
     pub(crate) fn state(&self) -> StoreAccess {
         let security = self.security.as_ref();
         StoreAccess {
@@ -90,7 +92,7 @@ impl Callers {
     }
 }
 
-/// Returns the name, or an empty one if no user can have it.
+/// Returns the name, or an empty string if it is missing or is not a valid user name.
 fn valid_name(name: Option<String>) -> String {
     (name.filter(|name| check_user_name(name).is_ok())).unwrap_or_default()
 }
@@ -100,7 +102,7 @@ pub(crate) struct Caller {
     callers: Arc<Callers>,
     /// Empty if the caller has no certificate, or no valid name in it.
     name: String,
-    /// The caller of the connection, if it has forwarded this caller's call.
+    /// For a forwarded call, the caller that forwarded it, which is the owner of the connection.
     forwarder: Option<Arc<Caller>>,
     usage: Arc<Usage>,
     /// The role that the connection's streams need.
@@ -134,7 +136,8 @@ impl Caller {
         known.take_if(|known| known.version() < cluster.access_version());
         let look_up = || {
             let policy = cluster.access();
-            // A stream may have been opened before access control was enabled, by anyone.
+            // Trust the forwarded name only if the forwarder is a node. Anyone may have opened a
+            // stream with that header before access control was enabled.
             let is_trusted = self.forwarder.as_ref().is_none_or(|forwarder| {
                 Permissions::new(policy.clone(), &forwarder.name).has_role(Role::Node)
             });
@@ -170,7 +173,8 @@ impl Caller {
     pub(crate) fn open_stream(&self, role: Role, call: &str) -> Result<(), String> {
         self.require(role, call)?;
         self.streams.raise(role);
-        // Check again, because `lose_streams` may have seen a new policy before this stream.
+        // Check again: if the policy changed after the first check, `lose_streams` may have
+        // examined the new policy before this stream was recorded.
         self.require(role, call)
     }
 

@@ -1,10 +1,10 @@
 //! Access control for connections.
 //!
 //! * TLS with a client certificate may send any request. While access control is enabled, `caller`
-//!   checks each against the `rules`.
+//!   checks each request against the `rules`.
 //! * TLS without a client certificate can read only the probe and metrics pages.
-//! * Plaintext may do the same, as an unknown user, if the node has no certificates or while the
-//!   cluster is migrating to TLS. Otherwise it gets an error that says to use TLS.
+//! * Plaintext may send any request, as an unknown user, if the node has no certificates or while
+//!   the cluster is migrating to TLS. Otherwise it gets an error that says to use TLS.
 
 mod caller;
 mod monitor;

@@ -20,7 +20,7 @@ use crate::wall_clock::wall_clock_ms;
 const NODES_SHOWN: usize = 100;
 /// Maximum number of events shown.
 const EVENTS_SHOWN: usize = 20;
-/// Minimum number of points in a plot, which is five minutes in the plot of the last hour.
+/// Minimum number of points in a plot. In the plot of the last hour, they cover five minutes.
 const MOMENTS_MIN: usize = 30;
 
 /// Serves `GET /`.

@@ -153,7 +153,8 @@ impl Secured {
     }
 
     async fn change(&self, change: Change) {
-        // A repeated removal finds nothing, so it may fail although it has taken effect.
+        // If a removal is retried after it has taken effect, the retry finds nothing to remove and
+        // fails.
         let is_removal = matches!(change, Change::RemoveUser(_) | Change::Revoke(_));
         let before = self.nodes[0].cluster.access_version();
         if let Err(reason) = self.try_change("node", change).await {

@@ -205,8 +205,8 @@ async fn forwarding_recovers_from_invalid_leader_hints() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn forwarding_passes_the_leaders_reason_on() {
     const REASON: &str = "the scheduler is starting; try again";
-    // The leader gives its reason only once per call. The node then asks the followers, and must
-    // still return that reason.
+    // The leader gives its reason only once per call. The node then tries the followers, whose
+    // errors must not replace the leader's reason in the response.
     let reasons_left = Arc::new(AtomicU64::new(0));
     let left = reasons_left.clone();
     let leader: Lie = Arc::new(move || match left.swap(0, Ordering::Relaxed) {

@@ -265,7 +265,8 @@ fn services(context: &Context, cluster_id: u64) -> Vec<Service> {
             name: "stratapb.StoreTransport",
             streams: &[],
             calls: &["SyncAccess"],
-            // Omit the cluster ID, because the node would adopt a policy that locks the test out.
+            // Omit the cluster ID. With a valid ID, the node could adopt a policy that locks the
+            // test out.
             corpus: vec![sync.encode_to_vec()],
         },
     ]

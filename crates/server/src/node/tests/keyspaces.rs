@@ -227,7 +227,7 @@ async fn deletion_empties_every_region_of_a_keyspace_and_no_other() {
     }
     let disabled = change(&nodes[1], Action::Disable, "old", None).await;
     assert_eq!(disabled.unwrap().state(), KeyspaceState::Disabled);
-    // The second call repeats a complete deletion.
+    // The second call repeats a deletion that has already completed, and must succeed too.
     for node in &nodes[1..] {
         let deleted = change(node, Action::Delete, "old", Some(1)).await;
         assert_eq!(deleted.unwrap().state(), KeyspaceState::Tombstone);

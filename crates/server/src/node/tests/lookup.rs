@@ -180,7 +180,8 @@ async fn lease_is_checked_for_every_request_of_a_stream() {
     let mut responses = pd.tso(stream).await.unwrap().into_inner();
     let metrics = served.store.metrics();
     let reads = || metrics.reads_lease.get() + metrics.reads_index.get();
-    // Repeat, because a background task's read could hide a missing read once, but not every time.
+    // Repeat the check. A read by a background task could make it pass by accident once, but not
+    // every time.
     for _ in 0..50 {
         let before = reads();
         let request = TsoRequest {

@@ -84,8 +84,9 @@ async fn wait_for_count(served: &TestNode, counter: &str, least: u64) {
 
 /// Starts `STALLED` messages that stall after their length prefix until the result is dropped.
 async fn announce_requests(channel: &Channel) -> Stalled {
-    // Each message announces 16 MiB, which the node reserves until the reservation times out. In
-    // sequence, they exhaust the request budget for a minute.
+    // Each message announces 16 MiB, which the node reserves until the reservation times out. The
+    // messages get their reservations one after another, so together they exhaust the request
+    // budget for a minute.
     let announce = async || {
         let (response, sender) = send_bytes(channel.clone(), "BatchCommands", &[&[0, 1, 0, 0, 0]]);
         (response.await, sender)
@@ -164,8 +165,8 @@ async fn bad_input_stalled_message_blocks_only_large_requests() {
     let small = client.raw_put(put(&context, 0, &"v".into())).await;
     assert_eq!(small.unwrap().into_inner(), RawPutResponse::default());
     timestamp(&served).await;
-    // Send one call more than may wait for memory. That call is rejected immediately, and the
-    // others complete once memory is available.
+    // Send one more call than the number that may wait for memory. The extra call is rejected
+    // immediately, and the others complete once memory is available.
     let value = Bytes::from(vec![b'v'; MIB / 4]);
     let calls =
         (1..=129).map(async |number| client.clone().raw_put(put(&context, number, &value)).await);

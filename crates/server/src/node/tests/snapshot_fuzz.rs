@@ -1,9 +1,9 @@
 //! Sends snapshot streams to a running node, each with a valid handshake and corrupted later
 //! frames.
 //!
-//! The node is store 1 of three, and the test acts as the other stores. Whatever replaces a frame,
-//! the stream must end in time and the node must keep running. Finally, it must accept and install
-//! a valid snapshot.
+//! The node is store 1 of three, and the test acts as the other stores. However the frames are
+//! corrupted, the stream must end in time and the node must keep running. Finally, the node must
+//! accept and install a valid snapshot.
 
 use std::time::Duration;
 

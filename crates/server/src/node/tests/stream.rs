@@ -57,7 +57,8 @@ async fn with_other_store() -> (TestNode, TcpListener) {
     let addresses = BTreeMap::from([(1, address), (2, other_address)]);
     let dir = new_dir(&[1, 2], 1, 7);
     let mut config = stable_connections();
-    // Short enough for tests to wait for pings, and long enough to respond to one after a stall.
+    // The interval is short enough for a test to wait for a ping, and long enough that a stalled
+    // test can still respond in time.
     config.transport.keepalive = Duration::from_secs(3);
     (
         TestNode::start_configured(1, listener, addresses, dir, config).await,

@@ -11,7 +11,8 @@ use tokio_stream::StreamExt as _;
 use super::*;
 use crate::transport::{FrameReader, PREFACE, put_frame};
 
-/// Returns a put for no region. A store that admits it responds with `RegionNotFound`.
+/// Returns a put that names no region. A store that lets it pass the access check responds with
+/// `RegionNotFound`.
 fn put(key: &'static str) -> RawPutRequest {
     RawPutRequest {
         key: key.into(),
@@ -57,7 +58,8 @@ async fn changes_reach_streams_that_are_already_open() {
     cluster.add_users().await;
     let channel = cluster.channel("app", 1).await;
     let mut batch = Batch::open(channel.clone()).await;
-    // Before access control is enabled, anyone may claim to forward an administrator's stream.
+    // Until access control is enabled, any client can open a stream whose header claims that it is
+    // forwarded for an administrator.
     let (commands, queued) = tokio::sync::mpsc::channel(1);
     let mut forged = Request::new(tokio_stream::wrappers::ReceiverStream::new(queued));
     (forged.metadata_mut()).insert("strata-caller", "admin".parse().unwrap());
@@ -121,7 +123,8 @@ async fn changes_reach_streams_that_are_already_open() {
 /// Opens a stream of Raft messages to store 1, with store 2's handshake. Returns the refusal.
 async fn handshake(cluster: &Secured, user: &str) -> (String, FrameReader<ReadHalf>, WriteHalf) {
     let hello = StoreHello {
-        // Without pings, the stream would otherwise be closed for its silence.
+        // This test sends no pings, so use a long keepalive to keep the stream from being closed as
+        // idle.
         keepalive_ms: 600_000,
         ..cluster.nodes[1].cluster.hello(1, 0)
     };

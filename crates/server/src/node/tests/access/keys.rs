@@ -8,7 +8,7 @@ use strata_proto::tikvpb::batch_commands_response::{self, response::Cmd as Reply
 
 use super::*;
 
-/// Every stored value, which no refusal may contain.
+/// The value of every stored key. No refusal may contain it.
 const SECRET: &str = "s3cret";
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -19,7 +19,8 @@ enum Use {
     Scan,
 }
 
-/// A command, with its RPC and its encoded message. `batched` is absent if it has no such form.
+/// A command, with its RPC and its encoded message. `batched` is absent if the command cannot be
+/// sent in a batch.
 struct Command {
     rpc: &'static str,
     usage: Use,
@@ -101,7 +102,8 @@ impl User {
         User(channel.clone(), Batch::open(channel).await)
     }
 
-    /// Returns the encoded response to a command, or `None` if it has no such form.
+    /// Returns the encoded response to a command, or `None` if the command does not exist in the
+    /// requested form (unary or batched).
     async fn send(&mut self, command: &Command, is_batched: bool) -> Option<Vec<u8>> {
         if !is_batched {
             let path = format!("/tikvpb.Tikv/{}", command.rpc);

@@ -1,4 +1,5 @@
-//! Every RPC and page, called by every role; and the checks before a change.
+//! Tests that call every RPC and page with every role, and tests of the checks that precede a
+//! change of the access policy.
 
 use strata_proto::stratapb::GetAccessRequest;
 use strata_socket::http_get;
@@ -13,7 +14,8 @@ const USERS: [(&str, Option<Role>); 4] = [
     ("node", Some(Role::Node)),
 ];
 
-/// States the rules a second time, by what each path can do.
+/// Returns the lowest role that may use a path. This restates the server's rules independently,
+/// based on what each path can do.
 fn lowest_role(path: &str) -> Option<Role> {
     let (service, method) = path.rsplit_once('/').unwrap();
     let administers = [
