@@ -1,7 +1,8 @@
 //! The user at the other end of a connection, and the check of each request against its role.
 //!
 //! A node that forwards a TiKV call names the original caller in a header, and the receiving store
-//! checks the call as that caller's. All other calls are checked before they are forwarded.
+//! checks the call against that caller's permissions. All other calls are checked before they are
+//! forwarded.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -28,7 +29,7 @@ static FORWARDED_HEADER: HeaderName = HeaderName::from_static(FORWARDED);
 /// Names the original caller of a forwarded TiKV call.
 static CALLER_HEADER: HeaderName = HeaderName::from_static("strata-caller");
 
-/// What all callers of a node share.
+/// The state that all callers of a node share.
 pub(crate) struct Callers {
     cluster: Arc<Cluster>,
     security: Option<Arc<Security>>,
@@ -72,7 +73,8 @@ impl Callers {
         })
     }
 
-    /// Returns what the leader of region 1 checks before access control is enabled.
+    /// Returns this store's access state, which the leader of region 1 checks before it enables
+    /// access control.
     pub(crate) fn state(&self) -> StoreAccess {
         let security = self.security.as_ref();
         StoreAccess {
@@ -84,7 +86,7 @@ impl Callers {
     }
 }
 
-/// Returns the name, or an empty one if no user can have it.
+/// Returns the name, or an empty string if it is missing or is not a valid user name.
 fn valid_name(name: Option<String>) -> String {
     (name.filter(|name| check_user_name(name).is_ok())).unwrap_or_default()
 }

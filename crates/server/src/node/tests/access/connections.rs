@@ -11,7 +11,8 @@ use tokio_stream::StreamExt as _;
 use super::*;
 use crate::transport::{FrameReader, PREFACE, put_frame};
 
-/// Returns a put for no region. A store that admits it responds with `RegionNotFound`.
+/// Returns a put that names no region. A store that lets it pass the access check responds with
+/// `RegionNotFound`.
 fn put(key: &'static str) -> RawPutRequest {
     RawPutRequest {
         key: key.into(),
@@ -135,7 +136,8 @@ async fn call_whose_body_is_held_back_ends_when_its_caller_loses_the_role() {
 /// Opens a stream of Raft messages to store 1, with store 2's handshake. Returns the refusal.
 async fn handshake(cluster: &Secured, user: &str) -> (String, FrameReader<ReadHalf>, WriteHalf) {
     let hello = StoreHello {
-        // Without pings, the stream would otherwise be closed for its silence.
+        // This test sends no pings, so use a long keepalive to keep the stream from being closed as
+        // idle.
         keepalive_ms: 600_000,
         ..cluster.nodes[1].cluster.hello(1, 0)
     };
