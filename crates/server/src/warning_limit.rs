@@ -1,4 +1,4 @@
-//! Limits the rate of warnings that anyone who can reach the port can cause.
+//! Rate-limits the warnings that can be triggered by anyone with access to the node's port.
 
 use std::time::{Duration, Instant};
 

@@ -1,5 +1,5 @@
-//! Remembers who has called this node recently, so that an operator can see whom access control
-//! would refuse before enabling it.
+//! Remembers who has called this node recently. Before enabling access control, an operator can
+//! then see which callers it would refuse.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,18 +12,20 @@ use strata_proto::stratapb::{AccessPolicy, RefusedCaller, Role};
 
 /// How long a name is remembered after its last connection has closed.
 const RECENT: Duration = Duration::from_secs(24 * 3600);
-/// Beyond this many names, the oldest one without a connection is forgotten.
+/// Maximum number of names. To make room, the name that has been disconnected the longest is
+/// forgotten.
 const NAMES_MAX: usize = 4096;
 /// Maximum number of names in a report.
 const REPORTED_MAX: usize = 256;
 
-/// The highest role that something has needed so far.
+/// The highest role that any of the recorded calls has required.
 #[derive(Default)]
 pub(super) struct HighestRole(AtomicI32);
 
 impl HighestRole {
     pub(super) fn raise(&self, role: Role) {
-        // Read first, so that calls do not contend for the cache line.
+        // Write only if the role increases, so that concurrent calls do not contend for the cache
+        // line.
         if self.get() < Some(role) {
             self.0.fetch_max(role as i32 + 1, Ordering::SeqCst);
         }
@@ -34,7 +36,7 @@ impl HighestRole {
     }
 }
 
-/// What the connections of one name have done. Each of them holds a reference.
+/// The activity of one caller name. Each open connection with that name holds a reference.
 pub(super) struct Usage {
     pub(super) needs: HighestRole,
     last_seen: Mutex<Instant>,
@@ -76,8 +78,8 @@ impl RecentCallers {
         usage.clone()
     }
 
-    /// Returns the recent callers that have made a call for which `policy` gives them no role, and
-    /// the clients without a grant.
+    /// Returns the recent callers that `policy` would refuse: those that are not users, users whose
+    /// role is too low for a call that they have made, and users with the client role but no grant.
     pub(super) fn refused(&self, policy: &AccessPolicy, now: Instant) -> Vec<RefusedCaller> {
         let mut names = self.0.lock();
         names.retain(|_, usage| (usage.closed_at()).is_none_or(|at| now < at + RECENT));

@@ -31,7 +31,7 @@ const CALLS: &[(&str, Need, &[&str])] = &[
         "GetMembers", "Tso", "GetStore", "GetAllStores", "GetRegion", "GetPrevRegion",
         "GetRegionByID", "QueryRegion", "ScanRegions", "BatchScanRegions", "GetClusterInfo",
         "GetGCSafePoint", "GetGCState",
-        // These succeed for a client, but move no safe point.
+        // A client may make these calls and gets a successful response, but no safe point moves.
         "UpdateGCSafePoint", "AdvanceTxnSafePoint", "AdvanceGCSafePoint",
     ]),
     ("/pdpb.PD/", ADMIN, &[
@@ -54,8 +54,8 @@ const CALLS: &[(&str, Need, &[&str])] = &[
     ]),
 ];
 
-/// The streams that are checked only when they are opened. Their connection is closed if its caller
-/// loses the role.
+/// The streaming RPCs for which the role is checked only when the stream opens. If the caller later
+/// loses the role, its connection is closed.
 const STREAMS: [&str; 5] = [
     "/pdpb.PD/Tso",
     "/pdpb.PD/QueryRegion",
@@ -147,7 +147,7 @@ pub(crate) mod tests {
         calls
     }
 
-    /// Returns each route that the HTTP router is given.
+    /// Returns every route that is registered with the HTTP router.
     pub(crate) fn declared_routes() -> Vec<String> {
         let routes = |source: &String| {
             let calls = source.split(".route(").skip(1);
@@ -181,7 +181,7 @@ pub(crate) mod tests {
         assert_eq!(listed, declared);
     }
 
-    /// `BatchCommands` checks each of its commands instead.
+    /// `BatchCommands` is the only exception, because each of its commands is checked separately.
     #[test]
     fn every_stream_ends_when_its_caller_loses_the_role() {
         let streams = declared_calls()

@@ -1,4 +1,4 @@
-//! Carries the data commands of a change of a keyspace to the regions' leaders.
+//! Sends the data commands that a keyspace change requires to the leaders of the affected regions.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,7 +14,7 @@ use crate::connections::{Connections, root_cause};
 use crate::security::Caller;
 use crate::tikv::TikvService;
 
-/// The stores, as one administrator's call reaches them.
+/// Sends commands to region leaders on behalf of the administrator who requested the change.
 pub(super) struct Leaders<'a> {
     pub(super) tikv: &'a TikvService,
     pub(super) connections: &'a Connections,
@@ -29,8 +29,8 @@ impl RegionLeaders for Leaders<'_> {
         timeout: Duration,
     ) -> BoxFuture<'_, Result<Output, String>> {
         Box::pin(async move {
-            // Bypass the port for this store, because a node may be unable to reach its own
-            // advertised address.
+            // Call this store directly instead of over the network, because a node may be unable to
+            // reach its own advertised address.
             let channel = match store_id == self.tikv.store_id {
                 true => None,
                 false => {

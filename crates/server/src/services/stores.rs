@@ -41,7 +41,8 @@ impl StoreTransport for TransportService {
         request: Request<RegionReports>,
     ) -> Result<Response<RegionReportsReply>, Status> {
         let time = scheduler_time_within(request.metadata(), self.control.options().forward_time);
-        // Only stores send reports, so treat them as forwarded even without the header.
+        // Only stores send reports, so treat every report as a forwarded call, even if it lacks the
+        // forwarding header.
         let call = calls::Report(request.into_inner());
         let response = self.control.call(call, Origin::Forwarded, time).await;
         response.map(Response::new).map_err(status)

@@ -55,7 +55,7 @@ pub(crate) struct ToolService {
 }
 
 impl ToolService {
-    /// Works on a change of a keyspace for at most `time`.
+    /// Carries out a keyspace change, spending at most `time` on it.
     pub(crate) async fn work_on_keyspace(
         &self,
         caller: Arc<Caller>,
@@ -104,8 +104,9 @@ impl ToolService {
         time: Duration,
     ) -> Result<(), Status> {
         let store = &self.store;
-        // Pin the region, so that balancing does not move the leader back. Do so before the
-        // transfer, so that the scheduler learns of the pin before the new leader reports.
+        // Pin the region, so that balancing does not move the leader back. Pin it before the
+        // transfer, so that the scheduler knows of the pin when the new leader's first report
+        // arrives.
         let peers = store
             .region_state(message.region_id)
             .map(|state| state.region.peers);
@@ -193,8 +194,8 @@ impl Strata for ToolService {
             request_time(request.metadata(), &self.config),
         );
         let (origin, message) = (origin(request.metadata()), request.into_inner());
-        // Any store rejects a split of region 1 with the reason, so there is no need to find its
-        // leader.
+        // A split of region 1 is always rejected, and every store can give the reason, so do not
+        // look up that region's leader.
         if message.region_id != SYSTEM_REGION_ID
             && let Some(leader) = self.other_leader(message.region_id, origin, time).await?
         {
@@ -227,7 +228,8 @@ impl Strata for ToolService {
         &self,
         request: Request<ChangeClusterRequest>,
     ) -> Result<Response<ChangeClusterResponse>, Status> {
-        // Forwarding would drop a change that this version does not know.
+        // A change that this version does not know is decoded as `None`. Reject it here, because
+        // the forwarded request would no longer contain the change.
         if request.get_ref().change.is_none() {
             return Err(Status::invalid_argument(
                 "this version does not support the change",

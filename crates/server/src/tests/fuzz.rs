@@ -75,7 +75,7 @@ fn fuzz_configuration_files() {
     }
 }
 
-/// Checks that a value that parses survives a round trip through `render`.
+/// Checks that, if the text parses, the value survives a round trip through `render`.
 fn try_setting<T: Setting + PartialEq + std::fmt::Debug>(text: &str) {
     if let Ok(value) = T::parse(text) {
         let again = T::parse(&value.render());

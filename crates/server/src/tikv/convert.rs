@@ -39,8 +39,9 @@ pub(crate) fn header(context: Option<&Context>, deadline: Duration) -> RequestHe
     }
 }
 
-/// Refuses a call for another cluster. A call may omit the cluster ID. `cluster_id` is 0 while a
-/// node of a new cluster does not know its ID yet, and the client must then retry.
+/// Refuses a call for another cluster. A call may omit the cluster ID. `cluster_id` is 0 until a
+/// node of a new cluster has learned the cluster's ID. The client must retry a call that is refused
+/// during that time.
 ///
 /// The message deliberately differs from PD's, because a Go client exits if it reads "mismatch
 /// cluster id" from a store.
@@ -86,8 +87,8 @@ pub(crate) fn space(context: Option<&Context>, cf: &str) -> Result<RawSpace, Ref
     }
 }
 
-/// Returns whether `key` is valid for storage. Calls whose response has no error field report an
-/// invalid key as absent.
+/// Returns whether `key` could be stored. If a call's response has no error field, the call reports
+/// an invalid key as not found.
 pub(crate) fn can_exist(space: RawSpace, key: &[u8], max_key_bytes: usize) -> bool {
     if key.len() > max_key_bytes {
         return false;

@@ -310,7 +310,8 @@ impl Tikv for TikvService {
         let ((), region_error, error) = self
             .unary_other(NAME, &metadata, message.context.as_ref(), call)
             .await;
-        // Move a region error into the error string, because Go clients check only that.
+        // Move a region error into the error string, because Go clients check only the string in
+        // this response.
         let error = region_error.map_or(error, |region_error| region_error.message);
         Ok(Response::new(UnsafeDestroyRangeResponse {
             region_error: None,

@@ -38,8 +38,8 @@ pub(crate) trait RawCall: Send + 'static {
     fn error_response(refusal: Refusal) -> Self::Response;
 }
 
-/// Implements the name, context and error response of a call. The second form is for responses that
-/// have pairs but no error string.
+/// Implements the name, context and error response of a call. The macro's second form is for
+/// responses that have pairs but no error string.
 macro_rules! common {
     ($name:literal, $response:ident) => {
         common!(@both $name, $response);

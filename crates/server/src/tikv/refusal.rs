@@ -20,12 +20,14 @@ pub(crate) enum Refusal {
     /// Like `Text`, but never reported in a `KvPair`. A response without an `error` field carries
     /// it as a region error instead.
     TextAlone(String),
-    /// Access control has refused the call. A response carries this in its `error` field and as a
-    /// [`final_error`], because the Java client retries the former, and some responses lack it.
+    /// Access control has refused the call. The reason is sent both in the `error` field and as a
+    /// [`final_error`]. The field alone is not enough, because some responses lack it, and the Java
+    /// client retries a call that fails with it.
     Denied(String),
 }
 
-/// Builds the only region error that every published client returns at once, with its message.
+/// Builds the only kind of region error that no published client retries: each of them returns it
+/// to the application at once, with its message.
 pub(crate) fn final_error(message: String) -> errorpb::Error {
     errorpb::Error {
         message,
@@ -42,8 +44,8 @@ pub(crate) fn outcome_of<T>(result: &Result<T, Refusal>) -> Outcome {
             Err(_) => Outcome::Failed,
         };
     };
-    // `NotLeader` without a leader counts as busy, because no other store can serve the call
-    // either.
+    // `NotLeader` without a leader hint counts as busy rather than redirected, because no other
+    // store can serve the call either.
     let leader = error.not_leader.as_ref().map(|refusal| refusal.leader);
     let is_elsewhere = matches!(leader, Some(Some(_)))
         || error.region_not_found.is_some()
@@ -78,8 +80,8 @@ impl Refusal {
         }
     }
 
-    /// Returns the `region_error` and the pairs for a response without an `error` field. If neither
-    /// were set, the error would look like an empty result.
+    /// Returns the `region_error` and the pairs for a response without an `error` field. One of the
+    /// two must carry the error, or else the response would look like an empty result.
     pub(crate) fn into_pairs(self) -> (Option<errorpb::Error>, Vec<KvPair>) {
         match self {
             Refusal::Region(error) => (Some(*error), Vec::new()),
@@ -169,8 +171,8 @@ pub(crate) fn refuse(error: Error, own_store_id: u64) -> Refusal {
     }
 }
 
-/// Converts errors that are not caused by addressing the wrong replica: limits, load and unknown
-/// outcomes.
+/// Converts the errors that report an exceeded limit, overload or an unknown outcome, as opposed to
+/// a request that was sent to the wrong replica.
 fn refuse_for_capacity(error: Error, message: String, own_store_id: u64) -> Refusal {
     match error {
         Error::ServerIsBusy { reason, backoff_ms } => region(message, |e| {

@@ -36,7 +36,8 @@ fn is_read(command: &Command) -> bool {
     )
 }
 
-/// Checks the keys of a command. Returns the grants to which it is limited, or why it is refused.
+/// Checks whether the caller may access the keys of a command. Returns the grants that restrict the
+/// command's execution, or the reason for refusing it.
 fn admit(caller: &Caller, command: &Command) -> Result<Option<Grants>, String> {
     let (permissions, is_v2) = (
         caller.permissions(),
@@ -53,10 +54,11 @@ fn denial(command: &Command, reason: String) -> Output {
     let refused = Refused::new(command, TxnRefusal::Abort(reason.clone()));
     let mut output = refused.into_response(|refusal| match refusal {
         TxnRefusal::Abort(_) => Err(reason.clone()),
-        // Clients ignore the key errors of KvCheckSecondaryLocks.
+        // Use a region error, because clients ignore the key errors of KvCheckSecondaryLocks.
         _ => Ok(final_error(reason.clone())),
     });
-    // The Java client retries an aborted read.
+    // Also set a region error on reads, because the Java client retries a read that fails with only
+    // an `abort` key error.
     if let Output::Get(GetResponse { region_error, .. })
     | Output::BatchGet(BatchGetResponse { region_error, .. })
     | Output::Scan(ScanResponse { region_error, .. }) = &mut output
@@ -209,8 +211,9 @@ impl TikvService {
         Ok(result.map(|output| (output, Some(held))))
     }
 
-    /// Serves a unary-only call whose response has an error string. Returns the result, or on
-    /// failure the default value, along with the response's `region_error` and `error`.
+    /// Serves a call that exists only as a unary RPC, and whose response has an error string.
+    /// Returns the result (or the default value on failure), and the values for the response's
+    /// `region_error` and `error` fields.
     pub(super) async fn unary_other<T: Default, F>(
         &self,
         name: &'static str,

@@ -89,8 +89,8 @@ impl NodeHost {
         }
     }
 
-    /// Executes a request without using the port, because a node may be unable to reach its own
-    /// advertised address.
+    /// Executes a request on this store directly instead of over the network, because a node may be
+    /// unable to reach its own advertised address.
     async fn send_local(&self, request: Request, deadline: Duration) -> Option<Response> {
         match self.service.upgrade()?.execute(request, deadline).await {
             Ok(response) => Some(response),

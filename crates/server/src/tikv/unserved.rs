@@ -13,7 +13,8 @@ fn unsupported(feature: &str) -> String {
     format!("{feature} is not supported")
 }
 
-/// Builds an `abort` error, which clients do not retry, unlike `retryable`.
+/// Builds an `abort` key error. Clients do not retry it, whereas they would retry a `retryable`
+/// error.
 fn abort(feature: &str) -> KeyError {
     KeyError {
         abort: unsupported(feature),

@@ -14,7 +14,8 @@
 //! little-endian bytes. The zero byte distinguishes it from a frame of messages, which never starts
 //! with an empty message.
 //!
-//! A pulse is the byte 1 followed by a Protobuf `Pulse`. No message is one byte long either.
+//! A pulse is the byte 1 followed by a Protobuf `Pulse`. A frame of messages never starts with that
+//! byte either, because no message is one byte long.
 //!
 //! Messages are length-delimited Protobuf `RaftMessage`s. Frame lengths are 4 bytes, little-endian.
 //! A length above the reader's limit ends the stream.
@@ -22,9 +23,9 @@
 //! This stream does not use HTTP/2, unlike everything else on the port. A frame of Raft messages is
 //! a few hundred bytes, each client write needs several frames, and HTTP/2 would pass each frame
 //! through three tasks and two buffers on either side. Its features are not needed: a connection
-//! has one stream, the reader never applies backpressure, and pings detect a dead peer. The port
-//! recognises the stream by its first byte, with which no HTTP method or TLS record begins
-//! ([`PREFACE`]).
+//! has one stream, the reader never applies backpressure, and pings detect a dead peer. The
+//! listener recognises the stream by its first byte, because no HTTP method or TLS record begins
+//! with that byte ([`PREFACE`]).
 
 use std::io;
 use std::time::Duration;
@@ -238,7 +239,8 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
     fn take(&mut self, bytes: usize) -> Bytes {
         if bytes > COPIED_BYTES_MAX {
             let frame = self.buffer.split_to(bytes).freeze();
-            // Copy the remainder, which would otherwise keep the frame's memory alive.
+            // Copy the bytes that follow the frame into a new buffer. They share the frame's
+            // allocation, and would otherwise keep it alive.
             self.buffer = BytesMut::from(&self.buffer[..]);
             return frame;
         }

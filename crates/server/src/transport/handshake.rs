@@ -1,5 +1,5 @@
 //! Carries the handshake that opens every stream between two stores. [`Cluster`] builds and checks
-//! its messages, on a blocking thread because it syncs records to disk.
+//! the handshake messages. That work runs on a blocking thread, because it syncs records to disk.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -101,7 +101,7 @@ pub(super) enum Written {
     All,
     /// Data remains, but the socket is full.
     Blocked,
-    /// Data remains, and the caller has used up its turn.
+    /// Data remains, but the caller has reached its limit on how much it may write at once.
     More,
     /// The stream has failed.
     Failed(io::Error),
@@ -120,7 +120,7 @@ impl MessageQueue {
     }
 
     /// Adds messages in order, and returns how many were dropped. An empty queue always accepts one
-    /// message, so that its size limit never blocks a large entry.
+    /// message, so that an entry larger than the queue's size limit can still be sent.
     pub(super) fn push(&self, messages: Vec<RaftMessage>) -> u64 {
         let mut state = self.state.lock();
         let dropped = state.add(messages, &self.limits);
@@ -169,7 +169,8 @@ impl MessageQueue {
         self.state.lock().ping = Some(ping);
     }
 
-    /// Sends a pulse ahead of the queued messages. It replaces one that is still waiting.
+    /// Sends a pulse ahead of the queued messages. If an earlier pulse is still waiting, the new
+    /// pulse replaces it.
     pub(super) fn pulse(&self, pulse: Pulse) {
         self.state.lock().pulse = Some(pulse);
         self.push(Vec::new());

@@ -6,7 +6,8 @@
 //! 3. It sends a pong for each ping, and for each half keepalive interval in which bytes arrived,
 //!    so that the receiver does not appear dead while a large frame is in flight.
 //! 4. The stream ends when the connection closes, the node stops, a frame is malformed, no byte
-//!    arrives for five keepalive intervals, or region 1's decisions exclude the sender.
+//!    arrives for five keepalive intervals, or the cluster-wide decisions in region 1 exclude the
+//!    sending store.
 //!
 //! See `listener` for how the port recognises such a stream, `handshake` for the checks, and
 //! `snapshot` for snapshot streams.

@@ -152,7 +152,7 @@ async fn stream(
     }
 }
 
-/// Keeps a queue attached to a stream until it is dropped.
+/// A guard that detaches the queue from its stream when dropped.
 struct Attachment<'a>(&'a MessageQueue);
 
 impl<'a> Attachment<'a> {

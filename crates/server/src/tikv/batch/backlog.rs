@@ -1,8 +1,8 @@
 //! Estimates how long a stream's messages may have been buffered while earlier ones waited for
 //! memory.
 //!
-//! The node sees a message only after reading the ones before it. By then, the message may have sat
-//! in the stream's HTTP/2 window through several short waits.
+//! The node sees a message only after reading the ones before it. Even if each of those waited only
+//! briefly for memory, the message has spent the sum of their waits in the stream's HTTP/2 window.
 //!
 //! `framing` records every message that it reads, and checks the age before it accepts the next
 //! one. Time that a message spends in the client's own buffers is not visible here.
@@ -34,7 +34,8 @@ impl Backlog {
         self.holds.clear();
     }
 
-    /// Records a message that has been read. `arrived` is given if it needed memory.
+    /// Records a message that has been read. `arrived` is its arrival time if it needed a memory
+    /// reservation, and `None` otherwise.
     pub(super) fn advance(&mut self, bytes: u64, arrived: Option<Instant>, now: Instant) {
         self.position += bytes;
         while let Some((end, _)) = self.holds.front()

@@ -1,8 +1,8 @@
 //! Reads and writes the messages of a `BatchCommands` stream.
 //!
-//! This does not use tonic, which would read a message before its memory is reserved, hold it twice
-//! while decoding it, and keep buffers of the size of the largest request and response for as long
-//! as the stream lasts.
+//! This module does not use tonic, for three reasons. Tonic would read a message before its memory
+//! is reserved, and would hold two copies while decoding it. It would also keep buffers as large as
+//! the largest request and response until the stream ends.
 //!
 //! Compressed and large messages are decoded and encoded off the network threads.
 

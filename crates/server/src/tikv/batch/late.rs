@@ -40,9 +40,9 @@ impl LateWrites {
         self.writes.push_back(Write { id, order, until });
     }
 
-    /// Removes the writes that have timed out, and returns their IDs. Completed writes, for which
-    /// `waits(id, order)` is false, are discarded. The task is woken when the next write may time
-    /// out.
+    /// Removes the writes that have timed out, and returns their IDs. A write for which
+    /// `waits(id, order)` is false has already completed, and is removed without being returned.
+    /// The calling task is woken when the next write may time out.
     pub(super) fn take(
         &mut self,
         context: &mut Context<'_>,

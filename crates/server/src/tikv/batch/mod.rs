@@ -2,22 +2,23 @@
 //! everything.
 //!
 //! The commands of a message are started in order. A raw write goes to its region's shard, and any
-//! other command gets its own task. Commands run concurrently, but those of a message that exceeds
-//! the request budget are started gradually; otherwise the regions would reject most of its writes
-//! as busy. The stream yields to Raft after every [`SLICE_COMMANDS`] commands. All responses that
-//! are ready when the stream is polled are sent in one message.
+//! other command gets its own task. Commands run concurrently. If a message exceeds the memory
+//! budget for requests, its commands are started gradually, because the regions would otherwise
+//! reject most of its writes as busy. The stream yields to Raft's tasks after every
+//! [`SLICE_COMMANDS`] commands. All responses that are ready when the stream is polled are sent in
+//! one message.
 //!
 //! When the stream ends, commands that have not been proposed are cancelled, like a unary call
-//! whose client disconnects. The client retries its puts on the next stream, and an old put must
-//! not overwrite a newer one.
+//! whose client disconnects. This is necessary because the client retries its puts on the next
+//! stream, and a put that is left over from the old stream must not overwrite a newer write.
 //!
 //! Invariants
 //! * Each command gets exactly one response, unless the stream ends with an error.
 //! * No command of an invalid message is started.
 //!
 //! The stream is polled only when there is capacity to send, so the server stops reading from a
-//! client that does not read its responses. [`COMMANDS_MAX`] and [`BYTES_MAX`] bound the commands
-//! in flight, and also each message before it is decoded.
+//! client that does not read its responses. [`COMMANDS_MAX`] and [`BYTES_MAX`] limit the commands
+//! in flight. Each message is also checked against these limits before it is decoded.
 //!
 //! See `tikv::raw_calls` and `tikv::txn_calls` for the commands, `responses` for pending responses,
 //! `framing` for the wire format, `backlog` for the age of messages, and `tikv::unserved` for
@@ -69,7 +70,7 @@ use timeouts::{Start, requested_timeout};
 const MESSAGE_BYTES_MAX: usize = 256 << 20;
 /// Maximum total size of the commands in flight on a stream.
 const BYTES_MAX: usize = 512 << 20;
-/// Size at which a response message stops accepting further responses.
+/// Once a response message reaches this size, no further responses are added to it.
 const RESPONSE_BYTES: usize = 1 << 20;
 /// Maximum number of commands started before the stream yields, so that Raft's tasks do not queue
 /// behind too many command tasks. This is the Go client's default batch size.
@@ -80,8 +81,9 @@ const LARGE_COMMAND_BYTES: usize = 64 << 10;
 /// How long a write without a timeout may wait to be proposed. If a connection breaks unnoticed, a
 /// put and its retry may both be pending for this long.
 const QUEUE_TIMEOUT: Duration = Duration::from_secs(2);
-/// A command that has waited this long for memory is rejected as busy. Otherwise its client might
-/// time out or reconnect, and the old command could overwrite later writes.
+/// A command that has waited this long for memory is rejected as busy. If it waited longer, its
+/// client might time out or reconnect in the meantime, and the abandoned command could then
+/// overwrite later writes.
 pub(crate) const MEMORY_WAIT_MAX: Duration = Duration::from_secs(10);
 /// A stream is closed if a message may have been queued for this long, which is safely below the
 /// 30-second timeout of Go clients.
@@ -128,7 +130,8 @@ enum Closing {
     Stopping,
 }
 
-/// A command that is awaiting its response. Dropping it cancels it, unless it has been proposed.
+/// A command that is awaiting its response. Dropping this value cancels the command, unless it has
+/// already been proposed.
 struct Command {
     order: u64,
     begun: Instant,
@@ -219,7 +222,8 @@ impl<M> CommandStream<M> {
         Ok(())
     }
 
-    /// Starts waiting commands as long as the started ones fit in the request budget.
+    /// Starts waiting commands until the total size of the started commands reaches the memory
+    /// budget for requests.
     fn start(&mut self, context: &mut Context<'_>) {
         let mut started: usize = 0;
         while self.started_bytes < self.service.memory.bytes()
@@ -452,8 +456,8 @@ impl<M> CommandStream<M> {
         }
     }
 
-    /// Returns the next response message, if any, with the reservations that it holds until it is
-    /// sent.
+    /// Returns the next response message, if any, with the memory reservations that must be held
+    /// until the message is sent.
     fn response(&mut self, context: &mut Context<'_>) -> Result<Option<Outgoing>, Status> {
         if self.unsent.is_empty() {
             self.responses

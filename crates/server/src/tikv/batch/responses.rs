@@ -162,8 +162,8 @@ mod tests {
 
     #[test]
     fn bad_input_unread_responses_use_bounded_memory() {
-        // All responses share one buffer that is never touched, so the test does not use a
-        // gigabyte.
+        // All responses share one buffer whose pages are never accessed, so the test does not
+        // actually use a gigabyte of memory.
         let value = Bytes::from(vec![0; 256 << 20]);
         let responses = Responses::default();
         for id in 0..3 {

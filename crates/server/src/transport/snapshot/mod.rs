@@ -9,8 +9,8 @@
 //!   snapshot before any data is accepted, and gets the Raft message once all files are synced.
 //! * `counts`: per-region counters since startup, and the transfers in flight.
 //!
-//! Files are read, written and synced on the runtime's blocking threads. At most one window of a
-//! stream's chunks is in flight or in memory on either side.
+//! Files are read, written and synced on the runtime's blocking threads. A stream has at most one
+//! flow-control window of chunks in flight, and neither side holds more than that in memory.
 //!
 //! See `strata_raftstore` for the protocol and its errors, and `handshake` for the handshake.
 
@@ -127,9 +127,9 @@ type ReplySender = mpsc::Sender<Result<SnapshotReply, Status>>;
 
 /// A [`SnapshotLink`] with its file store type erased.
 pub(crate) trait SnapshotStreams: Send + Sync + 'static {
-    /// Starts sending a snapshot to a store, and reports the outcome once. Never blocks. A later
-    /// snapshot for the same peer cancels an earlier one, which Raft has abandoned, and only the
-    /// outcome of the later snapshot is reported.
+    /// Starts sending a snapshot to a store, and reports the outcome once. Never blocks. If an
+    /// earlier snapshot for the same peer is still being sent, Raft has abandoned it, so it is
+    /// cancelled and its outcome is not reported.
     fn send(self: Arc<Self>, to_store_id: u64, message: RaftMessage);
     /// Receives a stream whose handshake has completed.
     fn receive(

@@ -212,7 +212,7 @@ impl<F: FileStore> Incoming<F> {
     }
 }
 
-/// Acquires a slot for an offer. If the offer supersedes another stream, notifies that stream to
+/// Acquires a slot for an offer. If the offer supersedes another stream, tells that stream to
 /// close.
 fn enter<F: FileStore>(
     link: &Arc<SnapshotLink<F>>,

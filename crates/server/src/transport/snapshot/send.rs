@@ -31,8 +31,8 @@ const READS_AHEAD: usize = 4;
 /// Delay before a failed transfer is reported to Raft. Raft retries immediately, and without the
 /// delay the retry would likely be refused again.
 const FAILURE_PAUSE: Duration = Duration::from_secs(1);
-/// How often progress is reported to the sending region, which retains the log after the snapshot
-/// as long as reports arrive.
+/// How often progress is reported to the region's leader. As long as reports arrive, the leader
+/// retains the log entries that follow the snapshot.
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 /// Interval between log lines about a snapshot's progress.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);

@@ -108,7 +108,8 @@ async fn transfer_resumes_from_synced_data_after_a_receiver_restart() {
 #[tokio::test]
 async fn frozen_stream_times_out_with_at_most_one_window_in_flight() {
     let mut config = small_config();
-    // Long enough for the first stream to reach the fault even if the thread stalls.
+    // The timeout is long enough for the first stream to reach the injected fault, even if the
+    // thread stalls.
     config.transport.handshake_time = Duration::from_secs(4);
     config.snapshot.stall_time = Duration::from_secs(4);
     config.snapshot.send_timeout = Duration::from_secs(6);
