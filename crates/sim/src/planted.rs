@@ -44,7 +44,7 @@ pub struct Planted {
     /// Compacted entries are deleted before the truncated index is durable (breaks rule
     /// `truncate-before-delete`).
     pub early_log_deletion: bool,
-    /// Reads are served although the store has discarded the region's data since they arrived.
+    /// A read is served even if the store has discarded the region's data since the read arrived.
     pub reads_of_discarded_data: bool,
     /// Batches that write this region state are not synced (breaks rules `install-repeated` and
     /// `tombstone-before-log`). `Applying` marks the start of an install, and `Tombstone` the

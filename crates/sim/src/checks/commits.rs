@@ -117,7 +117,7 @@ impl Commits {
     }
 
     /// Returns the commit index in a leader's append message, if that index has advanced and can be
-    /// checked. `region` is the leader's version of the region.
+    /// checked. `region` is the leader's copy of the region's metadata.
     ///
     /// The first append of a term is not checked, because it carries the commit index that the
     /// leader already had when it was elected. Heartbeats are ignored, because their commit index
@@ -242,8 +242,8 @@ impl Voter {
         });
         let end = log.map_or(0, |state| state.last_index);
         let last = term_at(&raft, region_id, end).map(|term| EntryId { term, index: end });
-        // The log ends no earlier than the truncated index. The two can disagree during a snapshot
-        // install, which writes the data engine before the Raft engine.
+        // Treat the log as ending no earlier than the truncated index. The stored log can end
+        // earlier during a snapshot install, which writes the data engine before the Raft engine.
         let last = last.unwrap_or_default().max(truncated);
         let entry = match term_at(&raft, region_id, index) {
             _ if truncated.index >= index => Held::Applied,

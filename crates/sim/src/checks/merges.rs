@@ -3,9 +3,9 @@
 //!
 //! 1. A region's end key never changes, and the version of the region that holds a key only
 //!    increases.
-//! 2. If a source is sealed, each of its replicas is durably frozen or destroyed, and the target on
-//!    the same store expects it or has absorbed it. No two live records of a store overlap.
-//!    (`faults::splits` checks that no key is served twice.)
+//! 2. If a source is sealed, each of its replicas is durably frozen or destroyed, and the target's
+//!    replica on the same store either expects the source or has absorbed it. No two live records
+//!    of a store overlap. (`faults::splits` checks that no key is served twice.)
 //! 3. While a store's target can still absorb the source, the store keeps the source.
 
 use std::collections::BTreeMap;
@@ -33,9 +33,9 @@ use crate::faults::splits::first_overlap;
 pub(crate) struct Merges {
     /// For each source, the latest attempt that froze it, and the source's metadata at that time.
     frozen: BTreeMap<u64, (MergeAttempt, Region)>,
-    /// The same for the sources that are sealed.
+    /// Like `frozen`, but for the sources that are sealed.
     sealed: BTreeMap<u64, (MergeAttempt, Region)>,
-    /// The regions that a replica of their target has absorbed.
+    /// The source regions that at least one replica of their target has absorbed.
     pub(crate) absorbed: BTreeMap<u64, Region>,
 }
 
@@ -52,8 +52,8 @@ impl Cluster {
         self.merges.absorbed.len()
     }
 
-    /// Checks invariant 1 for a region whose range has just changed, and forgets the source that it
-    /// has absorbed, if any.
+    /// Checks invariant 1 for a region whose range has just changed. If the region has absorbed a
+    /// source, removes the source from the simulator's list of regions.
     pub(crate) fn on_range_changed(&mut self, before: &Region, region: &Region) {
         let mut problems = Vec::new();
         if before.end_key != region.end_key {
@@ -178,7 +178,8 @@ fn check_overlap(store_id: u64, records: &[RegionLocalState]) -> Option<String> 
     ))
 }
 
-/// Reads a store's region records without triggering the faults that are meant for the store.
+/// Reads a store's region records without triggering an injected read error, which is meant for the
+/// store itself.
 fn current_records(kv: &MemEngine) -> Option<Vec<RegionLocalState>> {
     let (start, end) = keys::all_region_states_range();
     let mut records = Vec::new();

@@ -157,8 +157,8 @@ impl Cluster {
             let error = self.run_until_none(CONVERGENCE_MAX, Cluster::directory_error);
             found.extend(error.map(Violation::Directory));
         }
-        // The control plane may write to region 1 at any time, and those entries are compacted only
-        // by the next tick.
+        // The control plane may write to region 1 at any time, and those entries are not compacted
+        // until the next log GC tick.
         self.run_until(CONVERGENCE_MAX, |cluster| {
             cluster.why_unconverged().is_none() && check_log_limits(cluster).is_empty()
         });
@@ -199,7 +199,8 @@ impl Cluster {
             }
             return left;
         }
-        // The stores may keep files longer than a run lasts.
+        // Ignore snapshot files, because the stores may be configured to keep them for longer than
+        // the run lasts.
         left.retain(|one| matches!(one, Violation::NotReleased { file: false, .. }));
         left
     }

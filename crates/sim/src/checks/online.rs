@@ -8,9 +8,9 @@
 //!   installed or the peer is destroyed.
 //! * Replicas: replicas with the same applied index have the same checksum. They are compared
 //!   periodically.
-//! * Restarts: after a restart, a peer's epoch is at least the epoch that it published before, or
-//!   else the missing region change is committed in its log and will be reapplied (rule
-//!   `commit-before-change`).
+//! * Restarts: after a restart, a peer's epoch is at least the epoch that it published before. A
+//!   lower epoch is allowed only if the missing region change is committed in the peer's log, and
+//!   so will be reapplied (rule `commit-before-change`).
 
 use std::collections::BTreeMap;
 
@@ -91,8 +91,8 @@ impl OnlineChecker {
         // Keep only the first few violations: one is enough to fail the run, and a long list would
         // bury the first.
         const KEPT_MAX: usize = 16;
-        // `StoreStopped` violations are counted separately, so that earlier violations cannot crowd
-        // them out.
+        // Apply the limit to `StoreStopped` violations separately, so that earlier violations of
+        // other kinds cannot crowd them out.
         let stop = matches!(violation, Violation::StoreStopped { .. });
         let same_sort = |one: &&Violation| matches!(one, Violation::StoreStopped { .. }) == stop;
         if self.violations.iter().filter(same_sort).count() < KEPT_MAX {
@@ -239,8 +239,8 @@ impl OnlineChecker {
         }
     }
 
-    /// Checks that a region's synced log, which ends at `last`, reaches the applied index (rule
-    /// `apply-after-sync`).
+    /// Checks that a region's applied index does not exceed `last`, the last index of its synced
+    /// log (rule `apply-after-sync`).
     pub fn check_applied(&mut self, store_id: u64, region_id: u64, applied: u64, last: u64) {
         // A region that was created by a split starts with an empty log, whose first entry will
         // follow `BOOTSTRAP_INDEX`.
@@ -255,8 +255,8 @@ impl OnlineChecker {
         }
     }
 
-    /// Records the regions that a store has published when it stops. `engines` is the state before
-    /// the crash.
+    /// Called when a store stops, to record the regions that it has published. `engines` is the
+    /// state before the crash.
     pub fn on_end(
         &mut self,
         store_id: u64,

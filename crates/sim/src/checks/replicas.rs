@@ -25,8 +25,9 @@ use crate::checks::violation::Violation;
 use crate::cluster::Cluster;
 use crate::cluster::store::SimStore;
 
-/// How much longer a follower's log may be than its leader's, as a multiple of the log GC limit.
-/// The margin is needed because a snapshot in flight may delay compaction.
+/// Number of entries by which a follower's log may exceed the limit for the leader's log, as a
+/// multiple of the log GC limit. The margin is needed because a snapshot in flight may delay
+/// compaction.
 const FOLLOWER_LIMITS: u64 = 4;
 
 /// All records and data of a replica, without its log.
@@ -241,8 +242,9 @@ pub fn check_log_limits(cluster: &Cluster) -> Vec<Violation> {
         for peer in &region.peers {
             let store = cluster.store(peer.store_id);
             let options = &store.options;
-            // The extra entry is the last compaction command. If a member was wiped, it
-            // acknowledges nothing, so the leader keeps as many entries as the count limit allows.
+            // The `+ 1` allows for the entry of the last compaction command. A wiped member
+            // acknowledges nothing, so in that case the leader keeps as many entries as the count
+            // limit allows.
             let own = if has_wiped {
                 options.log_gc_count_limit + 1
             } else {

@@ -17,12 +17,11 @@ pub enum Violation {
     /// A lock is older than the GC safe point, or garbage is not deleted.
     #[error("garbage collection: {0}")]
     GarbageCollection(String),
-    /// Garbage collection has rolled back a transaction that has not expired and started after the
-    /// safe point.
+    /// Garbage collection has rolled back a live transaction: one that started after the safe point
+    /// and has not expired.
     #[error("a live transaction is aborted: {0}")]
     LiveTransactionAborted(String),
-    /// A request that was waiting for a lock acquired it after its transaction's rollback had
-    /// arrived.
+    /// A waiting lock request acquired its lock after the rollback of its transaction had arrived.
     #[error("transaction {start_ts} got the lock on {keys:?} after its wait was rolled back")]
     CancelledWaiterLocked {
         /// Start timestamp of the transaction.
@@ -194,8 +193,8 @@ pub enum Violation {
         /// Whether the data is a snapshot's files.
         file: bool,
     },
-    /// A peer has lost a term, a vote or log entries that it had to persist before sending an
-    /// earlier message (Raft paper, figure 2).
+    /// A peer has lost a term, a vote or log entries, although one of its earlier messages implied
+    /// that they were persisted (Raft paper, figure 2).
     #[error("region {region_id} on store {store_id}: peer {peer_id} lost durable state: {detail}")]
     PromiseBroken {
         /// ID of the region.
@@ -372,7 +371,8 @@ pub enum Violation {
     /// The cluster did not converge in time after all faults were healed.
     #[error("no progress: {0}")]
     NoProgress(String),
-    /// The cluster did not survive, explain or repair a lasting fault in time.
+    /// During a lasting fault, the cluster did not resume service, diagnose the fault or restore
+    /// redundancy in time.
     #[error("liveness: {0}")]
     Liveness(String),
     /// A store received a request and never responded.

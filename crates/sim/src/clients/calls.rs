@@ -37,16 +37,16 @@ pub(crate) struct Call {
     timeout: Duration,
     /// The request, until it arrives at the store.
     request: Option<Request>,
-    /// The key of the record, for a read of the system region. The value is read from the store's
-    /// view before the response is sent, because the store may crash afterwards.
+    /// For a read of the system region, the key of the record to read. Its value is taken from the
+    /// store's view before the response is sent, because the store may crash afterwards.
     record: Option<Bytes>,
     /// Cancels the request when it is dropped.
     token: Option<RequestToken>,
     region_id: u64,
     /// For a read, the highest index that any replica had applied when the request arrived.
     required: Option<u64>,
-    /// For a membership change that specifies an epoch, the epoch that the region must have if it
-    /// succeeds.
+    /// For a membership change that specifies an epoch, the epoch that the region must have after
+    /// the change has succeeded.
     next_epoch: Option<RegionEpoch>,
     /// Whether the sender ignores the result.
     result_ignored: bool,
@@ -230,7 +230,8 @@ impl Cluster {
     }
 
     /// Draws an extra network delay for a request, and returns it with the timeout that remains on
-    /// arrival. A proxy may deduct the delay from the timeout, but a slow network does not.
+    /// arrival. The delay is deducted from the timeout only sometimes, because a proxy may deduct
+    /// it but a slow network does not.
     fn draw_hold(&mut self, timeout: Duration) -> (Duration, Duration) {
         let short = self.options.short_deadlines;
         let timeout = if short > 0.0 && self.rng.random_bool(short) {
@@ -281,8 +282,7 @@ impl Cluster {
         let Some(mut request) = call.request.take() else {
             return;
         };
-        // After a forged message, a store may have reported a leader on a store that does not
-        // exist.
+        // The store may not exist: after a forged message, a leader hint can name any store ID.
         let Some(store) = self.stores.get(&store_id).filter(|store| store.is_up()) else {
             return self.finish_call(id, AttemptResult::Unreachable);
         };
@@ -402,8 +402,8 @@ impl Cluster {
 
     /// Completes the pending calls of a crashed store with an unknown outcome.
     pub(crate) fn fail_calls_of(&mut self, store: u64) {
-        // Dropping the core completes its pending replies with "stopping". A crashed store would
-        // not send these.
+        // Dropping the core has answered its pending requests with a "stopping" error. Discard
+        // these responses, because a crashed store would not send them.
         lock(&self.mailbox).clear();
         self.outstanding.retain(|_, taken_by| *taken_by != store);
         self.pending_writes.retain(|_, write| write.store != store);

@@ -338,8 +338,8 @@ pub fn region_holds(space: RawSpace, region: &Region, key: &[u8]) -> bool {
     keys::range_contains(&region.start_key, &region.end_key, &compared)
 }
 
-/// Looks up each of `keys` in the pairs of a response. Keys that the response does not cover yield
-/// `None`.
+/// Looks up each of `keys` in the pairs of a response. The result is `None` for a key that the
+/// response does not cover.
 fn seen(
     keys: &[Bytes],
     pairs: &[(Bytes, Bytes)],

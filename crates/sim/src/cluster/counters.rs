@@ -78,7 +78,8 @@ counters! {
     operators "replica operators finished",
     /// Stores that joined the cluster.
     joins "stores joined",
-    /// Stores that began to use the newest level after a rolling upgrade, before the faults ended.
+    /// Stores that began to use the newest cluster level after a rolling upgrade, while faults were
+    /// still being injected.
     upgrades "stores upgraded under faults",
     /// Handshakes that one of the two stores refused.
     handshakes_refused "handshakes refused",

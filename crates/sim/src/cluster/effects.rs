@@ -86,7 +86,7 @@ impl Cluster {
     }
 
     /// Returns whether the only event is a log sync that no shard is waiting for. A real node would
-    /// not wake the shard for such a sync, but deliver it together with the next event.
+    /// not wake the shard for such a sync; it would deliver the sync together with the next event.
     fn is_unneeded_sync(&self, id: u64, events: &[StoreEvent]) -> bool {
         let [StoreEvent::LogPersisted { .. }] = events else {
             return false;
@@ -353,8 +353,8 @@ impl Cluster {
             _ => 0,
         };
         let entries: usize = work.tasks.iter().map(entries).sum();
-        // Choose at random between the two paths of a real node, where the shard task applies small
-        // batches inline unless its apply thread is busy.
+        // On a real node, the shard task applies a small batch inline, unless the apply thread is
+        // busy. Choose at random between the inline path and the apply thread.
         let quick = self.rng.random_bool(0.5);
         let event = match quick {
             true => StoreEvent::ApplyQuick(work),
@@ -458,7 +458,7 @@ impl Cluster {
         // Write the in-progress batches without a sync, so that a power cut may lose some of them.
         let writing = store.logs.iter_mut().filter_map(|lane| lane.writing.take());
         for batch in writing {
-            // Ignore errors: this write fails too if a failed write caused the crash.
+            // Ignore errors: if the crash was caused by a failed write, this write fails too.
             let _ = write_unsynced(&store.engines.raft, batch);
         }
         let engines = crate::world::disk::after_crash(

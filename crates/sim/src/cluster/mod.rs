@@ -177,8 +177,8 @@ pub struct Cluster {
     pub(crate) led_terms: LedTerms,
     pub(crate) freshness: Freshness,
     pub(crate) merges: Merges,
-    /// Regions whose data the currently stepping store discarded before the step. It must not serve
-    /// reads from them.
+    /// The regions whose data was discarded, before the current step, by the store that is being
+    /// stepped. That store must not serve reads from them.
     pub(crate) discarded_regions: BTreeSet<u64>,
     /// The events so far.
     pub trace: Trace,
@@ -192,7 +192,7 @@ pub struct Cluster {
     pub(crate) regions: Vec<Region>,
     /// The last key of every group of keys that clients use.
     pub(crate) group_ends: BTreeSet<Bytes>,
-    /// The time until which ranges are checked after a split.
+    /// The checks for overlapping ranges, which follow a split or merge, run until this time.
     pub(crate) check_ranges_until: Duration,
     pub(crate) system: Arc<dyn SystemStateMachine>,
     pub(crate) control: ControlPlanes,
@@ -223,9 +223,11 @@ pub struct Cluster {
     /// Whether the cluster has been healed. From then on, the plan's faults and repairs are
     /// ignored.
     pub(crate) healed: bool,
-    /// Whether any disk has been nearly full, after which clients expect that refusal.
+    /// Whether any disk has been nearly full. From then on, clients accept `DiskFull` errors as
+    /// expected.
     pub(crate) has_filled_disk: bool,
-    /// Whether any store has been corrupted, after which clients expect that refusal.
+    /// Whether any store has been corrupted. From then on, clients accept `Damaged` and
+    /// `Unreadable` errors as expected.
     pub(crate) has_corrupted: bool,
     /// Faults that are triggered when a snapshot is sent or installed.
     pub(crate) armed: Armed,
@@ -349,8 +351,8 @@ impl Cluster {
         &self.regions
     }
 
-    /// Returns the leader's version of a region, or the region with its initial members if there is
-    /// no leader.
+    /// Returns a region's metadata as its leader has it. If there is no leader, returns the region
+    /// with its initial members.
     #[must_use]
     pub fn current_region(&self, region_id: u64) -> Arc<Region> {
         match self.leader_entry(region_id) {
@@ -363,7 +365,7 @@ impl Cluster {
         }
     }
 
-    /// Returns the leader's version of every region, excluding peers on wiped stores.
+    /// Returns every region's metadata as its leader has it, excluding peers on wiped stores.
     #[must_use]
     pub fn current_regions(&self) -> Vec<Region> {
         let present = |region: &Region| {
@@ -542,7 +544,7 @@ impl Cluster {
     }
 
     fn on_tick(&mut self, store: u64) {
-        // Missed ticks are dropped: one in the inbox is enough.
+        // Enqueue a tick only if the inbox does not already hold one. Missed ticks are dropped.
         let waiting = self
             .store(store)
             .inbox

@@ -11,7 +11,8 @@ use strata_txn::GcOptions;
 use crate::world::disk::Disk;
 use crate::world::network::NetworkConditions;
 
-/// The setting `scheduler.merge-delay`, unless a run shortens it. It outlasts every run.
+/// The value of `scheduler.merge-delay`, unless a run shortens it. This default is longer than any
+/// run.
 pub(crate) const MERGE_DELAY: Duration = Duration::from_secs(3600);
 
 /// Options of a simulated cluster.
@@ -62,8 +63,8 @@ pub struct ClusterOptions {
     pub zones: &'static [&'static str],
     /// The settings of garbage collection.
     pub gc: GcOptions,
-    /// The cluster level of the release that the cluster starts with. If it is not the newest, the
-    /// first store and most others run that release until they are upgraded.
+    /// The cluster level that the cluster's initial release supports. If that is not the newest
+    /// level, the first store and most others run the older release until they are upgraded.
     pub initial_level: u64,
 }
 

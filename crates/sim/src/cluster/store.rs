@@ -61,19 +61,19 @@ pub struct SimStore {
     /// Whether the store has lost its data directory. It then restarts empty and is not readmitted
     /// to the cluster.
     pub(crate) wiped: bool,
-    /// The original data directory of a wiped store, if it will return.
+    /// The original data directory of a wiped store, kept if the store will get it back later.
     pub(crate) original: Option<(Engines<MemEngine>, MemFiles)>,
     /// Whether the control plane has ever admitted the store.
     pub(crate) was_admitted: bool,
     /// The highest cluster level that the store's binary supports.
     pub(crate) binary_level: u64,
-    /// The highest level that any of its binaries has supported.
+    /// The highest cluster level of all the binaries that the store has had.
     pub(crate) highest_level: u64,
     /// Whether the process has been told to stop gracefully.
     pub(crate) is_stopping: bool,
     /// Simulation time at which the process began its graceful stop.
     pub(crate) leaving_since: Option<Duration>,
-    /// The wall clock of most stores, as far as the control plane knows it.
+    /// The control plane's estimate of the wall clock of the majority of stores.
     pub(crate) majority_clock: Option<WallOffset>,
     pub(crate) sensors: Arc<Mutex<Sensors>>,
     pub(crate) inbox: Vec<StoreEvent>,

@@ -1,10 +1,10 @@
 //! Checks the control plane's safety during a run, and its progress at the end.
 //!
 //! * A store with a new data directory is never admitted under an ID that was already in service.
-//! * No store enforces a cluster level that another member has never supported. No store uses the
-//!   commands of a level that another member's current binary does not support.
+//! * A store enforces a cluster level only if every other member has supported it at some time. A
+//!   store uses the commands of a level only if every other member's current binary supports it.
 //! * All stores show clients the same cluster ID.
-//! * A stopping store transfers no leader to a store that began to stop earlier.
+//! * A stopping store never transfers leadership to a store that began to stop earlier.
 //! * The region directory covers every key at all times. At the end of the run, its record of each
 //!   region matches the region's leader.
 //! * In a healed cluster, every store is admitted, uses the newest level and has a store list.
@@ -23,7 +23,7 @@ use crate::cluster::Cluster;
 const SETTLE_MAX: Duration = Duration::from_secs(180);
 
 impl Cluster {
-    /// Checks what a store believes about its cluster.
+    /// Checks a store's view of its cluster against the invariants in the module documentation.
     pub(crate) fn check_membership(&mut self, id: u64) {
         let Some(cluster) = self.control_of(id).map(|control| control.cluster().clone()) else {
             return;
@@ -79,7 +79,7 @@ impl Cluster {
         }
     }
 
-    /// Runs a healed cluster until it has finished its upgrade and all requests of users.
+    /// Runs a healed cluster until its upgrade has finished and all user requests have ended.
     pub(crate) fn finish_control(&mut self) -> Option<Violation> {
         // A lost store blocks the upgrade until a user tells the cluster to forget it.
         let wiped = self.stores.iter().find(|(_, store)| store.is_wiped());
@@ -94,7 +94,8 @@ impl Cluster {
         (problem.or_else(|| self.finish_merges())).map(Violation::NoProgress)
     }
 
-    /// Describes a member that is not admitted, does not use the newest level or has no store list.
+    /// Returns a description of a member that is not admitted, does not use the newest level or has
+    /// no store list. Returns `None` if there is no such member.
     #[must_use]
     pub fn why_not_upgraded(&self) -> Option<String> {
         let nodes = self.control.nodes.iter();
@@ -112,8 +113,8 @@ impl Cluster {
         })
     }
 
-    /// Describes how the scheduler's region directory differs from the leaders' versions of the
-    /// regions, if it does.
+    /// Returns how the scheduler's region directory differs from the region metadata on the
+    /// leaders, or `None` if they match.
     pub(crate) fn directory_error(&self) -> Option<String> {
         let Some((leader, _)) = self.scheduler_leader() else {
             return Some("the scheduler has no leader".to_owned());

@@ -111,7 +111,8 @@ impl Host for SimHost {
         self.port.clocks().wall_ms
     }
 
-    /// The scheduler's leader replicates each update in a task, so check its directory afterwards.
+    /// Spawns a task, and checks the region directory for gaps when the task ends, because the
+    /// scheduler's leader replicates each directory update in such a task.
     fn spawn(&self, task: BoxFuture<'static, ()>) {
         let (id, port) = (self.id, self.port.clone());
         self.port.spawn(Box::pin(async move {
@@ -171,8 +172,8 @@ impl Host for SimHost {
         self.metrics.key_samples.take()
     }
 
-    /// Returns 0, because simulated stores hold far too little raw data to keep a transaction
-    /// from deciding the API v1 mode.
+    /// Returns 0. A large amount of raw data would prevent a transaction from deciding the API v1
+    /// mode, but simulated stores hold far less than that.
     fn raw_v1_bytes(&self) -> u64 {
         0
     }
@@ -202,7 +203,8 @@ impl Host for SimHost {
         self.damage.get()
     }
 
-    /// Describes a node with TLS, whose user is named after its store.
+    /// Reports that the node requires TLS, and that its user name is `store-` followed by the store
+    /// ID.
     fn access_state(&self) -> StoreAccess {
         StoreAccess {
             user: format!("store-{}", self.id),
@@ -288,9 +290,9 @@ impl Host for SimHost {
 impl Cluster {
     fn on_store_input(&mut self, id: u64, input: StoreInput) {
         let event = match input {
-            // In a run without scheduling, drop the steps that the scheduler sends before it is
-            // paused, because they would conflict with random membership changes. Keep the steps of
-            // requested merges.
+            // A run without scheduling pauses the scheduler, which may send steps before the pause
+            // takes effect. Drop those steps, because they would conflict with random membership
+            // changes. Keep the steps of requested merges.
             StoreInput::Step(step)
                 if self.options.scheduling.is_none()
                     && !matches!(step.body, strata_raftstore::RequestBody::Merge(_)) =>
@@ -329,7 +331,8 @@ impl Cluster {
     }
 }
 
-/// A store's engines. A failed write ends the process, as the store's own next write would.
+/// The control plane's access to a store's engines. A failed write ends the store's process,
+/// because the store's own next write would end it too.
 pub(super) struct SimRecords {
     pub engines: Engines<MemEngine>,
     pub port: Port,

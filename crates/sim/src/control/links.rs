@@ -1,9 +1,9 @@
 //! Carries the handshakes, pings and pulses between stores. Production code builds and checks them.
 //!
 //! Unlike a real stream, a link does not hold Raft messages back until its handshake has completed.
-//! The messages are dropped only while one of the two stores would refuse the other because of its
-//! ID or level. A store with the wrong data directory therefore still receives them, and stays out
-//! of Raft only because it is not admitted.
+//! Raft messages are dropped only while one of the two stores would refuse the other because of its
+//! store ID or cluster level. A store with the wrong data directory therefore still receives Raft
+//! messages, and stays out of Raft only because it is not admitted.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -102,7 +102,8 @@ async fn ping(node: &Node, to: u64) -> Option<Process> {
 }
 
 impl Cluster {
-    /// Carries a pulse. A paused store loses it, because it would be stale by the end of the pause.
+    /// Delivers a pulse. If the recipient is paused, the pulse is dropped, because it would be
+    /// stale by the end of the pause.
     pub(super) fn send_pulse(&mut self, from: u64, to: u64, pulse: Pulse) {
         let Some(delay) = self.draw_latency(Some(from), Some(to)) else {
             return;

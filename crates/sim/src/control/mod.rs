@@ -44,9 +44,9 @@ const DOWN_REPORTS: u32 = 3;
 pub(crate) struct Node {
     pub port: Port,
     pub control: Arc<Control>,
-    /// The scheduler's leader of the last term in which this store led region 1. Simulated clients
-    /// keep using it after the term has ended, because safety must not depend on how soon a store
-    /// notices that.
+    /// The scheduler leader from the last term in which this store led region 1. Simulated clients
+    /// keep using it after that term has ended, because safety must not depend on how soon a store
+    /// notices that it has lost the leadership.
     pub last_leader: Mutex<Option<Arc<Leader>>>,
 }
 
@@ -57,7 +57,7 @@ impl Endpoint for Node {
     }
 }
 
-/// The state of the simulation around the control planes.
+/// The control planes of all stores, and the simulator's records about them.
 #[derive(Default)]
 pub(crate) struct ControlPlanes {
     pub nodes: BTreeMap<u64, Arc<Node>>,
@@ -65,7 +65,7 @@ pub(crate) struct ControlPlanes {
     joining: BTreeMap<String, u64>,
     /// Number of stores that have begun to join.
     pub joins: u64,
-    /// Each user request that has not ended holds a clone.
+    /// Counts the user requests in progress: each of them holds a clone.
     requests: Arc<()>,
     /// The cluster ID that the stores show to clients, or 0 until one does.
     client_cluster_id: u64,
@@ -105,8 +105,8 @@ impl Cluster {
         }
     }
 
-    /// Loads what a starting store knows about its cluster, and adapts its options to that. Returns
-    /// `None` if the cluster runs no control plane.
+    /// Loads a starting store's persisted knowledge of its cluster, and adjusts the store's options
+    /// to match. Returns `None` if the cluster runs no control plane.
     pub(crate) fn load_membership(
         &self,
         id: u64,
@@ -118,7 +118,8 @@ impl Cluster {
         let store = self.store(id);
         let ident = read_ident(&store.engines).map_err(|error| error.to_string())?;
         let ident = ident.ok_or("the data directory has no identity")?;
-        // A node that has joined knows other addresses only from its store list.
+        // Only an initial store is given the addresses of the initial stores. A node that joined
+        // later learns addresses only from its store list.
         let is_initial = ident.initial_stores.contains(&id);
         let initial = ident.initial_stores.iter().filter(|_| is_initial);
         let addresses = initial.map(|id| (*id, address(*id))).collect();

@@ -1,5 +1,5 @@
-//! What users ask of the control plane. Like the command line, each request goes to any store, and
-//! is retried until it succeeds or is refused.
+//! Simulates the requests that users make to the control plane. As with the command line, each
+//! request goes to an arbitrary store, and is retried until it succeeds or is refused.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -35,7 +35,7 @@ const SPLITS_BY_SCHEDULER: f64 = 0.25;
 
 impl Cluster {
     /// Starts an empty node with `--join` and `--id`, and restarts it until it has joined. Returns
-    /// its ID. The store exists only from then on.
+    /// its ID. The store does not exist in the simulation until the join has succeeded.
     pub fn join_store(&mut self) -> u64 {
         self.control.joins += 1;
         let id = self.options.stores + self.control.joins;
@@ -82,7 +82,8 @@ impl Cluster {
         self.request(call, Result::is_ok);
     }
 
-    /// Runs `strata store forget` until the store has been silent for long enough.
+    /// Retries `strata store forget` until it succeeds, which requires that the store has been
+    /// silent for long enough.
     pub fn forget_store(&mut self, store_id: u64) {
         let call = Call::ForgetStore(ForgetStoreRequest { store_id });
         self.request(call, Result::is_ok);
@@ -193,7 +194,7 @@ impl Cluster {
         self.spawn(process, Box::pin(task));
     }
 
-    /// Picks a store that a user may know. It may be down.
+    /// Picks a random store as the endpoint of a user's request. The store may be down.
     fn draw_endpoint(&mut self) -> u64 {
         *self.store_ids().choose(&mut self.rng).expect("a store")
     }

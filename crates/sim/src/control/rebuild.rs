@@ -1,5 +1,5 @@
-//! Runs a node's part in the repair of a damaged store. The new store has its own address, because
-//! simulated addresses follow from store IDs.
+//! Simulates how a node replaces its damaged store. The new store gets a different address, because
+//! simulated addresses are derived from store IDs.
 
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -39,7 +39,8 @@ impl Cluster {
         self.spawn(process, Box::pin(task));
     }
 
-    /// Starts the node of a stopped store once, as if the store were too damaged to be opened.
+    /// Simulates one start of a stopped store's node, in which the store is too damaged to be
+    /// opened.
     ///
     /// # Panics
     /// If the store has no identity.
@@ -86,7 +87,7 @@ impl Cluster {
         self.join_store();
     }
 
-    /// Reads a store's whole data engine, and returns its damage.
+    /// Reads a store's whole data engine, and returns a description of any damage.
     fn verify_files(&self, id: u64) -> Option<String> {
         let kv = &self.store(id).engines.kv;
         for &cf in EngineKind::Kv.column_families() {
@@ -99,7 +100,7 @@ impl Cluster {
     }
 }
 
-/// Has a store verify its files.
+/// Asks a store to verify its files.
 pub(super) async fn verify(port: &Port, id: u64) -> Result<Option<String>, CallError> {
     let handler = move |node: Arc<Node>, _| -> BoxFuture<'static, _> {
         Box::pin(async move {

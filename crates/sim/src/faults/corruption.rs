@@ -28,8 +28,8 @@ impl Cluster {
         }
     }
 
-    /// Makes a store's copy of a region's sessions unreadable, or of the scheduler's state for
-    /// region 1.
+    /// Makes a store's copy of a region's sessions unreadable. For region 1, makes the scheduler's
+    /// state unreadable instead.
     pub fn corrupt_records(&mut self, store_id: u64, region_id: u64) {
         let range = match region_id {
             SYSTEM_REGION_ID => keys::system_range(),
@@ -53,7 +53,7 @@ impl Cluster {
         }
     }
 
-    /// Stops a corrupt store, undoes the corruption and removes its record.
+    /// Stops a corrupt store, undoes the corruption, and removes the record of the damage.
     pub(super) fn restore_files(&mut self, store_id: u64) {
         if !self.store(store_id).engines.kv.is_corrupt() {
             return;

@@ -20,7 +20,7 @@ use crate::world::network::between;
 const EVACUATION_TIME: Duration = Duration::from_millis(1_500);
 /// Fraction of graceful stops in which a second store stops at the same time.
 const DOUBLE_STOPS: f64 = 0.4;
-/// Fraction of the steps of an upgrade that roll a store back instead.
+/// Fraction of `Upgrade` faults that roll a store back instead of upgrading one.
 const ROLLBACKS: f64 = 0.2;
 
 impl Cluster {

@@ -1,7 +1,7 @@
 //! Random membership changes, injected alongside other faults.
 //!
-//! Each change is chosen from those that are valid for the leader's version of the region, and is
-//! sent without waiting for the response. A region may therefore end up with a learner, or with
+//! Each change is chosen from those that are valid for the membership on the region's leader, and
+//! is sent without waiting for the response. A region may therefore end up with a learner, or with
 //! members on different stores than it started with. The final checks use the membership at the end
 //! of the run.
 
@@ -98,8 +98,8 @@ impl Cluster {
             store_id: free[rng.random_range(0..free.len())],
             ..Peer::default()
         };
-        // Sometimes add the peer directly as a voter, so that it may vote before it receives its
-        // snapshot, while it has only a hard state.
+        // Sometimes add the peer directly as a voter. It may then vote before it receives its
+        // snapshot, when its hard state is all that it has.
         let kind = if rng.random_bool(0.4) {
             PeerChangeKind::AddVoter
         } else {

@@ -13,14 +13,15 @@ use strata_storage::bootstrap::{FIRST_ALLOCATED_ID, is_fixed_boundary};
 use crate::cluster::Cluster;
 use crate::cluster::options::MERGE_DELAY;
 
-/// Fraction of merges that may remove a bootstrap boundary. Most of those are far from the clients'
-/// keys.
+/// Fraction of merge requests that may pick a region that was created at bootstrap. Most such
+/// regions are far from the clients' keys.
 const BOOTSTRAP_MERGES: f64 = 0.25;
 /// Time limit for the last merges of a healed cluster.
 const FINISH_MAX: Duration = Duration::from_secs(60);
 
 impl Cluster {
-    /// Requests a merge of a random region. In an upgraded cluster, also turns merging on.
+    /// Requests a merge of a random region. If the run uses automatic merges and the cluster
+    /// started on an earlier release, also enables merging.
     pub(crate) fn draw_merge(&mut self, rng: &mut ChaCha8Rng) {
         if self.merges_early() && self.options.initial_level < strata_raftstore::KNOWN_LEVEL {
             self.change_cluster(Change::Merges(true));
@@ -38,8 +39,8 @@ impl Cluster {
         }
     }
 
-    /// Returns whether a region is on the same stores as its right neighbour. Otherwise a merge
-    /// must first move replicas, and a run without scheduling drops the steps of moves.
+    /// Returns whether a region is on the same stores as its right neighbour. If it is not, a merge
+    /// must first move replicas, which cannot happen in a run without scheduling.
     fn shares_stores_with_next(&self, region: &Region) -> bool {
         let stores = |id| {
             BTreeSet::from_iter(

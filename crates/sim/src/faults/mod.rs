@@ -247,9 +247,11 @@ impl Cluster {
             | FaultKind::Drain
             | FaultKind::GracefulStop
             | FaultKind::Upgrade => false,
-            // `start_on_empty_directory` counts these faults, unless it skips them.
+            // Not counted here: `start_on_empty_directory` counts these faults, unless it skips
+            // them.
             FaultKind::Wipe | FaultKind::WrongDirectory => false,
-            // `draw_network_conditions` counts this fault, unless it makes the network reliable.
+            // Not counted here: `draw_network_conditions` counts this fault, unless it makes the
+            // network reliable.
             FaultKind::Weather => false,
             _ => true,
         };
@@ -320,7 +322,8 @@ impl Cluster {
             FaultKind::GracefulStop => self.draw_graceful_stop(one, rng),
             FaultKind::Upgrade => self.draw_upgrade(one, rng),
             FaultKind::FullDisk => {
-                // Half of the disks fall below the floor, so that their replicas pause.
+                // In half of the cases, the free space falls below the floor, so that the store's
+                // replicas stop accepting entries that store values.
                 let quarters = if rng.random() { 1 } else { 3 };
                 self.set_free_space(one, self.options.reserve_bytes * quarters / 4);
                 return Some(Repair::Space(one));

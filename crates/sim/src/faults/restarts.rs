@@ -65,7 +65,8 @@ impl Cluster {
         self.stores.insert(id, store);
     }
 
-    /// Bootstraps engines as `--initial-cluster` does, which must list the store itself.
+    /// Bootstraps engines as `--initial-cluster` does. That option must list the store itself, so a
+    /// store that joined later is added to the list.
     fn new_engines(&self, id: u64, incarnation: u64) -> Engines<MemEngine> {
         let mut ident = self.options.spec().ident(id, incarnation);
         (ident.initial_stores).extend((id > self.options.stores).then_some(id));
@@ -98,9 +99,10 @@ impl Cluster {
         self.promises.on_wipe(id);
     }
 
-    /// Starts a store on an empty data directory, as when its volume is not mounted. Returns false
-    /// and does nothing if another store is wiped, because acknowledged entries could be lost. Does
-    /// the same if any store has yet to be admitted, because the bootstrap could be blocked.
+    /// Starts a store on an empty data directory, as when its volume is not mounted. Does nothing
+    /// and returns false in two cases: if another store is already wiped, because acknowledged
+    /// entries could be lost, and if any store has yet to be admitted, because the bootstrap could
+    /// be blocked.
     pub fn start_on_empty_directory(&mut self, id: u64, outage: Duration, returns: bool) -> bool {
         let is_forming = |store: &SimStore| self.options.scheduler && !store.was_admitted;
         if (self.stores.values()).any(|store| store.wiped || is_forming(store)) {
@@ -129,7 +131,8 @@ impl Cluster {
         let store = self.store_mut(id);
         (store.engines, store.files) = original;
         (store.options.admitted, store.wiped) = (true, false);
-        // The binary may have been rolled back below the cluster level in this directory.
+        // Restore the store's newest binary. The current binary may have been rolled back to a
+        // release that does not support the cluster level recorded in this directory.
         store.binary_level = store.highest_level;
         self.checker.forget(id);
         self.promises.on_return(id);

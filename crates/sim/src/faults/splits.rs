@@ -29,7 +29,7 @@ const AFTER_GROUP: u8 = 0xff;
 const RANGE_CHECK_TIME: Duration = Duration::from_secs(10);
 
 impl Cluster {
-    /// Asks the leader of a region that clients use to split it at random keys.
+    /// Picks a region that clients use, and asks its leader to split it at random keys.
     pub(crate) fn draw_split(&mut self, rng: &mut ChaCha8Rng) {
         let ends: Vec<&Bytes> = self.group_ends.iter().collect();
         if ends.is_empty() {
@@ -68,7 +68,8 @@ impl Cluster {
         }
     }
 
-    /// Checks that regions do not overlap after a store's step, shortly after a split or merge.
+    /// Checks that regions do not overlap after a store's step. The check runs only for a limited
+    /// time after each split or merge.
     pub(crate) fn check_ranges(&mut self, id: u64) {
         if self.queue.now() >= self.check_ranges_until {
             return;

@@ -14,8 +14,8 @@
 //! operation per region, and these may take effect in any order during the call.
 //!
 //! Invariants:
-//! * Positions are unique and follow real time: if one operation's return has a lower position than
-//!   another's invocation, the first ended before the second began.
+//! * Positions are unique and follow real time: if the return of operation A has a lower position
+//!   than the invocation of operation B, then A ended before B began.
 //! * No check uses an operation's times (`at`). They are for display only, in any unit.
 //!
 //! This module does not depend on the simulated stores or network, so that tests with real

@@ -78,9 +78,9 @@ pub(super) struct Future {
 }
 
 impl Future {
-    /// Finds the values that the items need. Also removes each item with an unknown outcome whose
-    /// effect no response can show, and moves an item's return earlier if a read proves that it had
-    /// taken effect by then.
+    /// Finds the values that the items need. Also removes each item whose outcome is unknown and
+    /// whose effect cannot appear in any response. If a read proves that an item had taken effect
+    /// by some position, moves the item's return to that earlier position.
     pub fn new(items: &mut Vec<Item>, keys: usize, values: &mut Values) -> Self {
         let mut future = Future {
             nodes: Vec::new(),

@@ -126,9 +126,9 @@ fn violated(component: &Component) -> Fault {
     Fault::NotLinearizable(Box::new(Violation::shortest(component)))
 }
 
-/// Returns the verdict on a component and the number of steps taken, or `Err` with a key that is
-/// not linearizable on its own. Each key is first checked alone, because that is faster, and a
-/// violation on one key is also a violation of the whole component.
+/// Returns the verdict on a component and the number of steps taken. The verdict is replaced by
+/// `Err` with a key if that key is not linearizable on its own. Each key is first checked alone,
+/// because that is faster, and a violation on one key is also a violation of the whole component.
 fn check_component(component: &Component) -> (Result<Verdict, Bytes>, u64) {
     let mut steps = 0;
     if component.keys.len() > 1 {

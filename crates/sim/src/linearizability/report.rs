@@ -5,8 +5,9 @@
 //!    The last operation to return in it is the one that cannot be explained.
 //! 2. Keys: a linearizable history stays linearizable when keys are removed, so keys are removed as
 //!    long as the violation remains.
-//! 3. Operations: read-only operations are removed in the same way. So are writes that no client
-//!    can have seen, because no response shows their value or other writes overwrite it first.
+//! 3. Operations: read-only operations are removed in the same way. A write is also removed if no
+//!    client can have seen it: either no response shows its value, or another write overwrites the
+//!    value first.
 
 use std::collections::BTreeMap;
 use std::fmt;

@@ -18,8 +18,9 @@
 //!   ([`Future`]).
 //! * If all writes of a key are appends, its value only grows. So until the read that returned the
 //!   longest value is placed, the key's value must be a prefix of that longest value.
-//! * If a configuration has failed, the search also skips those that differ from it only in having
-//!   placed more unknown-outcome operations, because they leave fewer choices.
+//! * If a configuration has failed, the search also skips every configuration that is the same
+//!   except for additional placed operations with unknown outcomes. Such a configuration leaves
+//!   fewer choices, so it would fail too.
 //!
 //! Invariant: the list of known operations holds their invocations and returns in event order.
 //! Placed operations are unlinked, and relinked in reverse order on backtracking.
@@ -254,8 +255,9 @@ impl Search {
         if let Some(last) = self.run.last() {
             let item = &self.items[number];
             let other = &self.items[self.unknown[*last].item];
-            // Skip redundant orders: overwriting the previous unknown item is the same as omitting
-            // it, and two items that share no key need to be tried in only one order.
+            // Skip redundant orders. If this item overwrites the previous unknown-outcome item, the
+            // result is the same as omitting that item. If the two items share no key, only one of
+            // their two orders needs to be tried.
             if item.overwrites(other) || (place < *last && !item.shares_key_with(other)) {
                 return next;
             }

@@ -1,4 +1,5 @@
-//! The faults that a cluster must survive indefinitely, and the choice of their victims.
+//! The faults that a cluster must survive indefinitely, and the choice of the stores that they
+//! affect.
 
 use std::fmt;
 use std::time::Duration;
@@ -62,12 +63,12 @@ impl LastingKind {
         LastingKind::Corruption,
     ];
 
-    /// Returns whether no other store hears from the store.
+    /// Returns whether this fault prevents all other stores from hearing from the affected store.
     pub(super) fn is_silent(self) -> bool {
         matches!(self, Self::Crash | Self::Freeze | Self::Isolation)
     }
 
-    /// Returns whether the store's replicas still count as redundancy.
+    /// Returns whether the affected store's replicas still count towards their regions' redundancy.
     pub(super) fn keeps_replicas(self) -> bool {
         !self.is_silent() && !matches!(self, Self::HungDisk | Self::FullDisk | Self::Corruption)
     }
@@ -89,13 +90,14 @@ impl LastingKind {
 pub struct LastingFault {
     /// What happens.
     pub kind: LastingKind,
-    /// Whether it happens to the leader of region 1, or else to the leader of a region in use.
+    /// If true, the fault affects the store that leads region 1. Otherwise it affects the store
+    /// that leads a region which clients use.
     pub hits_scheduler: bool,
     /// Seed of the remaining choices.
     pub salt: u64,
 }
 
-/// A lasting fault with its victims.
+/// A lasting fault, and the stores that it affects.
 #[derive(Clone, Copy)]
 pub(super) struct Injected {
     pub kind: LastingKind,

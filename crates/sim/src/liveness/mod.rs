@@ -7,7 +7,7 @@
 //!
 //! 1. Service continues: reads, writes and calls to the scheduler work again within a few seconds,
 //!    and keep working (`probes`).
-//! 2. The fault is explained: every store of the majority names it, and nothing else.
+//! 2. The fault is explained: every store in the majority reports this fault and no other.
 //! 3. Redundancy returns, if there are enough other stores.
 
 mod fault;
@@ -49,7 +49,8 @@ impl Cluster {
         let result = self.recover().and_then(|()| {
             let idle = self.start_idle_clients(SERVICE_MAX)?;
             let injected = self.inject_lasting(fault)?;
-            // Unlike the probes, the idle clients still have routes to the former leaders.
+            // Finish with reads by the idle clients. Unlike the probes, they still have cached
+            // routes to the leaders from before the fault.
             let result = (self.observe(injected)).and_then(|()| self.read_with(&idle, SERVICE_MAX));
             self.end_hang(injected);
             result.map_err(|problem| format!("with {injected}, {problem}"))
@@ -116,8 +117,8 @@ impl Cluster {
             if self.now() + PROBE_TIME < began + EXPLANATION_MAX {
                 continue;
             }
-            // A damaged store is removed only after it has reported the damage. Its successor then
-            // joins, and is silent at first.
+            // Skip the diagnosis once a damaged store has been removed. The removal shows that the
+            // damage was reported, and the replacement store appears silent just after it joins.
             if !is_replaced || self.members().contains(&fault.store) {
                 let explains = |id: &u64| self.check_diagnosis(*id, Some(fault));
                 self.members().iter().try_for_each(explains).map_err(late)?;
@@ -130,7 +131,8 @@ impl Cluster {
         }
     }
 
-    /// Checks that the affected stores lead no region, so that regions without probes work too.
+    /// Checks that the affected stores lead no region. This covers the regions that the probes do
+    /// not reach.
     fn check_leaders_left(&self, fault: Injected) -> Result<(), String> {
         let affected = match fault.kind {
             LastingKind::WrongClock => return Ok(()),
@@ -144,7 +146,7 @@ impl Cluster {
         kept.map_or(Ok(()), Err)
     }
 
-    /// Checks that a store names the fault, and blames nothing else.
+    /// Checks that a store's diagnosis reports the injected fault, and no other problem.
     fn check_diagnosis(&self, id: u64, fault: Option<Injected>) -> Result<(), String> {
         let own_kind = fault.filter(|fault| fault.store == id).map(|own| own.kind);
         let (Some(control), false) = (self.control_of(id), own_kind == Some(LastingKind::Freeze))
@@ -192,7 +194,8 @@ impl Cluster {
         }
     }
 
-    /// Checks the figures from which every node derives the finding about a faulty disk.
+    /// Checks the measurements that a store with a faulty disk reports. Every node derives its
+    /// finding about the disk from them.
     fn check_disk_finding(&self, fault: Injected) -> Result<(), String> {
         let sync_time = self.store(fault.store).sensors.lock().reported_sync_time;
         let is_short = (self.control_of(fault.store)).is_some_and(|own| own.is_disk_short());
@@ -225,7 +228,8 @@ impl Cluster {
             let leader = (self.leader_entry(id)).ok_or(format!("region {id} has no leader"))?;
             let index = written.get(&id).copied();
             let index = index.unwrap_or(leader.view.numbers().last);
-            // A slow disk lags for as long as writes continue.
+            // Count a replica on a slow disk as up to date, because it cannot catch up while writes
+            // continue.
             let is_current = |store: u64| {
                 let peer = self.store(store).entry(id);
                 victim == Some((store, LastingKind::SlowDisk))

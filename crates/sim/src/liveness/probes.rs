@@ -1,5 +1,5 @@
-//! Finds out whether the cluster serves: whether each store reaches the scheduler, and whether the
-//! keys of the run can be written and read.
+//! Probes whether the cluster is available: whether each store reaches the scheduler, and whether
+//! the keys of the run can be written and read.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -77,7 +77,8 @@ impl Cluster {
         Ok(written.into_keys().collect())
     }
 
-    /// Runs a task until it completes, or until `end`. After that, it continues in the background.
+    /// Runs the simulation until a task completes, or until `end`. A task that has not completed by
+    /// then continues in the background.
     pub(crate) fn run_task_until<T: Send + 'static>(
         &mut self,
         end: Duration,

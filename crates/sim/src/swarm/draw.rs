@@ -55,14 +55,15 @@ impl Plan {
         let mix = draw_mix(&mut rng);
         let mut strikes = draw_strikes(&mut rng);
         strikes.extend(draw_splits(seed));
-        // Add joins and drains only if there are no random membership changes: they enable
-        // scheduling, which would undo such changes.
+        // Add joins and drains only if there are no random membership changes. Joins and drains
+        // enable scheduling, and the scheduler would undo the random changes.
         let moves_peers = (strikes.iter()).any(|strike| strike.kind == FaultKind::MovePeers);
         if !moves_peers {
             strikes.extend(draw_store_changes(seed));
         }
         let (initial_level, node_faults) = draw_node_faults(seed, stores);
-        // Earlier releases never change memberships.
+        // Earlier releases never change memberships, so a plan with membership changes starts from
+        // the latest release.
         let initial_level =
             initial_level.map(|level| if moves_peers { LATEST_LEVEL } else { level });
         strikes.extend(node_faults);
@@ -110,7 +111,8 @@ impl Plan {
             // still belongs to the region.
             peer_stale_time: ms(2_000),
             sleep: self.seed % 8 != 7,
-            // A sweep would hide a lost wake-up, so most runs use an interval longer than the run.
+            // The periodic sweep that wakes sleeping leaders would hide a lost wake-up, so in most
+            // runs its interval is longer than the run.
             sweep_interval: ms(if self.seed % 4 == 1 { 3_000 } else { 600_000 }),
             ..defaults
         };
@@ -317,7 +319,8 @@ fn draw_node_faults(seed: u64, stores: u64) -> (Option<u64>, Vec<Strike>) {
         }
     }
     let strike = |kind| Strike {
-        // An upgrade ends early enough for the new level to be used under faults.
+        // Schedule upgrades in the first half of the run, so that the new cluster level is used
+        // while faults are still being injected.
         at_ms: rng.random_range(
             0..if kind == Upgrade {
                 LENGTH_MS / 2

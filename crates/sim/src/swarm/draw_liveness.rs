@@ -9,7 +9,7 @@ use super::Plan;
 use crate::faults::kind::FaultKind;
 use crate::liveness::{LastingFault, LastingKind};
 
-/// How long the usual faults last at most.
+/// Maximum duration of the ordinary faults that precede the lasting fault.
 const LENGTH_MS: u64 = 6_000;
 
 impl Plan {
@@ -22,8 +22,9 @@ impl Plan {
             false => Plan::draw(seed),
         };
         // A wiped store would be a second lasting fault, and the scheduler would undo random
-        // membership changes. A requested merge would be repeated during the lasting fault, and each
-        // attempt stops its region for a moment.
+        // Remove three kinds of fault. A wiped store would be a second lasting fault. Random
+        // membership changes would be undone by the scheduler. A requested merge would be retried
+        // during the lasting fault, and each attempt briefly stops its region from serving.
         plan.strikes.retain(|strike| {
             strike.at_ms < LENGTH_MS
                 && !matches!(

@@ -81,7 +81,8 @@ impl Plan {
         Plan {
             stores: plan.stores.min(5),
             regions: 6,
-            // Earlier releases have no transactions.
+            // If the plan includes an upgrade, start from the latest release, because earlier
+            // releases have no transactions.
             initial_level: plan.initial_level.map(|_| LATEST_LEVEL),
             length_ms: LENGTH_MS,
             clients: Clients {

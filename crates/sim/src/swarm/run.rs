@@ -23,7 +23,7 @@ use crate::world::trace::Trace;
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
 /// The setting `scheduler.merge-delay` in plans with merges.
 const MERGE_DELAY: Duration = Duration::from_secs(1);
-/// How long a read waits for a slow reader.
+/// How long a read waits for a reader thread if `slow_readers` is set.
 const SLOW_READ: (Duration, Duration) = (Duration::ZERO, Duration::from_millis(300));
 
 /// A run with violations.

@@ -43,7 +43,7 @@ pub(crate) enum Process {
         generation: u64,
     },
     Client(u64),
-    /// The users' commands. It never ends.
+    /// The process that runs the users' commands. It never ends.
     Operator,
 }
 
@@ -73,7 +73,8 @@ struct Shared {
 pub(crate) struct Clocks {
     monotonic: Duration,
     pub machine_wall_ms: u64,
-    /// The wall clock that the store uses, which may be that of the majority.
+    /// The wall clock that the store uses. If the machine's clock is wrong, this may be the clock
+    /// of the majority of stores instead.
     pub wall_ms: u64,
 }
 
@@ -266,7 +267,8 @@ impl Cluster {
         }
     }
 
-    /// Makes all ports show the clocks of a process, so that its code can be called outside a task.
+    /// Sets the clocks that all ports return to those of `process`, so that the process's code can
+    /// be called outside a task.
     pub(crate) fn enter(&self, process: Process) {
         self.executor.shared.lock().clocks = self.clocks_of(process);
     }

@@ -45,9 +45,9 @@ pub(crate) enum Lost {
     Unknown,
 }
 
-/// The part of a running store that serves some kind of calls.
+/// A component of a running store that serves calls, such as its control plane.
 pub(crate) trait Endpoint: Send + Sync + 'static {
-    /// Returns that part of a store, and the port of its tasks.
+    /// Returns this component of the given store, and the port that its tasks use.
     fn find(cluster: &Cluster, store: u64) -> Option<(Arc<Self>, Port)>;
 }
 
@@ -181,7 +181,8 @@ impl Cluster {
         let mut ids = self.store_ids();
         ids.retain(|id| {
             let entry = self.store(*id).entry(SYSTEM_REGION_ID);
-            // Clients abandon a permanently frozen store. Only liveness runs have one.
+            // Skip a store that is paused permanently, because clients would abandon it. Such a
+            // store exists only in liveness runs.
             let is_abandoned = self.healed && self.now() < self.store(*id).paused_until;
             entry.is_some_and(|entry| entry.leads()) && !is_abandoned
         });

@@ -207,8 +207,9 @@ impl SimBackend {
     }
 }
 
-/// Returns whether the network may deliver a duplicate of the request that got this result. A
-/// refused request is never duplicated, because the client may rely on it having no effect.
+/// Returns whether the network may deliver a request a second time, given the result of its first
+/// delivery. A refused request is never duplicated, because the client may rely on it having no
+/// effect.
 fn may_be_repeated(result: &Result<Response, Failure>) -> bool {
     match result {
         Ok(Response::Prewrite(response)) => response.errors.is_empty(),

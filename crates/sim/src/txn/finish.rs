@@ -112,7 +112,8 @@ impl Cluster {
         Ok(())
     }
 
-    /// Retries [`visit_all`] until it succeeds or until `end`. The error is its last result.
+    /// Retries [`visit_all`] until it succeeds or until `end`. On failure, the error describes the
+    /// result of the last attempt.
     fn visit_until(
         &mut self,
         end: Duration,

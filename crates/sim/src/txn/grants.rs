@@ -1,5 +1,6 @@
-//! Gives each command of a client the narrowest grants that allow it, so that the store has to deal
-//! with nearly every lock that the command meets.
+//! Gives each client command the narrowest grants that still allow it. Nearly every lock that the
+//! command encounters then names a key that the client may not write, so the store must resolve the
+//! lock itself.
 
 use bytes::Bytes;
 use strata_access::Grants;
@@ -7,8 +8,9 @@ use strata_proto::kvrpcpb::Mutation;
 use strata_raftstore::KeyRanges;
 use strata_txn::Request;
 
-/// Returns grants to read all keys, and to write only those that the command names. Returns `None`
-/// for the commands that meet no locks of other transactions, or that belong to a client's GC.
+/// Returns grants to read all keys, and to write only the keys that the command names. Returns
+/// `None` for a command that cannot encounter another transaction's locks, or that is part of a
+/// client's GC.
 pub(super) fn narrowest(request: &Request) -> Option<Grants> {
     let named = |mutations: &[Mutation], primary: &Bytes| {
         let keys = mutations.iter().map(|mutation| &mutation.key);

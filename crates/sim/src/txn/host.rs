@@ -46,8 +46,8 @@ pub(super) struct SimHost {
     store: u64,
     control: Arc<Control>,
     bypasses_locator: AtomicBool,
-    /// Set once liveness probes begin. Calls then always use the production locator, because calls
-    /// that bypass it need not meet the probes' time limits.
+    /// Set once liveness probes begin. From then on, all calls use the production locator, because
+    /// a call that bypasses it is not guaranteed to finish within the probes' time limits.
     pub is_timed: AtomicBool,
 }
 

@@ -224,7 +224,7 @@ impl Cluster {
         }
     }
 
-    /// Returns how many of a thousand client messages are lost, and how many are delayed.
+    /// Returns the rates of lost and of delayed client messages, each per thousand.
     pub(crate) fn txn_network_faults(&self) -> (u32, u32) {
         let settings = self.txn.as_ref().map(|txn| txn.settings);
         settings.map_or((0, 0), |txn| (txn.lost_permille, txn.stragglers_permille))

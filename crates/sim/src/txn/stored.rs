@@ -136,8 +136,8 @@ impl Cluster {
         }
     }
 
-    /// Runs the check for locks at or below the GC safe point as soon as a batch writes such a
-    /// lock. A later check could miss the lock, because its client may remove it within
+    /// If a batch writes a lock at or below the GC safe point, runs the check for such locks
+    /// immediately. A later check could miss the lock, because its client may remove it within
     /// milliseconds.
     pub(crate) fn observe_locks(&mut self, batch: &WriteBatch) {
         let Some(txn) = &self.txn else { return };

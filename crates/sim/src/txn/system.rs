@@ -27,7 +27,7 @@ async fn call_scheduler<C: SystemCall>(
     reply.ok().map(C::response)
 }
 
-/// Uses the [last leader](Node::last_leader) of a store that believes it leads region 1.
+/// Picks a store that believes it leads region 1, and calls its [last leader](Node::last_leader).
 async fn use_last_leader<T: Send + 'static>(
     port: &Port,
     timeout: Duration,

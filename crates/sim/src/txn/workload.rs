@@ -211,7 +211,8 @@ impl Client {
         }
         let mut stop = stop.map(|(stop, calls)| (stop, calls.div_ceil(2)));
         if tikv.rolls_back_unknown && self.chance(15) {
-            // The published clients time out much sooner than the production client.
+            // Drop the transaction after only a few calls, to imitate the published clients, which
+            // time out much sooner than the production client.
             stop = Some((
                 Stop::Drop,
                 self.rng.random_range(1..=CALLS_BEFORE_STOP_MAX / 2),
@@ -278,7 +279,8 @@ impl Client {
             }
         }
         let pause_ms = match self.rng.random_range(0..1000) {
-            // Pause so long that only heartbeats keep the safe point from passing the transaction.
+            // Pause for so long that the safe point would pass the transaction's start timestamp if
+            // the transaction sent no heartbeats.
             drawn if drawn < self.settings.long_permille => {
                 self.settings.life_time_ms + self.rng.random_range(700..1_000)
             }

@@ -19,7 +19,7 @@ pub fn balance_of(value: Option<&Bytes>) -> Option<i64> {
     text.rsplit(' ').next()?.parse().ok()
 }
 
-/// Checks the total of every snapshot from which all `accounts` were read.
+/// Checks the total balance in every snapshot in which all `accounts` were read.
 ///
 /// # Errors
 /// Returns the first wrong total.

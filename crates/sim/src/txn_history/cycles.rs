@@ -15,8 +15,8 @@ use super::{Anomaly, Change, Outcome, TxnHistory, TxnRecord, shown};
 /// Size of a list element in bytes. An element is a position in [`TxnHistory::transactions`].
 const ELEMENT_BYTES: usize = 4;
 
-/// Returns the list that results when the transaction at this position in the history appends to
-/// `list`.
+/// Returns `list` with one element appended, which identifies a transaction by its position in the
+/// history.
 #[must_use]
 pub fn appended(list: Option<&Bytes>, position: usize) -> Bytes {
     let list = list.map_or(&[][..], |list| list);

@@ -1,8 +1,8 @@
 //! Imitates client-side garbage collection: `GC` in TiKV's Go client, and `gc` in its Rust client.
 //!
 //! The client scans each region for old locks, and checks their primary keys with the maximum
-//! timestamp, which in TiKV also rolls back live transactions. It then resolves the region's locks
-//! with one request.
+//! timestamp. In TiKV, such a check also rolls back live transactions. The client then resolves the
+//! region's locks with one request.
 
 use std::collections::BTreeMap;
 

@@ -78,9 +78,9 @@ impl SimBackend {
         Some(primary.is_some_and(|primary| !has_expired(&primary, now)))
     }
 
-    /// Checks the transaction's status at the primary key that a pessimistic lock names. If that
-    /// key is no longer locked, resolves all of the transaction's locks in the pessimistic lock's
-    /// region accordingly.
+    /// Checks a transaction's status at the primary key that its pessimistic lock names. If that
+    /// key is no longer locked, commits or rolls back, according to the status, all of the
+    /// transaction's locks in the region that holds the pessimistic lock.
     pub(super) async fn resolve_region(&self, lock: &LockInfo) -> Option<()> {
         let now = self.timestamp(ATTEMPT_TIMEOUT).await.ok()?;
         let status = self.status(lock, now, false).await;
