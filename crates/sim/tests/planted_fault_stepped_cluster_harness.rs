@@ -315,8 +315,8 @@ fn scenarios_have_no_violations_without_planted_faults() {
     }
 }
 
-/// The scheduler ignores the disk space of stores. The swarm's disks do not fill with data, so this
-/// takes directed scenarios.
+/// The planted fault makes the scheduler ignore the disk space of stores. Data never fills the
+/// disks in the swarm, so hand-written scenarios are needed to detect the fault.
 #[test]
 fn planted_fault_moves_that_ignore_disk_space_are_detected() {
     let _planting = plant(Some(Fault::DiskSpaceIgnored));
@@ -362,10 +362,10 @@ fn planted_fault_ignored_echo_is_detected() {
     assert!(!breaks(Fault::VoteRequestDoesNotWake, scenario));
 }
 
-/// A directed scenario, which takes a seed.
+/// A hand-written scenario, which takes a seed.
 type Trap = fn(u64) -> Checked;
 
-/// The faults of merges, each with the scenario that must detect it.
+/// The planted faults that affect merges, each with the scenario that must detect it.
 const MERGE_FAULTS: &[(Fault, Trap)] = &[
     (Fault::SealedByMajority, traps::replica_is_cut_off),
     (Fault::FrozenCheckedTooEarly, traps::read_is_delayed),

@@ -51,7 +51,8 @@ fn transactions_stay_correct_when_stores_settle_the_locks_that_clients_meet() {
         counters.add(&run(&plan).1);
     }
     println!("{counters:?}");
-    // Readers have pushed commits, although they have hardly seen a lock.
+    // The clients were shown hardly any locks, so they pushed few commit timestamps themselves. The
+    // stores must have pushed the others on behalf of readers.
     let pushed_by_stores = counters.commit_ts_expired.saturating_sub(counters.pushed);
     assert!(pushed_by_stores >= REACHED_MIN, "{counters:?}");
 }

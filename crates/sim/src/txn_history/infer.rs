@@ -2,9 +2,10 @@
 //!
 //! A transaction with an unknown outcome counts as committed at the timestamp of the earliest read
 //! that saw one of its values, and as aborted if no read did. The real commit timestamp may be
-//! lower, but a correct history cannot show the difference. No transaction reads the keys between
-//! the real and the inferred timestamp, because that read would then be the earliest. No
-//! transaction writes them in that interval either, because every write follows a read of its key.
+//! lower, but a correct history cannot show the difference. No transaction reads the written keys
+//! at a timestamp between the real and the inferred one, because such a read would have seen the
+//! values and been the earliest. No transaction writes them in that interval either, because every
+//! write follows a read of its key.
 
 use std::collections::{BTreeMap, BTreeSet};
 

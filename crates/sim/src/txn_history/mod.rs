@@ -49,8 +49,9 @@ pub struct TxnRecord {
     pub commit: Option<(Duration, Duration)>,
     /// Whether the transaction locks keys before its commit, at timestamps later than its snapshot.
     pub is_pessimistic: bool,
-    /// Whether commits must follow real time. If so, this transaction's commit timestamp must not
-    /// be lower than any commit timestamp that was returned before its commit was called.
+    /// Whether commit timestamps must follow real-time order. If so, this transaction's commit
+    /// timestamp must be at least as high as that of every commit that had returned before this
+    /// transaction called commit.
     pub has_strict_order: bool,
     /// Reads of keys that the transaction had not written.
     pub reads: Vec<Read>,

@@ -20,8 +20,8 @@ fn txn(start_ts: u64) -> TxnRecord {
     }
 }
 
-/// Builds the list that the transactions at these positions appended, or returns `None` for an
-/// empty list.
+/// Builds the list value that results from one append by each transaction in `positions`, which are
+/// indexes into the history. Returns `None` for an empty list.
 fn list(positions: &[usize]) -> Option<Bytes> {
     let append = |list: Option<Bytes>, position: &usize| Some(appended(list.as_ref(), *position));
     positions.iter().fold(None, append)
@@ -367,7 +367,8 @@ fn anomalies_are_detected_without_commit_records() {
         // Commits that are not later than their own reads.
         (committed(5, 5), "wrong record"),
         (before_lock.locked_at("b", 57), "wrong read"),
-        // A start timestamp below a commit timestamp that had been returned.
+        // A transaction starts after a commit has returned, but has a lower timestamp than that
+        // commit.
         (late, "real-time"),
     ] {
         let found = inferred_anomalies(std::slice::from_ref(&anomaly));

@@ -90,7 +90,8 @@ fn commit_timestamp(txn: &TxnRecord, records: &[&CommitRecord]) -> Result<Option
         (Outcome::Committed(commit_ts), _) => commit_ts,
     };
     for record in records {
-        // A failed request may have left a pessimistic lock, which is committed without a change.
+        // A failed request may have left a pessimistic lock on a key that the transaction did not
+        // write. Such a lock is committed as a `Lock` record.
         let kind = match txn.writes.get(&record.key) {
             Some(write) => Some(write.change.kind()),
             None => txn.is_pessimistic.then_some(CommitKind::Lock),
@@ -110,7 +111,8 @@ fn check_writers(versions: &Versions<'_>, found: &mut Vec<Anomaly>) {
     for (key, of_key) in versions {
         let (mut previous, mut has_value) = (None::<&Version<'_>>, false);
         for version in of_key {
-            // Even a key that was not locked has only one commit at each timestamp.
+            // A write to a key that was not locked may follow any earlier commit, but must not
+            // share its commit timestamp with another write to the key.
             let since_ts = version.write.since_ts.unwrap_or(version.commit_ts - 1);
             let start_ts = version.start_ts;
             if let Some(other) = previous.filter(|other| other.commit_ts > since_ts) {

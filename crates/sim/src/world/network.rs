@@ -114,8 +114,8 @@ pub struct Network {
     slow: BTreeMap<(u64, u64), (Duration, Duration)>,
     filters: BTreeMap<FilterId, Filter>,
     next_filter: u64,
-    /// Arrival time of each link's last in-order message, which later messages must not
-    /// overtake.
+    /// Arrival time of each link's last in-order message. Later messages must not overtake that
+    /// message.
     last_arrival: BTreeMap<(u64, u64), Duration>,
     sent: u64,
     lost: u64,

@@ -124,8 +124,9 @@ fn lost_store_blocks_an_upgrade_until_it_is_forgotten() {
     cluster.finish_clean();
 }
 
-/// A new node calls two members, one of which has a slow link to the scheduler. If the node is
-/// interrupted and restarted, the first process's call can arrive after the second has joined.
+/// A new node sends its join request to two members, one of which has a slow link to the scheduler.
+/// If the node is interrupted and restarted, the request from before the restart can reach the
+/// scheduler after the restarted node has joined.
 #[test]
 fn delayed_call_of_an_interrupted_join_does_not_replace_the_restarted_node() {
     for seed in seeds_or(0..40) {
@@ -191,7 +192,8 @@ fn no_leader_moves_when_the_whole_cluster_stops() {
     });
 }
 
-/// Transfers to the frozen store time out, and the next target has begun to stop by then.
+/// Leader transfers to the frozen store time out. By then the third store, which would be the next
+/// transfer target, has begun to stop.
 #[test]
 fn hand_over_in_progress_gives_no_leaders_to_a_store_that_stops_too() {
     scenario(|cluster| {

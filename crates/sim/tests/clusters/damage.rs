@@ -78,7 +78,7 @@ fn is_halted(cluster: &Cluster, id: u64, region_id: u64) -> bool {
     peers.any(|peer| peer.region_id() == region_id && peer.is_halted())
 }
 
-/// Corrupts the key "a" on a store, and lets the store find that in a read.
+/// Corrupts the key "a" on a store, and reads the key there so that the store detects the damage.
 fn damage(cluster: &mut Cluster, id: u64) {
     cluster.corrupt_keys(id, b"a", b"b");
     let error = get_at(cluster, id, "a", true).unwrap_err();
@@ -134,7 +134,8 @@ fn withdrawn_store_serves_while_another_store_is_down() {
         damage(cluster, 1);
         wait(cluster, RECOVERY, |cluster| leads_nothing(cluster, 1));
         assert_eq!(containment(cluster, 1), Containment::Withdrawn);
-        // Store 3 misses a write, so only the damaged store can become leader after store 2.
+        // Store 3 misses a write, so once store 2 is down, only the damaged store can become
+        // leader.
         cluster.crash_store(3, Crash::Kill);
         cluster.put("b", "3");
         cluster.crash_store(2, Crash::Kill);
@@ -163,10 +164,11 @@ fn cluster_keeps_serving_with_two_of_three_stores_damaged() {
             let serves = |id| containment(cluster, id) == Containment::Serving;
             is_out(1) && is_out(2) && serves(1) && serves(2)
         });
-        // Wait until the decision has reached the shards.
+        // Wait until the shards have learned that their stores are serving.
         cluster.run_for(ms(100));
         assert_eq!(get_at(cluster, 2, "b", true).unwrap().unwrap(), "2");
-        // Only store 3 can apply this, but the other two still acknowledge its entries.
+        // Only store 3 can apply the append to the corrupt key. The two damaged stores still
+        // acknowledge its log entries, so there is a quorum.
         assert_served(cluster, append("a"));
         assert_served(cluster, append("b"));
         assert_eq!(cluster.get("a").unwrap(), "1+");
@@ -212,7 +214,8 @@ fn crash_rule_leader_halts_before_an_entry_that_it_cannot_apply() {
         };
         let before = applied(&cluster);
         cluster.corrupt_keys(id, b"a", b"b");
-        // The two writes may share an entry, in which case the put must be undone.
+        // The append fails on the corrupt key. If the put shares its log entry, the put must be
+        // undone too.
         let calls = [append("a").body(RawSpace::RawV1), put_body("c", "3")];
         let calls = calls.map(|body| cluster.call(id, region_id, body, &CallOptions::default()));
         let [result, _] = calls.map(|call| cluster.wait_for(call));
@@ -241,7 +244,8 @@ fn with_short_logs(seed: u64) -> ClusterOptions {
     }
 }
 
-/// Writes until a stopped or isolated store needs a snapshot of the region of "b".
+/// Writes to the key "b" until its region's leader has compacted the log beyond `last + 1`. A
+/// replica whose log ends at `last` then needs a snapshot.
 fn compact_past(cluster: &mut Cluster, last: u64) {
     let region_id = cluster.region_of(b"b").id;
     for _ in 0..500 {
@@ -332,7 +336,7 @@ fn scheduler_with_unreadable_state_is_replaced() {
     });
 }
 
-/// Few seeds of the default swarms have corruption, so this adds it to each plan.
+/// Few seeds of the default swarms inject corruption, so this test adds corruption to every plan.
 #[test]
 fn corruption_beside_other_faults_causes_no_violation() {
     let mut failures = Vec::new();

@@ -1,4 +1,5 @@
-//! A cluster survives each lasting fault, on the scheduler's leader and on another store.
+//! A cluster survives each kind of lasting fault, whether the fault hits the scheduler's leader or
+//! another store.
 
 use std::collections::BTreeSet;
 

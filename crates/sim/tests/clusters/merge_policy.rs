@@ -130,7 +130,8 @@ fn requested_and_bootstrap_boundaries_stay_until_a_user_merges_them() {
         ..ClusterOptions::new(3, 2)
     });
     let (requested, _) = split(&mut cluster, "d", false);
-    // The split at "b" divides the region that ends at the requested boundary, which must stay.
+    // The split at "b" divides the region that ends at the requested boundary "d". That boundary
+    // must stay protected from automatic merges.
     split(&mut cluster, "b", true);
     split(&mut cluster, "f", true);
     cluster.run_for(DELAY / 2);
@@ -140,7 +141,8 @@ fn requested_and_bootstrap_boundaries_stay_until_a_user_merges_them() {
     assert_eq!(regions(&cluster), Some(9));
     assert_eq!(cluster.region_of(b"a").id, requested);
 
-    // Region 2 ends at a bootstrap boundary, and region 3 at the bound of a keyspace.
+    // Region 2 ends at a bootstrap boundary, which a user may merge away. Region 3 ends at a
+    // keyspace boundary, which is never removed.
     [requested, 2, 3]
         .into_iter()
         .for_each(|id| cluster.merge_region(id));
@@ -206,8 +208,8 @@ fn region_count_of_an_advancing_queue_levels_off() {
     cluster.finish_clean();
 }
 
-/// Nobody repeats the request and scheduling is paused, so only the scheduler's recovery of
-/// interrupted merges can end the attempt.
+/// The merge request is not repeated and scheduling is paused, so the merge attempt can end only if
+/// the new scheduler recovers it.
 #[test]
 fn new_scheduler_ends_an_attempt_in_any_state() {
     type Reached = fn(MergeStatus, MergeStatus) -> bool;
@@ -310,7 +312,8 @@ fn smaller_region_moves_to_its_neighbour_to_merge() {
 fn requested_merge_is_refused_if_it_keeps_failing() {
     let mut cluster = start(ClusterOptions::new(3, 8));
     let (source, _) = split(&mut cluster, "b", false);
-    // The source's clock stays half a minute ahead.
+    // Write while the wall clocks are 30 s ahead, and then set them back. The source's region clock
+    // stays 30 s ahead, which prevents the merge.
     for by_ms in [30_000, -30_000] {
         (1..=3).for_each(|id| cluster.store_mut(id).clock.step_wall(by_ms));
         cluster.put("a", "value");

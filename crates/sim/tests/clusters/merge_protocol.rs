@@ -1,4 +1,5 @@
-//! The stores' side of merges. The tests take the scheduler's part.
+//! Tests how stores execute merges. The tests send the steps that the scheduler would normally
+//! send.
 
 use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
@@ -72,7 +73,8 @@ fn malformed_steps_and_requested_seals_are_refused() {
             );
         }
     }
-    // A source that was never frozen thaws too, and then refuses the late freeze.
+    // A source accepts `Thaw` even if it was never frozen, and then refuses a `Freeze` that arrives
+    // late.
     pair.step(Step::Thaw);
     assert!(!pair.try_step(Step::Freeze));
     pair.wait_until_abandoned().unwrap();
@@ -151,7 +153,8 @@ fn source_with_steady_writes_and_a_slow_follower_freezes() {
     pair.finish().unwrap();
 }
 
-/// A queued freeze holds writes back, so it must not wait for a follower that cannot catch up.
+/// Writes are blocked while a freeze is queued, so the freeze must not wait for a follower that
+/// cannot catch up.
 #[test]
 fn freeze_is_refused_at_once_if_a_lagging_follower_has_failed() {
     let mut pair = Pair::new(4);
@@ -220,7 +223,8 @@ fn send(cluster: &mut Cluster, (region_id, body): (u64, RequestBody)) {
     }
 }
 
-/// Returns the next step for a target. It begins a merge only if `begins` is set.
+/// Returns the next merge step for a target region. If `begins` is false, no merge is started, and
+/// no further source is frozen.
 fn next_step(cluster: &Cluster, target_id: u64, begins: bool) -> Option<(Step, MergeAttempt)> {
     let target = cluster.current_region(target_id);
     let Some(attempt) = status(cluster, cluster.leader_of(target_id)?, target_id).expects else {
@@ -270,8 +274,8 @@ fn merge_completes_after_a_power_cut_at_any_time() {
     }
 }
 
-/// Regions split and merge under random faults while clerks use them. Old steps arrive again, and
-/// every merged region is reported as such immediately.
+/// Regions split and merge under random faults while clerks use them. Old merge steps are delivered
+/// again, and the peers of a source are told immediately when it has been merged away.
 #[test]
 fn random_splits_and_merges_lose_nothing() {
     use FaultKind::*;

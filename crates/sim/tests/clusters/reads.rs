@@ -110,7 +110,7 @@ fn lease_read_is_at_least_as_fresh_as_an_earlier_replica_read() {
     cluster.wait_for(put);
 }
 
-/// Starts new clients that each read from a random store, assuming that it is the leader.
+/// Starts new clients. Each one picks a random store, treats it as the leader, and reads from it.
 fn read_everywhere(cluster: &mut Cluster, rng: &mut ChaCha8Rng) {
     for _ in 0..6 {
         let store = rng.random_range(1..=3);
@@ -151,8 +151,8 @@ fn lease_reads_stay_fresh_under_bounded_clock_drift() {
     }
 }
 
-/// One follower is cut off from the leader and campaigns. The other follower still hears from the
-/// leader, and has the deciding vote. Meanwhile, clients read at the leader.
+/// One follower is cut off from the leader and campaigns. It can win only with the vote of the
+/// other follower, which still hears from the leader. Meanwhile, clients read at the leader.
 fn read_while_a_follower_is_cut_off(seed: u64, voter_restarts: bool) {
     let mut cluster = started(3, seed);
     let region = cluster.region_of(b"k").id;

@@ -1,4 +1,4 @@
-//! A damaged store is replaced once that is safe, and never before.
+//! A damaged store is replaced as soon as replacing it is safe, and never earlier.
 
 use bytes::Bytes;
 use strata_proto::metapb::NodeState;
@@ -55,7 +55,8 @@ fn has_peers(cluster: &Cluster, id: u64) -> bool {
     peers.any(|peer| peer.store_id == id)
 }
 
-/// Waits until a store gives this reason, and checks that it then stays in the cluster.
+/// Waits until a store reports that its repair is waiting for `reason`, and checks that the store
+/// is not removed in the next 15 s.
 #[track_caller]
 fn assert_waits(cluster: &mut Cluster, id: u64, reason: &str) {
     wait(cluster, |cluster| repair(cluster, id).contains(reason));
@@ -138,7 +139,7 @@ fn store_that_crashes_before_it_learns_of_its_removal_is_still_replaced() {
     scenario(3, |cluster| {
         damage(cluster, 3);
         wait(cluster, |cluster| repair(cluster, 3).contains("verifying"));
-        // The next leader has to repeat the verification.
+        // Restart the scheduler's leader, so that the next leader has to repeat the verification.
         let leader = cluster.leader_of(1).unwrap();
         cluster.crash_store(leader, Crash::Power);
         cluster.start_store(leader);

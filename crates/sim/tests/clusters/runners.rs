@@ -36,8 +36,8 @@ pub fn run_clients_with_short_logs(seed: u64, change: impl FnOnce(&mut Scenario)
     report
 }
 
-/// Number of consecutive seeds to try. At least one must make enough progress, which depends on how
-/// long the regions are without a leader.
+/// Number of consecutive seeds to try. At least one run must acknowledge enough operations. Some
+/// runs do not, because their regions are without a leader for too long.
 const PROGRESS_RUNS: u64 = 10;
 
 /// Runs a scenario with clerks on consecutive seeds until a run makes enough progress, and checks
@@ -70,8 +70,8 @@ fn run_clerks_once(seed: u64, change: impl Fn(&mut Scenario)) -> bool {
     report.acknowledged >= scenario.clients * u64::from(scenario.rounds) * 5
 }
 
-/// Number of consecutive seeds to try. At least one must need a snapshot and make enough progress,
-/// which depends on which stores are down, and when.
+/// Number of consecutive seeds to try. At least one run must install a snapshot and acknowledge
+/// enough operations. Whether a run does so depends on which stores are down, and when.
 const SNAPSHOT_RUNS: u64 = 10;
 
 /// Runs a scenario with clerks and short logs on consecutive seeds until a run needs a snapshot,
@@ -107,8 +107,8 @@ fn run_clerks_with_short_logs_once(seed: u64, change: impl Fn(&mut Scenario)) ->
     if scenario.mix == appends() {
         assert!(check_appends(&mut cluster) > 0, "nothing was appended");
     }
-    // Require only two operations per round and clerk, because a bad round is mostly spent without
-    // a leader.
+    // Require only two operations per round and clerk, because a region may be without a leader for
+    // most of a round.
     let least = scenario.clients * u64::from(scenario.rounds) * 2;
     report.snapshots > 0 && report.acknowledged >= least
 }

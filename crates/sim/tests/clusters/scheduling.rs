@@ -1,5 +1,5 @@
-//! Stores join and leave at awkward moments. The final checks require a fully replicated cluster
-//! without stale replicas.
+//! Stores join and leave, also during splits, replica moves and failovers. The final checks require
+//! a fully replicated cluster without stale replicas.
 
 use bytes::Bytes;
 use strata_proto::metapb::{NodeState, PeerRole};
@@ -27,7 +27,8 @@ fn scenario(stores: u64, run: impl Fn(&mut Cluster)) {
 
 #[track_caller]
 fn wait(cluster: &mut Cluster, condition: impl Fn(&Cluster) -> bool) {
-    // A join that names only a dead store takes two minutes to time out and restart.
+    // The limit is long because a new node may have only a dead store as its join address. Its join
+    // then takes two minutes to time out and restart.
     assert!(
         cluster.run_until(300 * SECOND, condition),
         "seed {}",
@@ -166,9 +167,9 @@ fn peer_can_return_to_a_store_that_is_still_clearing_its_data() {
     });
 }
 
-/// While store 1 is down, it is removed, and so are the other initial stores. No peer can then tell
-/// it that its replicas were removed, so it must find the scheduler through the one member that it
-/// still knows.
+/// While store 1 is down, all initial stores are removed, including store 1. None of its former
+/// peers is left to tell store 1 that its replicas were removed, so it must find the scheduler
+/// through the one remaining member that it knows.
 #[test]
 fn removed_store_drops_its_replicas_even_if_all_its_peers_are_gone() {
     scenario(3, |cluster| {

@@ -19,7 +19,7 @@ use crate::common::{SECOND, get_at, leader_at, move_leader, ms, seeds_or, starte
 
 type Sent = Rc<RefCell<Vec<(u64, Option<MessageType>)>>>;
 
-/// Records the region and type of every later message of a user region.
+/// From now on, records the region and type of every message that a user region sends.
 fn record(cluster: &mut Cluster) -> Sent {
     let sent = Sent::default();
     let shared = sent.clone();
@@ -150,7 +150,7 @@ fn regions_in_use_elect_first_and_the_rest_at_a_bounded_pace() {
         leaderless(&cluster) > 1200,
         "the other regions did not wait"
     );
-    // The first request to an idle region does not wait for the queue either.
+    // An idle region also skips the queue of pending elections when it receives its first request.
     let is_idle = |key: &String| {
         cluster
             .leader_of(cluster.region_of(key.as_bytes()).id)
@@ -213,7 +213,8 @@ fn sleeping_leader_steps_down_without_its_majority() {
     cluster.crash_store(2, Crash::Power);
     cluster.crash_store(3, Crash::Power);
     assert!(leaderless(&cluster) < 2500);
-    // Store 1's followers cannot win an election, and must not delay its leaders' stepping down.
+    // Store 1 also has followers, which cannot win an election. Their campaigns must not keep the
+    // leaders on store 1 from stepping down in time.
     cluster.run_for(6 * SECOND);
     assert_eq!(leaderless(&cluster), 3001);
     cluster.run_for(2 * SECOND);
@@ -302,7 +303,8 @@ fn peer_that_sleeps_through_its_removal_is_woken() {
     assert!(cluster.run_until(2 * SECOND, is_gone));
 }
 
-/// A removed follower handles a delayed heartbeat after its leader has left the region too.
+/// A follower is removed from its region, and then so is its leader. Only afterwards does the
+/// follower receive a delayed heartbeat from that leader.
 #[test]
 fn follower_of_a_destroyed_leader_is_woken() {
     let mut cluster = asleep(6, 12);

@@ -253,7 +253,8 @@ fn snapshot_size_is_reasonable_after_many_overwrites() {
             truncated(cluster, away, region) >= compacted
         });
         assert!(whole, "phase {phase}: store {away} got no snapshot");
-        // The leader keeps the log after the snapshot until the follower has caught up.
+        // Wait for the follower to catch up, because until then the leader retains the entries that
+        // follow the snapshot.
         cluster.run_for(5 * SECOND);
         for store in 1..=3 {
             assert_log_is_short(&cluster, store, region);
@@ -405,9 +406,9 @@ fn random_keys_survive_restarts_partitions_and_unreliable_links() {
     });
 }
 
-/// The leader retains its log while a follower recovers from a snapshot. If that follower then
-/// becomes leader, its own log is too short to need a compaction, but the other replicas' logs do
-/// need one.
+/// The leader retains its log while a follower recovers from a snapshot, and that follower then
+/// becomes leader. The new leader's own log is too short to need compaction, but it must still
+/// compact the long logs of the other replicas.
 #[test]
 fn leader_that_started_from_a_snapshot_compacts_the_longer_logs_of_its_followers() {
     let mut cluster = started_with(ClusterOptions {

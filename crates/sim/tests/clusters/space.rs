@@ -13,8 +13,8 @@ use crate::common::{
     SECOND, appends, leader_at, ms, put_body, seeds_or, short_logs, started_with, stored,
 };
 
-/// Three amounts of free space. At the first, a store sheds replicas. At the second, it is short of
-/// space. At the third, its followers pause.
+/// Amounts of free space. At `NEAR_RESERVE`, replicas are moved off a store. At `BELOW_RESERVE`,
+/// the store is short of space. At `BELOW_FLOOR`, the followers on the store pause.
 const NEAR_RESERVE: u64 = RESERVE * 5 / 4;
 const BELOW_RESERVE: u64 = RESERVE * 3 / 4;
 const BELOW_FLOOR: u64 = RESERVE / 4;
@@ -115,14 +115,16 @@ fn follower_pauses_below_the_floor_and_catches_up_once_it_has_space() {
         assert_eq!(cluster.last_index(full, region), paused_at);
         assert!(cluster.last_index(full, SYSTEM_REGION_ID) > system);
         assert!(cluster.last_index(leader, region) > paused_at + 200);
-        // A snapshot for the paused follower would only use up the leader's disk.
+        // No snapshot may be generated for the paused follower, because it would only waste space
+        // on the leader's disk.
         let generated = |cluster: &Cluster, id| {
             let core = cluster.store(id).core.as_ref().unwrap();
             core.metrics().snapshots_generated.get()
         };
         assert_eq!((1..=3).map(|id| generated(cluster, id)).sum::<u64>(), 0);
 
-        // A restart makes the follower respond again, so it must refuse the snapshot itself.
+        // After a restart the follower responds to the leader again, so the leader may send it a
+        // snapshot. The follower must refuse that snapshot.
         cluster.crash_store(full, Crash::Power);
         cluster.start_store(full);
         cluster.run_for(5 * SECOND);
@@ -189,7 +191,8 @@ fn three_equal_disks_fill_together_and_a_range_deletion_frees_them() {
             measure(cluster);
             is_refused(cluster, &key(*number))
         });
-        // The 33rd value crosses the reserve, and the 49th would cross the floor.
+        // The 33rd value takes the free space below the reserve, and the 49th would take it below
+        // the floor.
         assert!(
             refused.is_some_and(|n| (33..49).contains(&n)),
             "{refused:?}"

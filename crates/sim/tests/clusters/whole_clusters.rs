@@ -269,8 +269,8 @@ fn follower_cannot_catch_up_if_too_little_log_is_retained() {
     assert_eq!(snapshots_during_writes(store, |_, _| {}), None);
 }
 
-/// Every replica keeps the entries that the leader does not truncate, so the fullest disk sets the
-/// limit.
+/// All replicas keep the entries that the leader retains for a snapshot's receiver, so the fullest
+/// disk limits how much log is retained.
 #[test]
 fn fullest_disk_limits_the_log_retained_for_a_snapshot() {
     let full = |cluster: &mut Cluster, away: u64| {
@@ -339,7 +339,8 @@ fn crash_rule_applied_entries_are_synced_on_every_store() {
     for seed in 0..8 {
         let mut cluster: Cluster = started(3, 200 + seed);
         for store in 1..=3 {
-            // Applying is much faster than syncing, so only the rule `apply-after-sync` delays it.
+            // Applying is much faster than syncing, so entries would be applied before they are
+            // synced if the rule `apply-after-sync` were not enforced.
             let disk = &mut cluster.store_mut(store).disk;
             disk.sync = (ms(5), ms(40));
             disk.apply = (ms(0), ms(0));

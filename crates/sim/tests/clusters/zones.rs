@@ -62,12 +62,13 @@ fn replicas_move_to_the_replacement_of_a_zones_only_store() {
             cluster.store_state(3) == Some(NodeState::Removed)
         }));
         assert_eq!(cluster.finish_scheduling(), None);
-        // Two zones allow no better placement.
+        // With only two zones left, no better placement exists, so the risk is not reported.
         assert_eq!((at_risk(cluster), reported(cluster)), (7, None));
 
         set_paused(cluster, true);
         let new = cluster.join_store();
-        // The join times out and restarts if it names only the removed store.
+        // The limit is long because the new node may have only the removed store as its join
+        // address. Its join then has to time out and restart.
         assert!(cluster.run_until(300 * SECOND, |cluster| cluster.store_ids().contains(&new)));
         assert!(cluster.run_until(5 * SECOND, |cluster| reported(cluster).is_some()));
         let reported = reported(cluster).unwrap();

@@ -1,4 +1,4 @@
-//! Helpers that take the scheduler's part in a merge, one step at a time.
+//! Helpers that drive a merge one step at a time, in place of the scheduler.
 
 use strata_proto::metapb::Region;
 use strata_proto::raft_serverpb::{PeerState, RegionLocalState};
@@ -15,8 +15,8 @@ use strata_storage::{read_apply_state, read_region_state};
 
 use super::{SECOND, move_leader, ms, short_logs, started_with};
 
-/// The result of a scenario. An error describes a violation. A scenario that does not reach its
-/// situation panics instead.
+/// The result of a scenario. An error describes a violation. If a scenario fails to set up the
+/// situation that it tests, it panics instead.
 pub type Checked<T = ()> = Result<T, String>;
 
 /// A key of the source, which covers `k` to `k5`.
@@ -29,7 +29,7 @@ pub fn require(holds: bool, property: &str) -> Checked {
     holds.then_some(()).ok_or(format!("violated: {property}"))
 }
 
-/// Returns a store's part in a merge, as its peer of a region knows it.
+/// Returns the merge status of a region's peer on a store, or the default if there is no such peer.
 pub fn status(cluster: &Cluster, store: u64, region_id: u64) -> MergeStatus {
     let shards = cluster
         .store(store)
@@ -47,7 +47,7 @@ pub fn record(cluster: &Cluster, store: u64, region_id: u64) -> RegionLocalState
     record.unwrap().expect("the store has a record")
 }
 
-/// Returns the attempt to merge two regions as they are now.
+/// Returns a merge attempt with the current epochs of the two regions.
 pub fn attempt_of(source: &Region, target: &Region) -> MergeAttempt {
     MergeAttempt {
         source_id: source.id,
@@ -97,7 +97,7 @@ pub fn report_merged(cluster: &mut Cluster, region_id: u64) {
 }
 
 /// Three stores with short logs, and two adjacent regions. Store 1 leads the source, and store 2
-/// the target.
+/// leads the target.
 pub struct Pair {
     pub cluster: Cluster,
     pub source: u64,
@@ -111,7 +111,7 @@ impl Pair {
         Self::prepared(seed, |_| ()).0
     }
 
-    /// Calls `prepare` before the source is split off from the target.
+    /// Creates a pair, calling `prepare` before the source is split off from the target.
     pub fn prepared<T>(seed: u64, prepare: impl FnOnce(&mut Self) -> T) -> (Self, T) {
         let cluster = started_with(ClusterOptions {
             store: short_logs(10),
@@ -138,7 +138,7 @@ impl Pair {
         (pair, prepared)
     }
 
-    /// Starts over with the current epochs of both regions.
+    /// Replaces the merge attempt with one that has the current epochs of both regions.
     pub fn renew_attempt(&mut self) {
         let [source, target] = [self.source, self.target].map(|id| self.cluster.current_region(id));
         self.attempt = attempt_of(&source, &target);

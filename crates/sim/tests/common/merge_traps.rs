@@ -1,5 +1,5 @@
-//! Directed scenarios for the situations in which a merge could go wrong. They run both unchanged
-//! and with a planted fault.
+//! Hand-written scenarios for the situations in which a merge could go wrong. They run both with
+//! and without a planted fault.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -36,7 +36,8 @@ fn counter(cluster: &Cluster, store: u64, name: &str) -> u64 {
     counters.iter().find(|one| one.0 == name).unwrap().2
 }
 
-/// One replica misses the freeze. The frozen leader serves nothing despite its lease, and thaws.
+/// One replica misses the freeze. The frozen leader must refuse all requests although it holds a
+/// lease, and the source must eventually thaw.
 pub fn replica_is_cut_off(seed: u64) -> Checked {
     let mut pair = Pair::new(seed);
     let source = pair.source;
@@ -81,7 +82,8 @@ pub fn leader_is_cut_off(seed: u64) -> Checked {
         get_at(&mut pair.cluster, 1, SOURCE_KEY, false),
         Ok(Some("old".into()))
     );
-    // A write waits at the next leader, which proposes it before it has applied the freeze.
+    // Send a write to the follower that will become leader. The write waits there for the election,
+    // and is proposed before the new leader has applied the freeze.
     for (from, to) in [(2, 3), (3, 2)] {
         pair.cluster.network.slow_down(from, to, (ms(20), ms(20)));
     }
@@ -101,7 +103,8 @@ pub fn leader_is_cut_off(seed: u64) -> Checked {
     pair.finish()
 }
 
-/// A follower's read is delayed before its engine snapshot, while the target overwrites the key.
+/// A read at a follower of the source is delayed before it takes its engine snapshot. Meanwhile,
+/// the merge completes and the target overwrites the key.
 pub fn read_is_delayed(seed: u64) -> Checked {
     let mut pair = Pair::new(seed);
     let (source, target) = (pair.source, pair.target);
@@ -128,7 +131,8 @@ pub fn read_is_delayed(seed: u64) -> Checked {
     pair.finish()
 }
 
-/// A store confirms, applies `Absorb`, and loses power. Returns whether it had to replay `Absorb`.
+/// A store confirms the merge, applies `Absorb`, and loses power. Returns whether it had to replay
+/// `Absorb`.
 pub fn power_is_cut_after_confirming(seed: u64) -> Checked<bool> {
     let mut pair = Pair::new(seed);
     let source = pair.source;
@@ -198,7 +202,7 @@ pub fn leader_changes_during_the_seal(seed: u64) -> Checked {
     pair.wait("the seal is sent", |c| {
         c.last_index(2, source).min(c.last_index(3, source)) >= seal
     })?;
-    // A deposed scheduler acts on an outdated directory.
+    // Send `Release`, as a deposed scheduler with an outdated region directory might.
     pair.try_step(Step::Release);
     let appends = pair
         .lose(move |e| e.message.region_id == target && e.kind() == Some(MessageType::MsgAppend));
@@ -225,7 +229,8 @@ pub enum CatchUp {
     Snapshot,
     /// The delayed entries arrive together with a snapshot.
     Both,
-    /// The store loses power while it installs a snapshot that has replaced the source.
+    /// The store loses power while it installs a snapshot of the target, after it has replaced the
+    /// source with a tombstone.
     InterruptedSnapshot,
 }
 
@@ -236,7 +241,8 @@ pub fn store_misses_absorb(seed: u64, split_key: Option<&str>, catch_up: CatchUp
     let mut pair = Pair::new(seed);
     let (source, target) = (pair.source, pair.target);
     if !by_snapshot {
-        // Only a leader compacts, and the settings take effect at a restart.
+        // Keep the target's log from being compacted. Only its leader, store 2, decides on
+        // compaction, and that store must restart for the new limits to take effect.
         pair.cluster.store_mut(2).options.log_gc_count_limit = 1000;
         pair.cluster.store_mut(2).options.log_gc_threshold = 1000;
         pair.cluster.crash_store(2, Crash::Kill);
@@ -270,7 +276,7 @@ pub fn store_misses_absorb(seed: u64, split_key: Option<&str>, catch_up: CatchUp
     )?;
     let installed = counter(&pair.cluster, 3, "snapshots_installed");
     let sent = counter(&pair.cluster, 2, "snapshots_sent");
-    // A slow disk widens the windows between the steps of both regions.
+    // A slow disk lengthens the intervals in which the steps of the two regions can interleave.
     pair.cluster.store_mut(3).disk.sync = (ms(20), ms(40));
     pair.cluster.store_mut(3).disk.apply = (ms(1), ms(20));
     pair.cluster.network.remove_filter(lost);
@@ -286,8 +292,8 @@ pub fn store_misses_absorb(seed: u64, split_key: Option<&str>, catch_up: CatchUp
         pair.wait("a snapshot is sent", |c| {
             counter(c, 2, "snapshots_sent") > sent
         })?;
-        // The snapshot arrives within a millisecond, so this delay lets either the snapshot or the
-        // delayed entries arrive first.
+        // The snapshot arrives within a millisecond. Vary the delay with the seed, so that the
+        // snapshot arrives first in some runs, and the delayed entries in others.
         pair.cluster.run_for(ms(seed / 2) / 4);
         // In half of the seeds, omit the last entries, so that store 3 still needs the snapshot.
         let count = [8, usize::MAX][seed as usize % 2];
@@ -392,8 +398,8 @@ pub fn merge_is_repeated(seed: u64) -> Checked {
     pair.finish()
 }
 
-/// Two stores do not learn that `Absorb` is committed, and their replicas of the source have a
-/// leader.
+/// Two stores do not learn that `Absorb` is committed, so they keep their replicas of the source.
+/// One of these leftover replicas is the source's leader.
 pub fn leftovers_have_a_leader(seed: u64) -> Checked {
     let mut pair = Pair::new(seed);
     let (source, target) = (pair.source, pair.target);
@@ -485,7 +491,7 @@ pub fn operation_is_retried(seed: u64) -> Checked {
     pair.finish()
 }
 
-/// A value has expired by the source's clock, which is ahead of the target's.
+/// A value has expired by the source's region clock, which is ahead of the target's region clock.
 pub fn clocks_differ(seed: u64) -> Checked {
     let mut pair = Pair::new(seed);
     let source = pair.source;
@@ -537,7 +543,8 @@ pub fn source_has_the_higher_version(seed: u64) -> Checked {
     pair.finish()
 }
 
-/// The scheduler finds empty regions on both sides of a requested and of a temporary boundary.
+/// There are empty regions on both sides of two boundaries: one that a user requested, and a
+/// temporary one. The scheduler must not merge across either while it is protected.
 pub fn boundary_is_protected(seed: u64) -> Checked {
     let options = ClusterOptions::new(3, seed).with_scheduling();
     let mut cluster = started_with(options.with_merge_delay(60 * SECOND));

@@ -42,8 +42,8 @@ fn change(kind: PeerChangeKind, peer: &Peer) -> PeerChange {
     PeerChange { kind, peer: *peer }
 }
 
-/// Returns changes that swap the roles of the learner and a voter, which may be the leader. If
-/// there is no learner, they demote a follower instead.
+/// Returns changes that swap the roles of the learner and a voter; that voter may be the leader. If
+/// there is no learner, the changes demote a follower instead.
 pub fn swap_roles(region: &Region, leader: u64, turn: usize) -> Vec<PeerChange> {
     let voters: Vec<_> = of_role(region, PeerRole::Voter).collect();
     let chosen = voters[turn % voters.len()];
@@ -112,8 +112,8 @@ pub fn replace_for(cluster: &mut Cluster, turns: usize, new_ids: &mut u64) -> u6
     applied
 }
 
-/// Waits until no membership is joint, and then gives every region a voter on every store. Returns
-/// false if this takes more than a minute.
+/// Waits until no region is in a joint configuration, and then gives every region a voter on every
+/// store. Returns false if this takes more than a minute.
 pub fn settle(cluster: &mut Cluster, new_ids: &mut u64) -> bool {
     let end = cluster.now() + Duration::from_secs(60);
     loop {

@@ -11,7 +11,7 @@ use super::{SECOND, leader_at, ms, started_with};
 pub fn asleep(regions: u32, seed: u64) -> Cluster {
     let mut options = ClusterOptions::new(3, seed);
     options.regions = regions;
-    // The sweep would hide a lost wake-up.
+    // Disable the periodic sweep that wakes all leaders, because it would hide a lost wake-up.
     options.store.sweep_interval = 10_000_000 * SECOND;
     asleep_with(options)
 }
@@ -63,8 +63,8 @@ pub fn puts_within(cluster: &mut Cluster, store: u64, key: &str, limit: Duration
     cluster.execute_at(store, put, limit).is_some()
 }
 
-/// A sleeping leader is isolated, and another one accepts a write. Returns whether no checker
-/// objects, and the old leader does not serve the old value.
+/// A sleeping leader is isolated, and a new leader accepts a write. Returns true if the old leader
+/// refuses a read afterwards and no checker reports a violation.
 pub fn isolated_leader_serves_no_stale_read(seed: u64) -> bool {
     let mut cluster = asleep(6, seed);
     cluster.put("a", "old");
@@ -92,8 +92,8 @@ pub fn regions_elect_after_a_power_cut(seed: u64) -> bool {
     falls_asleep(&mut cluster)
 }
 
-/// A follower misses its leader's pulses for so short a time that only the follower notices.
-/// Returns whether it finds the same leader again.
+/// The link between a follower and its leader is cut so briefly that only the follower notices the
+/// missing pulses. Returns whether the follower finds the same leader again.
 pub fn follower_finds_its_leader_after_a_short_cut(seed: u64) -> bool {
     let mut cluster = asleep(6, seed);
     let (region_id, leader) = (cluster.region_of(b"a").id, leader_at(&mut cluster, "a"));
