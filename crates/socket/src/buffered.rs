@@ -6,8 +6,8 @@
 //! remote side, which together are a third of the cost of a get. This socket batches the writes:
 //!
 //! * Read: after [`READ_BYTES_MAX`] bytes, the task yields to the other tasks on its thread.
-//!   Otherwise the calls of all clients would form one batch, and the client and the server would
-//!   take turns being idle while the other processes that batch.
+//!   Otherwise all concurrent calls would form one batch, and the client and the server would each
+//!   be idle while the other side processes that batch.
 //! * Write: small writes are buffered. A large write first drains the buffer, then goes directly to
 //!   the socket.
 //! * Flush: writes nothing, but returns the error of the last write.

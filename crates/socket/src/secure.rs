@@ -13,7 +13,7 @@
 //! * Bytes are encrypted and sent in the order in which they were accepted.
 //! * At most one encrypted write, of up to [`AHEAD_BYTES_MAX`] bytes, is waiting for the socket.
 //! * A reader never waits for a writer. If reading produces TLS control messages, the reader sends
-//!   as much of them as fits in the socket, and the rest is sent with the next write.
+//!   as many of their bytes as the socket accepts, and the rest is sent with the next write.
 
 use std::io::{self, BufRead, IoSlice, Write};
 use std::sync::Arc;

@@ -6,7 +6,8 @@ use rustls::{CertificateError, ExtendedKeyPurpose};
 
 use super::expiry::date;
 
-/// Common unsupported signature algorithms, by the DER encoding of their object identifier (RFC 3279, RFC 5758).
+/// Common unsupported signature algorithms, by the DER encoding of their object identifier (RFC
+/// 3279, RFC 5758).
 const UNSUPPORTED_SIGNATURES: [(&[u8], &str); 3] = [
     (
         b"\x06\x08\x2a\x86\x48\xce\x3d\x04\x03\x04",

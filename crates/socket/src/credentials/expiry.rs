@@ -12,7 +12,7 @@ use super::CertificateFiles;
 /// A certificate is due for renewal two weeks before it expires.
 const WARNING_SECONDS: u64 = 14 * 24 * 3600;
 /// A short-lived certificate is due for renewal only in the last fifth of its lifetime. With the
-/// two-week rule alone, it would always be due.
+/// two-week rule alone, a certificate that lives two weeks or less would always be due.
 const WARNING_LIFETIME_DIVISOR: u64 = 5;
 
 pub(super) type Fields = TbsCertificateInner<Raw>;
@@ -87,7 +87,8 @@ fn take_issuer(candidates: &mut Vec<Fields>, issued: &Fields) -> Option<Fields> 
         .max_by_key(|issuer| issuer.validity().not_after.to_unix_duration())
 }
 
-/// Returns a warning about the first certificate to expire among those that are due for renewal.
+/// Returns a warning if any certificate is due for renewal. If several are, the warning is about
+/// the one that expires first.
 pub(super) fn warning(lifetimes: &[Lifetime], now: u64) -> Option<String> {
     let due = lifetimes.iter().filter(|lifetime| lifetime.is_due(now));
     let first = due.min_by_key(|lifetime| lifetime.not_after)?;

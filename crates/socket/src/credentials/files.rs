@@ -1,7 +1,8 @@
 //! Loads certificate files into TLS configurations.
 //!
 //! Servers request a client certificate but also accept connections without one; the caller limits
-//! what those may access. Clients present their certificate and verify the server's host name.
+//! what such connections may access. Clients present their certificate and verify the server's host
+//! name.
 //!
 //! Session resumption is disabled, because a resumed session could outlive its certificate.
 

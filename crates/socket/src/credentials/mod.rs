@@ -40,7 +40,7 @@ pub struct Credentials {
     /// The advertised host of a node; `None` for a client.
     host: Option<String>,
     on_reload: OnReload,
-    /// Never locked during file I/O, because every handshake needs it.
+    /// This lock is never held during file I/O, because every handshake needs it.
     in_use: Mutex<Arc<Loaded>>,
     reloads: Mutex<Reloads>,
 }
@@ -55,7 +55,7 @@ struct Reloads {
 /// The state of the certificates at one point in time. Each message is one line that names the file.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct CertificateStatus {
-    /// Why peers with the same CA file reject the certificate in use.
+    /// Why a remote side with the same CA file would reject the certificate in use.
     pub defect: Option<String>,
     /// Why the files on disk have not replaced the certificate in use.
     pub rejected_renewal: Option<String>,
@@ -66,7 +66,8 @@ pub struct CertificateStatus {
 }
 
 impl Credentials {
-    /// Loads the files. Defects do not prevent this; [`Credentials::check`] reports them.
+    /// Loads the files, even if the certificate has defects. [`Credentials::check`] reports
+    /// defects.
     ///
     /// # Errors
     /// The files cannot be used for any handshake.

@@ -13,8 +13,8 @@ use super::files::Loaded;
 /// certificate and, if `host` is given, as a server certificate.
 ///
 /// The dates, roles and host name are checked separately, because a rustls verifier stops at the
-/// first defect. A defect that is already tolerated could otherwise hide a new defect in a renewed
-/// certificate.
+/// first defect. A renewed certificate may keep a defect of the previous one, and that defect must
+/// not hide a new defect.
 pub(super) fn defects(loaded: &Loaded, host: Option<&str>, mut now: u64) -> Vec<Defect> {
     let Some((leaf, intermediates)) = loaded.chain.split_first() else {
         return vec![Defect::Malformed];

@@ -2,9 +2,9 @@
 //!
 //! If the first name server is down, every lookup takes five seconds, which is longer than the
 //! timeout of a connection attempt. A lookup therefore keeps running after the attempt that started
-//! it has timed out, and later attempts fall back on its result. Every attempt still starts a new
-//! lookup or joins a pending lookup, so that address changes take effect immediately when the
-//! resolver is fast.
+//! it has timed out, and later attempts use its result if their own lookup is slow. Every attempt
+//! still starts a new lookup or joins a pending lookup, so that address changes take effect
+//! immediately when the resolver is fast.
 
 #[cfg(test)]
 mod tests;

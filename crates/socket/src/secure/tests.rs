@@ -19,7 +19,8 @@ use crate::{
 const TIMEOUT: Duration = Duration::from_secs(20);
 const VALID: i32 = 4000;
 
-/// Returns TLS settings with a certificate that `authority` signed, and that trust `trusted`.
+/// Returns TLS settings that present a certificate signed by `authority`, and trust the CA
+/// `trusted`.
 fn side_of(authority: &Authority, trusted: &Authority, host: &str, last_year: i32) -> Security {
     let dir = TempDir::new().unwrap();
     let signed = authority.sign("test", &[host], last_year).unwrap();
@@ -243,7 +244,7 @@ async fn bad_input_corrupt_tls_record_ends_the_connection() {
     assert_eq!(error.kind(), io::ErrorKind::InvalidData, "{error}");
 }
 
-/// Requests the configurations as a connection would after the reload interval has passed.
+/// Requests the TLS configurations, as a new connection would after the reload interval has passed.
 /// `changed` is a file that the test has just written.
 fn reload(credentials: &Credentials, changed: &Path) {
     // The kernel's timestamps may be too coarse to distinguish two quick writes.
@@ -292,7 +293,8 @@ async fn changed_files_are_used_once_certificate_and_key_match() {
     assert!(connect_pair(&server, &old).await.1.is_err());
     assert_eq!(reloads.lock()[1..], [Ok(())]);
 
-    // Complete renewals that no peer would accept: one is expired, and one is from another CA.
+    // Renew with matching certificates and keys that no peer would accept: one certificate is
+    // expired, and the other is from another CA.
     let expired = second.sign("test", &["127.0.0.1"], 2020).unwrap();
     for (at, signed) in [(2, expired), (3, sign(&first))] {
         signed.write(&second, dir.path()).unwrap();
@@ -305,7 +307,8 @@ async fn changed_files_are_used_once_certificate_and_key_match() {
     }
 }
 
-/// Only the servers trust the client's CA, which must not block the renewal.
+/// The client's certificate is signed by a CA that the servers trust but the client itself does
+/// not. The client must still load a renewed certificate.
 #[test]
 fn client_with_a_separate_ca_renews_its_certificate() {
     let [servers, clients] = ["servers", "clients"].map(|name| Authority::new(name).unwrap());
