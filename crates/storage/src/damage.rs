@@ -16,7 +16,7 @@ use crate::error::Error;
 const RECORD_FILE: &str = "DAMAGED";
 /// Maximum length of a description, in characters.
 const DESCRIPTION_CHARS_MAX: usize = 1024;
-/// The description of a record that a crash or a full disk has left empty.
+/// The description that is used if a crash or a full disk has left the `DAMAGED` file empty.
 const UNKNOWN: &str = "the name of the file was not recorded";
 
 /// An engine's damage record. Clones share it. The default record is kept only in memory.
@@ -32,7 +32,8 @@ impl Damage {
     pub fn load(dir: &Path) -> Self {
         let (file, description) = (dir.join(RECORD_FILE), OnceLock::new());
         if file.is_file() {
-            // The file's existence is the record, so a failed read loses only the description.
+            // The existence of the file already means that the engine is damaged, so a failed read
+            // loses only the description.
             let mut bytes = Vec::new();
             let bytes_max = (DESCRIPTION_CHARS_MAX * size_of::<char>()) as u64;
             let _ = File::open(file).and_then(|file| file.take(bytes_max).read_to_end(&mut bytes));
@@ -81,7 +82,8 @@ impl Damage {
 
 impl EngineError {
     /// Returns the description of the damage if a read of the data engine failed on a corrupt or
-    /// missing file. The engine has recorded it, and other keys can still be read and written.
+    /// missing file. In that case the engine has recorded the damage, and other keys can still be
+    /// read and written.
     #[must_use]
     pub fn damage(&self) -> Option<&str> {
         match self {
@@ -116,7 +118,8 @@ fn one_line(text: &str) -> String {
 fn write(dir: &Path, description: &str) -> io::Result<()> {
     let mut file = File::create(dir.join(RECORD_FILE))?;
     let (written, dir) = (writeln!(file, "{description}"), File::open(dir)?);
-    // The caller may be a network thread, which must not wait for a failing disk.
+    // Sync on a separate thread, because the caller may be a network thread, which must not wait
+    // for a failing disk.
     let sync = move || file.sync_all().and(dir.sync_all());
     let thread = std::thread::Builder::new().name("damage-record".to_owned());
     thread.spawn(sync).and(written)

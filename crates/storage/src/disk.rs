@@ -1,8 +1,8 @@
 //! A node's on-disk engines. The data engine is RocksDB, and the Raft engine is either StrataKV's
 //! own log or RocksDB.
 //!
-//! They share one type because [`Engines`](crate::Engines) holds two engines of the same type. This
-//! module only forwards calls.
+//! All of these engines are wrapped in one type, because [`Engines`](crate::Engines) holds two
+//! engines of the same type. This module only forwards calls.
 
 use std::path::Path;
 use std::sync::Arc;

@@ -15,8 +15,8 @@
 //! * After a write or sync fails, the engine refuses all further writes and never retries (rule
 //!   `failed-write-ends-the-process`). The caller must terminate the process.
 //!
-//! Implementations: `raft_log` (the `log` Raft engine), `rocks` (RocksDB), `disk` (one type for
-//! both) and `mem` (the simulator's in-memory engine).
+//! Implementations: `raft_log` (the `log` Raft engine), `rocks` (RocksDB), `disk` (a wrapper around
+//! either of those) and `mem` (the simulator's in-memory engine).
 
 use std::fmt;
 use std::ops::ControlFlow;
@@ -328,8 +328,8 @@ pub trait ReadView {
     }
 
     /// Visits the first key in `[start, end)`, and then the first key at or after each key that
-    /// `visit` returns. This is cheaper than one scan per seek, but may stop early at tombstones.
-    /// The caller must then continue with [`ReadView::scan`].
+    /// `visit` returns. This is cheaper than one scan per seek, but it may stop early when it meets
+    /// tombstones, in which case the caller must continue with [`ReadView::scan`].
     ///
     /// # Errors
     /// The errors of `scan`.
@@ -400,16 +400,17 @@ pub trait Engine: ReadView + Clone + Send + Sync + 'static {
 
     /// Writes the batch atomically. An empty batch with [`Durability::Synced`] is equivalent to
     /// [`Engine::make_durable`]. While a batch deletes a range, no other thread may write to that
-    /// range, because the engine may look up the keys in it first.
+    /// range, because the engine may first list the keys in the range and then delete them
+    /// individually.
     ///
     /// # Errors
     /// `WriteFailed` and `Poisoned` are fatal. After `ForeignColumnFamily`, nothing has changed.
     fn write(&self, batch: &WriteBatch, durability: Durability) -> Result<(), EngineError>;
 
-    /// Writes the batch unsynced if that would not block, and returns whether it was written. This
-    /// requires that writes are not throttled, no other writer is waiting for the disk, and the
-    /// batch needs no read. The call can still block if another writer starts waiting for the disk
-    /// at the same moment.
+    /// Writes the batch without a sync if the write would not block, and returns whether the batch
+    /// was written. It is written only if writes are not throttled, no other writer is waiting for
+    /// the disk, and the batch needs no read. The call can still block if another writer starts
+    /// waiting for the disk at the same moment.
     ///
     /// # Errors
     /// The errors of [`Engine::write`].
@@ -494,9 +495,9 @@ pub trait Engine: ReadView + Clone + Send + Sync + 'static {
     }
 
     /// Compacts one group of tables with many tombstones, whose space would otherwise be reclaimed
-    /// only after more writes. A group is chosen only if its output is certain to fit in half of
-    /// `free_bytes`. Returns whether a compaction ran. This may take long, but does not block
-    /// writes.
+    /// only after more writes. A group is chosen only if the output of its compaction is certain to
+    /// fit in half of `free_bytes`. Returns whether a compaction ran. This may take long, but does
+    /// not block writes.
     ///
     /// # Errors
     /// The errors of [`Engine::make_durable`] and [`ReadView::scan`].
@@ -534,12 +535,14 @@ pub trait Engine: ReadView + Clone + Send + Sync + 'static {
         Ok(Vec::new())
     }
 
-    /// Returns the engine's damage record. Only a data engine records damage.
+    /// Returns the engine's damage record. Only a data engine exposes its damage here; a Raft
+    /// engine returns an empty record.
     fn damage(&self) -> Damage {
         Damage::default()
     }
 
-    /// Returns the state of flushes and compactions, and suspends those that fail on damaged files.
+    /// Returns the state of flushes and compactions. As a side effect, suspends compactions that
+    /// fail on damaged files.
     fn pressure(&self) -> EnginePressure {
         EnginePressure::default()
     }
@@ -574,7 +577,8 @@ pub struct EnginePressure {
     pub memtable_bytes: u64,
     /// Approximate bytes that compactions have yet to rewrite.
     pub pending_bytes: u64,
-    /// How close the engine is to stalling writers: 0 while it keeps up, 100 when a stall is imminent.
+    /// How close the engine is to stalling writers: 0 while flushes and compactions keep up, and
+    /// 100 when a stall is imminent.
     pub percent: u64,
 }
 

@@ -19,7 +19,8 @@ pub(crate) struct EntryCache {
     /// Index of the first entry, if any. It is stored separately because every append needs it, and
     /// reading it from the oldest entry would usually miss the CPU cache.
     first: Option<u64>,
-    /// Index and term of the last evicted entry, which an append to a follower may refer to.
+    /// Index and term of the last evicted entry. An append message to a follower may need them as
+    /// the previous log index and term.
     evicted: Option<(u64, u64)>,
     /// Sum of `entry_bytes` over `entries`.
     bytes: u64,

@@ -2,9 +2,9 @@
 //!
 //! A value that has expired according to its region's clock reads as absent, so compaction may drop
 //! it. But compaction must never drop a value that a reader can still see: RocksDB's compaction
-//! filters ignore open snapshots, and an unsynced region clock may move back after a power cut. So
-//! the store periodically publishes region clocks, and this registry decides when a publication may
-//! be used.
+//! filters ignore open snapshots, and an unsynced region clock may move back after a power cut. The
+//! store therefore periodically publishes its synced region clocks, and this registry decides when
+//! compaction may use each such *publication*.
 //!
 //! 1. The caller publishes a lookup function from key to region clock. All of its clocks are
 //!    already synced in the data engine.
@@ -47,8 +47,8 @@ pub struct ExpiredRange {
     pub is_due: bool,
 }
 
-/// Maximum number of published clock sets that wait for older snapshots to close. At the limit, a
-/// new set replaces the newest waiting one.
+/// Maximum number of publications that wait for older snapshots to close. At the limit, a new
+/// publication replaces the newest waiting one.
 const WAITING_MAX: usize = 2;
 
 /// Decides which published region clocks compaction may use to drop expired values. Newly published

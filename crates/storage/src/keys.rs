@@ -20,9 +20,9 @@
 //! | kv, CFs `default`, `default2` | `z` + enc(key) + inverted start timestamp | long value |
 //!
 //! Integers in keys are big-endian. A data key is `z` followed by the user key's *compared form*,
-//! the form that is compared with region boundaries: unchanged for raw v1 keys, and
-//! memcomparable-encoded for all others ([`compared_form`]). A region therefore covers the same key
-//! range in every data column family ([`data_range`]).
+//! which is what region boundaries are compared with. It is the key itself for raw v1 keys, and the
+//! key's memcomparable encoding for all others ([`compared_form`]). A region therefore covers the
+//! same key range in every data column family ([`data_range`]).
 //!
 //! Parsing never panics on data from disk or the network; it returns `None` instead.
 
@@ -340,7 +340,9 @@ pub fn boundary_between(before: &[u8], after: &[u8]) -> Option<Vec<u8>> {
     if memcomparable::is_encoding(unversioned) {
         return (before < unversioned).then(|| unversioned.to_vec());
     }
-    // Try the encoding of the first eight bytes, which sorts after the plain keys with that prefix.
+    // Try the encoding of the first eight bytes of `before`. If `before` has that many bytes, the
+    // encoding continues with the marker 0xFF, so it sorts after most plain keys with the same
+    // prefix.
     let encoded = memcomparable::encode(&before[..before.len().min(8)]);
     let fits = before < &encoded[..] && &encoded[..] <= after;
     let boundary = if fits { encoded } else { after.to_vec() };

@@ -3,10 +3,12 @@
 //! An engine's size estimates measure file space, so deleted data counts until it is compacted. To
 //! exclude such data, this module narrows a range to its first and last live key. It then
 //! repeatedly halves the largest span and narrows both halves, until all spans are small. The gaps
-//! between the spans hold no live keys and are not counted. Because both ends of a span are
-//! existing keys, no halvings are wasted on a prefix that all keys share.
+//! between the spans hold no live keys and are not counted. Both ends of a span are existing keys,
+//! so its midpoint has any prefix that all its keys share, and no halving is wasted on the empty
+//! key space around that prefix.
 //!
-//! Limitation: deleted keys that are evenly mixed with live ones count as live, and so do expired values.
+//! Limitation: expired values count as live, and so do deleted keys that are evenly mixed with live
+//! keys.
 
 use bytes::Bytes;
 
@@ -16,7 +18,8 @@ use crate::engine::{Cf, Direction, Engine, EngineError};
 const HALVINGS_PER_PART: u64 = 8;
 /// Maximum number of tombstones that one search for a live key skips.
 const DELETED_MAX: u64 = 1_000_000;
-/// Estimates count whole blocks, so a gap of this size between two spans may be just rounding.
+/// Size estimates count whole blocks, so up to this many bytes between two spans may be a rounding
+/// error rather than deleted data.
 const ROUNDING_BYTES: u64 = 32 << 10;
 /// `halfway` interprets this many bytes after the common prefix of two keys as a number.
 const COMPARED_BYTES: usize = 15;
@@ -33,7 +36,8 @@ pub struct LiveSpan {
 }
 
 /// Divides the live keys of `[start, end)` into ascending spans. Each span holds at most about
-/// `1 / parts` of the live bytes, unless it is a single key. All `families` count as one key space.
+/// `1 / parts` of the live bytes, unless it is a single key. The keys of all column families in
+/// `families` are treated as one key space.
 ///
 /// # Errors
 /// The errors of [`Engine::nearest_key`].

@@ -1,9 +1,9 @@
 //! The records of regions that take part in a merge.
 //!
-//! The `RegionLocalState` of a target identifies the merge attempt that the target expects. That of
-//! a source identifies the attempt for which the source is frozen, and has the state `Merging`. The
-//! seal is stored in the apply state instead, because the source's replica may apply `Seal` after
-//! the target has replaced the source's `RegionLocalState` with a tombstone.
+//! The `RegionLocalState` of a target identifies the merge attempt that the target expects. The
+//! `RegionLocalState` of a source identifies the attempt for which the source is frozen, and has
+//! the state `Merging`. The seal is stored in the apply state instead, because the source's replica
+//! may apply `Seal` after the target has replaced the source's `RegionLocalState` with a tombstone.
 
 use strata_proto::metapb::Region;
 use strata_proto::raft_serverpb::{PeerState, RegionLocalState};
@@ -64,9 +64,9 @@ pub fn read_live_region(
 }
 
 /// Returns whether `newer` proves that `older` was merged into another region. This is the case if
-/// `newer` has a different ID and a higher version, and covers the last key of `older`, because a
-/// region keeps its last key for as long as it exists. Any other overlap proves nothing, because
-/// `newer` may have been split off from `older`.
+/// `newer` has a different ID and a higher version, and covers the last key of `older`. A region
+/// keeps its last key for as long as it exists, so `older` must be gone. Any other overlap proves
+/// nothing, because `newer` may have been split off from `older`.
 #[must_use]
 pub fn supersedes(newer: &Region, older: &Region) -> bool {
     let version = |region: &Region| region.region_epoch.unwrap_or_default().version;

@@ -5,8 +5,8 @@
 //!
 //! * [`ClusterSpec::layout`] computes all regions.
 //! * [`write_bootstrap`] writes this store's replicas to both engines.
-//! * [`mark_admitted`] records that all other initial stores know this directory's incarnation, the
-//!   random number that distinguishes it from any other directory with the same store ID.
+//! * [`mark_admitted`] records that all other initial stores know this directory's incarnation. The
+//!   incarnation is a random number that distinguishes directories with the same store ID.
 //! * [`read_ident`] reads the identity from both engines and compares the two copies.
 //!
 //! Invariants
@@ -254,8 +254,8 @@ fn region(id: u64, start: Vec<u8>, end: Vec<u8>, stores: &[u64]) -> Region {
 /// Returns the boundaries between `regions` user regions, in ascending order.
 ///
 /// Besides the fixed boundaries, there are `n = regions - 6` evenly spaced ones: boundary `i` is
-/// the encoding of the two-byte number `i * 65536 / (n + 1)`. They differ from each other because
-/// `n < 65536`, and from the fixed ones because those encode four bytes.
+/// the encoding of the two-byte number `i * 65536 / (n + 1)`. These boundaries are distinct because
+/// `n < 65536`. None equals a fixed boundary, because a fixed boundary encodes four bytes.
 fn boundaries(regions: u32) -> Vec<Vec<u8>> {
     let extra = u64::from(regions - REGIONS_MIN);
     let mut boundaries: Vec<_> = FIXED_BOUNDARIES

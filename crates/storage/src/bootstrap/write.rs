@@ -82,9 +82,9 @@ pub fn read_ident<E: ReadView>(engines: &Engines<E>) -> Result<Option<StoreIdent
     let raft = read_one(&engines.raft, EngineKind::Raft)?;
     match (kv, raft) {
         (None, None) => Ok(None),
-        // Only the Raft engine has an identity. An interrupted bootstrap also leaves this state,
-        // but before the store is admitted or has a log. If it is admitted or has a log, the data
-        // engine was lost.
+        // Only the Raft engine has an identity. An interrupted bootstrap leaves this state too, but
+        // such a store is not admitted and has no log. So if the store is admitted or has a log,
+        // its data engine was lost.
         (None, Some(ident)) if ident.admitted || has_log(&engines.raft)? => {
             Err(Error::Ident(IdentError::Missing {
                 engine: EngineKind::Kv,

@@ -1,9 +1,9 @@
 //! Changes the Raft engine of a stopped node.
 //!
 //! The engine's contents are copied into an engine of the other kind, which is then closed,
-//! reopened and verified. Next, `FORMAT` is replaced by an atomic rename: if the process is killed
-//! before the rename the old engine stays in use, and otherwise the new one. The unused engine is
-//! removed, at the latest during the next startup.
+//! reopened and verified. Next, `FORMAT` is replaced by an atomic rename: the old engine is active
+//! until that rename, and the new engine after it, even if the process is killed. The unused engine
+//! is removed, at the latest during the next startup.
 
 use std::ops::ControlFlow;
 use std::path::Path;

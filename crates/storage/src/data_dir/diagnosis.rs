@@ -18,7 +18,8 @@ use crate::rocks::{OpenError, VerifyError, reports_corruption};
 const SCRATCH_DIR: &str = "verify.tmp";
 
 /// Verifies the tables of the Raft engine in `dir`, if an earlier process recorded damage there.
-/// Opening the engine does not read enough of the tables to detect the damage again.
+/// This is needed because merely opening the engine does not read enough of the tables to detect
+/// the damage again.
 pub(super) fn check_recorded_damage(raft: &DiskEngine, dir: &Path) -> Result<(), Error> {
     if Damage::load(dir).get().is_none() {
         return Ok(());
@@ -62,7 +63,8 @@ impl DataDirError {
                     "{cause}; restore the file, or treat the node as lost (docs/operating.md)"
                 ));
             }
-            // A record that cannot be parsed has a valid checksum, and is from another version.
+            // An unparsable record is not damage: its checksum is valid, so another version wrote
+            // it.
             Self::Engine(OpenError::DamagedRaftLog(damage)) => {
                 !matches!(damage.cause, LogError::Unparsable(_))
             }
@@ -86,7 +88,8 @@ impl Error {
             Self::Engine(EngineError::Corruption { detail, .. }) => {
                 !detail.contains("IO error") || missing_file(detail).is_some()
             }
-            // A malformed record with a valid checksum is from another version.
+            // A record that cannot be decoded despite a valid checksum is not damage: another
+            // version wrote it.
             Self::CorruptRecord { cause, .. } => *cause != RecordError::Protobuf,
             Self::CorruptEntry { .. } | Self::CorruptValue { .. } | Self::StartCheck { .. } => true,
             Self::Engine(_) | Self::Ident(_) => false,

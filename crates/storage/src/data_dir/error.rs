@@ -105,8 +105,8 @@ pub enum DataDirError {
         /// Initial stores on the command line.
         asked: Vec<u64>,
     },
-    /// The directory was initialised, but its engines are empty. Opening has created new files in
-    /// it.
+    /// The directory was initialised, but its engines are empty. The attempt to open it has created
+    /// new files in the directory.
     #[error("{}: its engines have lost the store's identity; treat the node as lost (docs/operating.md)", dir.display())]
     EnginesLost {
         /// The data directory.

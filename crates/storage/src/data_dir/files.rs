@@ -28,8 +28,9 @@ pub(super) const IDENT_FILE: &str = "IDENT";
 /// [`FORMAT_VERSION`], and the stored identity records `FORMAT_VERSION` with either engine.
 const FORMAT_VERSION_RAFT_DB: u32 = FORMAT_VERSION + 1;
 /// The version in `FORMAT` once the Raft log may contain commands that the first release does not
-/// support. It keeps that release from opening the directory, because it would reject such commands
-/// during apply and keep running. The layout is that of [`FORMAT_VERSION`].
+/// support. The first release refuses to open a directory with this version. Otherwise it would
+/// reject those commands during apply and keep running, and its replicas would diverge from the
+/// others. The layout is that of [`FORMAT_VERSION`].
 const FORMAT_VERSION_LATER_COMMANDS: u32 = FORMAT_VERSION + 2;
 /// The versions in `FORMAT` from cluster level 4 on, for the `rocksdb` and `log` Raft engines. The
 /// data engine may then have column families that earlier versions cannot open.
@@ -147,8 +148,8 @@ pub(super) fn write_format(
         (RaftEngineKind::RocksDb, TRANSACTION_LEVEL..) => FORMAT_VERSION_TRANSACTIONS,
         (RaftEngineKind::Log, 0) => FORMAT_VERSION,
         (RaftEngineKind::Log, _) => FORMAT_VERSION_LATER_COMMANDS,
-        // The first release cannot open the RocksDB Raft engine at all, so one version covers all
-        // levels before transactions.
+        // The first release cannot open the RocksDB Raft engine at all, so this engine needs only
+        // one format version for all cluster levels below `TRANSACTION_LEVEL`.
         (RaftEngineKind::RocksDb, _) => FORMAT_VERSION_RAFT_DB,
     };
     let text = format!("{FORMAT_WORD} {version}\n");
@@ -289,8 +290,8 @@ pub(super) fn lock(path: &Path) -> Result<DataDirLock, DataDirError> {
         .map_err(|error| file_error(&name, "open", &error))?;
     match Flock::lock(file, FlockArg::LockExclusiveNonblock) {
         Ok(mut locked) => {
-            // Record the process ID. Errors are ignored, because the ID only serves another
-            // process's "in use" message.
+            // Record the process ID. Errors are ignored, because the ID is needed only for the "in
+            // use" message of another process.
             let _ = locked.set_len(0);
             let _ = write!(&mut *locked, "{}", std::process::id());
             Ok(DataDirLock { _file: locked })

@@ -170,7 +170,7 @@ impl DataDir {
                 files::write_ident(path, ident)?;
             }
         } else if ident_copy.is_some() {
-            // The engines have no identity although `IDENT` exists, so they are not the originals.
+            // `IDENT` exists but the engines have no identity, so the original engines were lost.
             return Err(DataDirError::EnginesLost {
                 dir: path.to_owned(),
             });
@@ -196,8 +196,8 @@ impl DataDir {
         self.raft_engine
     }
 
-    /// Returns where the Raft engine's WAL was truncated during opening, if a crash had left a torn
-    /// write after the synced batches. No synced data is missing.
+    /// Returns the position at which the Raft engine's WAL was truncated during opening, if a crash
+    /// had left a torn write after the synced batches. Such a truncation loses no synced data.
     #[must_use]
     pub fn truncated_at(&self) -> Option<&WalDamage> {
         match &self.engines.raft {

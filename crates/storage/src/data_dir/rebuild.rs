@@ -67,7 +67,8 @@ pub fn can_set_aside(path: &Path) -> bool {
     let Ok(dir) = fs::metadata(path.join(FORMAT_FILE)).and(fs::metadata(path)) else {
         return false;
     };
-    // A bind mount may have the same device number as its parent.
+    // Check the mount table as well as device numbers, because a bind mount may have the same
+    // device number as its parent.
     let mounts = fs::read_to_string("/proc/self/mounts").unwrap_or_default();
     let is_mounted = |entry: &Path| {
         let entry = fs::canonicalize(entry).unwrap_or_default();
@@ -104,7 +105,8 @@ pub fn begin_rebuild(
     write_record(path, &record)
 }
 
-/// Sets the store aside if a rebuild has begun. Returns `None` if the directory has never had one.
+/// Moves the damaged store's files aside if a rebuild has begun. Returns `None` if no rebuild has
+/// ever begun in this directory.
 ///
 /// # Errors
 /// A [`DataDirError`]. The next call continues where this one failed.
@@ -164,7 +166,7 @@ pub fn damaged_copy(path: &Path, store_id: u64) -> PathBuf {
 /// Deletes the files of a store that was set aside.
 ///
 /// # Errors
-/// If some remain.
+/// If any of the files cannot be deleted.
 pub fn delete_damaged_copy(path: &Path, store_id: u64) -> io::Result<()> {
     match fs::remove_dir_all(damaged_copy(path, store_id)) {
         Err(error) if error.kind() != ErrorKind::NotFound => Err(error),
@@ -186,7 +188,8 @@ fn read_record(path: &Path) -> Result<Option<RebuildRecord>, DataDirError> {
     outcome
 }
 
-/// Writes the spare first, so that it is never the older of the two.
+/// Writes `REBUILD` and its spare copy. The spare is written first, so that it is never older than
+/// `REBUILD`.
 fn write_record(path: &Path, record: &RebuildRecord) -> Result<(), DataDirError> {
     let stored = record::encode(REBUILD_FILE.as_bytes(), record);
     files::write_small(path, SPARE_FILE, &stored)?;

@@ -62,8 +62,8 @@ impl SalvagedDir {
     /// new directory `scratch`.
     ///
     /// # Errors
-    /// `Engine` and `EnginesLost` if the directory is too damaged. Any other error is not caused by damage: for
-    /// example, the directory is in use, or `scratch` cannot be written.
+    /// `Engine` or `EnginesLost` if the directory is too damaged. Any other error is not caused by
+    /// damage: for example, the directory is in use, or `scratch` cannot be written.
     pub fn open(
         path: &Path,
         scratch: &Path,
@@ -216,7 +216,8 @@ impl Opening<'_> {
         Ok(copy)
     }
 
-    /// Truncates the manifest of a copy at its first damaged record, which leaves an earlier state of the database.
+    /// Truncates the manifest of a copied database at its first damaged record. This reverts the
+    /// copy to an earlier state.
     fn truncate_manifest(&mut self, name: &str) -> Result<(), DataDirError> {
         let copy = self.scratch.join(name);
         let current = fs::read_to_string(copy.join("CURRENT")).unwrap_or_default();

@@ -25,7 +25,7 @@ impl MemEngine {
         self.shared.corrupt.write().push((cf, range));
     }
 
-    /// Returns whether any keys are unreadable, even if no read has found that yet.
+    /// Returns whether any keys are unreadable, even if no read has failed yet.
     #[must_use]
     pub fn is_corrupt(&self) -> bool {
         !self.shared.corrupt.read().is_empty()
@@ -70,7 +70,8 @@ impl Shared {
         }
     }
 
-    /// Runs `scan` up to the first corrupt range in its direction, and fails if it gets that far.
+    /// Runs `scan` up to the first corrupt range in the scan's direction. Returns an error if the
+    /// scan reaches that range.
     pub(super) fn scan_to_corruption(
         &self,
         cf: Cf,

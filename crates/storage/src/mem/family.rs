@@ -37,8 +37,8 @@ impl Cell {
 #[derive(Default)]
 pub(super) struct Family {
     cells: BTreeMap<Bytes, Cell>,
-    /// Keys that have older values, each with the version that superseded the value, in version
-    /// order.
+    /// Keys that have older values, each with the version at which the key was overwritten, in
+    /// version order.
     superseded: VecDeque<(Version, Bytes)>,
 }
 

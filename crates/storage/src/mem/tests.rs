@@ -38,8 +38,8 @@ fn crash_keeps_a_prefix_of_unsynced_batches() {
         let found = all(&after);
         assert_eq!(found[1], ("b".into(), "0".into()), "synced data survives");
         let n: usize = found[0].1.parse().unwrap();
-        // Writes alternate between `a = n` and `cn`, so a prefix that ends with `a = n` has `n - 1`
-        // or `n` of the `c` keys.
+        // The writes alternate between setting `a` to `n` and creating the key `c<n>`. If `a` is
+        // `n` after the crash, either `n - 1` or `n` of the `c` keys must exist.
         let c_keys = found.len() - 2;
         assert!(c_keys == n || c_keys + 1 == n, "seed {seed}: {found:?}");
         seen[n] = true;

@@ -4,7 +4,8 @@
 //!    evicted. The request is recorded, and the reader pauses.
 //! 2. The driver takes the [`LogFetch`], runs it on another thread, and returns the [`FetchedLog`].
 //! 3. The fetched entries serve reads until the driver next calls `take_fetches`, at the end of its
-//!    step. They are then dropped, so a follower that stops responding holds no memory.
+//!    step. They are then dropped, so no memory stays allocated for a follower that stops
+//!    responding.
 //!
 //! Invariants
 //! * A reader has at most one fetch in flight, and the completion of every fetch is reported.

@@ -112,9 +112,9 @@ impl<E: Engine> PeerStorage<E> {
         &self.engines.kv
     }
 
-    /// Opens a replica of `region` at startup, after a split, or when a message creates it (the
-    /// region then has no range or peers). Existing Raft engine records for the region are loaded,
-    /// never reset.
+    /// Opens a replica of `region` at startup, after a split, or when a Raft message creates the
+    /// replica. In the last case, `region` has no range or peers. Existing Raft engine records for
+    /// the region are loaded, never reset.
     ///
     /// # Errors
     /// `StartCheck` if state is missing (rule `start-check`), `CorruptRecord`, `CorruptEntry`, or
@@ -265,8 +265,8 @@ impl<E: Engine> PeerStorage<E> {
             );
             self.hard_state = *new;
         }
-        // Check now what the next startup would check (rule `start-check`), instead of writing a
-        // state that it would refuse.
+        // Run the checks of the next startup (rule `start-check`) before writing, so that no state
+        // is stored that the startup would refuse.
         assert!(
             self.hard_state.term >= self.last_term && self.hard_state.commit <= self.last_index,
             "region {}: {:?} does not fit a log that ends in {:?}",

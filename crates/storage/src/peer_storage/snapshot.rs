@@ -1,13 +1,14 @@
-//! A replica's snapshot state. A snapshot is either requested by Raft, generated and handed to
-//! Raft, or received and installed in place of the whole log.
+//! A replica's snapshot state. On the sending side, Raft requests a snapshot, which is generated
+//! and then handed to Raft. On the receiving side, a snapshot is installed and replaces the whole
+//! log.
 //!
 //! ```text
 //! Relaxed --Raft asks--> (request) --begin_generating--> Generating --> Generated --> Relaxed
 //! any --restore--> Applying --finish_restore--> Relaxed
 //! ```
 //! Raft calls [`Storage::snapshot`](strata_raft::Storage::snapshot), which records the request and
-//! reports that no snapshot is available yet. The replica's driver then has one generated, and
-//! Raft's next call returns it.
+//! reports that no snapshot is available yet. The replica's driver then starts the generation. Once
+//! that has finished, Raft's next call returns the snapshot.
 //!
 //! Invariant: in the Applying phase, the replica offers no snapshot and its data must not be read.
 
@@ -184,8 +185,8 @@ impl<E: Engine> PeerStorage<E> {
         self.fetches.get_mut().invalidate();
         // Mark the snapshot's own index as unpersisted until the batch is synced.
         self.unpersisted.push_back((number, self.last_index));
-        // Raise the commit index to the snapshot's index. Startup relies on it to determine whether
-        // this batch was written.
+        // Raise the commit index to the snapshot's index. Startup uses the stored commit index to
+        // determine whether this batch was written.
         let hard_state = HardState {
             commit: hard_state.commit.max(self.last_index),
             ..*hard_state

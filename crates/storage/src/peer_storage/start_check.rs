@@ -4,14 +4,14 @@
 //! They recover independently, so either may have lost its latest writes.
 //! `truncated <= applied <= last` must hold, and every entry in `(truncated, last]` must be
 //! present. If the log ends before the applied index, this node has lost entries that it
-//! acknowledged, and it could vote for a leader that lacks them.
+//! acknowledged, and it could vote for a candidate that lacks them.
 //!
 //! A split writes the new region's records to the data engine, but its Raft state is written only
 //! with its first vote or entry. The Raft state may therefore be missing or contain only a vote.
 //! The log then starts at the bootstrap index.
 //!
-//! The commit index is saved without a sync and may lag behind the applied index. It is raised
-//! here, because applied entries must have been committed.
+//! The commit index is saved without a sync and may lag behind the applied index. The check raises
+//! it to the applied index, because applied entries must have been committed.
 
 use std::ops::ControlFlow;
 

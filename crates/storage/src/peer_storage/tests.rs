@@ -232,7 +232,8 @@ fn reading_an_entry_missing_from_disk_is_an_error() {
     }
 }
 
-/// A snapshot's truncation point is persisted only when the batch that clears the log is synced.
+/// The index of a restored snapshot counts as persisted only once the batch that clears the log is
+/// synced.
 #[test]
 fn restored_snapshot_is_persisted_only_after_its_batch_syncs() {
     let (_, mut storage) = three_four_five();

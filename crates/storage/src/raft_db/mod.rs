@@ -3,18 +3,20 @@
 //! RocksDB replays its write-ahead log (WAL) after a crash, but none of its recovery modes is
 //! adequate for synced votes and entries. If the WAL is corrupt or has a gap, a mode either
 //! silently loses data (by dropping the rest or skipping the corruption), or refuses to open even
-//! if a power cut merely tore the last write. So this module tracks how far the WAL must extend,
-//! and checks that before RocksDB opens it.
+//! if a power cut merely tore the last write. This module therefore tracks which batches were
+//! synced, and checks that the WAL contains them before RocksDB opens the database.
 //!
-//! * Each batch ends with a *mark* that holds the batch's consecutive number, and the number of the
-//!   last batch that was synced at the time. A gap in the numbers reveals a gap in the WAL. The
-//!   last mark that was flushed to the tables shows where the needed part of the WAL begins.
+//! * Each batch ends with a *mark* that holds the batch's number, and the number of the last batch
+//!   that was synced when this batch was written. Batches are numbered consecutively. A gap in the
+//!   numbers reveals a gap in the WAL. The last mark that was flushed to the tables shows where the
+//!   needed part of the WAL begins.
 //! * A small file, the [synced marker](crate::raft_log::synced_marker), records the last synced
 //!   batch. The WAL is synced, then the marker is written, and only then is the sync acknowledged.
-//!   After a power cut the marker may be stale, in which case the marks give a higher number.
-//! * On opening, [`reach`] scans the WAL files. Corruption in synced batches is refused without
-//!   changing anything. Corruption after the last synced batch is truncated, so that RocksDB finds
-//!   a valid WAL.
+//!   After a power cut the marker may be stale, in which case the marks in the WAL may show that
+//!   later batches were synced.
+//! * On opening, [`reach`] scans the WAL files. If a synced batch is corrupt, opening fails and
+//!   changes nothing. If the corruption comes after the last synced batch, the WAL is truncated
+//!   there, so that RocksDB finds a valid WAL.
 //! * Raft log compaction deletes ranges that start at index 0. If a range has few entries, they are
 //!   deleted individually, because a range tombstone slows every read until it is compacted away.
 //!
@@ -120,7 +122,7 @@ impl RaftDbEngine {
         }
         let reach = Reach::of(dir, options, &with)?;
         let truncated_at = reach.repair(dir)?;
-        // The WAL is now repaired and synced. Record its last batch in the synced marker, so that
+        // The WAL has been repaired and synced. Record its last batch in the synced marker, so that
         // if RocksDB recovers fewer batches, both this startup and the next one fail.
         let point = SyncedPoint {
             generation: 0,
@@ -162,8 +164,8 @@ impl RaftDbEngine {
         if syncing.marked >= number {
             return Ok(());
         }
-        // Read the last batch number before the sync, which may not cover batches that are written
-        // concurrently.
+        // Read the last batch number before the sync, because the sync may not cover batches that
+        // are written while it runs.
         let last = *self.shared.last.lock();
         assert!(
             last >= number,
@@ -191,7 +193,8 @@ impl RaftDbEngine {
             match change {
                 Change::Put { key, value, .. } => {
                     // Use range tombstones for the rest of the batch. To delete entries
-                    // individually, `remove` reads the database, where it would miss this put.
+                    // individually, `remove` lists them from the database, which does not contain
+                    // this put yet.
                     singles = 0;
                     native.put_cf(family, key, value);
                 }

@@ -21,7 +21,7 @@ use crate::wal::{WalDamage, WalError, log_files};
 
 /// How far the valid batches in the tables and WAL files extend.
 pub(super) struct Reach {
-    /// The last batch that has no gap before it.
+    /// Number of the last batch up to which no batch is missing.
     last: u64,
     /// Last batch that is known to be synced.
     synced: u64,
@@ -121,7 +121,7 @@ impl Reach {
         })
     }
 
-    /// Returns the last batch that has no gap before it.
+    /// Returns the number of the last batch up to which no batch is missing.
     pub fn last(&self) -> u64 {
         self.last
     }
@@ -144,8 +144,8 @@ impl Reach {
 
     fn truncate(&self, dir: &Path) -> io::Result<()> {
         if let Some((damage, later)) = &self.stop {
-            // Remove the later files first, so that after a crash the WAL still ends at the same
-            // point.
+            // Remove the later WAL files before truncating this one. The corruption then stays in
+            // place until the end, so a startup after a crash finds the same truncation point.
             for file in later.iter().rev() {
                 fs::remove_file(file)?;
             }
@@ -182,7 +182,8 @@ fn number_in_tables(
         create: false,
         keep: None,
     };
-    // Use the parent as the WAL directory: it has no WAL files, so only the tables are read.
+    // Point RocksDB at the parent directory for its WAL. It finds no WAL files there, so it reads
+    // only the tables.
     let parent = dir.parent().filter(|parent| *parent != Path::new(""));
     let no_logs = parent.unwrap_or(Path::new("."));
     let inner = Inner::open_read_only(EngineKind::Raft, dir, Some(no_logs), options, with)?;
@@ -208,8 +209,8 @@ fn reach(tables: u64, synced: u64, logs: Vec<ScannedLog>) -> Reach {
             continue;
         };
         let rest: Vec<_> = logs.clone().collect();
-        // If the next WAL file continues without a gap, the corrupt batches are already in the
-        // tables.
+        // If the next WAL file continues from `last` without a gap, no needed batch is lost: the
+        // corrupt batches are already in the tables.
         let next_batches = rest.iter().find_map(|next| next.batches);
         if next_batches.is_some_and(|(first, _)| first <= last + 1) {
             continue;

@@ -1,8 +1,8 @@
 //! Scans a WAL file to find which batches it contains and where its valid part ends.
 //!
 //! The format is described in [`wal`](crate::wal). A batch is one record, which is split into
-//! fragments at block boundaries. Its last change is its [`Mark`]. The empty batch that RocksDB
-//! writes at the start of a WAL after recovery has no mark.
+//! fragments at block boundaries. The last change in each batch is the batch's [`Mark`]. The empty
+//! batch that RocksDB writes at the start of a WAL after recovery has no mark.
 //!
 //! The scan continues after the first corruption. Later batches are not recovered, but their marks
 //! show how far the WAL was synced, which distinguishes corrupt synced batches from a torn write.
@@ -134,8 +134,8 @@ impl ScannedLog {
                 let batch = match kind {
                     WHOLE | FIRST if is_intact => Some(Partial::begin(offset)),
                     MIDDLE | LAST if is_intact => begun,
-                    // A record with a corrupt payload is skipped by its length. An unknown type, as
-                    // in unwritten space, ends the scan of this block.
+                    // If only the payload is corrupt, the length in the header is used to skip the
+                    // record. An unknown type, as in unwritten space, ends the scan of this block.
                     WHOLE..=LAST => None,
                     _ => break,
                 };

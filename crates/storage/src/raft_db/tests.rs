@@ -173,12 +173,12 @@ fn bad_input_raft_db_refuses_corrupt_synced_batches() {
             let name = name.to_str().unwrap();
             assert!(error.to_string().contains(name), "{error}");
         }
-        // A page that never reached the disk, which RocksDB would skip.
+        // Simulate a page that never reached the disk. RocksDB by itself would skip such a page.
         let dir = image::copy(original.path());
         let hole = length / 2..length / 2 + 4096.min(length / 4);
         change(&dir.path().join(name), |bytes| bytes[hole].fill(0));
         assert_eq!(failure(&refused(dir.path())), WalError::Record);
-        // The end is missing: first part of a record, then the whole file.
+        // Cut off the end of the WAL: first a part of a record, then the whole file.
         let dir = image::copy(original.path());
         change(&dir.path().join(name), |bytes| {
             bytes.truncate(bytes.len() - 3)

@@ -24,8 +24,8 @@
 
 use crate::batch::{Change, WriteBatch};
 
-/// Offset of the first record. It is a full page, so that writing a record never touches the
-/// header.
+/// Offset of the first record. The file header has a page to itself, so that writing a record never
+/// touches the header.
 pub(super) const FILE_HEADER_BYTES: u64 = 4096;
 /// Size of a record's header.
 pub(super) const RECORD_HEADER_BYTES: usize = 32;

@@ -14,8 +14,8 @@ use parking_lot::Mutex;
 
 /// Extension of log files.
 const EXTENSION: &str = "log";
-/// Extension of a file that is still being created. A crash may leave such a file, which the next
-/// creation overwrites.
+/// Extension of a file that is still being created. If a crash leaves such a file behind, the next
+/// attempt to create the file overwrites it.
 const NEW_EXTENSION: &str = "new";
 
 /// File name of the synced marker.
@@ -56,8 +56,8 @@ pub(crate) trait LogDir: Send + Sync + 'static {
     /// Opens a file for reading, and also for writing if `write` is set.
     fn open(&self, number: u32, write: bool) -> io::Result<Self::File>;
 
-    /// Atomically creates a file with the given contents. It is durable when this returns; an
-    /// earlier power cut leaves either the whole file or no file.
+    /// Atomically creates a file with the given contents. The file is durable when this returns. A
+    /// power cut during the call leaves either the whole file or no file.
     fn create(&self, number: u32, bytes: &[u8]) -> io::Result<Self::File>;
 
     /// Removes a file. The removal is not synced, so a power cut may undo it.

@@ -21,7 +21,7 @@ const VALUE_OVERHEAD_BYTES: u64 = 48;
 /// A region's queue of entry locations is shrunk when its capacity exceeds its length by this
 /// factor.
 const CAPACITY_RATIO_MAX: usize = 4;
-/// Minimum queue length that the `CAPACITY_RATIO_MAX` check assumes, so that short queues are not
+/// The `CAPACITY_RATIO_MAX` check treats shorter queues as having this length, so that they are not
 /// shrunk repeatedly.
 const QUEUE_LEN_MIN: usize = 16;
 
@@ -39,8 +39,8 @@ pub(super) struct Location {
 }
 
 impl Location {
-    /// Returns the location of the value at offset `begin` in the payload of the record at offset
-    /// `at`.
+    /// Returns the location of `value`. Its record starts at offset `at` in the file, and the value
+    /// starts at offset `begin` in the record's payload.
     pub fn of(file: u32, at: u64, begin: usize, value: &[u8]) -> Self {
         Self {
             file,
@@ -92,8 +92,8 @@ pub(super) struct LiveValues {
     pub bytes: u64,
 }
 
-/// The key of a value other than a log entry. All such keys that the store writes fit inline, so a
-/// lookup follows no extra pointers.
+/// The key of a value other than a log entry. All such keys that the store writes fit in the inline
+/// buffer, so a lookup follows no extra pointers.
 type RecordKey = SmallVec<[u8; 24]>;
 
 /// The locations of one region's entries.
@@ -341,8 +341,8 @@ impl Index {
             }
             let entries = &self.regions[&region_id];
             for (index, location) in entries.locations.range(entries.positions(low, high)) {
-                // Merge the other keys in order. Such a key can sort between two entries if it
-                // extends the first entry's key.
+                // Merge in the keys that are not log entries, in key order. Such a key sorts
+                // between two consecutive entries if it starts with the key of the first.
                 while let Some(record) =
                     records.next_if(|(key, _)| ***key < *keys::raft_log(region_id, *index))
                 {
@@ -389,7 +389,7 @@ fn first_index_from(prefix: &[u8], bound: &[u8]) -> Option<u64> {
     let common = rest.len().min(8);
     index[..common].copy_from_slice(&rest[..common]);
     let index = u64::from_be_bytes(index);
-    // If `bound` extends the key of entry `index`, it sorts after that entry.
+    // If `bound` is the key of entry `index` followed by more bytes, it sorts after that entry.
     if rest.len() > 8 {
         index.checked_add(1)
     } else {

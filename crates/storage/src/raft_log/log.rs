@@ -3,11 +3,11 @@
 //! * A write appends one record and updates the index under the lock. A read may therefore see data
 //!   that is not synced yet.
 //! * A sync runs outside the lock, on one thread at a time, and covers all earlier writes. Threads
-//!   that arrive meanwhile wait and share the next sync. The marker is written before a sync
+//!   that arrive meanwhile wait and share the next sync. The synced marker is written before a sync
 //!   returns.
-//! * A read holds the lock only to look up locations, for a whole range at once so that a scan sees
-//!   a consistent state. Values are read outside the lock. A file is not recycled while it is being
-//!   read.
+//! * A read holds the lock only to look up locations. A scan looks up its whole range at once, so
+//!   that it sees a consistent state. Values are read outside the lock. A file is not recycled
+//!   while it is being read.
 //!
 //! After the first failure, all later writes are refused (rule `failed-write-ends-the-process`).
 
@@ -186,12 +186,11 @@ impl<D: LogDir> Log<D> {
             break;
         }
         if has_scanned {
-            // Sync the copied values now, so that the next writer's sync does not have to flush
-            // them.
+            // Sync the copied values here, so that they do not slow down the next writer's sync.
             self.make_durable()?;
         }
         // Remove one file at a time and outside the lock, because a removal may keep the disk busy
-        // for long.
+        // for a long time.
         if let Some(number) = number {
             let removed = self.dir.remove(number);
             removed.map_err(|error| self.fail(&error))?;

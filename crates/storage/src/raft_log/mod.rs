@@ -11,7 +11,8 @@
 //! * Reading: the index gives an entry's location, and `log` reads and verifies it. Small records
 //!   are kept in memory.
 //! * Opening: [`recovery`] rebuilds the index from all files, and refuses corruption that a torn
-//!   write cannot explain. The [`synced_marker`] records how far the log must extend.
+//!   write cannot explain. The [`synced_marker`] records how far the log was synced, so that a lost
+//!   tail is detected.
 //! * Files: [`files`] abstracts the directory, which is in memory in tests.
 //!
 //! There is no background thread. Garbage is collected by the writing threads, and by callers of
@@ -20,8 +21,8 @@
 //! Invariants
 //! * A crash preserves a prefix of the batches that includes all synced ones. After opening, all
 //!   contents of the log are durable.
-//! * A file is recycled only when it has no live values, their copies are durable, and no reader is
-//!   using it.
+//! * A file is recycled only when it has no live values, the values that were copied out of it are
+//!   durable, and no reader is using it.
 //! * Apart from a few files, at most about half of the bytes are garbage. Garbage collection has a
 //!   bounded cost: a write scans at most three times as many bytes as it writes, and a `reclaim`
 //!   pass scans the log at most once.

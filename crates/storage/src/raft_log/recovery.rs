@@ -8,12 +8,12 @@
 //! 3. The newest generation ends at its first invalid record. This is treated as a torn write,
 //!    unless a later record or the [`synced_marker`] shows that the record was synced (rule
 //!    `damage-stops-the-node`). After a power cut the marker may predate the last sync. Corruption
-//!    in the records of that sync is then treated as a torn write, and the regions' startup check
-//!    detects what is missing.
+//!    in the records that the last sync covered is then treated as a torn write, and the regions'
+//!    startup check detects what is missing.
 //!
-//! Writing resumes in a new generation. Appending after a torn tail would be unsafe, because its
-//! remains could later be mistaken for records. Before writing resumes, the records that are not
-//! proven to be synced are rewritten ([`state`](super::state)).
+//! Writing resumes in a new generation. Appending after a torn tail would be unsafe, because the
+//! leftover bytes of the torn write could later be mistaken for valid records. Before writing
+//! resumes, the records that are not proven to be synced are rewritten ([`state`](super::state)).
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
@@ -182,7 +182,8 @@ pub(super) fn recover<D: LogDir>(
         return Err(damage.into());
     }
     let live_files = by_generation.split_off(&oldest);
-    // Check for gaps before scanning, because the file before a gap would appear to be truncated.
+    // Check for missing generations before scanning. Otherwise the scan would report the file
+    // before a missing one as truncated.
     for (expected, (generation, (number, ..))) in (oldest..).zip(&live_files) {
         if *generation != expected {
             return Err(damage(*number, LogError::Missing(expected)).into());
@@ -331,9 +332,9 @@ impl<D: LogDir> FileScan<'_, D> {
         })
     }
 
-    /// Returns whether any record after offset `at`, where the valid records end, reports that
-    /// record `sequence` was synced. All offsets are searched, because a corrupt length hides where
-    /// the next record starts.
+    /// Returns whether a later record reports that record `sequence` was synced. The search starts
+    /// at offset `at`, where the valid records end. It tries every offset, because a corrupt length
+    /// hides where the next record starts.
     fn was_synced(
         &self,
         window: &mut Window<'_, D::File>,

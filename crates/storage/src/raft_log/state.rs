@@ -7,9 +7,10 @@
 //! * Append: a batch is written as one record at the end of the newest generation, and then
 //!   indexed. A record never spans files. If it does not fit, it starts the next generation, and if
 //!   it is larger than a file, it extends the file.
-//! * Rotate: the newest file is fully synced first, because recovery relies on that once the next
-//!   header exists. Then a header with the next generation is written to a spare or new file and
-//!   synced, which invalidates that file's old records. Only then are records added.
+//! * Rotate: the newest file is fully synced first, because recovery assumes that a generation is
+//!   complete once the header of the next one exists. Then a header with the next generation is
+//!   written to a spare or new file and synced, which invalidates any old records in that file.
+//!   Only then are records added.
 //! * Collect: when the files hold more than twice the live bytes, each append also scans part of
 //!   the oldest file and rewrites its live values. A file without live values becomes a *spare*,
 //!   ready for reuse. Only the oldest file is collected: dropping a deletion from a newer file
@@ -21,8 +22,8 @@
 //!   unsynced records are rewritten first: if a sync failed in an earlier process, the page cache
 //!   may hold them as clean pages although they are not on disk.
 //! * Preallocate: a new file is extended with zeros ahead of its records, and a spare file is
-//!   mostly allocated already. A sync then writes only data, and no file length or block
-//!   allocation.
+//!   mostly allocated already. A sync then writes only data, and does not have to update the file's
+//!   length or allocate blocks.
 
 use std::collections::VecDeque;
 use std::io;
@@ -38,7 +39,7 @@ use super::recovery::{LiveFile, Recovered, Window};
 use super::synced_marker::{SyncedMarker, SyncedPoint};
 use crate::batch::WriteBatch;
 
-/// No garbage is collected until the log exceeds this many files.
+/// No garbage is collected until the log is larger than this many files.
 const FILES_MIN: u64 = 4;
 /// While the files hold too much garbage, the collector scans this many bytes for each byte
 /// written.
@@ -47,10 +48,10 @@ const SCANNED_PER_WRITTEN: u64 = 3;
 pub(super) const SCAN_BYTES: u64 = 64 << 10;
 /// A new file is preallocated in steps of this size.
 const PREALLOCATE_BYTES: u64 = 256 << 10;
-/// Maximum number of obsolete files kept for reuse; the rest are removed. About this many files
-/// fill up between two flushes of the data engine, after which their entries can be deleted.
-/// Recycling a file is cheaper than creating one, and on a file system that discards freed blocks,
-/// each removal delays all syncs.
+/// Maximum number of obsolete files kept for reuse; the rest are removed. Log entries can be
+/// deleted only after the data engine has flushed, and about this many files fill up between two
+/// flushes. Recycling a file is cheaper than creating one, and on a file system that discards freed
+/// blocks, each removal delays all syncs.
 pub(super) const SPARE_MAX: usize = 8;
 /// Reclaiming creates a new file only if the disk has free space for this many files.
 const FREE_FILES_MIN: u64 = 4;
@@ -115,8 +116,8 @@ pub(super) enum Reclaimed {
 }
 
 impl<D: LogDir> State<D> {
-    /// Continues the recovered log `found`. Its contents may not be durable until
-    /// [`State::sync_newest`] is called.
+    /// Creates the state from the recovered log `found`. The recovered contents may not be durable
+    /// until [`State::sync_newest`] is called.
     pub fn new(dir: Arc<D>, file_bytes: u64, found: Recovered<D::File>) -> Self {
         let live = found.live.iter().map(|live| live.number);
         let spare = found.spare.iter().map(|(number, ..)| *number);
@@ -349,8 +350,8 @@ impl<D: LogDir> State<D> {
         Ok(())
     }
 
-    /// Takes a spare file that is safe to remove, because the newest header on disk marks its
-    /// generation as obsolete.
+    /// Takes a spare file that is safe to remove, if there is one. A file is safe to remove once
+    /// the newest header on disk marks its generation as obsolete.
     fn take_spare(&mut self) -> Option<u32> {
         let is_removable = |spare: &SpareFile<_>| spare.generation < self.oldest_on_disk;
         let found = self.spare.iter().position(is_removable)?;
@@ -436,8 +437,8 @@ impl<D: LogDir> State<D> {
             );
             file.write_at(0, &header.encode())?;
             file.sync()?;
-            // Shrink an oversized file only now: until the new header was synced, recovery still
-            // expected the old records.
+            // Shrink an oversized file only after the new header is synced, because until then
+            // recovery expects the file's old records.
             if file.length()? > self.file_bytes {
                 file.truncate(self.file_bytes)?;
             }
@@ -488,8 +489,8 @@ impl<D: LogDir> State<D> {
             self.scanned_to,
             oldest.end
         );
-        // Limit the scan per write. Copied values also add to the scan budget, so one write could
-        // otherwise scan a whole file.
+        // Limit the scan per write. Writing the copied values adds to the scan budget too, so
+        // without a limit the budget could grow until one write scans a whole file.
         let max = SCAN_BYTES.max(SCANNED_PER_WRITTEN * batch_bytes);
         let until = oldest.end.min(self.scanned_to + self.scan_credit.min(max));
         // Read no further than this step scans, because the buffer is discarded afterwards.

@@ -66,7 +66,7 @@ impl SyncedPoint {
     }
 }
 
-/// Reads the marker in `dir`. Returns a zero point if there is no marker.
+/// Reads the marker in `dir`. If there is no marker, returns generation 0 and sequence number 0.
 pub(crate) fn read(dir: &impl LogDir) -> io::Result<Result<SyncedPoint, Damaged>> {
     let Some(file) = dir.open_marker(false)? else {
         return Ok(Ok(SyncedPoint::default()));

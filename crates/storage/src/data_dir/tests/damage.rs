@@ -1,5 +1,5 @@
-//! Damage that ends a running process. The next startup must report it as damage, because only
-//! then does the node repair itself.
+//! Tests of damage that terminates a running process. The next startup must report the failure as
+//! damage, because only then does the node repair itself.
 
 use rand::{RngCore, SeedableRng};
 
@@ -26,8 +26,8 @@ fn write_entries(dir: &DataDir) {
     (dir.engines().raft.write(&batch, Durability::Synced)).unwrap();
 }
 
-/// Creates a store with log entries in one table, and flips a bit among them. Returns that table
-/// and its intact contents.
+/// Creates a store with log entries in one table, and flips a bit in one of the entries. Returns
+/// the table's path and its original contents.
 fn corrupt_entries(path: &Path) -> (PathBuf, Vec<u8>) {
     let mut dir = open_with_rocksdb(path).unwrap();
     let spec = ClusterSpec::new(&[1, 2, 3], "strata", 6, 3).unwrap();
@@ -75,7 +75,8 @@ fn failed_compaction_of_the_raft_engine_refuses_startup() {
     let temporary = tempfile::tempdir().unwrap();
     let path = temporary.path();
     let (table, _) = corrupt_entries(path);
-    // Each startup adds a table that overlaps the corrupt one, until they are compacted.
+    // Each startup adds a table that overlaps the corrupt table, which eventually triggers a
+    // compaction of these tables.
     let is_recorded = |_| {
         let Ok(dir) = open_with_rocksdb(path) else {
             return true;

@@ -46,8 +46,8 @@ fn raft_content(dir: &Path) -> (RaftEngineKind, BTreeMap<Vec<u8>, Vec<u8>>) {
     (reader.raft_engine(), found)
 }
 
-/// Each cluster level needs a format that older binaries refuse: the first release supports only
-/// format 2, and the second release supports formats up to 4.
+/// A cluster level that older binaries do not support needs a format version that they refuse. The
+/// first release supports only format 2, and the second release supports formats up to 4.
 #[test]
 fn format_version_follows_the_cluster_level() {
     check_formats(1, (3, 4));
@@ -122,7 +122,8 @@ fn raft_engine_change_preserves_data_in_both_directions() {
     assert!(!nowhere.exists());
 }
 
-/// Simulates a process that is killed during the copy, and right after the rename of `FORMAT`.
+/// Simulates two kills of the process: one during the copy, and one right after the rename of
+/// `FORMAT`.
 #[test]
 fn crash_rule_raft_engine_change_is_atomic() {
     for kind in KINDS {

@@ -68,8 +68,8 @@ fn crash_rule_synced_and_applied_entries_survive_power_cuts() {
     }
 }
 
-/// Rule `vote-read-first`: a replica first reads its region's hard state and log, even if a message
-/// creates it and the data engine has no record of it.
+/// Rule `vote-read-first`: a replica reads its region's stored hard state and log before anything
+/// else, even if the replica is created by a message and has no record in the data engine.
 #[test]
 fn crash_rule_hard_state_is_kept_after_a_power_cut() {
     let engines = MemEngine::new_pair();

@@ -19,8 +19,8 @@ use crate::raft_log::state::SPARE_MAX;
 const FILE_BYTES: u64 = 128 << 10;
 /// Bytes counted for each value in addition to its length.
 const VALUE_OVERHEAD_BYTES: u64 = 48;
-/// Files allowed above the bound: the newest one, the oldest one while it is scanned, and one for
-/// the values copied from it.
+/// Files allowed above the bound: the newest file, the oldest file while it is scanned, and one
+/// file for the values that are copied out of the oldest.
 const EXTRA_FILES: u64 = 3;
 
 /// Returns the maximum size of the files in use while the log holds `content`.
@@ -29,8 +29,8 @@ fn bound(content: &Content, file_bytes: u64) -> u64 {
     let live: u64 = values
         .map(|value| value.len() as u64 + VALUE_OVERHEAD_BYTES)
         .sum();
-    // The `live / 3` term allows for new writes while the collector scans only live values and
-    // frees nothing: one byte is written for every three scanned.
+    // The collector may have to scan all live values before it frees anything. One new byte is
+    // written for every three scanned, so the log can grow by `live / 3` in the meantime.
     (2 * (live + file_bytes)).max(4 * file_bytes) + live / 3 + EXTRA_FILES * file_bytes
 }
 
@@ -210,8 +210,8 @@ fn reclaim_all(log: &Log<MemDir>) {
     while log.reclaim().unwrap() {}
 }
 
-/// Two of these entries do not fit in one file, so the files always hold more than twice the live
-/// bytes. Reclaiming must stop although its target is unreachable.
+/// Each file has room for only one of these entries, so the files always take more than twice the
+/// live bytes. Reclaiming must stop although it can never get below that ratio.
 #[test]
 fn reclaim_terminates_when_no_space_can_be_freed() {
     let dir = MemDir::default();

@@ -223,9 +223,9 @@ fn recovered_data_is_durable_after_opening() {
     }
 }
 
-/// Rotating to a new file syncs the previous one. A thread that waits only for records in the
-/// previous file must not put later records in the synced marker, because the marker may reach the
-/// disk without them.
+/// Rotating to a new file syncs the previous file. A thread that waits only for records in the
+/// previous file does not sync the new one. It must therefore not put the new file's records in the
+/// synced marker, because the marker may reach the disk without them.
 #[test]
 fn synced_marker_excludes_unsynced_records_after_rotation() {
     for seed in 0..40 {

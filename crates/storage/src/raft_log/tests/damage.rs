@@ -1,9 +1,9 @@
-//! Corrupt files are refused with the file and offset, except that corruption at the very end may
-//! be treated as a torn write.
+//! Opening a corrupt log fails with an error that names the file and offset. Only corruption at the
+//! very end of the log may be treated as a torn write.
 //!
 //! Each batch in these logs is synced before the next one is written, so each record proves that
-//! all earlier ones were synced. The marker proves this for the last record. Without the marker,
-//! which can happen after a power cut, only the last record can be treated as torn.
+//! all earlier ones were synced. The marker proves this for the last record. If the marker is
+//! missing or stale, as it may be after a power cut, only the last record can be treated as torn.
 
 use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;

@@ -147,7 +147,7 @@ fn log_stays_usable_after_a_failed_read() {
 }
 
 /// Garbage collection cannot copy the live values out of a corrupt file. Writes must stop, because
-/// recycling that file would lose them.
+/// recycling that file would lose those values.
 #[test]
 fn corruption_found_during_gc_blocks_later_writes() {
     let dir = MemDir::default();

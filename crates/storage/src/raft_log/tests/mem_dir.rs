@@ -103,7 +103,7 @@ struct Content {
     synced: Vec<u8>,
     /// The changes since the last sync.
     since: Vec<Change>,
-    /// Number of changes before those in `since`.
+    /// Number of changes that were made before the first one in `since`.
     before: usize,
 }
 
@@ -124,8 +124,8 @@ impl Content {
         }
     }
 
-    /// Removes and returns the unsynced changes numbered below `until`. Returns none if a later
-    /// sync has already covered them.
+    /// Removes and returns the unsynced changes numbered below `until`. The result is empty if a
+    /// later sync has already covered them.
     fn take_since(&mut self, until: usize) -> Vec<Change> {
         let done = until.saturating_sub(self.before);
         self.before += done;
@@ -140,8 +140,8 @@ impl Content {
     /// Returns the file's contents after a power cut.
     fn crash(&self, rng: &mut ChaCha8Rng) -> Vec<u8> {
         let count = self.since.len();
-        // Choosing per sector would rarely keep everything, nothing or an exact prefix, so choose
-        // these cases explicitly.
+        // Independent random choices for each sector would rarely keep all changes, no changes, or
+        // an exact prefix of them, so choose these cases explicitly.
         let any = match rng.random_range(0..6) {
             0 => Some(0),
             1 => Some(count),
