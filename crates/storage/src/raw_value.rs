@@ -20,7 +20,8 @@ const MILLISECONDS_PER_SECOND: u64 = 1000;
 /// other half for the clock, so that an expiry time never overflows.
 pub const TTL_SECONDS_MAX: u64 = i64::MAX as u64 / MILLISECONDS_PER_SECOND;
 
-/// Why a stored value is not a valid raw value. It is corrupt or was not written by StrataKV.
+/// Why a stored value is not a valid raw value. Such a value is corrupt or was not written by
+/// StrataKV.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RawValueError {
     /// The value lacks even a flags byte.

@@ -2,11 +2,12 @@
 //!
 //! It covers the logical contents, which depend only on the log: raw pairs that have not expired
 //! according to the region clock, transaction records, client sessions (which determine the
-//! responses to retried commands), and the system region's records. It excludes the log, the hard,
-//! apply and region states, and expired values, which each replica drops at a different time.
+//! responses to retried commands), and the system region's records. It excludes the log, the hard
+//! state, the apply state and the region state. It also excludes expired values, because each
+//! replica drops them at a different time.
 //!
-//! The checksum is a single CRC-64/XZ. For each kind of content, it covers the name and a zero
-//! byte, and then each record as: key length (8 bytes, big-endian), engine key, value length,
+//! The checksum is a single CRC-64/XZ. For each kind of content, its input is the kind's name and a
+//! zero byte, and then each record as: key length (8 bytes, big-endian), engine key, value length,
 //! stored value. The raw `Checksum` request instead XORs the CRCs of all pairs, as clients expect.
 //! That would be too weak here: CRCs are linear, so swapping two values of equal length leaves the
 //! XOR unchanged.
@@ -50,8 +51,8 @@ pub fn region_checksum(
         let Some((start, end)) = content.range(region) else {
             continue;
         };
-        // Skip an empty column family that earlier releases do not have, so that old and new nodes
-        // compute the same checksum during an upgrade.
+        // Earlier releases do not have every column family. Skip such a family if it is empty, so
+        // that old and new nodes compute the same checksum during an upgrade.
         let range = (&start[..], Some(&end[..]));
         let first = || first_of(|visit| kv.scan_once(content.cf(), range.0, range.1, visit));
         if content.cf().is_created_on_demand() && first()?.is_none() {

@@ -47,7 +47,8 @@ pub fn read_apply_state(
     record::get(kv, Cf::Raft, RecordKind::RaftApplyState, &key)
 }
 
-/// Reads an apply state that the data engine knows to be durable ([`Engine::get_durable`]).
+/// Reads a region's apply state from the part of the data engine that is known to be durable
+/// ([`Engine::get_durable`]).
 ///
 /// # Errors
 /// Engine errors and `CorruptRecord`.

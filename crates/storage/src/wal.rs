@@ -1,8 +1,9 @@
 //! Checks RocksDB's write-ahead logs before RocksDB opens them (rule `damage-stops-the-node`).
 //!
 //! RocksDB reads a log record by record, and its recovery mode determines how it handles
-//! corruption. But it loops forever on a recyclable record type if WAL recycling is off, and a
-//! single flipped bit can produce such a type. So the records are scanned here first.
+//! corruption. But with WAL recycling off, RocksDB loops forever on a record type that is meant for
+//! recycled logs, and a single flipped bit can produce such a type. So the records are scanned here
+//! first.
 //!
 //! A log is a sequence of 32 KiB blocks. Each record has a seven-byte header: the masked CRC-32C of
 //! the type and payload, the length, and the type. Records never cross blocks; a larger one is
@@ -170,7 +171,8 @@ pub(crate) fn whole_record(payload: &[u8]) -> Vec<u8> {
 }
 
 fn checksum(kind: u8, payload: &[u8]) -> [u8; 4] {
-    /// RocksDB stores checksums masked, because a log may hold checksums as payload.
+    /// RocksDB masks each stored checksum with this constant, because a record's payload may itself
+    /// contain checksums.
     const MASK_DELTA: u32 = 0xa282_ead8;
     let mut digest = CRC32C.digest();
     digest.update(&[kind]);

@@ -1,12 +1,14 @@
 //! Detects corrupt and missing tables, and keeps the data engine writable.
 //!
-//! A read returns its error, but a compaction has no caller. By default, RocksDB refuses all later
-//! writes once a compaction has failed, and the same compaction would fail after every restart. An
-//! event listener therefore records the damage and clears that error. This is safe because a failed
-//! compaction leaves its input unchanged. All other background errors still stop writes.
+//! A read returns such an error to its caller, but a compaction has no caller to report it to. By
+//! default, RocksDB refuses all later writes once a compaction has failed, and the same compaction
+//! would fail after every restart. An event listener therefore records the damage and clears that
+//! error. This is safe because a failed compaction leaves its input unchanged. All other background
+//! errors still stop writes.
 //!
-//! RocksDB would then retry the compaction every second, and stall writes when level 0 is full, so
-//! the compactions of the table's column family are suspended until the next restart.
+//! With the error cleared, RocksDB would retry the compaction every second, and stall writes when
+//! level 0 is full. Compactions in the damaged table's column family are therefore suspended until
+//! the next restart.
 //!
 //! Damage to the Raft engine still ends the process. The damage is recorded first, so that the next
 //! process detects it at startup, instead of failing later on the same block.
@@ -34,7 +36,7 @@ pub(super) fn is_damage(error: &str) -> bool {
     error.starts_with("Corruption") || has(".sst") && (is_missing || is_bad_sector)
 }
 
-/// What an engine knows about its damage. RocksDB's background threads share it.
+/// The damage that has been detected in an engine. Shared with RocksDB's background threads.
 pub(super) struct Detector {
     kind: EngineKind,
     pub(super) damage: Damage,
@@ -76,8 +78,8 @@ impl Detector {
     }
 
     /// Disables RocksDB's write stops if the engine is damaged. Level 0 may have outgrown its limit
-    /// while the previous process had compactions suspended. Writes would then stall after a
-    /// restart, until compactions are suspended again.
+    /// while the previous process had compactions suspended. With write stops enabled, writes would
+    /// then stall after the restart, until a compaction fails and compactions are suspended again.
     pub(super) fn lift_write_stops(&self, family: &mut Options) {
         if self.damage.get().is_some() {
             family.set_level_zero_stop_writes_trigger(i32::MAX);
@@ -122,7 +124,7 @@ unsafe extern "C" fn on_background_error(
 }
 
 impl Inner {
-    /// Converts a read error, and records it if it means damage.
+    /// Converts a read error, and records it if it indicates a damaged table.
     pub(super) fn read_error(&self, error: rocksdb::Error) -> EngineError {
         let engine = self.kind;
         let is_damage = is_damage(error.as_ref());
@@ -143,7 +145,7 @@ impl Inner {
         }
     }
 
-    /// Returns the table of this engine that an error names.
+    /// Returns the table of this engine whose file name appears in an error message, if any.
     pub(super) fn table_named_in(&self, error: &str) -> Option<LiveFile> {
         let mut tables = self.db.live_files().ok()?.into_iter();
         tables.find(|table| error.contains(&table.name))
@@ -160,7 +162,8 @@ impl Inner {
             if let Some(handle) = self.families.get(cf)
                 && family.as_ref().is_none_or(|name| name == cf.name())
             {
-                // If this call fails, the compaction fails again, which triggers another attempt.
+                // If this call fails, RocksDB retries the compaction. That fails again, which
+                // triggers another attempt to suspend compactions.
                 let _ = (self.db).set_options_cf(handle, &[("disable_auto_compactions", "true")]);
             }
         }

@@ -28,8 +28,9 @@ const FOOTER_BYTES: usize = 53;
 const MARKER: &[u8] = b"this table is lost";
 
 impl RocksEngine {
-    /// Opens the copy in `dir`, whose write-ahead logs must be intact: RocksDB would skip damaged records. Also
-    /// returns the names of the tables that were replaced.
+    /// Opens the scratch copy in `dir`. Returns the engine and the names of the tables that were
+    /// replaced by placeholders. The copy's write-ahead logs must be intact, because RocksDB would
+    /// skip damaged records.
     pub(crate) fn open_damaged(
         kind: EngineKind,
         dir: &Path,
@@ -69,8 +70,8 @@ impl RocksEngine {
     }
 
     /// Returns whether a table should be replaced: it is unreadable, or it blocks access to more
-    /// data than it holds. The latter can happen if its first block is corrupt, because every seek
-    /// into the gap after the previous table on its level then fails.
+    /// data than it holds. The latter can happen if its first block is corrupt: a seek to any key
+    /// between this table and the previous table on the same level reads that block, and fails.
     fn is_lost(&self, table: &LiveFile, live: &[LiveFile]) -> bool {
         let mut families = self.kind().column_families().iter();
         let cf = families.find(|cf| cf.name() == table.column_family_name);

@@ -4,8 +4,9 @@
 //!
 //! Each write is one RocksDB batch. In an engine without a WAL, a synced write flushes all column
 //! families. After the first failure, all later writes are refused (rule
-//! `failed-write-ends-the-process`). This module enforces that itself, because RocksDB may clear
-//! some errors in the background and continue, although the kernel has dropped the failed pages.
+//! `failed-write-ends-the-process`). This module enforces the rule itself, because RocksDB may
+//! clear some errors in the background and continue, even though the kernel has discarded the pages
+//! that it failed to write.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -38,8 +39,8 @@ use crate::key_range::KeyRange;
 /// other keys and is hidden from callers.
 pub(crate) const BATCH_NUMBER_KEY: [u8; 16] = [0xff; 16];
 
-/// Options for opening a damaged copy: they accept the placeholders that replace lost tables, and
-/// make a corrupt table fail on reads instead of on opening.
+/// Options for opening a damaged copy. With them, RocksDB accepts the placeholders that replace
+/// lost tables, and reports a corrupt table when it is read instead of when the database is opened.
 const TOLERATE_DAMAGE: &str = "paranoid_checks=false;verify_sst_unique_id_in_manifest=false";
 
 /// Why a table was not ingested.
@@ -268,8 +269,8 @@ impl RocksEngine {
             {
                 IngestError::Engine(self.inner.read_error(error))
             }
-            // The table is corrupt and was not ingested. RocksDB uses the same error for corruption
-            // in the flush that precedes an ingestion, so the message mentions both.
+            // The new table is corrupt and was not ingested. RocksDB uses the same error for
+            // corruption in the flush that precedes an ingestion, so the message mentions both.
             ErrorKind::Corruption => IngestError::Table(format!(
                 "{} (in the table, or in the data that was flushed before it)",
                 error.into_string()
@@ -546,8 +547,8 @@ impl Engine for RocksEngine {
         self.inner.db.cancel_all_background_work(false);
     }
 
-    /// Reads only SST files. With a WAL it returns `None`, because the synced part of the WAL is
-    /// unknown.
+    /// Reads only SST files. If the engine has a WAL, returns `None`, because it is not known how
+    /// much of the WAL has been synced.
     fn get_durable(&self, cf: Cf, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
         let Some(handle) = self.inner.existing(cf)?.filter(|_| !self.inner.wal) else {
             return Ok(None);

@@ -1,8 +1,8 @@
 //! The column families of a database. Some are created only when their first key is written.
 //!
 //! Earlier releases cannot open a database with an unknown column family. Nothing is written to
-//! such a family until the cluster reaches the level that introduces it, so a node can be rolled
-//! back until then. A family that does not exist yet reads as empty.
+//! such a family until the cluster level that introduces it is reached, so until then a node can be
+//! rolled back to an earlier release. A family that does not exist yet reads as empty.
 //!
 //! Invariant: a flush covers every family that holds a key (rule `atomic-flush`). So no family is
 //! created between listing the families for a flush and the end of that flush.

@@ -1,7 +1,8 @@
 //! Compaction filters that drop expired raw values.
 //!
-//! Each compaction uses the clocks that are usable when it starts ([`ExpiryClocks`]). RocksDB turns
-//! a dropped value into a tombstone, so no older value of the key is resurrected.
+//! Each compaction decides what has expired by the region clocks that are safe to use when it
+//! starts ([`ExpiryClocks`]). RocksDB turns a dropped value into a tombstone, so no older value of
+//! the key is resurrected.
 
 use std::ffi::CStr;
 use std::sync::Arc;

@@ -7,10 +7,11 @@
 //!
 //! 1. Write a flush number after all the data that the flush must cover.
 //! 2. Ask RocksDB to flush, and wait.
-//! 3. If the number is not in the SST files yet, flush again. Each return means that some flush has
-//!    finished, so this does not spin.
+//! 3. If the number is not in the SST files yet, flush again. This is not a busy loop, because
+//!    RocksDB returns only after some flush has finished.
 //!
-//! The number is in the `raft` column family. Flushes are atomic, so it also covers the others.
+//! The number is in the `raft` column family. Flushes are atomic, so once the number is in an SST
+//! file, the other families have been flushed too.
 
 use parking_lot::Mutex;
 use rocksdb::{FlushOptions, WriteOptions};

@@ -4,7 +4,8 @@
 //!   RocksDB with one column family and a WAL that is always on ([`raft_db`](crate::raft_db)).
 //! * The data engine is RocksDB, whose column families are flushed atomically or share one WAL.
 //!   Writes lost in a crash are replayed from the Raft logs, and the startup check detects any that
-//!   cannot be. Its WAL can therefore be recovered up to the first corruption.
+//!   cannot be replayed. It is therefore safe to recover the data engine's WAL only up to the first
+//!   corruption.
 //!
 //! Memory: there is one block cache, which also holds indexes and filters, and one memtable limit
 //! for all column families. An idle node uses little of either. Indexes and filters are
@@ -33,7 +34,7 @@ const KV_BLOCK_BYTES: usize = 8 * KIB;
 /// Block size of the Raft engine, which is read in ranges.
 const RAFT_BLOCK_BYTES: usize = 16 * KIB;
 /// Minimum size of a block cache shard. A block that is larger than its shard is never cached, and
-/// a large value is a single block.
+/// a large value is stored in a single block.
 const CACHE_SHARD_BYTES_MIN: usize = 16 * MIB;
 /// The block cache has at most 64 shards, which is RocksDB's default.
 const CACHE_SHARD_BITS_MAX: u32 = 6;
@@ -41,7 +42,8 @@ const CACHE_SHARD_BITS_MAX: u32 = 6;
 /// Flushes a memtable once it has 256 range tombstones. After each new range tombstone, the next
 /// read sorts all of them again, which takes quadratic time and memory if they overlap.
 const RANGE_TOMBSTONES_MAX: &str = "memtable_max_range_deletions=256";
-/// A table is compacted as soon as any `TOMBSTONE_WINDOW` consecutive entries hold this many tombstones.
+/// A table is compacted as soon as any `TOMBSTONE_WINDOW` consecutive entries in it include this
+/// many tombstones.
 const TOMBSTONES_MAX: usize = 32 * KIB;
 const TOMBSTONE_WINDOW: usize = 2 * TOMBSTONES_MAX;
 
@@ -49,17 +51,17 @@ const TOMBSTONE_WINDOW: usize = 2 * TOMBSTONES_MAX;
 const SMALL_DISK_PARTS: u64 = 16;
 
 /// Insert hints for the memtables that hold region records. For each 11-byte key prefix, which is
-/// usually a region and record kind (`keys`), RocksDB remembers the position of the last insert.
-/// Log entries are consecutive and states overwrite each other, so most inserts start at their
-/// final position instead of the top of the skip list, even with many regions. Range deletions do
-/// not use the hints.
+/// usually a region and record kind (`keys`), RocksDB remembers the position of the last insert. A
+/// new log entry follows the previous entry, and a new state record has the same key as the
+/// previous one. Most inserts therefore find their position without a search from the top of the
+/// skip list, even with many regions. Range deletions do not use the hints.
 const REGION_RECORD_HINTS: &str =
     "memtable_insert_with_hint_prefix_extractor=rocksdb.FixedPrefix.11";
 
 /// Minimum age in seconds before a bottommost table is rewritten because a snapshot was released.
-/// RocksDB rewrites any such table that still has sequence numbers, which includes most tables that
-/// were never compacted. Without this delay, releasing even the smallest region's snapshot would
-/// rewrite all of them.
+/// On such a release, RocksDB rewrites every bottommost table that still has sequence numbers, as
+/// most tables do that were never compacted. Without this delay, releasing even the smallest
+/// region's snapshot would rewrite all of them.
 const BOTTOMMOST_AGE: &str = "bottommost_file_compaction_delay=86400";
 
 /// Why engine settings are invalid.
@@ -162,16 +164,16 @@ impl EngineOptions {
         Ok(())
     }
 
-    /// Starts enough flush and compaction threads for both engines. RocksDB shares them within a
-    /// process, so a long data engine compaction could otherwise delay the Raft engine, which every
-    /// write waits for.
+    /// Starts enough flush and compaction threads for both engines. RocksDB shares these threads
+    /// among all databases of a process. With too few of them, a long compaction in the data engine
+    /// could delay the Raft engine, and with it every write.
     pub(super) fn start_threads(&self) -> Result<(), rocksdb::Error> {
         let flushes = (self.background_jobs / 4).max(1);
         let compactions = (self.background_jobs - flushes).max(1);
         let mut env = Env::new()?;
         env.set_high_priority_background_threads(2 * flushes);
         // The compaction threads inherit the priority of the thread that starts them. If this
-        // helper thread cannot be spawned, RocksDB starts them itself.
+        // helper thread cannot be spawned, RocksDB starts the compaction threads itself.
         std::thread::scope(|scope| {
             let _ = std::thread::Builder::new().spawn_scoped(scope, || {
                 // Keep the normal priority on a small disk, where a compaction backlog would
@@ -239,10 +241,12 @@ impl EngineOptions {
         table.set_cache_index_and_filter_blocks(true);
         table.set_pin_l0_filter_and_index_blocks_in_cache(true);
         table.set_pin_top_level_index_and_filter(true);
-        // Pin unpartitioned indexes and filters. Tables of earlier releases have one of each, of up
-        // to several MiB, which would be expensive to reload.
+        // Pin unpartitioned indexes and filters in the cache. A table written by an earlier release
+        // has a single index and a single filter of up to several MiB, which would be expensive to
+        // reload.
         table.set_unpartitioned_pinning_tier(BlockBasedTablePinningTier::All);
-        // The Raft engine is read in ranges or for keys that exist, so filters would not help it.
+        // Reads of the Raft engine are either range scans or lookups of keys that exist, so bloom
+        // filters would not help.
         if cf.engine() == EngineKind::Kv {
             table.set_bloom_filter(BLOOM_BITS, false);
             table.set_partition_filters(true);

@@ -1,8 +1,8 @@
 //! Point-in-time views of a RocksDB database.
 //!
 //! A snapshot keeps the database open. It is registered with the compaction filter's clocks, so
-//! that no value visible to it is dropped. Clones share one snapshot; the last clone releases it,
-//! and then the database.
+//! that no value visible to it is dropped. Clones share one snapshot; dropping the last clone
+//! releases the snapshot, and then its reference to the database.
 
 use std::sync::Arc;
 
@@ -114,7 +114,7 @@ impl ReadView for RocksSnapshot {
             .inner
             .scan(cf, (start, end), direction, options, visit)
         {
-            // RocksDB reports a cache miss and too many deleted keys with the same status.
+            // RocksDB uses the same status for a cache miss and for skipping too many deleted keys.
             Err(EngineError::TooManyDeleted { .. }) => Err(EngineError::NotCached),
             result => result,
         }

@@ -1,11 +1,12 @@
 //! Writes and ingests the SST files of region snapshots.
 //!
-//! Tables are written without a bloom filter, because its builder would keep eight bytes per key in
-//! memory until the end. Compaction adds the filter later.
+//! Tables are written without a bloom filter, because the filter builder would keep eight bytes per
+//! key in memory until the table is finished. Compaction adds the filter later.
 //!
-//! A table is ingested through a hard link that RocksDB moves, so that the snapshot keeps its file.
-//! If the file system has no hard links, it is copied. RocksDB does not modify an ingested table
-//! (its sequence number is stored in the manifest), so the checksum stays valid.
+//! To ingest a table, a hard link to it is created and RocksDB moves that link, so the snapshot
+//! keeps its own file. If the file system has no hard links, the table is copied. RocksDB does not
+//! modify an ingested table (its sequence number is stored in the manifest), so the checksum stays
+//! valid.
 
 use std::fs;
 use std::mem::ManuallyDrop;

@@ -61,7 +61,8 @@ impl RocksEngine {
         Ok(tables.collect())
     }
 
-    /// Reads a whole table, and checks its checksums. A table that is no longer in use passes.
+    /// Reads a whole table, and checks its checksums. Returns success for a table that is no longer
+    /// in use.
     pub(crate) fn verify_table(&self, table: &Table, scratch: &Path) -> Result<(), VerifyError> {
         let verified = check_size(table).and_then(|()| read_table(table, scratch));
         let _ = fs::remove_dir_all(scratch);
@@ -72,15 +73,17 @@ impl RocksEngine {
     }
 }
 
-/// Returns whether a RocksDB error reports corrupt contents. When RocksDB opens a database, it also
-/// reports I/O errors, such as a denied permission, as corruption.
+/// Returns whether a RocksDB error reports corrupt contents. The error's kind does not tell,
+/// because while opening a database RocksDB also reports I/O errors, such as a denied permission,
+/// as corruption.
 pub(crate) fn reports_corruption(error: &str) -> bool {
     error.starts_with("Corruption") && !error.contains("IO error")
 }
 
 fn check_size(table: &Table) -> Result<(), VerifyError> {
     let (name, expected) = (table.path.display(), table.bytes);
-    // If the whole engine has vanished, its disk was unmounted.
+    // If `CURRENT` is missing too, assume that the disk was unmounted, and do not report the
+    // missing table as damage.
     let is_mounted = || table.path.with_file_name("CURRENT").exists();
     match fs::metadata(&table.path).map(|found| found.len()) {
         Ok(found) if found == expected => Ok(()),
@@ -102,7 +105,8 @@ fn read_table(table: &Table, scratch: &Path) -> Result<(), VerifyError> {
         let is_corrupt = error.kind() == ErrorKind::Corruption;
         let (name, link) = (table.path.display().to_string(), scratch.join(TABLE));
         let text = error.into_string();
-        // RocksDB blames the manifest for every table that it cannot open.
+        // Whenever RocksDB cannot open a table, it adds that the manifest may be corrupt. Remove
+        // that misleading sentence.
         let text = text.split(" The file ").next().unwrap_or_default().trim();
         let text = text.replace(&link.display().to_string(), &name);
         let text = text.replace(char::is_control, " ");
@@ -124,7 +128,8 @@ fn scan(scratch: &Path) -> Result<(), rocksdb::Error> {
     let mut options = Options::default();
     options.set_block_based_table_factory(&format);
     options.set_max_file_opening_threads(1);
-    // Otherwise the scan seeks past the blocks that hold only old versions of a key.
+    // Without this option, the scan would seek past blocks that hold only old versions of a key,
+    // and leave them unverified.
     options.set_max_sequential_skip_in_iterations(u64::MAX);
     let db = Database::open_for_read_only(&options, scratch, false)?;
     let mut reading = ReadOptions::default();
@@ -146,7 +151,8 @@ fn write_scratch(table: &Table, scratch: &Path) -> io::Result<()> {
     fs::write(scratch.join("CURRENT"), format!("{MANIFEST}\n"))
 }
 
-/// Encodes a manifest with one table on level 0, where a scan does not depend on its key range.
+/// Encodes a manifest that lists one table. The table is placed on level 0, because there a scan
+/// reads it regardless of the key range that the manifest records.
 fn manifest(table_bytes: u64) -> Vec<u8> {
     // The tags of RocksDB's `VersionEdit`.
     const LOG_NUMBER: u64 = 2;

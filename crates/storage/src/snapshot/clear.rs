@@ -3,7 +3,8 @@
 //!
 //! A clear is limited to the keys that no live replica covers when it runs (rule `clears-in-turn`),
 //! because the range may have gained a new owner while the clear was queued. The system region has
-//! no range, so it neither covers other regions' keys nor is limited by them.
+//! no range, so it does not limit the clear of another region, and no other region limits its
+//! clear.
 
 use strata_proto::metapb::Region;
 
@@ -18,8 +19,8 @@ use super::content::Content;
 type Range = (Vec<u8>, Vec<u8>);
 
 /// Returns a batch that deletes a region's sessions, its system records if any, and its data that
-/// no region in `live` covers. State records are kept. Regions in `live` with the same ID are
-/// ignored.
+/// no region in `live` covers. State records are kept. An entry of `live` that has the ID of
+/// `region` itself is ignored.
 #[must_use]
 pub fn clear_region<'a>(region: &Region, live: impl IntoIterator<Item = &'a Region>) -> WriteBatch {
     let mut batch = WriteBatch::new();

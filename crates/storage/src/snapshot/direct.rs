@@ -1,9 +1,9 @@
 //! Reads of snapshot files that bypass the page cache.
 //!
 //! A file that is sent or verified is read once, sequentially. Caching it would only evict pages
-//! that the engines need, and cost a copy and a page for every 4 KiB. The kernel writes back dirty
-//! pages in the range first, so direct and cached reads see the same bytes. If a file system
-//! refuses direct I/O, the caller falls back to cached reads.
+//! that the engines need, and cost a copy and a page allocation for every 4 KiB. Before a direct
+//! read, the kernel writes back any dirty pages in the range, so direct and cached reads see the
+//! same bytes. If a file system refuses direct I/O, the caller falls back to cached reads.
 
 use std::fs::{File, OpenOptions};
 use std::io;

@@ -42,7 +42,7 @@ impl DiskFiles {
             fs::create_dir_all(dir).map_err(|e| files.error("", "create the directory", &e))?;
         }
         // Sync the parent even if the directory exists, because the process that created it may
-        // have exited before doing so.
+        // have exited before it synced the parent.
         let parent = dir.parent().filter(|p| *p != Path::new(""));
         sync_path(parent.unwrap_or(Path::new("."))).map_err(|e| files.sync_error("", &e))?;
         Ok(files)

@@ -1,7 +1,8 @@
 //! The file system interface for snapshot files.
 //!
 //! The directory is flat, and files are append-only. [`DiskFiles`](super::DiskFiles) is a directory
-//! on disk. [`MemFiles`](super::MemFiles) is the simulator's, and loses unsynced data in a crash.
+//! on disk. [`MemFiles`](super::MemFiles) is the simulator's in-memory directory, and loses
+//! unsynced data in a crash.
 //!
 //! Invariants
 //! * A file's contents are durable once [`FileStore::sync`] has returned for it. Creations, renames

@@ -1,7 +1,8 @@
 //! A planted fault: the partly received files (*parts*) of one snapshot are reused for another.
 //!
-//! Rule `same-snapshot` requires that an offer with a different ID discards the parts. This fault
-//! instead renames them for the new snapshot, and writes its ID into the progress record.
+//! Rule `same-snapshot` requires that the parts are discarded when a snapshot with a different ID
+//! is offered. This fault instead renames them for the new snapshot, and writes the new ID into the
+//! progress record.
 
 use strata_planted::planted;
 use strata_proto::stratapb::{SnapshotMeta, SnapshotPart, SnapshotProgress};

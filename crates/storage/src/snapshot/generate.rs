@@ -4,8 +4,8 @@
 //!    data (rule `same-snapshot`), so they are consistent despite concurrent applies.
 //! 2. Each non-empty kind of content is written to a table with a temporary name.
 //! 3. The checksum is computed by reading the file back after each step, before RocksDB drops the
-//!    data from the page cache. Data that the writer has buffered is read when the table is
-//!    finished.
+//!    data from the page cache. Data that is still in the writer's buffer is read back once the
+//!    table is finished.
 //! 4. Once all checksums are known, the ID is computed and the tables get their final names.
 //!
 //! RocksDB syncs each finished table, but nothing relies on that, because startup removes all
@@ -96,7 +96,7 @@ impl<E: SnapshotEngine> Generator<E> {
         let state = read_region_state(&view, region_id)?.ok_or(absent.clone())?;
         let (peer_state, region) = (state.state(), state.region.ok_or(absent)?);
         let apply = read_apply_state(&view, region_id)?.unwrap_or_default();
-        // Planted fault: the snapshot omits the merge that the region expects.
+        // Planted fault: the snapshot omits the record of the merge that the region is expecting.
         let merge = state
             .strata_merge
             .filter(|_| !planted!(SnapshotWithoutExpectation));
@@ -253,8 +253,9 @@ impl<E: SnapshotEngine> Generator<E> {
         Ok(())
     }
 
-    /// Adds the data written since the last call to the checksum. Data within the file's length is
-    /// final, because a writer only appends, and neither maps nor pre-extends the file.
+    /// Adds the data written since the last call to the checksum. The bytes up to the file's
+    /// current length never change, because a writer only appends: it neither memory-maps the file
+    /// nor extends it in advance.
     fn sum(&self, writing: &mut Writing<E::Writer>, name: &str) -> Result<(), SnapshotError> {
         let files = self.generating.manager.files();
         let length = files.length(name)?.unwrap_or(0);

@@ -19,8 +19,9 @@
 //! Invariants
 //! * Before step 1 the replica is unchanged, and an unsuitable snapshot is refused
 //!   ([`check_install`]).
-//! * Step 1 also deletes the replica's keys that neither the snapshot nor another replica covers,
-//!   because afterwards no record shows that they belonged to this replica.
+//! * Step 1 also deletes the keys in the replica's old range that neither the snapshot nor another
+//!   replica covers, because after this step no record shows that those keys belonged to this
+//!   replica.
 
 use strata_planted::planted;
 use strata_proto::eraftpb::HardState;
@@ -46,7 +47,8 @@ use crate::region_records::{
 /// again before the installation.
 ///
 /// `own` is the replica's current region and applied index. The region has no peers if the replica
-/// was created by a message. `others` lists the regions of all other live replicas.
+/// was created by a Raft message and is still uninitialised. `others` lists the regions of all
+/// other live replicas.
 ///
 /// # Errors
 /// `Stale`, `StaleEpoch`, `Overlapping`, `BadMeta`.
@@ -75,8 +77,8 @@ pub fn check_install<'a>(
             (epoch.conf_ver, epoch.version)
         };
         let (found, current) = (epoch(region), epoch(own));
-        // Skip the epoch check for an uninitialised replica: it only has the sender's epoch, and no
-        // data to lose.
+        // Skip the epoch check for an uninitialised replica. Its epoch was only copied from the
+        // sender's message, and it has no data to lose.
         if !own.peers.is_empty() && (found.0 < current.0 || found.1 < current.1) {
             return Err(SnapshotError::StaleEpoch {
                 region_id,

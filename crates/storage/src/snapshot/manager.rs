@@ -1,7 +1,7 @@
 //! Tracks a node's snapshot files, their references and their total size.
 //!
 //! * Opening scans the existing files ([`scan`](super::scan)). Generated snapshots are removed,
-//!   because no sender outlives the process. Received ones are kept, even if incomplete.
+//!   because no sender outlives the process. Received snapshots are kept, even if incomplete.
 //! * A [`SnapshotRef`] keeps a snapshot's files from being removed. Each sender and installer holds
 //!   one.
 //! * The caller chooses which snapshots to keep ([`SnapshotManager::retain`]). Snapshots in use are
@@ -184,8 +184,8 @@ impl<F: FileStore> SnapshotManager<F> {
     /// of the region are discarded (rule `same-snapshot`).
     ///
     /// # Errors
-    /// `BadMeta`, `SizeLimitExceeded` or a file error. `Busy` if the region already has a receiver, whose
-    /// parts are kept, or if this snapshot's files are being removed.
+    /// `BadMeta`, `SizeLimitExceeded` or a file error. `Busy` if this snapshot's files are being
+    /// removed, or if the region already has a receiver. That receiver's parts are kept.
     pub fn receive(&self, meta: &SnapshotMeta) -> Result<Offered<F>, SnapshotError> {
         check(meta, F::FORM)?;
         let key = SnapshotKey::new(Origin::Received, meta);

@@ -2,8 +2,8 @@
 //!
 //! 1. Offer: the metadata is persisted, and the partial files (*parts*) are created or reopened.
 //!    The response reports how much of each file is synced (rule `same-snapshot`).
-//! 2. Chunk: it is appended to its part if it is intact, belongs to this snapshot and starts where
-//!    the part ends.
+//! 2. Chunk: each chunk is appended to its part if it is intact, belongs to this snapshot and
+//!    starts where the part ends.
 //! 3. Sync: every [`SYNC_BYTES`], the parts are synced and their new data is read back for the
 //!    checksum. Then the progress record is synced.
 //! 4. Finish: all parts are synced, read back and verified against the metadata, and get their
@@ -13,8 +13,8 @@
 //! Invariants
 //! * The progress record never claims more bytes than are synced in the parts.
 //! * A refused chunk changes nothing, and the receiver still accepts the correct one.
-//! * After a restart, each part is truncated to its recorded progress. It is kept only if it
-//!   matches the recorded checksum, and otherwise starts over.
+//! * After a restart, each part is truncated to its recorded progress. The part is kept only if it
+//!   matches the recorded checksum. Otherwise it is received again from the start.
 
 use std::sync::Arc;
 
@@ -250,8 +250,8 @@ impl<F: FileStore> Receiver<F> {
         for (content, part) in contents(&self.meta).zip(&self.parts) {
             files.rename(&part.name, &key.name(Role::Table(content), F::SUFFIX))?;
         }
-        // Sync the renames first, because startup takes the metadata file to mean that all tables
-        // exist.
+        // Sync the renames before writing the metadata file, because startup assumes that all
+        // tables exist if that file does.
         files.sync_dir()?;
         write_record(files, &key.name(Role::Meta, F::SUFFIX), &*self.meta)?;
         for role in [Role::Offer, Role::Progress] {

@@ -25,7 +25,8 @@ fn synced_marker_is_updated_when_file_rotation_synced_the_record() {
     write_synced(&log, &put_entry(1, 1, b"first"));
     let before = dir.bytes(MARKER);
     write(&log, &put_entry(1, 2, b"second"));
-    // This record does not fit, so a new generation starts and syncs the previous one.
+    // This record does not fit in the current file, so the log rotates to a new file and syncs the
+    // previous one.
     write(&log, &put_entry(1, 3, &[7; FILE_BYTES as usize]));
     assert_eq!(dir.bytes(MARKER), before);
     let syncs = dir.counts().syncs;

@@ -1,12 +1,13 @@
 //! Frees the space of deleted and expired values while the disk is nearly full.
 //!
 //! RocksDB compacts in response to writes, but writes are refused on a full disk, so the space
-//! would be freed only after a restart. This module compacts a group of overlapping tables if its
-//! live data is certainly smaller than the tables, and the disk has space for the output.
+//! would be freed only after a restart. This module compacts a group of overlapping tables if the
+//! group's live data is known to be smaller than its files, and the disk has space for the output.
 //!
 //! A scan measures the live data uncompressed, so the estimate is never too low. Nothing is
-//! compacted while a snapshot is open, because it keeps deleted data alive. Tables that were not
-//! worth compacting are skipped until they are replaced or more space is free.
+//! compacted while a snapshot is open, because a compaction must keep the deleted data that the
+//! snapshot can see. Tables that were not worth compacting are skipped until they are replaced or
+//! more space is free.
 //!
 //! Limitation: one table with a wide range merges all tables that it overlaps into one group. On a
 //! large store with little free space, deleted data in that group is then freed only by later
@@ -78,8 +79,8 @@ fn groups_of(mut tables: Vec<Table>) -> Vec<Group> {
 }
 
 impl RocksEngine {
-    /// Compacts one group of tables with much deleted data, if its output takes at most half of
-    /// `free_bytes`. Returns whether a compaction ran.
+    /// Compacts one group of tables that holds a lot of deleted data, provided that the output of
+    /// the compaction takes at most half of `free_bytes`. Returns whether a compaction ran.
     ///
     /// # Errors
     /// The errors of a flush, `ReadFailed` and `Corruption`.

@@ -1,12 +1,13 @@
 //! Frees the disk space of expired and deleted values.
 //!
-//! RocksDB compacts only the ranges that are written to, and merely moves tables of ascending keys
-//! between levels. So this module triggers compactions itself. It never deletes a file directly,
-//! which could resurrect older values in lower levels.
+//! RocksDB compacts only the ranges that are written to, and if keys are written in ascending
+//! order, it moves their tables between levels without rewriting them. So this module triggers
+//! compactions itself. It never deletes a file directly, which could resurrect older values in
+//! lower levels.
 //!
-//! [`survey`] runs continuously. It samples each table once, and again after a range deletion in
-//! it. [`full_disk`] runs only while the disk is nearly full. It reads whole tables, so it also
-//! finds garbage that sampling misses.
+//! [`survey`] runs continuously. It samples each table once, and again after a range deletion that
+//! overlaps the table. [`full_disk`] runs only while the disk is nearly full. It reads whole
+//! tables, so it also finds garbage that sampling misses.
 
 mod full_disk;
 mod sample;

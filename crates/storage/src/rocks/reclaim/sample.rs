@@ -13,10 +13,10 @@ const SLOTS: usize = 32;
 /// Sampled expiry times of the values in one key span, used to estimate how many bytes have
 /// expired.
 pub(super) struct Sample {
-    /// The span's first key, which selects the region clock.
+    /// The span's first key. It determines the region whose clock decides what has expired.
     pub key: Bytes,
     pub expiries_ms: Vec<u64>,
-    /// The file space that each expiry time represents.
+    /// The bytes of file space that each sampled expiry time stands for.
     pub bytes_each: u64,
 }
 

@@ -9,8 +9,8 @@
 //! 3. Compact: the estimates only select the range. The compaction filter alone decides which
 //!    values are dropped.
 //!
-//! Table properties would be exact, but RocksDB's C API cannot collect them. Sampling also covers
-//! tables from snapshots and earlier releases.
+//! Custom table properties would give exact numbers, but RocksDB's C API cannot collect them.
+//! Sampling also works for tables from snapshots and earlier releases.
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -40,7 +40,8 @@ const END_BYTES_MAX: usize = 32 << 10;
 /// Sampling stops after this many consecutive tombstones.
 const SAMPLE_SKIPPED_MAX: u64 = 4096;
 /// Tables of the lock column families are not sampled below this size. Each flush writes a small
-/// one that contains mostly tombstones, and compacting it would trigger another flush.
+/// lock table that contains mostly tombstones, and compacting that table would trigger another
+/// flush.
 const LOCK_TABLE_BYTES_MIN: u64 = 1 << 20;
 /// Maximum number of deleted ranges remembered between two calls of `find_garbage`. Further ranges
 /// are merged into the last one.
@@ -56,7 +57,8 @@ pub(crate) struct Surveys {
 }
 
 impl Surveys {
-    /// Pauses survey compactions, which would compete with the caller for the same free space.
+    /// Pauses the compactions that surveys trigger, until the guard is dropped. They would compete
+    /// with the caller for the same free space.
     pub fn pause(&self) -> impl Drop {
         self.by_table.lock()
     }
@@ -93,8 +95,8 @@ struct Survey {
     /// The number of the first engine snapshot taken after the survey. Earlier snapshots may still
     /// see the deleted data, so compaction waits until they close.
     next_snapshot: u64,
-    /// Set if a range was deleted after the survey: the table's position in the queue for
-    /// resampling.
+    /// The table's position in the queue for resampling. Set only if a range that overlaps the
+    /// table was deleted after the survey.
     stale_turn: Option<u64>,
 }
 
@@ -142,8 +144,9 @@ impl RocksEngine {
         }
         let mut known = surveys.by_table.lock();
         let mut previous = std::mem::take(&mut *known);
-        // Resample the tables that the deletions overlap. Sampling only the newly flushed table
-        // would not reveal the deletions, because its range also covers all other recent writes.
+        // Resample the tables that the deletions overlap. It is not enough to sample the newly
+        // flushed table that holds the tombstones: its key range also spans all other recent
+        // writes, so the deletions would not stand out.
         let turn = previous
             .values()
             .filter_map(|survey| survey.stale_turn)
@@ -165,8 +168,8 @@ impl RocksEngine {
                 due.extend(turn.map(|turn| (turn, cf, table)));
             }
         }
-        // Sample new tables before stale ones, and older files first, because RocksDB soon replaces
-        // many of the newest.
+        // Sample new tables before those that are due for resampling. Within each group, take older
+        // files first, because RocksDB soon replaces many of the newest files.
         due.sort_by_cached_key(|(turn, _, table)| (*turn, table.name.len(), table.name.clone()));
         for (_, cf, table) in due.into_iter().take_while(|_| proceed()) {
             let survey = self.survey(cf, &table, Depth::Ends)?;

@@ -23,8 +23,9 @@ impl Table {
     }
 }
 
-/// Returns the tables that a compaction of `range` rewrites: those that overlap it, plus the level 0
-/// and base level tables that they pull in.
+/// Returns the tables that a compaction of `range` rewrites. These are the tables that overlap the
+/// range. Overlapping level 0 tables widen the range, so the level 0 and base level tables that
+/// overlap the widened range are included too.
 pub(super) fn compaction_inputs<'a>(tables: &'a [Table], range: &KeyRange) -> Vec<&'a Table> {
     let level_0 = || {
         tables
@@ -48,8 +49,8 @@ pub(super) fn compaction_inputs<'a>(tables: &'a [Table], range: &KeyRange) -> Ve
 }
 
 impl RocksEngine {
-    /// Returns the current free space on the engine's disk. Another engine may have used some since
-    /// the caller measured it.
+    /// Returns the current free space on the engine's disk. The caller's own figure may be out of
+    /// date, because another engine may have used space since it was measured.
     pub(super) fn free_bytes(&self) -> u64 {
         statvfs(self.inner.db.path()).map_or(u64::MAX, |found| {
             let blocks = found.blocks_available();

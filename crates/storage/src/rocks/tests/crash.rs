@@ -109,8 +109,8 @@ fn crash_rule_raft_wal_recovery_never_drops_synced_records_silently() {
     let dir = thousand_keys();
     assert_eq!(count(&open_raft(dir.path()).unwrap()), KEYS);
 
-    // Truncating a synced tail is refused. If a power cut also lost the marker, it looks like a
-    // torn write, and only the truncated record is lost.
+    // A log whose last synced record is truncated is refused. If a power cut also lost the synced
+    // marker, the truncation looks like a torn write, and only the truncated record is lost.
     let dir = thousand_keys();
     let end = FIRST_RECORD + KEYS as u64 * RECORD;
     truncate(&log_file(dir.path()), end - 10);

@@ -77,8 +77,8 @@ fn trimming_a_queue_by_range_does_not_slow_down() {
 #[test]
 fn consuming_a_queue_by_key_does_not_slow_down() {
     for direction in [Forward, Backward] {
-        // With `stuck` = 1, one job is never consumed, so the scan meets the tombstones after its
-        // first key instead of at its start.
+        // With `stuck` = 1, the first job is never consumed, so the scan finds a live key before it
+        // reaches the tombstones. With 0, the scan starts on the tombstones.
         for stuck in [0, 1] {
             let (_directory, engine) = default_engine();
             let job = |n| key(if direction == Forward { n } else { 99_999 - n });

@@ -73,9 +73,10 @@ fn reclaiming_expired_values_does_not_resurrect_older_versions() {
     assert_eq!(reclaim(&engine, 200), 0);
 }
 
-/// Regions are measured again only within the reported range.
+/// Region sizes are measured again only within the ranges that `compact_garbage` returns, so those
+/// ranges must cover every table that it rewrote.
 #[test]
-fn reported_range_covers_every_rewritten_table() {
+fn compact_garbage_returns_a_range_that_covers_every_rewritten_table() {
     let (_directory, engine) = default_engine();
     write_table(&engine, 0..2000, 1000, |_| Some(100));
     engine.compact(Cf::Raw).unwrap();

@@ -60,8 +60,9 @@ fn crash_rule_atomic_flush_keeps_families_consistent_without_a_wal() {
     }
 }
 
-/// When one column family is full, RocksDB must flush all of them up to the same batch. If the
-/// applied index lagged the data, entries would be applied twice; if it led, they would be skipped.
+/// When the memtable of one column family is full, RocksDB must flush all families up to the same
+/// batch. If the applied index were behind the data, entries would be applied twice. If it were
+/// ahead, entries would be skipped.
 #[test]
 fn crash_rule_full_memtable_flushes_all_families_atomically() {
     let dir = tempfile::tempdir().unwrap();

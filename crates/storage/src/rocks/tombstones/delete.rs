@@ -32,7 +32,7 @@ pub(crate) fn deletes_data_range(batch: &WriteBatch) -> bool {
     changes.any(|change| matches!(change, Change::DeleteRange { cf, .. } if cf.holds_user_data()))
 }
 
-/// The replacement for a batch with range deletions.
+/// The writes that replace a batch that contains range deletions.
 #[derive(Default)]
 pub(crate) struct Plan {
     /// A batch with the same effect as the original.

@@ -3,9 +3,9 @@
 //! * A writer removes its keys from the ranges *before* RocksDB makes them visible.
 //! * A reader notes the [`Epoch`] *before* it takes its snapshot, and looks up ranges *after*. It
 //!   uses only ranges that were recorded up to that epoch.
-//! * To find a new range, a reader *probes*: it registers a candidate range, which later writers
-//!   shrink like a recorded range. It waits for earlier writers to finish, and then searches a new
-//!   snapshot.
+//! * To find a new range, a reader *probes*: it registers a candidate range, from which later
+//!   writers remove their keys as they do from a recorded range. The reader waits for earlier
+//!   writers to finish, and then searches a new snapshot.
 //!
 //! Invariant: a recorded range is empty in every state of the engine from its epoch until now.
 
@@ -127,8 +127,8 @@ impl EmptyRanges {
         state.remove_puts(batch);
     }
 
-    /// Records the part of `range` before its first live key as empty. `find_key` must take a new
-    /// snapshot and search it.
+    /// Records as empty the part of `range` that precedes its first live key. `find_key` must take
+    /// a new snapshot and search it for that key.
     pub(super) fn probe<E>(
         &self,
         cf: Cf,
@@ -195,7 +195,8 @@ mod tests {
         batch
     }
 
-    /// Probes `[a, z)` with a search that finds nothing. Returns where a scan of that range then begins.
+    /// Probes `[a, z)` with a search that finds no key. Returns the key at which a later scan of
+    /// that range starts reading.
     fn scan_start_after_probe(ranges: &EmptyRanges, meanwhile: impl FnOnce()) -> Option<Vec<u8>> {
         let (mut all, forward) = (KeyRange::new(b"a", b"z"), Direction::Forward);
         let search = || {

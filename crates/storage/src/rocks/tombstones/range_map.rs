@@ -13,7 +13,8 @@ use std::ops::Bound::{Excluded, Included, Unbounded};
 use crate::engine::Direction;
 use crate::key_range::KeyRange;
 
-/// Memory limit of one map. Above it, the least recently used half is dropped.
+/// Memory limit of one map. When it is exceeded, the least recently used half of the segments is
+/// dropped.
 const BYTES_MAX: usize = 4 << 20;
 /// Approximate memory of a segment without its keys.
 const SEGMENT_BYTES: usize = 160;
@@ -25,8 +26,9 @@ const MERGE_AGE: u64 = 4096;
 const CHAIN_MAX: usize = 128;
 
 /// Which parts of an empty segment are kept when a key is written into it: the part that a scan
-/// visits before the key (`Near`), the part after it (`Far`), or both. Only the first write keeps
-/// both. Otherwise, refilling a deleted range would leave a useless segment between every two keys.
+/// visits before the key (`Near`), the part after it (`Far`), or both. Only the first write into a
+/// segment keeps both parts; after that, each part keeps only its own side. Without this rule,
+/// refilling a deleted range would leave a useless segment between every two keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Keeps {
     Both,

@@ -10,8 +10,8 @@ use crate::{Error, StartCheckError};
 use prost::Message;
 use strata_raft::Storage;
 
-/// Last index of the receiver's log before the installation. Its truncated and applied indexes are
-/// 5.
+/// Last index of the receiver's log before the installation. At that time, the receiver's truncated
+/// and applied indexes are both 5.
 const OLD_LAST: u64 = 8;
 const OLD_TERM: u64 = 5;
 

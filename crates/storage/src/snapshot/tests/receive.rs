@@ -141,7 +141,8 @@ fn bad_input_wrong_file_length_in_metadata_is_detected() {
         error,
         SnapshotError::BadMeta(MetaError::Id { .. })
     ));
-    // With a matching ID, the file never completes, and the received data is kept for resuming.
+    // With the ID recomputed, the offer is accepted, but the file never reaches its declared
+    // length. The received data is kept for resuming.
     meta.id = snapshot_id(&meta);
     let mut longer = receiver(&manager, &meta);
     let mut chunk = snapshot.read_chunk(0, 0).unwrap();

@@ -221,7 +221,8 @@ fn bad_input_flipped_bit_in_sst_is_detected() {
         "{error}"
     );
     assert_eq!(to.engines.kv.get(Cf::Raw, b"zd").unwrap().unwrap(), "old");
-    // The engine refuses a corrupt table that got past the checksums, and keeps working.
+    // If a corrupt table gets past the checksums, the engine refuses to ingest it and keeps
+    // working.
     let garbage = path_of(&to.files, "_lock.sst");
     std::fs::write(&garbage, vec![7; 4096]).unwrap();
     let name = garbage.file_name().unwrap().to_str().unwrap();
