@@ -27,8 +27,8 @@ pub fn fit(memory_limit_bytes: u64) {
     if memory_limit_bytes >= SMALL_LIMIT_BYTES {
         return;
     }
-    // Fix glibc's mmap threshold, so that large blocks are unmapped when they are freed. By
-    // default, glibc raises the threshold whenever a larger block is freed.
+    // Set glibc's mmap threshold to a fixed value, so that large blocks are unmapped when they are
+    // freed. By default, glibc raises the threshold whenever a larger block is freed.
     #[cfg(target_env = "gnu")]
     // SAFETY: the call takes no pointer.
     unsafe {

@@ -85,8 +85,8 @@ pub async fn connect_to(global: &Global, keyspace: Option<&str>) -> Result<RawCl
     Ok(client.with_keyspace(keyspace))
 }
 
-/// Returns whether access control may deny this client the calls of administrators. An optional
-/// diagnosis must then avoid them, because the stores log and count each refusal.
+/// Returns whether access control may refuse administrative calls from this client. If so, optional
+/// diagnostics must not make such calls, because the stores log and count each refusal.
 pub fn may_be_restricted(client: &RawClient) -> bool {
     client.scheduler().security().is_some()
 }
@@ -103,7 +103,8 @@ pub async fn connect_with(global: &Global, options: Options) -> Result<RawClient
     let security = security(global)?;
     wait_for_resolver(global, &global.endpoints).await?;
     match Scheduler::connect_with(&global.endpoints, first_call, security.clone()).await {
-        // Include the nodes that the first call has discovered, in case the listed ones are cut off.
+        // Also use the nodes that the first call has discovered, in case the endpoints that the
+        // user listed become unreachable.
         Ok(first) => Ok(RawClient::connect_with(&first.endpoints(), options, security).await?),
         Err(strata_client::Error::Exhausted { last, .. }) => Err(Failure::error(format!(
             "no node responded at {} ({last}): {}",
@@ -136,9 +137,10 @@ pub fn advice(security: Option<&Security>, without_tls: &'static str) -> String 
     }
 }
 
-/// Returns why nodes that use the same CA file would reject the client's certificate, or `None` if
-/// it looks valid. The check is local, because a node sends only a TLS alert code, which a
-/// connection reset may discard. The result is only advice, because the nodes may trust other CAs.
+/// Checks the client's certificate against the client's own CA file. Returns the reason why a node
+/// with that CA file would reject it, or `None` if it looks valid. The check is local, because a
+/// node sends only a TLS alert code, which a connection reset may discard. The result is only
+/// advice, because the nodes may trust other CAs.
 pub fn certificate_defect(security: &Security) -> Option<String> {
     let now = UNIX_EPOCH.elapsed().unwrap_or_default();
     security.credentials.check(now).defect

@@ -37,7 +37,8 @@ pub async fn json_page(
 /// Like [`json_page`], for a page that removed stores and older versions do not serve.
 ///
 /// # Errors
-/// Same as [`json_page`], but with an explanation in those two cases.
+/// Same as [`json_page`], but the message says so if the store was removed or its version is too
+/// old.
 pub async fn explained_page(
     address: &str,
     path: &str,

@@ -23,7 +23,7 @@ pub struct Nodes {
     pub reports: Vec<NodeView>,
     /// The diagnosis of each node that has sent one, sorted by store ID.
     pub diagnoses: Vec<Diagnosis>,
-    /// Why the user's endpoints sent no diagnosis.
+    /// The errors from the user's endpoints that did not return a diagnosis.
     pub errors: Vec<String>,
     /// Whether some node runs an older version that does not list its replicas. If so, no diagnosis
     /// can be derived from `reports`.
@@ -53,7 +53,8 @@ impl Diagnosis {
 }
 
 impl Nodes {
-    /// Returns the diagnoses of the nodes that reach a majority, or all if there is no such node.
+    /// Returns the diagnoses of the nodes that can reach a majority of the cluster. If no node can,
+    /// returns all diagnoses.
     fn reliable(&self) -> impl Iterator<Item = &Diagnosis> {
         let has_majority = !self.diagnoses.iter().all(Diagnosis::lacks_majority);
         (self.diagnoses.iter()).filter(move |one| !(has_majority && one.lacks_majority()))
@@ -100,8 +101,8 @@ impl Nodes {
         worst.min_by_key(|finding| finding.kind)
     }
 
-    /// Returns whether the nodes that reach a majority agree that nobody reaches this store, or
-    /// `None` if no such node knows the state of its links.
+    /// Returns whether this store is silent according to every node that can reach a majority.
+    /// Returns `None` if none of those nodes knows the state of its links.
     pub fn is_silent(&self, store_id: u64) -> Option<bool> {
         let witnesses = self.reports.iter().filter_map(NodeView::connectivity);
         let witnesses = witnesses.filter(|own| !own.is_cut_off);
@@ -228,7 +229,7 @@ fn summary_of(status: &Value, replicas: &Value) -> serde_json::Result<NodeSummar
             let grouped: Vec<GroupReport> = serde_json::from_value(grouped.clone())?;
             grouped.into_iter().map(Into::into).collect()
         }
-        // Older versions list every replica.
+        // Older versions list every replica separately, so group the replicas here.
         None => groups(serde_json::from_value::<Vec<ReplicaReport>>(
             replicas.clone(),
         )?),

@@ -55,7 +55,7 @@ impl Stream {
         fs::metadata(path).is_ok_and(|found| self.writes_to(&found))
     }
 
-    /// Reserves the stream for data, and stderr too if it has the same destination.
+    /// Reserves the stream for data. Also reserves stderr if it writes to the same destination.
     pub fn reserve(self) -> io::Result<File> {
         let file = self.duplicate()?;
         HAS_DATA[self as usize].store(true, Ordering::Relaxed);
@@ -95,7 +95,8 @@ pub enum Access {
 pub struct OutputFile {
     /// The handle to write to.
     pub file: File,
-    /// The temporary and the final path. `None` for a stream, a device or a pipe, which is written directly.
+    /// The temporary path and the final path. `None` for a stream, a device or a pipe, because
+    /// these are written directly.
     rename: Option<(TempPath, PathBuf)>,
 }
 
@@ -166,9 +167,9 @@ fn directory_of(path: &Path) -> &Path {
         .unwrap_or(Path::new("."))
 }
 
-/// Syncs a file's directory to make its name durable. If the directory is writable but not
-/// readable, or its file system cannot sync directories, this only prints a warning, once, because
-/// the file itself is complete.
+/// Syncs a file's directory to make its name durable. The sync is impossible if the directory is
+/// writable but not readable, or if its file system cannot sync directories. That is not an error,
+/// because the file itself is complete, but a warning is printed the first time.
 pub fn sync_directory_of(path: &Path) -> io::Result<()> {
     static WARNING: Once = Once::new();
     let directory = directory_of(path);

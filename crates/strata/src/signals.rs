@@ -83,8 +83,9 @@ pub async fn until_stopped(interrupted: &str, command: impl Future<Output = Outc
     }
 }
 
-/// Makes the kernel kill the child when this process exits, even by SIGKILL. The kernel treats the
-/// *thread* that spawns the child as its parent, so spawn it from the thread that exits last.
+/// Makes the kernel kill the child when this process ends, even if this process is killed by
+/// SIGKILL. The kernel treats the *thread* that spawns the child as its parent, so spawn it from
+/// the thread that exits last.
 pub fn end_with_parent(command: &mut Command) {
     let parent = Pid::this();
     // SAFETY: only async-signal-safe system calls are made between fork and exec.

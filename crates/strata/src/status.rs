@@ -44,7 +44,8 @@ async fn query_scheduler(
     Ok((status, regions, scheduling))
 }
 
-/// Returns the timeout of the whole command if the nodes show that the scheduler has no leader.
+/// If the nodes show that the scheduler has no leader, returns the shorter timeout that then
+/// applies to the whole command. Otherwise returns `None`.
 fn outage_timeout(nodes: &Nodes) -> Option<Duration> {
     if nodes.is_partial || nodes.reports.is_empty() {
         return None;

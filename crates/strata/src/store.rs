@@ -60,8 +60,8 @@ pub async fn run(global: &Global, command: StoreCommand) -> Outcome {
                 ("draining", ": `strata operator list` shows the progress")
             } else {
                 wait_until_removed(&admin, id).await?;
-                // Advise waiting two minutes, because TiKV's Go client refreshes its list of
-                // members only once a minute.
+                // Tell the user to wait two minutes before stopping the node, because TiKV's Go
+                // client refreshes its list of members only once a minute.
                 (
                     "removed",
                     "; if its node is running, stop and disable it in two minutes, once clients \

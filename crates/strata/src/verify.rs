@@ -1,4 +1,4 @@
-//! `strata store verify`: has a store check its data files now.
+//! `strata store verify`: asks a store to verify its data files immediately.
 
 use crate::args::Global;
 use crate::exit::{Failure, Outcome};

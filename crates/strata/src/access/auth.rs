@@ -40,7 +40,8 @@ fn summary(enabled: bool) -> String {
     format!("access control is {state}")
 }
 
-/// Returns the name and reason of each recent caller that any store refuses, or would refuse.
+/// Returns the recent callers that any store has refused, or would refuse with access control
+/// enabled. Each item holds the caller's name and the reason.
 fn refused(stores: &[StoreAccess]) -> BTreeSet<(&str, &str)> {
     let callers = stores.iter().flat_map(|store| &store.refused);
     callers
@@ -48,7 +49,7 @@ fn refused(stores: &[StoreAccess]) -> BTreeSet<(&str, &str)> {
         .collect()
 }
 
-/// Returns a name, or `None` for a caller or node that has none.
+/// Returns `name`, or `None` if it is empty, which means that the caller or node has no name.
 fn known(name: &str) -> Option<&str> {
     (!name.is_empty()).then_some(name)
 }

@@ -10,7 +10,7 @@ use crate::{output, text};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 
-/// Why each of some stores has not confirmed a change, by store ID.
+/// The stores that have not confirmed a change, as a map from store ID to the reason.
 type Unconfirmed = BTreeMap<u64, String>;
 
 /// Prints the result of a change, and a warning for each store that has not confirmed it.
@@ -32,7 +32,8 @@ fn describe(unconfirmed: &Unconfirmed) -> Vec<String> {
     unconfirmed.iter().map(describe).collect()
 }
 
-/// Converts the error of a change. A missing user, grant or keyspace is a negative result.
+/// Converts the error of a policy change. A missing user, grant or keyspace is a negative result
+/// (exit code 1).
 fn failure(error: strata_client::Error) -> Failure {
     match &error {
         strata_client::Error::NotFound(name) => {

@@ -50,7 +50,8 @@ pub async fn run(global: &Global, command: UserCommand) -> Outcome {
     report(global, json, line, &response.unconfirmed)
 }
 
-/// Returns the request for a grant, its JSON, and a description of its keys.
+/// Parses the arguments of a grant. Returns the request, the grant as JSON, and a text that
+/// describes the keys that the grant covers.
 fn parse_grant(args: GrantArgs, read_only: bool) -> Result<(ChangeGrant, Value, String), Failure> {
     let keys = match args.keyspace {
         Some(name) => change_grant::Keys::Keyspace(name),
@@ -82,7 +83,8 @@ fn describe(keys: &change_grant::Keys, hex: bool) -> (Value, String) {
     }
 }
 
-/// Like [`describe`], for a grant in the policy, which knows a keyspace by its ID.
+/// Like [`describe`], for a grant that is stored in the policy. Such a grant refers to its keyspace
+/// by ID instead of by name.
 fn describe_recorded(policy: &AccessPolicy, grant: &Grant) -> (Value, String) {
     let keys = match &grant.keys {
         Some(grant::Keys::Prefix(prefix)) => change_grant::Keys::Prefix(prefix.clone()),
@@ -110,7 +112,7 @@ fn list_json(policy: &AccessPolicy) -> Value {
     policy.users.iter().map(user_json).collect()
 }
 
-/// Formats one row for each grant, and for each user without any.
+/// Formats a table with one row for each grant, and one for each user who has no grants.
 fn table(policy: &AccessPolicy) -> String {
     let mut rows = Vec::new();
     for user in &policy.users {

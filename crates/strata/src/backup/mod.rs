@@ -23,8 +23,8 @@ use crate::signals::until_stopped;
 use crate::{connect, output, processor, text};
 use report::StageBar;
 
-/// A request is retried for this multiple of `--timeout`, so that a long backup survives a node
-/// restart.
+/// A request is retried for up to this many times the duration of `--timeout`, so that a long
+/// backup survives a node restart.
 const TIMEOUTS_PER_REQUEST: u32 = 6;
 
 impl From<strata_backup::Error> for Failure {
@@ -290,7 +290,8 @@ async fn salvage(
     bar: Arc<StageBar>,
 ) -> Outcome {
     processor::check()?;
-    // Ignore errors: if the limit stays too low, opening a directory reports that.
+    // Ignore errors: if the open-file limit stays too low, opening a data directory fails and
+    // reports the problem.
     let _ = strata_server::raise_file_limit();
     let (destination, output) = Destination::open(path)?;
     if has_data(Stream::Stderr) {

@@ -113,7 +113,8 @@ impl Kind {
             }
             Kind::BatchPut { batch } | Kind::BatchGet { batch } => {
                 let partition = random.random_range(0..plan.partitions());
-                // The loop terminates, because it never needs more keys than the partition has.
+                // The loop terminates, because a batch never needs more distinct keys than the
+                // partition has.
                 let count = plan.keys_of(partition);
                 while (chosen.len() as u64) < batch.min(count) {
                     let index = plan.index(partition, random.random_range(0..count));
@@ -152,8 +153,8 @@ impl Kind {
             }
             Kind::BatchPut { .. } => {
                 let pairs = chosen.iter().map(pair).collect();
-                // Box this future, because otherwise it would enlarge the future of every kind of
-                // call.
+                // Box this future. Otherwise its size would add to the future of this function,
+                // which every kind of call uses.
                 Box::pin(server.batch_put(pairs)).await.map(|()| true)
             }
             Kind::BatchGet { .. } => {

@@ -39,8 +39,8 @@ use usage::Usage;
 /// Number of keys that are read back after a run of puts.
 const SAMPLE: u64 = 1000;
 
-/// Default number of CPUs per load generator thread, the same as for a node's network threads. One
-/// thread per CPU would compete with the servers.
+/// Default number of CPUs per load generator thread, the same as for a node's network threads. With
+/// one thread per CPU, the generator would compete with the servers for CPU time.
 const PROCESSORS_PER_THREAD: usize = 2;
 
 /// Returns the number of load generator threads.

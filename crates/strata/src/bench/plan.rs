@@ -5,8 +5,8 @@
 //! bytes, at an offset derived from i, so values need no extra memory and every reader knows what
 //! to expect.
 //!
-//! Keys for scans have their own names, which include the number of regions, so that keys from
-//! other runs never sort between them.
+//! A scan load uses its own key names, which include the number of regions. This ensures that keys
+//! left by other runs never sort between the keys that a scan expects.
 
 use super::kind::Kind;
 use super::server::Server;

@@ -41,10 +41,10 @@ use strata_sim::history::History;
 use strata_sim::linearizability;
 use verdict::{Live, Report};
 
-/// Timeout of one operation, unless `--timeout` is raised. A write that times out may have an
-/// unknown outcome.
+/// Timeout of one operation, unless a large `--timeout` extends it. A write that times out may have
+/// an unknown outcome.
 const OPERATION_TIMEOUT: Duration = Duration::from_secs(3);
-/// Timeout for deleting the keys, unless `--timeout` is raised.
+/// Timeout for deleting the keys, unless a large `--timeout` extends it.
 const REMOVAL_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout for listing the regions at the end.
 const LIST_REGIONS_TIMEOUT: Duration = Duration::from_secs(5);
@@ -82,8 +82,8 @@ pub fn run(global: &Global, args: CheckArgs) -> Outcome {
     report.finish(global.format)
 }
 
-/// Returns the timeout of one operation. Raising `--timeout` gives a slow cluster more time here
-/// too.
+/// Returns the timeout of one operation. It grows with `--timeout`, so that the user can give a
+/// slow cluster more time.
 fn operation_timeout(global: &Global) -> Duration {
     let timeout = Duration::from_secs_f64(global.timeout);
     OPERATION_TIMEOUT.max(timeout / 4).min(timeout)
@@ -127,7 +127,8 @@ impl Run {
         let seed = seed(args);
         let options = Options {
             operation_timeout: operation_timeout(global),
-            // Without a session, a retried write would be a second operation.
+            // Do not retry a write whose outcome is unknown. Without a session, the retry could be
+            // executed as a second write, which the history would not contain.
             repeat_unknown_writes: false,
             seed,
             ..connect::options(global)

@@ -4,7 +4,7 @@
 //!    writes them, so the replicas must converge once the last writes are applied. A persistent
 //!    difference is a violation.
 //! 2. Each replica returns checksums of the whole region, in both raw key spaces. Other clients may
-//!    be writing there, so this step has no result for a region under load.
+//!    be writing there, so this step is inconclusive for a region that is being written to.
 //!
 //! A difference counts only if the first replica returns the same checksum before and after the
 //! others are read, and several consecutive comparisons show the same difference. This rules out
@@ -92,7 +92,8 @@ impl Compared {
                 self.silent.extend(silent);
             }
             Comparison::Different(what) => self.violations.push(different(&what)),
-            // The check's own writes have ended by now, and no other client uses these keys.
+            // A change is unexpected here: the check's own writes have ended, and no other client
+            // uses these keys.
             Comparison::Changing => {
                 let what = "they keep changing although no client is writing";
                 self.not_compared.push(format!("region {region}: {what}"));
@@ -157,7 +158,8 @@ impl Streak {
         let wait_max = match &comparison {
             Comparison::Equal { silent: None } => return Some(comparison),
             Comparison::Equal { silent: Some(_) } | Comparison::Silent(_) => {
-                // The unresponsive replica may be the one that differs.
+                // The previous comparison may have found a difference in the replica that is now
+                // unresponsive. If so, keep trying for as long as replicas may differ.
                 if matches!(self.last, Some(Comparison::Different(_))) {
                     self.same = 0;
                     return (elapsed >= DIFFERENT_MAX).then_some(comparison);
@@ -286,7 +288,8 @@ mod tests {
             streak.add(different.clone(), DIFFERENT_MAX)
         };
         assert_eq!(result_after(COMPARISONS_MIN), Some(different.clone()));
-        // A replica that was paused may only be lagging.
+        // A difference that was seen only once is not a violation, because a replica that was
+        // paused may just be lagging.
         assert_eq!(result_after(1), Some(Comparison::Changing));
     }
 

@@ -41,7 +41,8 @@ pub fn run(
 
 fn print_entry(global: &Global, index: u64, stored: &[u8], hex: bool) -> Outcome {
     let entry = Entry::decode(Bytes::copy_from_slice(stored));
-    // An entry whose index differs from its key is corrupt, and Raft would treat it that way too.
+    // An entry is corrupt if its index differs from the index in its key. Raft would treat it as
+    // corrupt too.
     let Some(entry) = entry.ok().filter(|entry| entry.index == index) else {
         let line = json!({ "index": index, "damaged": true });
         return output::print(global.format, &line, || format!("{index}  damaged"));

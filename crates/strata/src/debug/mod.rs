@@ -24,7 +24,7 @@ pub fn run(global: &Global, args: DebugArgs) -> Outcome {
         ));
     };
     // Raise the open-file limit, because all files of a long Raft log are opened at once. Ignore
-    // errors here: if the limit stays too low, opening the directory reports that.
+    // errors here: if the limit stays too low, opening the directory fails and reports the problem.
     let _ = strata_server::raise_file_limit();
     if let DebugCommand::Convert { raft_engine } = args.command {
         return data_dir::convert(global, &data_dir, raft_engine);

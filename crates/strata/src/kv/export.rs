@@ -34,8 +34,8 @@ const TTL_REQUESTS_MAX: usize = 64;
 /// Exports a range.
 pub async fn run(global: &Global, keyspace: Option<&str>, args: &ExportArgs, hex: bool) -> Outcome {
     let export = export(global, keyspace, args, hex);
-    // Keep the default signal handling for a pipe: a blocked write would also block our handler,
-    // and there is no temporary file to clean up.
+    // Keep the default signal handling if the output is a pipe: a blocked write would also block
+    // our handler, and there is no temporary file to clean up.
     match args.file == "-" || std::fs::metadata(&args.file).is_ok_and(|found| !found.is_file()) {
         true => export.await,
         false => until_stopped("interrupted", export).await,
@@ -156,7 +156,7 @@ async fn warn_of_other_data(global: &Global, client: &RawClient) {
     ));
 }
 
-/// Returns the row limit for the page after this one.
+/// Returns the row limit for the next page, estimated from the size of the rows in `page`.
 fn page_rows(page: &[(Bytes, Bytes)]) -> usize {
     let bytes: usize = page
         .iter()

@@ -6,7 +6,8 @@ use crate::exit::Outcome;
 use crate::output;
 use strata_client::{Admin, RegionInfo};
 
-/// Returns when the region's right neighbour has absorbed it, and prints that neighbour.
+/// Merges the region into its right neighbour, waits until the merge is complete, and prints that
+/// neighbour.
 pub async fn run(global: &Global, admin: Admin, id: u64) -> Outcome {
     let on_progress =
         |waits_for: &str| output::note(&format!("region {id}: waiting for {waits_for}"));

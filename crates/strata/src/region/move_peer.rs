@@ -9,7 +9,8 @@ use strata_client::{Admin, Error};
 
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Returns when the region has a replica on `to` and none on `from`.
+/// Changes the region's replicas, and waits until it has a replica on store `to` and none on store
+/// `from`.
 pub async fn run(
     global: &Global,
     admin: Admin,

@@ -1,8 +1,8 @@
 //! Decides whether a store is up.
 //!
-//! Two sources can mislead: the scheduler's reports are seconds old, and this machine may be unable
-//! to reach a node that is serving. The pulses between the nodes give the true state in both cases.
-//! Older versions send no pulses.
+//! The two obvious sources can mislead. A store's last report to the scheduler may be seconds old,
+//! and a direct query from this machine may fail even though the node is serving. The pulses
+//! between the nodes give the true state in both cases. Older versions send no pulses.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -53,13 +53,14 @@ enum Seen {
     OnCutLink,
 }
 
-/// The stores whose health does not follow from the scheduler's reports alone.
+/// What the nodes have shown about each store whose health cannot be derived from the scheduler's
+/// reports alone.
 #[derive(Default)]
 pub struct Observed(BTreeMap<u64, Seen>);
 
 impl Observed {
-    /// Combines the nodes' pages with the scheduler's status. In `nodes`, marks a node as
-    /// responding if it is up although this machine cannot reach it.
+    /// Combines the nodes' pages with the scheduler's status. If this machine cannot reach a node
+    /// that is evidently up, the node is marked as responding in `nodes`.
     pub(super) fn new(nodes: &mut Nodes, status: &StatusResponse) -> Self {
         let mut seen = BTreeMap::new();
         let diagnoses = nodes.reports.iter().filter_map(NodeView::connectivity);
@@ -100,8 +101,8 @@ impl Observed {
             (Some(StoreState::Tombstone), _) => "removed",
             (_, Some(Seen::CutOff)) => "cut off",
             // A missing report does not prove that the store was never seen, because a new
-            // scheduler leader starts without reports. Check the level too, which the store's first
-            // report records.
+            // scheduler leader starts without reports. So also check the store's level, which is 0
+            // until its very first report is recorded.
             (_, None | Some(Seen::Silent)) if ago.is_none() && status.level == 0 => "never seen",
             (_, Some(Seen::Silent)) => "silent",
             (_, None) if ago.is_none_or(|ago| ago >= SILENT_AFTER_MS) => "silent",

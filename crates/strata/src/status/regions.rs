@@ -8,8 +8,9 @@ use strata_proto::stratapb::StatusResponse;
 use super::store_id;
 use crate::exit::Failure;
 
-/// If some regions have no leader and the cluster has at most this many regions, the totals come
-/// from a region listing, because a listing briefly waits for elections.
+/// The largest number of regions for which the totals may be computed from a region listing. A
+/// listing is preferred while some regions have no leader, because it briefly waits for their
+/// elections.
 const LISTED_MAX: u64 = 2048;
 
 /// Totals over the user regions.
@@ -17,7 +18,8 @@ pub(super) struct Regions {
     pub(super) count: u64,
     pub(super) leaderless: u64,
     pub(super) leaders_by_store: BTreeMap<u64, u64>,
-    /// Whether `leaders_by_store` may include the last leaders of stores that are down.
+    /// Whether `leaders_by_store` may still count regions under a store that led them before it
+    /// went down.
     has_stale_leaders: bool,
 }
 

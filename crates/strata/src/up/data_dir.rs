@@ -201,7 +201,8 @@ fn random_token() -> Result<String, Failure> {
     Ok(hex::encode(bytes))
 }
 
-/// Writes to a temporary file, syncs and renames it, so that a crash leaves the whole record or none.
+/// Writes the record to a temporary file, then syncs and renames that file, so that a crash never
+/// leaves a partial record.
 fn write(dir: &Path, record: &Record) -> std::io::Result<()> {
     std::fs::create_dir_all(dir)?;
     let temporary = dir.join(format!("{FILE}.new"));

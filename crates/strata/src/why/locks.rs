@@ -55,7 +55,7 @@ pub async fn inspect(client: &RawClient, key: &[u8]) -> Inspected {
 }
 
 /// Describes the primary key and remaining TTL of the transaction that started at `holder`. Returns
-/// `None` if it no longer locks `key`, or the lookup fails or times out.
+/// `None` if that transaction no longer locks `key`, or the lookup fails or times out.
 pub async fn describe_holder(
     client: &TxnClient,
     key: &[u8],
@@ -69,8 +69,8 @@ pub async fn describe_holder(
     };
     let describe = async {
         let (primary, own_ms) = lock_of(key).await?;
-        // Report the primary lock's TTL, because heartbeats extend only that lock. If it is not
-        // written yet, use this key's TTL.
+        // Report the primary lock's TTL, because heartbeats extend only that lock. If the primary
+        // lock is not written yet, use the TTL of this key's lock.
         let left_ms = lock_of(&primary).await.map_or(own_ms, |(_, ms)| ms);
         let (primary, left) = (text::show(&primary, hex), seconds(left_ms));
         Some(format!("primary key \"{primary}\", remaining TTL {left}"))

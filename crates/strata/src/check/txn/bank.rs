@@ -238,7 +238,7 @@ impl Bank {
             let key = &self.keys[account];
             let value = txn.get_for_update(key).await?.as_deref().map(unpadded);
             let lock_ts = txn.lock_timestamp(key).map(Timestamp::version);
-            // The checker reports a malformed balance as a wrong read.
+            // Treat a malformed balance as 0 here. The checker later reports it as a wrong read.
             let balance = balance_of(value.as_ref()).unwrap_or(0).wrapping_add(change);
             // The start timestamp makes the value unique.
             let written = format!("{} {balance}", record.start_ts);

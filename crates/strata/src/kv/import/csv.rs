@@ -37,7 +37,7 @@ pub struct Layout {
 /// file.
 ///
 /// # Errors
-/// If no layout fits, or more than one does. The message names the flag that resolves it.
+/// If no layout fits, or more than one does. The message names the flag that the user must specify.
 pub fn layout(
     head: &[u8],
     is_all: bool,

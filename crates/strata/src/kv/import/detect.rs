@@ -1,7 +1,8 @@
 //! Detects the row format of a file from its first bytes.
 //!
-//! A file that would be read differently in another format is rejected before any row is written,
-//! because a wrong guess would store wrong data. The user must then specify the format.
+//! If a file fits several formats and they would yield different rows, it is rejected before any
+//! row is written, because a wrong guess would store wrong data. The user must then specify the
+//! format.
 
 use crate::args::{CsvColumns, Rows};
 use serde_json::Value;
@@ -10,7 +11,7 @@ use serde_json::Value;
 /// the file. Also returns a warning for the user, if any.
 ///
 /// # Errors
-/// If the format is ambiguous. The message names the flag that resolves it.
+/// If the format is ambiguous. The message names the flag that the user must specify.
 pub fn guess(
     by_extension: Option<Rows>,
     head: &[u8],
@@ -146,8 +147,8 @@ fn cells(line: &[u8]) -> impl Iterator<Item = &[u8]> {
 enum Header {
     None,
     Likely,
-    /// The line looks like a header, but may be an exported row, because its key sorts before the
-    /// next row's key.
+    /// The line looks like a header, but its key sorts before the next row's key. Exported rows are
+    /// sorted, so the line may be a row of an export.
     Unlikely,
 }
 
@@ -237,8 +238,8 @@ fn quotes(lines: &[(usize, &[u8])]) -> Option<String> {
                 Quotes::Bare if column == 1 && cell.iter().any(|byte| b",\"".contains(byte)) => {
                     bare = usize::MAX;
                 }
-                // A JSON number or object is no evidence of CSV, because such values commonly
-                // appear alongside JSON strings.
+                // An unquoted JSON number or object is not evidence of CSV, because a TSV file
+                // whose values are JSON commonly mixes such values with quoted JSON strings.
                 Quotes::Bare if column == 1 && serde_json::from_slice::<Value>(cell).is_ok() => {}
                 Quotes::Bare if column == 1 => bare = bare.saturating_add(1),
                 Quotes::Bare => {}

@@ -185,7 +185,7 @@ impl Input {
 }
 
 /// The first bytes of a gzip file (RFC 1952). An exported file cannot be mistaken for gzip, because
-/// it escapes such bytes.
+/// `export` escapes these bytes.
 const GZIP_MAGIC: &[u8] = b"\x1f\x8b\x08";
 /// The byte-order mark in UTF-8.
 const BOM: &[u8] = b"\xef\xbb\xbf";

@@ -1,18 +1,18 @@
 //! `strata kv import`: writes the rows of a file as batches of puts.
 //!
-//! 1. Without `--rows`, the format is detected from the first 64 KiB. A file that would be read
-//!    differently in another format is rejected (`detect`).
+//! 1. Without `--rows`, the format is detected from the first 64 KiB. A file whose format is
+//!    ambiguous is rejected (`detect`).
 //! 2. Rows are parsed in order and collected into a batch, up to a row and size limit. A batch
-//!    never contains a key twice, because its parts are written concurrently and the later row must
-//!    win.
+//!    never contains a key twice: the later row must win, but the parts of a batch are written
+//!    concurrently, in no fixed order.
 //! 3. Each batch is written before the next is read. Puts are idempotent, so a batch with an
 //!    unknown outcome may be retried.
 //! 4. After each batch, the checkpoint file `FILE.strata-import` records how much of the input has
-//!    been written, with a checksum. It is synced and then renamed into place, and is removed when
-//!    the import completes. If it cannot be written, the import continues without it.
+//!    been written, with a checksum. The checkpoint is synced and then renamed into place, and is
+//!    removed when the import completes. If it cannot be written, the import continues without it.
 //!
 //! At an invalid row, the preceding rows are written and checkpointed, and the error names the
-//! line. If the store refuses a batch, it is written row by row to find the offending row.
+//! line. If the store refuses a batch, the batch is retried row by row to find the offending row.
 //!
 //! `--resume` skips the checkpointed part of the file if its checksum still matches. Otherwise
 //! nothing is written.

@@ -76,8 +76,8 @@ fn next_tsv(input: &mut Input, is_guessed: bool, hex: bool) -> Result<Option<Fou
                 let reason = format!("it {}; use --rows csv or --rows tsv", detect::PATH);
                 return Ok(Some((number, Err(reason))));
             }
-            // A file written by `export` never gets here, because it escapes all bytes that are not
-            // valid UTF-8.
+            // A file written by `export` never gets here, because `export` escapes all bytes that
+            // are not valid UTF-8.
             Ok(line) if is_guessed && !hex && std::str::from_utf8(&line).is_err() => {
                 let reason = "it is not UTF-8 text; specify --encoding, or --rows tsv for bytes";
                 return Ok(Some((number, Err(reason.into()))));
