@@ -14,7 +14,8 @@ const SHOWN_KEY_BYTES: usize = 128;
 /// `Undetermined`.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Refusal {
-    /// A region error: most make the client look the region up again and retry.
+    /// A region error. After most of these errors, the client looks up the region again and
+    /// retries.
     Store(Box<strata_raftstore::Error>),
     /// Region 1 cannot be reached, or has not yet made a decision that the call needs. The client
     /// retries.
@@ -26,10 +27,11 @@ pub enum Refusal {
 }
 
 impl Refusal {
-    /// Decides whether the client retries a call that needs a damaged file. Only a read gets an
-    /// abort. A published client would take an aborted write for a certain failure, although an
-    /// earlier attempt may have succeeded. A write therefore gets a region error, which only
-    /// StrataKV's client treats as final.
+    /// Converts the error of a call that needs a damaged file. Unless `is_final` returns true, the
+    /// result is a region error that the client retries. If the failure is final, a read gets an
+    /// abort. A write must not get one: TiKV's published clients would conclude that the write has
+    /// definitely failed, although an earlier attempt may have succeeded. A write therefore gets a
+    /// region error, which only StrataKV's client treats as final.
     pub(crate) fn for_damage(self, is_read: bool, is_final: impl FnOnce() -> bool) -> Self {
         use strata_raftstore::Error::{Damaged, Unreadable};
         let Refusal::Store(error) = self else {

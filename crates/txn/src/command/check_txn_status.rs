@@ -1,8 +1,8 @@
 //! KvCheckTxnStatus: determines a transaction's outcome from its primary key, and rolls the
 //! transaction back if its lock has expired.
 //!
-//! Clients accept exactly three forms of response: live (a TTL and the lock), committed (a commit timestamp), and
-//! rolled back (neither).
+//! Clients accept exactly three kinds of response: live (a TTL and the lock), committed (a commit
+//! timestamp), and rolled back (neither).
 
 use strata_proto::kvrpcpb::{
     Action, CheckTxnStatusRequest, CheckTxnStatusResponse, KeyError, PrimaryMismatch, TxnNotFound,
@@ -38,10 +38,11 @@ fn check_lock(
         Timestamp(request.caller_start_ts),
         Timestamp(request.current_ts),
     );
-    // If this key's lock names another primary, the caller got this key from a leftover pessimistic
-    // lock that names a former primary. Rolling this key back could undo part of a committed
-    // transaction. There is one exception: if this key's lock is pessimistic and the caller is
-    // resolving a prewritten lock, then this key's lock is the leftover.
+    // The caller believes that this key is the primary, but the key's lock names another primary.
+    // Normally this means that the caller followed a leftover pessimistic lock, which still names a
+    // former primary. Rolling this key back could then undo part of a committed transaction. There
+    // is one exception: if this key's lock is pessimistic and the caller is resolving a prewritten
+    // lock, then this key's lock is the leftover, and may be rolled back.
     if lock.primary != key && (request.resolving_pessimistic_lock || !lock.is_pessimistic()) {
         if request.verify_is_primary || !request.resolving_pessimistic_lock {
             let lock_info = Some(lock.into_info(key.clone()));
@@ -69,7 +70,8 @@ fn check_lock(
             return Ok(decided(Action::TtlExpirePessimisticRollback));
         }
         // The caller claims that this async commit has fallen back to two-phase commit. Unless the
-        // caller is a store, have the service verify that before the lock is rolled back.
+        // caller is a store, return the lock to the service, which verifies the claim before the
+        // lock is rolled back.
         if lock.use_async_commit && !request.strata_settles {
             return Err(Error::Unsettled(vec![lock.into_summary(key.clone())]));
         }
@@ -79,8 +81,8 @@ fn check_lock(
     let can_push = lock.min_commit_ts != Timestamp::ZERO && caller_ts != Timestamp::MAX;
     if can_push && lock.min_commit_ts <= caller_ts {
         let pushed = caller_ts.next().max(current_ts);
-        // `min_commit_ts` must increase, because earlier readers rely on its old value. It must
-        // also exceed this reader's timestamp.
+        // `min_commit_ts` must never decrease, because earlier readers rely on the transaction not
+        // committing below its old value. The new value must also exceed this reader's timestamp.
         assert!(
             pushed > lock.min_commit_ts && pushed > caller_ts,
             "a reader at {caller_ts} pushes min_commit_ts from {} to {pushed}",
@@ -117,8 +119,9 @@ fn check_records(
             ..CheckTxnStatusResponse::default()
         }),
         TxnStatus::RolledBack => Ok(decided(Action::NoAction)),
-        // Report the transaction as not found, because the primary's prewrite may still arrive.
-        // That does not apply at or below the safe point, where the prewrite would be rejected.
+        // Report the transaction as not found, because the primary's prewrite may still arrive. If
+        // `start_ts` is at or below the safe point, such a prewrite would be rejected, so this arm
+        // does not apply.
         TxnStatus::NotFound if !request.rollback_if_not_exist && start_ts > safe.txn => {
             let txn_not_found = Some(TxnNotFound {
                 start_ts: start_ts.0,

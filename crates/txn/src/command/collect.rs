@@ -22,13 +22,15 @@ use crate::timestamp::Timestamp;
 const SLICE_RECORDS: usize = 4096;
 /// A slice ends once its deletions have this many bytes.
 const SLICE_BYTES: usize = 64 << 10;
-/// Versions after the safe point that the scan steps over before it seeks to the next key.
+/// Maximum number of a key's versions after the safe point that the scan steps over. If the key has
+/// more, the scan seeks to the next key.
 const NEWER_STEPS_MAX: usize = 16;
 
 /// The progress of a pass over a region.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Pass {
-    /// The engine key before which the pass continues, or `None` for the end of the region.
+    /// The engine key at which the backward scan resumes (exclusive), or `None` to start at the end
+    /// of the region.
     before: Option<Vec<u8>>,
     /// The current key, and its engine key without the timestamp.
     key: Bytes,
@@ -83,9 +85,9 @@ pub(crate) fn collect(
 }
 
 impl Pass {
-    /// Handles the key's next record at or before the safe point, in order of age. Returns false if
-    /// the record is corrupt. The caller then skips the key, because it is unknown which versions
-    /// are hidden.
+    /// Handles one of the key's records at or before the safe point. Records arrive oldest first.
+    /// Returns false if the record is corrupt. The caller then skips the key, because it is unknown
+    /// which versions are hidden.
     fn visit(&mut self, batch: &mut Batch, ts: Timestamp, stored: &[u8]) -> bool {
         let Some(write) = Write::decode(stored) else {
             self.corrupt += 1;

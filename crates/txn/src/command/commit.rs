@@ -1,5 +1,5 @@
-//! KvCommit, the second phase: turns locks into write records. Committing the primary key commits a two-phase
-//! transaction.
+//! KvCommit, the second phase: turns locks into write records. A two-phase transaction is committed
+//! as soon as its primary key is.
 
 use std::ops::ControlFlow::Continue;
 
@@ -80,8 +80,9 @@ pub(crate) fn commit_lock(
 }
 
 /// Removes the pointers that would make reads skip this commit. A pointer leads from a rollback
-/// record directly to the preceding commit. A rollback record can be later than `commit_ts` only if
-/// `commit_ts` predates the prewrite, or if a rollback has a future timestamp.
+/// record directly to the preceding commit. Only rollback records later than `commit_ts` can hide
+/// this commit. Such records exist only if `commit_ts` predates the prewrite, or if a rollback has
+/// a future timestamp.
 fn remove_pointers(
     reader: &Reader<'_>,
     batch: &mut Batch,

@@ -1,10 +1,10 @@
 //! Prevents rollback and resolve requests from breaking a transaction's atomicity.
 //!
 //! Clients can be wrong: they may roll back after a commit with an unknown outcome, or mistake a
-//! leftover pessimistic lock for proof of a rollback. A command therefore resolves a prewritten
-//! lock as requested only if its snapshot shows that outcome at the primary key, or if the command
-//! resolves the primary key in the same batch. Otherwise the command fails and returns the locks.
-//! The service then settles their transactions, that is, determines their real outcomes
+//! leftover pessimistic lock for proof of a rollback. A command therefore commits or rolls back a
+//! prewritten lock in only two cases: its snapshot shows the requested outcome at the primary key,
+//! or it resolves the primary key in the same batch. Otherwise the command fails and returns the
+//! locks. The service then settles their transactions, that is, determines their real outcomes
 //! (`service::settle`).
 
 use std::collections::BTreeMap;

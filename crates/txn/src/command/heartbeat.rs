@@ -1,4 +1,5 @@
-//! KvTxnHeartBeat: extends the TTL of a primary lock, so that others do not roll a long transaction back.
+//! KvTxnHeartBeat: extends the TTL of a primary lock, so that other transactions do not roll back a
+//! long-running transaction.
 
 use bytes::Bytes;
 use strata_proto::kvrpcpb::{KeyError, TxnNotFound};

@@ -72,8 +72,8 @@ pub(crate) fn by_key(reader: &Reader<'_>, key: &[u8]) -> Result<MvccInfo> {
     Ok(info)
 }
 
-/// Returns the first key that a transaction has locked or, failing that, written. This may read the
-/// whole region.
+/// Returns the first key that a transaction has locked. If it holds no lock, returns the first key
+/// that it has written. This may read the whole region.
 pub(crate) fn find_key(reader: &Reader<'_>, start_ts: Timestamp) -> Result<Option<Bytes>> {
     let (span, mut found) = (reader.span(b"", b""), None);
     reader.locks(&span, Direction::Forward, |key, lock| {

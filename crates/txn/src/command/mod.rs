@@ -24,8 +24,8 @@ use crate::error::Result;
 use crate::mvcc::Reader;
 
 /// Enforces the size limit of a response. An oversized response fails instead of being truncated,
-/// because clients would mistake it for complete. The first item is always accepted, so that any
-/// value can be read.
+/// because clients would mistake a truncated response for a complete one. The first item is always
+/// accepted, so that any value can be read.
 pub(crate) struct ResponseSize {
     region_id: u64,
     bytes: usize,

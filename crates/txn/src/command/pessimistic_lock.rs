@@ -1,5 +1,5 @@
-//! KvPessimisticLock: locks keys before the commit, so that their prewrite cannot conflict. Such a lock holds no
-//! value and never blocks a read.
+//! KvPessimisticLock: locks keys before the commit, so that prewriting them later cannot conflict.
+//! Such a lock holds no value and never blocks a read.
 
 use bytes::Bytes;
 use strata_planted::planted;

@@ -8,9 +8,9 @@
 //! * A transaction locks a key only if it has not been rolled back on that key, and no other
 //!   transaction has committed the key since its snapshot or pessimistic lock. A pessimistic client
 //!   may skip this check for some keys, and must then prevent conflicts on them itself.
-//! * A repeated request gets the same timestamps. The client and lock resolvers derive an async
-//!   commit's timestamp independently and must agree, so the response carries exactly the highest
-//!   `min_commit_ts` of the request's locks.
+//! * A repeated request gets the same timestamps. The client derives an async commit's timestamp
+//!   from the responses, while lock resolvers derive it from the locks. Both must get the same
+//!   result, so the response carries exactly the highest `min_commit_ts` of the request's locks.
 
 use bytes::Bytes;
 use prost::Message;
@@ -28,7 +28,8 @@ use crate::mvcc::{
 };
 use crate::timestamp::{SafePoints, Timestamp};
 
-/// Maximum size of the key errors in a response. The client finds the rest when it retries.
+/// Maximum size of the key errors in a response. The client gets the remaining errors when it
+/// retries.
 const ERROR_BYTES_MAX: usize = 1 << 20;
 
 /// A prewrite that has passed its checks.
@@ -37,8 +38,8 @@ pub(crate) struct Staged {
     pub keys: Vec<StagedKey>,
     /// The lowest timestamp at which the staged keys may be committed.
     pub floor: Timestamp,
-    /// The newest commit timestamp of the staged keys. It can be later than the transaction's start
-    /// only if a conflict check was skipped.
+    /// The timestamp of the newest existing commit on any of the staged keys. It can be later than
+    /// the transaction's start only if a conflict check was skipped.
     pub last_commit_ts: Timestamp,
     /// Set if an earlier attempt of this request has left locks: whether all of them use async
     /// commit, and their highest `min_commit_ts`.
@@ -139,9 +140,10 @@ pub(crate) fn check(
 }
 
 /// Returns whether a mutation is a `CheckNotExists` that needs no lock. TiKV's Rust client lists
-/// such a key among the secondary keys of an async commit. A secondary key without a lock means a
-/// rollback, so for that client the key must be locked. The Go client does not list the key. Its
-/// requests are recognized by `max_commit_ts`, which it always sets.
+/// such a key among the secondary keys of an async commit. A resolver that finds a secondary key
+/// without a lock rolls the transaction back, so for that client the key must be locked. The Go
+/// client does not list the key, and needs no lock. The two clients are told apart by
+/// `max_commit_ts`, which the Go client always sets.
 fn only_checks(request: &PrewriteRequest, mutation: &Mutation) -> bool {
     mutation.op() == Op::CheckNotExists && !(request.use_async_commit && request.max_commit_ts == 0)
 }
@@ -234,9 +236,9 @@ impl KeyCheck<'_> {
         }))
     }
 
-    /// Computes [`Lock::pointer_ts`]. The history reaches back only to the last commit. Older
-    /// rollback records may have pointers too, so that commit's timestamp serves as their upper
-    /// bound.
+    /// Computes [`Lock::pointer_ts`]. `history` covers only the records since the key's last
+    /// commit. Rollback records before that commit may have pointers too, so the commit's timestamp
+    /// is used as an upper bound for them.
     fn pointer_ts(&self) -> Timestamp {
         let newest = self.history.pointer_ts.max(self.history.last_commit_ts());
         match newest > self.start_ts() {
@@ -274,9 +276,10 @@ impl KeyCheck<'_> {
                 };
             }
             Some(_) if expects_lock => return lock_is_lost(),
-            // Report the lock with its real TTL. TiKV reports 0 to a pessimistic transaction, which
-            // then rolls the holder back, but that is safe only with TiDB's row locks. Here the
-            // holder may be live, so the service checks for a deadlock instead.
+            // Report the lock with its real TTL. TiKV reports a TTL of 0 to a pessimistic
+            // transaction, which makes that transaction roll back the lock's holder. That is safe
+            // only with TiDB's row locks. Here the holder may be live, so the service checks for a
+            // deadlock instead.
             Some(other) => return Err(locked(other.into_info(key.clone())).into()),
             None => {}
         }
@@ -388,7 +391,8 @@ impl Staged {
                 batch.put_value(&key, lock.start_ts, value);
             }
             if is_one_pc {
-                // `floor` lies above all records of the key, so this overwrites no rollback.
+                // `commit_ts` is at least `floor`, which is later than all records of the key, so
+                // this write cannot overwrite a rollback record.
                 batch.put_write(&key, commit_ts, &Write::commit(lock, false));
                 if replaces_lock {
                     batch.unlock(&key);

@@ -1,4 +1,5 @@
-//! KvResolveLock and KVPessimisticRollback: finish the locks of transactions whose outcome the caller claims to know.
+//! KvResolveLock and KVPessimisticRollback: commit or remove the locks of transactions whose
+//! outcome the caller claims to know.
 //!
 //! A request without keys covers the whole region. It then runs in steps that [`find`] locks and
 //! [`resolve`] them under their latches, so that entries stay small and other commands can run in
@@ -44,9 +45,10 @@ pub(crate) enum Source {
     Store,
     /// A client that may be wrong about the outcome.
     Client,
-    /// A client's GC, which may also wrongly assume that the transactions have ended.
+    /// A client that is running GC. It may be wrong about the outcome, and may also wrongly assume
+    /// that the transactions have ended.
     ClientGc,
-    /// A client that may only read the keys, and must not abort a live transaction.
+    /// A client that has only read permission for the keys. It must not abort a live transaction.
     ReadOnlyClient,
 }
 
@@ -85,8 +87,8 @@ pub(crate) fn find(
     Ok(found)
 }
 
-/// Returns how many of these keys fit in one step and in an entry of `entry_bytes`, but at least
-/// one.
+/// Returns how many of these keys fit both in one step and in a Raft entry of `entry_bytes`. The
+/// first key always counts as fitting.
 pub(crate) fn step_len(keys: &[Bytes], entry_bytes: usize) -> usize {
     let mut bytes = 0;
     let fits = |key: &&Bytes| {

@@ -2,9 +2,9 @@
 //! again.
 //!
 //! A prewrite may still be in flight, so a rollback leaves a record even where there is no lock.
-//! The record is kept until the safe point has passed it, after which the prewrite is rejected as
-//! too old. In a long run of rollback records, some records get a pointer to the preceding commit,
-//! so that reads can skip the run.
+//! The record is kept until the safe point has passed it. From then on, a late prewrite is rejected
+//! as too old. In a long run of rollback records, some records get a pointer to the preceding
+//! commit, so that reads can skip the run.
 
 use bytes::Bytes;
 use strata_planted::planted;
@@ -15,8 +15,8 @@ use crate::error::{Error, Result, locked, shown};
 use crate::mvcc::{Batch, Lock, Reader, TxnStatus, Write};
 use crate::timestamp::{SafePoints, Timestamp};
 
-/// A run of this many rollback records gets a pointer to the preceding commit. Stepping over them
-/// costs about as much as following the pointer.
+/// A run of this many rollback records gets a pointer to the preceding commit. Stepping over this
+/// many records costs about as much as following the pointer.
 const RUN_MAX: usize = 8;
 
 /// Rolls back a transaction on the sorted `keys`.
@@ -42,8 +42,8 @@ pub(crate) fn rollback(
     guard.finish(batch)
 }
 
-/// Rolls back a key whose lock has expired at `current_ts`. Returns the commit timestamp if the transaction is
-/// committed.
+/// Rolls back a transaction on one key, if the key's lock has expired at `current_ts`. If the
+/// transaction has committed, returns its commit timestamp instead.
 pub(crate) fn cleanup(
     reader: &Reader<'_>,
     key: &Bytes,
@@ -103,8 +103,9 @@ fn record_rollback(
     start_ts: Timestamp,
     safe: SafePoints,
 ) -> Result<()> {
-    // Write no record at or before the safe point. GC takes no latches and may be deleting the
-    // record at this timestamp, which a rewrite would bring back.
+    // Write no record at or before the safe point. GC takes no latches, so it may be deleting the
+    // record at this timestamp concurrently. Rewriting that record with a rollback mark would bring
+    // it back.
     if start_ts <= safe.txn && !planted!(RollbackBelowSafePoint) {
         return Ok(());
     }
@@ -137,9 +138,10 @@ fn append_rollback(
         Some(Err(Error::NotCached)) => return Err(Error::NotCached),
         history => history.and_then(Result::ok).unwrap_or_default(),
     };
-    // Write no pointer while another transaction has prewritten the key, because its commit may
-    // land inside the run, where the pointer would hide it. A later prewrite is safe, because it
-    // notes the pointer in its lock's `pointer_ts`.
+    // Write no pointer while another transaction has prewritten the key. That transaction may
+    // commit at a timestamp inside the run, and reads that follow the pointer would skip the
+    // commit. A later prewrite is safe: it records the pointer in its lock's `pointer_ts`, so that
+    // its commit can remove the pointer.
     let may_commit = |lock: Lock| lock.start_ts != start_ts && !lock.is_pessimistic();
     if history.rollbacks >= RUN_MAX && !reader.lock(key)?.is_some_and(may_commit) {
         let newest_ts = history.newest_ts.max(start_ts);

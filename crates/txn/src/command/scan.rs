@@ -24,8 +24,8 @@ pub(crate) struct Scan {
     pub within: Option<KeyRanges>,
 }
 
-/// Returns the first `limit` pairs. A blocking lock replaces its key's value, and counts towards
-/// the limit.
+/// Returns the first `limit` pairs. If a lock blocks the read of a key, the lock is returned in
+/// place of the value, and counts towards the limit.
 pub(crate) fn scan(
     reader: &Reader<'_>,
     scan: &Scan,

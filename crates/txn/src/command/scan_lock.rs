@@ -1,4 +1,4 @@
-//! KvScanLock: the locks of a range up to a start timestamp.
+//! KvScanLock: lists the locks in a range whose start timestamp is at most `max_version`.
 
 use std::ops::ControlFlow::{Break, Continue};
 
@@ -11,7 +11,8 @@ use super::ResponseSize;
 use crate::error::Result;
 use crate::mvcc::Reader;
 
-/// Returns the first locks in `within` that are shown. Other locks do not count towards the limit.
+/// Returns the first locks that lie in `within` and that `is_shown` accepts. Other locks do not
+/// count towards the request's limit.
 pub(crate) fn scan_lock(
     reader: &Reader<'_>,
     request: &ScanLockRequest,

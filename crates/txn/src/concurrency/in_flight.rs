@@ -1,11 +1,11 @@
-//! Tracks `max_ts`, the highest read timestamp, and the in-flight locks, which are computed but not
-//! applied yet. Together they make async commit and 1PC safe.
+//! Tracks `max_ts`, the highest read timestamp, and the in-flight locks, which a prewrite has
+//! prepared but which are not applied yet. Together they make async commit and 1PC safe.
 //!
 //! These modes take their commit timestamp from the store, not from region 1. A read at `T` must
 //! not miss a commit at or before `T`. If the read comes first, it raises `max_ts`, and the
 //! prewrite gets a later timestamp. If the prewrite comes first, it adds its locks to this table,
-//! and the read waits until they are applied. One mutex covers both, so one of the two always comes
-//! first.
+//! and the read waits until they are applied. One mutex protects both `max_ts` and the table, so
+//! either the read or the prewrite always comes first.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -36,8 +36,9 @@ pub(crate) struct InFlight(Arc<Mutex<Table>>);
 struct Table {
     /// The highest timestamp at which this store may have served a read.
     max_ts: Timestamp,
-    /// The in-flight locks, by API, key and prewrite number. A key has two entries only during a
-    /// split, and the prewrite that was sent to the key's former region will then be refused.
+    /// The in-flight locks, by API, key and prewrite number. A key can have two entries only during
+    /// a split. One of them then belongs to a prewrite that was sent to the key's former region,
+    /// and that prewrite will be refused.
     locks: BTreeMap<(Api, Bytes, u64), Arc<Prewrite>>,
     last_number: u64,
 }
@@ -63,7 +64,7 @@ pub(crate) struct Entered {
 pub(crate) struct Blocker {
     pub lock: LockInfo,
     /// Completes when the lock is removed from the table. The result is always an error, because
-    /// the sender is dropped.
+    /// removal is signalled by dropping the sender.
     pub ended: Shared<oneshot::Receiver<()>>,
 }
 
@@ -86,7 +87,8 @@ impl InFlight {
         self.0.lock().max_ts
     }
 
-    /// Raises `max_ts`, and returns one lock of each prewrite that may commit these keys at or before `ts`.
+    /// Raises `max_ts` to `ts`, and returns the locks that the read must wait for: one from each
+    /// prewrite that may commit any of these keys at or before `ts`.
     pub(crate) fn begin_read(
         &self,
         (api, region_id): (Api, u64),
@@ -132,8 +134,8 @@ impl InFlight {
     }
 
     /// Adds a prewrite's locks and computes their `min_commit_ts`, which is at least
-    /// `lock.min_commit_ts`. Only a planted fault passes `stale_max_ts`, which then replaces
-    /// `max_ts`.
+    /// `lock.min_commit_ts`. `stale_max_ts` is set only by a planted fault, and is then used
+    /// instead of `max_ts`.
     pub(crate) fn enter(
         &self,
         (api, region_id): (Api, u64),

@@ -1,8 +1,9 @@
 //! Latches serialize commands that write the same key of a region. They are held from before the
 //! snapshot until the changes are applied.
 //!
-//! A command joins the queues of all its keys in one step, so commands cannot deadlock, and they run in the order of
-//! their arrival. A command on a whole region waits for all earlier commands, and all later ones wait for it.
+//! A command joins the queues of all its keys in one step. Commands therefore cannot deadlock, and
+//! conflicting commands run in the order of their arrival. A command on a whole region waits for
+//! all earlier commands, and all later ones wait for it.
 //!
 //! Each region has its own latch table. That is safe across a split, because a command's changes
 //! are refused if the region's epoch version has changed since the command took its snapshot.
@@ -149,7 +150,8 @@ impl RegionLatches {
                 Some(_) => {}
             }
         }
-        // `may_run` trusts the count, so a wrong one would let two commands write the same key.
+        // `may_run` relies on the `held` count, so a wrong count could let two commands write the
+        // same key concurrently.
         assert_eq!(
             released, command.held,
             "command {ticket} miscounted its latches"

@@ -5,10 +5,10 @@
 //! passes the [`Turn`] on. Every waiter retries even if an earlier one got the lock, because it
 //! then waits for a new holder, and must report that to deadlock detection.
 //!
-//! A client cannot withdraw a lock request, so it sends a rollback instead. The rollback cancels
-//! the request before it queues for the latches, and the request checks for cancellation once it
-//! holds the latches. So either the request fails, or its lock is written before the rollback looks
-//! for that lock.
+//! A client cannot withdraw a lock request, so it sends a rollback instead. The rollback first
+//! marks the request as cancelled, and only then queues for the latches. The request checks for
+//! that mark once it holds the latches. So either the request fails, or its lock is written before
+//! the rollback looks for that lock.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -22,7 +22,8 @@ use strata_proto::deadlock::WaitForEntry;
 use crate::mvcc::Api;
 use crate::timestamp::Timestamp;
 
-/// Maximum number of waiters per store. Further requests fail immediately with the lock.
+/// Maximum number of waiters per store. Further requests do not wait, but fail immediately with an
+/// error that reports the blocking lock.
 const WAITERS_MAX: usize = 16 << 10;
 
 #[derive(Clone, Default)]

@@ -75,7 +75,8 @@ mod tests {
 
     const CELLS: usize = 8;
 
-    /// Cell `n` holds the keys from boundary `n` to boundary `n + 1`.
+    /// Returns the key of boundary `n`. Cell `n` of the model holds the keys from boundary `n` to
+    /// boundary `n + 1`.
     fn boundary(n: usize) -> Bytes {
         match n {
             0 | CELLS => Bytes::new(),

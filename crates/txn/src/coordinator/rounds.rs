@@ -2,8 +2,9 @@
 //!
 //! 1. Begin: the transaction safe point advances to the current time minus the GC life time, or to
 //!    a point that a client has requested. Live transactions and services hold it back.
-//! 2. Complete: once the stores' reports cover all keys, no lock up to that point remains, and the
-//!    GC safe point advances to it.
+//! 2. Complete: the stores report the ranges in which they have resolved all locks up to the
+//!    transaction safe point. Once these ranges cover all keys, the GC safe point advances to that
+//!    point.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -52,7 +53,8 @@ pub(super) struct Rounds {
     options: GcOptions,
     started: Duration,
     safe: SafePoints,
-    /// The ranges resolved in the round at `safe.txn`.
+    /// The key ranges whose locks the stores have resolved in the current round, that is, up to
+    /// `safe.txn`.
     resolved: Coverage,
     opened: Duration,
     attempted: Option<Duration>,
@@ -133,8 +135,8 @@ impl Rounds {
     }
 
     /// Records a safe point that a client has requested. The point may be very recent, so it takes
-    /// effect only once the stores have had time to report the transactions that were live at the
-    /// request.
+    /// effect only after a delay. This gives the stores time to report the transactions that were
+    /// live when the request was made.
     fn note_request(&mut self, now: Duration, point: u64) {
         let (counted, waiting) = &mut self.requested;
         if let Some((due, _)) = waiting.take_if(|(_, from)| now >= *from) {

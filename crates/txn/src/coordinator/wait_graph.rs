@@ -58,7 +58,8 @@ impl WaitGraph {
         let back = std::iter::successors(reached_by.get(&to), |entry| reached_by.get(&entry.txn));
         let mut path: Vec<WaitForEntry> = back.map(|entry| (*entry).clone()).collect();
         path.reverse();
-        // A false deadlock would abort a transaction that could have committed.
+        // Check the chain, because reporting a false deadlock would abort a transaction that could
+        // have committed.
         if let (Some(first), Some(last)) = (path.first(), path.last()) {
             assert_eq!(
                 (first.txn, last.wait_for_txn),
