@@ -1,4 +1,4 @@
-//! What transactions need from the node around them.
+//! The interface through which the transaction layer uses its node.
 
 use std::future::{Future, poll_fn};
 use std::pin::pin;
@@ -77,8 +77,8 @@ pub trait Host: Send + Sync + 'static {
         deadline: Duration,
     ) -> BoxFuture<'_, Result<CoordinateResponse, String>>;
 
-    /// Looks up the region that holds a key, given in the format of region boundaries, and its
-    /// leader. Both may be stale.
+    /// Looks up the region that holds a key, and that region's leader. The key must be in the
+    /// format of region boundaries. The returned region and leader may be stale.
     fn locate(&self, boundary: Bytes, deadline: Duration) -> BoxFuture<'_, Option<(Region, Peer)>>;
 
     /// Sends KvCheckTxnStatus, KvCheckSecondaryLocks or KvDeleteRange to a store, which may be this

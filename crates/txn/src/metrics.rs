@@ -2,7 +2,8 @@
 
 use strata_raftstore::Counter;
 
-/// Counters since the store started. They count requests, of which a transaction may send several.
+/// Counters since the store started. They count requests rather than transactions, and one
+/// transaction may send several requests.
 #[derive(Debug, Default)]
 pub struct TxnMetrics {
     /// Prewrites that committed their transaction in one phase.
@@ -21,7 +22,7 @@ pub struct TxnMetrics {
     pub lock_wait_micros: Counter,
     /// Lock waits that timed out.
     pub lock_wait_timeouts: Counter,
-    /// Lock waits that would have closed a cycle.
+    /// Lock waits that were refused because they would have caused a deadlock.
     pub deadlocks: Counter,
     /// Reads that waited for an in-flight lock.
     pub in_flight_waits: Counter,

@@ -98,7 +98,8 @@ impl Salvage<'_> {
             }
             state => return Ok(matches!(state, KeyState::Committed)),
         };
-        // An async commit has succeeded once all its keys have async commit locks.
+        // An async commit transaction counts as committed once all its keys hold its async commit
+        // locks.
         let (mut all_prewritten, mut is_lost) = (true, false);
         for key in &primary.secondaries {
             match self.state(key, lock.start_ts)? {

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-/// Bits of the counter within a millisecond.
+/// Number of bits in the logical part, which counts timestamps within one millisecond.
 const LOGICAL_BITS: u32 = 18;
 
 /// Milliseconds since 1970, shifted left by 18 bits, plus a counter.
@@ -52,7 +52,7 @@ pub struct SafePoints {
     /// Transactions that started at or before this point can no longer acquire locks, so rolling
     /// them back needs no rollback record.
     pub txn: Timestamp,
-    /// Versions that only reads before this point could see may be deleted. Never greater than
-    /// `txn`.
+    /// GC may delete versions that are visible only to reads before this point. This point is never
+    /// greater than `txn`.
     pub gc: Timestamp,
 }

@@ -1,4 +1,5 @@
-//! The transactions that send heartbeats to this store. They hold the safe point back.
+//! Tracks the transactions that send heartbeats to this store. The safe point must not pass their
+//! start timestamps.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,13 +15,14 @@ const HOLD_MAX: Duration = Duration::from_secs(120);
 /// Maximum number of tracked transactions. The oldest ones are kept.
 const TRANSACTIONS_MAX: usize = 64 << 10;
 
-/// Until when each transaction counts as live, by start timestamp.
+/// Maps each transaction's start timestamp to the time until which it counts as live.
 #[derive(Default)]
 pub(crate) struct LiveTransactions(Mutex<BTreeMap<Timestamp, Duration>>);
 
 impl LiveTransactions {
     /// Records a heartbeat. `recent_ts` is any timestamp from region 1, and serves as the current
-    /// time. If it is stale, the transaction merely counts as live for longer.
+    /// time. A stale `recent_ts` is harmless: it only makes the transaction count as live for
+    /// longer.
     pub(crate) fn on_heartbeat(
         &self,
         now: Duration,
@@ -34,8 +36,9 @@ impl LiveTransactions {
             .saturating_add(ttl_ms)
             .saturating_sub(recent_ts.physical_ms());
         let mut live = self.0.lock();
-        // Add two report intervals to the TTL. The next heartbeat may go to a new leader, whose
-        // store must report the transaction before this store stops doing so.
+        // Add two report intervals to the TTL. The next heartbeat may go to a new leader on another
+        // store, so this store must keep reporting the transaction until that store has reported
+        // it.
         let hold = Duration::from_millis(left_ms) + options.report_interval() * 2;
         live.insert(start_ts, now + hold.min(HOLD_MAX));
         if live.len() > TRANSACTIONS_MAX {
@@ -43,7 +46,7 @@ impl LiveTransactions {
         }
     }
 
-    /// Returns the oldest live transaction that the safe point has not passed.
+    /// Returns the start timestamp of the oldest live transaction that started after `safe_point`.
     pub(crate) fn oldest(&self, now: Duration, safe_point: Timestamp) -> Option<Timestamp> {
         let mut live = self.0.lock();
         live.retain(|start_ts, until| *until > now && *start_ts > safe_point);

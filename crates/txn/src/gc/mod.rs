@@ -2,8 +2,8 @@
 //!
 //! * Report: the store sends its progress and its oldest live transaction to region 1, and learns
 //!   the safe points.
-//! * Resolve: while a round is open, the store resolves the older locks of each region that it
-//!   leads (`resolve`).
+//! * Resolve: while a round is open, the store resolves the locks up to the transaction safe point
+//!   in each region that it leads (`resolve`).
 //! * Collect: the store deletes the versions that are hidden at the GC safe point, through the Raft
 //!   log. A compaction filter would be cheaper, but the data engine has no WAL, so log replay after
 //!   a crash would see data that depends on what the filter had dropped.
@@ -49,7 +49,8 @@ const REPORTED_RANGES_MAX: usize = 4096;
 /// Settings of garbage collection.
 #[derive(Clone, Copy, Debug)]
 pub struct GcOptions {
-    /// How long old versions stay readable, and transactions without heartbeats may run.
+    /// How long old versions stay readable. It also limits how long a transaction may run without
+    /// heartbeats.
     pub life_time: Duration,
 }
 
@@ -66,8 +67,8 @@ impl GcOptions {
         (self.life_time / 360).clamp(Duration::from_millis(200), Duration::from_secs(30))
     }
 
-    /// Time between two searches for expired locks. It is 15 seconds, which leaves a client time to
-    /// send its first heartbeat. It is shorter if the GC life time is below a minute.
+    /// Time between two searches for expired locks. The usual 15 seconds give a client time to send
+    /// its first heartbeat. The interval is shorter if the GC life time is below a minute.
     #[must_use]
     pub fn sweep_interval(self) -> Duration {
         (self.life_time / 4).clamp(Duration::from_millis(200), Duration::from_secs(15))
@@ -189,8 +190,8 @@ impl TxnService {
             true => progress.lock().round,
             false => self.safe_points().gc,
         };
-        // This omits a region whose leader has not synced with region 1 in its term yet. Resolving
-        // the next round's locks will sync it.
+        // The list omits regions whose leader has not synchronized with region 1 in its current
+        // term. Such a leader synchronizes when it resolves locks in the next round.
         let due = match safe_point() {
             Timestamp::ZERO => Vec::new(),
             safe_point => self.synced.with_garbage(safe_point),
@@ -211,8 +212,8 @@ impl TxnService {
             }
             self.metrics.gc_passes.increment();
             for api in Api::ALL {
-                // After a failure, pretend that a record at timestamp 0 was kept, so that the pass
-                // is repeated.
+                // After a failure, act as if the pass had kept a record with timestamp 0. The
+                // region then still counts as having garbage, so the pass is repeated.
                 let kept = self
                     .collect_region(region_id, api, safe_point)
                     .await

@@ -18,7 +18,8 @@ pub(super) struct Pace {
 }
 
 impl Pace {
-    /// Creates a pace at which this many regions take at most three quarters of a round.
+    /// Chooses a pace at which the given number of regions is visited within three quarters of the
+    /// time between GC rounds.
     pub(super) fn new(host: &dyn Host, options: GcOptions, regions: usize) -> Self {
         let batches = (options.round_interval() * 3 / 4).as_millis() / BATCH_TIME.as_millis();
         Pace {

@@ -1,4 +1,5 @@
-//! Resolves a region's locks up to the transaction safe point, as a client would, but regardless of their TTL.
+//! Resolves a region's locks up to the transaction safe point, as a client would, except that the
+//! locks' TTLs are ignored.
 //!
 //! A resolved range stays free of such locks, because every later leader learns the safe point
 //! before it serves requests, and rejects locks up to that point.
@@ -24,8 +25,9 @@ impl TxnService {
         safe_point: Timestamp,
     ) -> Result<(Bytes, Bytes)> {
         let target = |api| Target::local(region_id, api, self.host.now() + STEP_TIME);
-        // Latch the whole region as a barrier. This waits for commands that were checked against an
-        // earlier safe point, because they hold their latches until their locks are applied.
+        // Latch the whole region as a barrier. Commands that were checked against an earlier safe
+        // point may still be writing locks. They hold their latches until those locks are applied,
+        // so the barrier waits for them.
         let region = match planted!(RoundWithoutBarrier) {
             true => self.snapshot(&target(Api::V1)).await?.store.region,
             false => {

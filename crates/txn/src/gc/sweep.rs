@@ -1,10 +1,11 @@
-//! Resolves abandoned locks soon after they expire, so that they do not slow reads down until a GC round.
+//! Resolves abandoned locks soon after they expire, because they would otherwise slow reads down
+//! until a GC round removes them.
 //!
-//! A leader searches a region for locks once per term and range, and afterwards only while the
-//! region may hold locks. If it finds a transaction in two consecutive searches, it resolves it
-//! as a reader would, by comparing the primary lock's TTL with a fresh timestamp. Waiting for the
-//! second search means that a short transaction is never checked, and that a long transaction has
-//! had time for its first heartbeat.
+//! A leader searches a region for locks once after each election or change of the region's range,
+//! and afterwards only while the region may hold locks. If two consecutive searches find the same
+//! transaction, the leader resolves that transaction's locks as a reader would: it compares the
+//! primary lock's TTL with a fresh timestamp. Waiting for the second search means that a short
+//! transaction is never checked, and that a long transaction has had time for its first heartbeat.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -26,8 +27,9 @@ use crate::timestamp::Timestamp;
 /// Maximum number of transactions that a region remembers between searches. Further transactions
 /// are checked as soon as they are first seen.
 const TRANSACTIONS_MAX: usize = 4096;
-/// Maximum number of regions searched at once, and of transactions settled at once in each. A
-/// transaction whose records are unreachable takes seconds to fail, and must not delay the others.
+/// Maximum number of regions searched at once, and of transactions settled at once in each region.
+/// The work is concurrent because a transaction whose records are unreachable takes seconds to
+/// fail, and must not delay the others.
 const CONCURRENT_REGIONS: usize = 8;
 const CONCURRENT_TRANSACTIONS: usize = 64;
 
@@ -177,7 +179,7 @@ impl TxnService {
             api: target.api,
             safe: self.safe_points(),
         };
-        // Skip corrupt locks, which GC rounds report.
+        // Skip corrupt locks. GC rounds report them, so the sweep does not need to.
         self.compute(
             &snapshot,
             ReadClass::Scan,

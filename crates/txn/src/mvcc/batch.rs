@@ -15,7 +15,7 @@ pub(crate) struct Batch {
     pub bytes: usize,
     /// Whether the batch writes a lock. If so, the region is later searched for abandoned locks.
     pub adds_locks: bool,
-    /// Keys whose locks are removed: their waiters are woken.
+    /// The keys whose locks the batch removes. Requests that wait for these locks are woken.
     pub unlocked: Vec<Bytes>,
     /// The lowest timestamp of a new write record. GC has work in the region once the safe point
     /// reaches this timestamp.

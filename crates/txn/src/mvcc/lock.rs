@@ -22,16 +22,18 @@ pub(crate) struct Lock {
     /// Nonzero in a pessimistic transaction.
     pub for_update_ts: Timestamp,
     pub txn_size: u64,
-    /// The transaction commits at or after this timestamp. If zero, readers cannot push it.
+    /// The transaction commits at or after this timestamp. Readers can push this timestamp forward,
+    /// unless it is zero.
     pub min_commit_ts: Timestamp,
     pub use_async_commit: bool,
-    /// The other keys, in the primary lock of an async commit.
+    /// The transaction's other keys. Set only in the primary lock of an async commit.
     pub secondaries: Vec<Bytes>,
     /// See [`Write::last_change_ts`](super::Write::last_change_ts).
     pub last_change_ts: Option<Timestamp>,
-    /// An upper bound on the timestamps of the key's rollback records that have a pointer and are
-    /// later than `start_ts`. A pointer lets reads skip to the preceding commit, so a commit below
-    /// this bound must remove the pointers that would hide it.
+    /// An upper bound on the timestamps of the key's rollback records that are later than
+    /// `start_ts` and have a pointer. A pointer lets reads skip from a rollback record to the
+    /// preceding commit. If this lock commits below the bound, reads could skip the new commit, so
+    /// the commit must remove the pointers that lead past it.
     pub pointer_ts: Timestamp,
 }
 
@@ -39,7 +41,7 @@ pub(crate) struct Lock {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ReadAt {
     pub ts: Timestamp,
-    /// Read committed: locks do not block.
+    /// Whether locks never block the read, as under read committed isolation.
     pub ignores_locks: bool,
     /// Start timestamps of transactions that are rolled back, or commit after `ts`. Ascending.
     pub resolved: Vec<u64>,

@@ -26,7 +26,7 @@ pub(crate) struct Span {
 }
 
 impl Span {
-    /// Shrinks the span to the part that a scan reaches after all versions of `key`.
+    /// Shrinks the span to the part that remains once a scan has passed all versions of `key`.
     pub(crate) fn skip_past(&mut self, key: &[u8], direction: Direction) {
         match direction {
             Direction::Forward => self.start = after_versions(key),
@@ -86,8 +86,8 @@ pub(crate) struct Reader<'a> {
     /// Whether the cluster level allows new rollback records to carry a pointer to the preceding
     /// commit.
     pub writes_pointers: bool,
-    /// How many more records scans may visit. After that they fail with `NotCached`, which moves
-    /// the command to a reader thread.
+    /// How many more records scans may visit. At zero, a scan fails with `NotCached`, and the
+    /// command is run again on a reader thread.
     steps_left: Cell<usize>,
 }
 
@@ -325,7 +325,7 @@ impl<'a> Reader<'a> {
         Ok(status)
     }
 
-    /// Returns the value after a put, or `None` after a deletion.
+    /// Returns the value that a put record has written, or `None` for a deletion record.
     pub(crate) fn value_of(&self, key: &[u8], write: Write) -> Result<Option<Bytes>> {
         match write.has_long_value() {
             true => self.long_value(key, write.start_ts).map(Some),

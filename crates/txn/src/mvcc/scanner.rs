@@ -1,8 +1,8 @@
-//! Finds the version of each key in a span that a read sees. Locks are the caller's concern.
+//! Finds the version of each key in a span that a read sees. The caller must check for locks.
 //!
 //! Stepping to the next record is much cheaper than a seek. So the scanner steps through the
-//! versions of a key, and seeks past the key only if it has many. After a run of N consecutive keys
-//! with many versions, a forward scan finds the next N keys by seeking alone.
+//! versions of a key, and seeks past the key only if the key has many versions. After a run of N
+//! consecutive keys with many versions, a forward scan finds the next N keys by seeking alone.
 
 use std::ops::ControlFlow::{self, Break, Continue};
 
@@ -16,8 +16,8 @@ use crate::timestamp::Timestamp;
 
 /// Stepping over this many versions costs about as much as a seek.
 const STEPS_MAX: usize = 16;
-/// After this many consecutive keys with more than `STEPS_MAX` versions, the scanner stops
-/// stepping.
+/// After this many consecutive keys with more than `STEPS_MAX` versions, the scanner switches from
+/// stepping to seeking.
 const RUN_MIN: usize = 4;
 /// Maximum number of keys that the scanner finds by seeking before it tries stepping again.
 const SOUGHT_MAX: usize = 64;
@@ -109,7 +109,8 @@ fn seek_versions(
     let mut flow = Continue(());
     reader.seek_writes(&span.clone(), |prefix, commit_ts, stored| {
         if prefix != span.start {
-            // A new key. The previous key is finished, or has no version that the read can see.
+            // The scan has reached a new key. The previous key has either been handled, or has no
+            // version that the read can see.
             prefix.clone_into(&mut span.start);
             let Some(left) = keys.checked_sub(1) else {
                 return Ok(None);

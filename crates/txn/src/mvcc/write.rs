@@ -1,6 +1,6 @@
 //! Write records: commits and rollbacks.
 //!
-//! Scans decode one per version, so the format is fixed instead of protobuf:
+//! A scan decodes a record for every version, so records use a fixed layout instead of protobuf:
 //!
 //! | bytes | content |
 //! |---|---|
@@ -37,13 +37,14 @@ pub(crate) struct Write {
     /// The value of a put, or `None` if the value is long and stored separately.
     pub short_value: Option<Bytes>,
     /// Whether this commit record also stands for the rollback of the transaction that *started* at
-    /// this commit timestamp. Async commit and 1PC compute their commit timestamps, so a commit and
-    /// a rollback can have the same engine key.
+    /// this commit timestamp. Async commit and 1PC compute their commit timestamps, which may
+    /// therefore equal another transaction's start timestamp. The commit and the rollback then have
+    /// the same engine key.
     pub has_overlapped_rollback: bool,
-    /// Where a read can jump to skip a run of records that change nothing. In a `Lock` record, this
-    /// is the commit timestamp of the last put or deletion, or zero. In a rollback record, it is
-    /// called the *pointer*, and is the timestamp of the last record that is not a rollback. Only
-    /// some rollbacks in a run have a pointer.
+    /// The timestamp to which a read can jump in order to skip a run of records that change
+    /// nothing. In a `Lock` record, this is the commit timestamp of the last put or deletion, or
+    /// zero. In a rollback record, it is called the *pointer*, and is the timestamp of the last
+    /// record that is not a rollback. Only some rollbacks in a run have a pointer.
     pub last_change_ts: Option<Timestamp>,
 }
 

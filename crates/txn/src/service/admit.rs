@@ -17,7 +17,8 @@ use crate::mvcc::{Api, ReadAt};
 use crate::timestamp::Timestamp;
 
 /// If the cluster has more raw API v1 data than this, only an operator can set the API v1 mode to
-/// transactional. That mode rules out splits between raw keys that share their first eight bytes.
+/// transactional. The reason is that this mode prevents splits between raw keys that share their
+/// first eight bytes.
 pub const RAW_V1_BYTES_MAX: u64 = 64 << 20;
 /// Polling interval while a request waits for region 1 to raise the cluster level or set the API v1
 /// mode.
@@ -46,7 +47,7 @@ pub(crate) struct Target {
     pub header: RequestHeader,
     pub api: Api,
     pub call: Call,
-    /// The keys to which the caller is limited, if any.
+    /// The grants that limit which keys the caller may use, or `None` if there is no limit.
     pub grants: Option<Grants>,
     /// The read options, without a timestamp.
     pub read: ReadAt,
@@ -140,8 +141,9 @@ impl TxnService {
         })
     }
 
-    /// Waits until the cluster level supports transactions. A new or just upgraded cluster gets
-    /// there within moments, so the error is permanent only if a store runs an earlier version.
+    /// Waits until the cluster level supports transactions. A new or just upgraded cluster reaches
+    /// that level quickly, so a timeout returns a retryable error. The error is permanent only if a
+    /// store runs an earlier version.
     async fn await_level(&self, deadline: Duration) -> Result<()> {
         let until = deadline.min(self.host.now() + DECISION_WAIT);
         if let Some(store_id) = self.host.outdated_store(until).await {
@@ -161,8 +163,8 @@ impl TxnService {
     }
 
     /// Ensures that the API v1 mode is transactional before an API v1 record is written, and asks
-    /// region 1 to set the mode if necessary. This mode rules out region boundaries that are not
-    /// encoded keys.
+    /// region 1 to set the mode if necessary. In this mode, every region boundary must be an
+    /// encoded key.
     pub(super) async fn await_transactional_keys(&self, target: &Target) -> Result<()> {
         let is_decided = || self.host.v1_use() != Version1Use::Undecided;
         if target.api == Api::V2 {
@@ -202,7 +204,8 @@ impl TxnService {
     }
 
     /// Checks a key that does not exist yet against the current size limit. Existing keys are
-    /// exempt, because the limit may have been lowered and their transactions must still finish.
+    /// exempt, because the limit may have been lowered since they were written, and transactions
+    /// that use them must still be able to finish.
     pub(super) fn check_new_key(&self, api: Api, key: &[u8]) -> Result<()> {
         self.check_size(key, self.options.max_key_bytes)?;
         self.check_key(api, key)

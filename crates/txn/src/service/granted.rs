@@ -1,9 +1,10 @@
 //! Runs the commands of a client that may use only the keys of its grants.
 //!
-//! A client resolves the locks that it meets, which takes it to each key that a lock names. A lock
-//! is **hidden** from a client unless the client may write all those keys. That applies to
-//! transactions that span grants, which only administrators can start, and to every lock that a
-//! read-only user meets. The store deals with a hidden lock itself, as the client would have:
+//! To resolve a lock, a client must access each key that the lock names. A lock is **hidden** from
+//! a client unless the client may write all those keys. Two kinds of locks are therefore hidden:
+//! the locks of transactions that span grants (only administrators can start these), and every lock
+//! that a read-only user encounters. The store handles a hidden lock on the client's behalf. What
+//! happens to the client's command depends on the state of the lock's transaction:
 //!
 //! | command | the transaction has ended or expired | it is alive |
 //! |---|---|---|
@@ -11,7 +12,8 @@
 //! | prewrite, lock request | gets a region error, and the client retries | gets a write conflict |
 //! | status check of an async commit | is repeated | sees the lock of a two-phase commit |
 //!
-//! A write does not wait, because its transaction may hold a lock that the other one needs.
+//! A write does not wait, because its transaction may hold a lock that the hidden lock's
+//! transaction needs.
 //!
 //! Invariants
 //! * No response names a key outside the grants.
@@ -31,7 +33,7 @@ use crate::timestamp::Timestamp;
 
 /// How long a read waits for a hidden lock. The client then gets a region error, and retries.
 const HIDDEN_LOCK_WAIT: Duration = Duration::from_secs(3);
-/// Minimum and maximum pause between the attempts of such a read.
+/// Minimum and maximum pause between the attempts of a read that waits for a hidden lock.
 const PAUSE_MIN: Duration = Duration::from_millis(1);
 const PAUSE_MAX: Duration = Duration::from_millis(100);
 
@@ -62,7 +64,8 @@ impl TxnService {
                 if !grants.writable.contains(&check.primary_key) {
                     let current_ts = self.current_ts(&own_target().await?).await?;
                     check.current_ts = check.current_ts.min(current_ts.0);
-                    // This store cannot tell whether the primary key's prewrite is still in flight.
+                    // Do not let this caller force a rollback, because this store cannot tell
+                    // whether the primary key's prewrite is still in flight.
                     (check.rollback_if_not_exist, check.force_sync_commit) = (false, false);
                 }
             } else if !is_read(&request) {
@@ -105,8 +108,8 @@ impl TxnService {
         result
     }
 
-    /// Resolves the locks whose transactions have ended or expired. Returns one lock of each other
-    /// transaction.
+    /// Resolves the locks whose transactions have ended or expired. Returns one lock of each
+    /// transaction that is still alive.
     async fn settle_hidden(
         &self,
         target: &Target,
@@ -122,8 +125,8 @@ impl TxnService {
         Ok(alive)
     }
 
-    /// Makes live transactions commit after a read's timestamp, so that the read can ignore their
-    /// locks. Returns whether that has succeeded for all of them.
+    /// Pushes the `min_commit_ts` of live transactions past a read's timestamp, so that the read
+    /// can ignore their locks. Returns whether all of them were pushed.
     async fn push(&self, target: &Target, alive: &[LockInfo], read: &mut Request) -> Result<bool> {
         let caller_start_ts = match read {
             Request::Get(get) => get.version,
@@ -149,7 +152,8 @@ impl TxnService {
     }
 }
 
-/// Returns the part of a write conflict that a command knows, if it is one that acquires locks.
+/// Returns a write conflict with only the fields that the request determines, or `None` if the
+/// command acquires no locks.
 fn conflict_of(request: &Request) -> Option<WriteConflict> {
     let (start_ts, primary, for_update_ts) = match request {
         Request::Prewrite(of) => (of.start_version, &of.primary_lock, of.for_update_ts),
@@ -207,8 +211,8 @@ fn hidden_locks(grants: &Grants, result: &mut Result<Response>) -> Vec<LockInfo>
 
 /// Removes the keys outside the grants from a result.
 fn conceal(grants: &Grants, result: &mut Result<Response>) {
-    // A client that acts on such a lock cannot do harm, because the store verifies every outcome
-    // at the real primary key (`command::guard`).
+    // A concealed lock may name a false primary key. A client that acts on it cannot do harm,
+    // because the store verifies every outcome at the real primary key (`command::guard`).
     let conceal_lock = |lock: &mut LockInfo| {
         if is_hidden(grants, lock) {
             (lock.use_async_commit, lock.secondaries) = (false, Vec::new());
@@ -231,7 +235,8 @@ fn conceal(grants: &Grants, result: &mut Result<Response>) {
     match result {
         Ok(Response::CheckTxnStatus(status)) => status.lock_info.iter_mut().for_each(conceal_lock),
         Ok(Response::CheckSecondaryLocks(check)) => check.locks.iter_mut().for_each(conceal_lock),
-        // The reason may name a key of another transaction, whose region did not respond.
+        // Replace the reason, because it may name another transaction's key if that key's region
+        // did not respond.
         Err(Error::Refused(Refusal::Unavailable(reason))) => {
             *reason = "the command is waiting for a lock or for region 1: try again".to_owned();
         }

@@ -1,11 +1,11 @@
 //! Acquires and waits for pessimistic locks, and detects deadlocks, including those between
 //! commits.
 //!
-//! A woken waiter retries inside the store instead of returning an error, which TiKV's Rust client
-//! would not retry. However, a lock may be granted this way only if the caller is certainly still
-//! waiting. The Go client cannot cancel a command on its stream, and does not always roll back
-//! after abandoning a command. A streamed request therefore gets a `locked` error when it is woken,
-//! and the client retries.
+//! When a waiting request is woken, the store retries it instead of returning an error, because
+//! TiKV's Rust client would not retry after that error. However, a lock may be granted this way
+//! only if the caller is certainly still waiting. The Go client cannot cancel a command on its
+//! stream, and does not always roll back after abandoning a command. A streamed request therefore
+//! gets a `locked` error when it is woken, and the client retries.
 
 use std::hash::{DefaultHasher, Hasher};
 use std::pin::pin;
@@ -54,8 +54,8 @@ impl TxnService {
                 "fair locking is not supported: only the normal wake_up_mode is supported",
             ));
         }
-        // Reject unknown operations. The protocol's shared locks are among them, because our
-        // protobuf definitions omit that `Op`.
+        // Reject unknown operations. This also rejects TiKV's shared locks, because StrataKV's
+        // protobuf definitions omit their `Op`.
         if let Some(mutation) = request
             .mutations
             .iter()
@@ -97,8 +97,8 @@ impl TxnService {
     }
 
     /// Cancels a transaction's pending lock requests that have a `for_update_ts` of at most `up_to`
-    /// and include any of the sorted `keys`. Empty `keys` stand for the whole region. Returns
-    /// whether a request was cancelled.
+    /// and include any of the sorted `keys`. If `keys` is empty, requests for any key of the region
+    /// match. Returns whether a request was cancelled.
     pub(super) fn cancel_lock_requests(
         &self,
         target: &Target,
@@ -141,8 +141,8 @@ impl TxnService {
         let (mut turn, mut released): (Option<Turn>, Option<LockInfo>) = (None, None);
         loop {
             let latched = self.latch_keys(target, keys, request.encoded_len()).await?;
-            // This request holds the latches, so wake the next waiter, which queues for them behind
-            // it.
+            // Wake the next waiter only after this request has the latches, so that the next waiter
+            // queues behind this request.
             drop(turn.take());
             if ticket.is_cancelled() {
                 let conflict = WriteConflict {
@@ -218,8 +218,9 @@ impl TxnService {
                 )
                 .await;
                 *reported = Some(entry.clone());
-                // Stop waiting for deadlock detection when woken. Region 1 may be slow, and later
-                // waiters are blocked until this request takes its turn.
+                // If this request is woken, stop waiting for the result of deadlock detection.
+                // Region 1 may be slow, and later waiters are blocked until this request takes its
+                // turn.
                 match select(pin!(self.detect_deadlock(entry, until)), &mut wait.woken).await {
                     Either::Left((detected, _)) => detected?,
                     Either::Right((turn, _)) => woken = Some(turn),
@@ -239,8 +240,8 @@ impl TxnService {
         }
     }
 
-    /// Reports a wait to region 1, and fails if it closes a cycle. If region 1 is unreachable, the
-    /// wait simply times out.
+    /// Reports a wait to region 1, and fails if the wait would cause a deadlock. If region 1 is
+    /// unreachable, the wait simply times out.
     async fn detect_deadlock(&self, entry: WaitForEntry, until: Duration) -> Result<()> {
         let response = self
             .host
@@ -266,20 +267,20 @@ impl TxnService {
         .into())
     }
 
-    /// Detects deadlocks that involve a blocked prewrite. If only locks block a prewrite, its
-    /// client keeps retrying while heartbeats keep its own locks alive, so it can deadlock like a
-    /// lock request. The wait is therefore reported to region 1, where it later expires. A prewrite
-    /// that closes a cycle gets a write conflict instead of the locks, because clients expect no
-    /// deadlock error from a commit.
+    /// Detects deadlocks that involve a blocked prewrite. If a prewrite fails only because of other
+    /// transactions' locks, the client keeps retrying it, and keeps its own locks alive with
+    /// heartbeats. A prewrite can therefore deadlock like a lock request, so its wait is reported
+    /// to region 1, where the entry later expires. A prewrite that closes a cycle gets a write
+    /// conflict instead of the locks, because clients expect no deadlock error from a commit.
     pub(super) async fn break_commit_deadlock(
         &self,
         target: &Target,
         request: &PrewriteRequest,
         errors: Vec<KeyError>,
     ) -> Vec<KeyError> {
-        // Report only waits that can deadlock. An optimistic 1PC holds no lock. Other optimistic
-        // commits abort instead of waiting for a younger transaction, and reporting such a wait
-        // could make the younger transaction fail too.
+        // Report only waits that can deadlock. An optimistic 1PC cannot deadlock, because it holds
+        // no lock. Any other optimistic commit aborts if a younger transaction blocks it. Reporting
+        // that as a wait could make the younger transaction fail too.
         let waits_for = |lock: &LockInfo| {
             request.for_update_ts != 0
                 || (!request.try_one_pc && lock.lock_version < request.start_version)
@@ -287,8 +288,8 @@ impl TxnService {
         let waits = errors
             .iter()
             .all(|error| error.locked.as_ref().is_some_and(waits_for));
-        // Reporting one wait is enough: the client reaches the other locks once this one is
-        // released.
+        // Reporting one wait is enough: once this lock is released, the client's retry runs into
+        // the next lock.
         let Some(lock) = errors[0].locked.as_ref().filter(|_| waits) else {
             return errors;
         };

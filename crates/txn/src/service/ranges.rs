@@ -1,4 +1,4 @@
-//! Commands on many keys that the request does not list: resolving locks and deleting ranges.
+//! Commands that affect many keys without listing them: lock resolution and range deletion.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -50,8 +50,8 @@ impl TxnService {
         let has_rolled_back = self
             .resolve(target, request.keys, resolutions, source, current_ts)
             .await?;
-        // Fail if a client asked for a commit but the transaction was rolled back. Other callers,
-        // which are GC and clients that ask for a rollback, only need the locks to be gone.
+        // Fail if a client asked for a commit but the transaction was rolled back. The other
+        // callers (GC, and clients that ask for a rollback) only need the locks to be gone.
         if has_rolled_back && source == Source::Client && request.commit_version != 0 {
             return Err(Error::abort(format!(
                 "transaction {} cannot be committed: it is rolled back",
@@ -84,8 +84,8 @@ impl TxnService {
     }
 
     /// Resolves the locks of these keys, or of the whole region if `keys` is empty. A failure may
-    /// leave some of them resolved. Returns whether the store had to determine a transaction's
-    /// outcome, and found or caused a rollback.
+    /// leave some of them resolved. Returns true if the store had to determine a transaction's
+    /// outcome itself, and that outcome was a rollback.
     async fn resolve(
         &self,
         target: &Target,
@@ -127,8 +127,8 @@ impl TxnService {
         Ok(has_rolled_back)
     }
 
-    /// Like [`TxnService::resolve_keys`], but ignores the caller's outcomes and time unless it may
-    /// write all keys.
+    /// Like [`TxnService::resolve_keys`], but trusts the caller only if it may write all of `keys`.
+    /// Otherwise the outcomes and the current timestamp that the caller has sent are ignored.
     async fn resolve_for_caller(
         &self,
         target: &Target,

@@ -285,8 +285,8 @@ impl TxnService {
     }
 }
 
-/// Fails if a scan starts outside its region in such a way that it would silently skip keys. The
-/// scan's end needs no check, because it is clipped to the region.
+/// Fails if a scan starts outside its region and would therefore silently skip keys. The scan's end
+/// needs no check, because it is clipped to the region.
 fn check_scan_start(region: &Region, first: &Bytes, direction: Direction) -> Result<()> {
     let encoded = memcomparable::encode(first);
     let skips_keys = match direction {

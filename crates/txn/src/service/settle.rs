@@ -1,10 +1,10 @@
 //! Settles the transaction of a lock: makes its outcome final, and then resolves the lock accordingly.
 //!
 //! The primary key decides the outcome. If the primary key holds an async commit lock, the
-//! secondary keys decide instead. These keys may be on other stores. Merely reading them would race
-//! with the commit, so the check also rolls an undecided transaction back on those keys. GC settles
-//! abandoned locks this way. So do rollback and resolve requests, for the locks that
-//! `command::guard` defers.
+//! secondary keys decide instead. These keys may be on other stores. A check that only read these
+//! keys would race with the commit, so the check also rolls the transaction back on them if it is
+//! still undecided. GC settles abandoned locks this way. Rollback and resolve requests also settle
+//! a lock if `command::guard` defers the decision on it.
 //!
 //! Invariants
 //! * No latch is held while another key is checked, because the check may need that latch: the
@@ -46,9 +46,10 @@ pub(crate) fn groups(locks: &mut [LockInfo]) -> impl Iterator<Item = &[LockInfo]
 }
 
 impl TxnService {
-    /// Like [`TxnService::write_keys`], for a command that may fail with `Error::Unsettled`. The
-    /// outcomes of those transactions are then determined, with expiry judged at `current_ts`, and
-    /// the command is repeated. Also returns whether any of these outcomes was a rollback.
+    /// Like [`TxnService::write_keys`], for a command that may fail with `Error::Unsettled`. After
+    /// that error, this function determines the outcomes of the unsettled transactions, judging
+    /// expiry at `current_ts`, and repeats the command. Also returns whether any of these outcomes
+    /// was a rollback.
     pub(super) async fn write_settled<T: Send + 'static>(
         &self,
         target: &Target,
@@ -78,9 +79,9 @@ impl TxnService {
         }
     }
 
-    /// Determines the outcome of the transaction that holds `group`, one of the [`groups`], and
-    /// resolves these locks accordingly. Returns `None` and changes nothing if the transaction is
-    /// alive at `current_ts`. Each step gets its deadline from `target`.
+    /// Determines the outcome of the transaction that holds the locks in `group`, and resolves them
+    /// accordingly. `group` must come from [`groups`]. Returns `None` and changes nothing if the
+    /// transaction is alive at `current_ts`. Each step gets its deadline from `target`.
     pub(crate) fn settle<'a>(
         &'a self,
         group: &'a [LockInfo],
@@ -115,9 +116,9 @@ impl TxnService {
         if !is_pessimistic(lock) {
             return self.outcome(lock, current_ts, target).await;
         }
-        // Release pessimistic locks once the transaction has ended, whatever its outcome, because
-        // they may name a former primary key. Locks that the transaction has since acquired with a
-        // newer `for_update_ts` stay.
+        // Once the transaction has ended, release its pessimistic locks whatever the outcome is,
+        // because the primary key that they name may be out of date. Locks that the transaction has
+        // since acquired with a newer `for_update_ts` stay.
         let newest = group.iter().map(|lock| lock.lock_for_update_ts).max();
         let release = Resolution::Release(Timestamp(newest.unwrap_or_default()));
         let has_ended =
@@ -139,8 +140,8 @@ impl TxnService {
             primary_key: lock.primary_lock.clone(),
             lock_ts: lock.lock_version,
             current_ts: current_ts.0,
-            // Roll back a missing primary lock only once this lock has expired. Until then, the
-            // request that locks the primary key may still be in flight.
+            // If the primary lock is missing, roll the transaction back only once `lock` has
+            // expired. Until then, the request that locks the primary key may still be in flight.
             rollback_if_not_exist: has_expired(lock),
             resolving_pessimistic_lock: is_pessimistic(lock),
             verify_is_primary: true,
@@ -166,7 +167,8 @@ impl TxnService {
             None if status.lock_info.is_some() => Ok(None),
             None => Ok(Some(resolution_of(status.commit_version))),
             Some(error) if error.txn_not_found.is_some() => Ok(None),
-            // The key that the lock names is not a primary key, so nothing can commit this lock.
+            // The key that this lock names as its primary is not the transaction's primary key, so
+            // nothing can commit this lock.
             Some(error) if error.primary_mismatch.is_some() => {
                 Ok(has_expired(lock).then_some(Resolution::Rollback))
             }
@@ -203,8 +205,8 @@ impl TxnService {
         now + CALL_TIME.min(target.deadline().saturating_sub(now) * 3 / 4)
     }
 
-    /// Decides an async commit from its secondary keys. Returns `None` if it has fallen back to
-    /// two-phase commit, so that the primary key decides.
+    /// Decides an async commit from its secondary keys. Returns `None` if the transaction has
+    /// fallen back to two-phase commit, in which case the primary key decides.
     async fn async_outcome(
         &self,
         mut primary: LockInfo,

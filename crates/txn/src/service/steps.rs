@@ -32,8 +32,8 @@ const LATCHED_KEYS_MAX: usize = 1024;
 pub(crate) struct Snapshot {
     pub store: RegionSnapshot,
     pub api: Api,
-    /// The safe points. They are read after the snapshot is taken, so the snapshot lacks no version
-    /// that is visible at the GC safe point.
+    /// The safe points. They are read after the snapshot is taken, so the snapshot still contains
+    /// every version that is visible at this GC safe point.
     pub safe: SafePoints,
 }
 

@@ -2,8 +2,8 @@
 //!
 //! A region's new leader does not know which reads earlier leaders have served, nor which safe
 //! points they have acted on. So before it serves requests, it synchronizes with region 1, using a
-//! request sent after its election. The same holds for a leader whose region has absorbed another,
-//! so it synchronizes again whenever its range has changed.
+//! request sent after its election. After a merge, a leader lacks the same knowledge about the
+//! absorbed region, so a leader also synchronizes whenever its range has changed.
 
 use std::collections::BTreeMap;
 use std::pin::pin;
@@ -24,7 +24,8 @@ use crate::host::within;
 use crate::timestamp::{SafePoints, Timestamp};
 
 /// How far a client's timestamp may be ahead of the newest one that the store has seen. A timestamp
-/// far in the future would raise `max_ts`, and make later async commits invisible until then.
+/// far in the future would raise `max_ts`, and make later async commits invisible until region 1's
+/// timestamps reach that value.
 const AHEAD_MS_MAX: u64 = 1000;
 /// Maximum wait for region 1. The client then retries.
 const SYNC_TIME: Duration = Duration::from_secs(3);
@@ -45,8 +46,8 @@ pub(crate) struct Synced {
 struct State {
     newest_ts: Timestamp,
     safe: SafePoints,
-    /// The regions whose leader on this store has synchronized with region 1. GC removes the
-    /// regions that this store no longer leads.
+    /// The regions whose leader on this store has synchronized with region 1. The GC loop removes a
+    /// region's entry once this store no longer leads the region.
     regions: BTreeMap<u64, Led>,
     /// No region has garbage while the GC safe point is before this timestamp.
     garbage_from: Timestamp,
@@ -138,8 +139,8 @@ impl TxnService {
         }
     }
 
-    /// Synchronizes with region 1, unless the region's leader has already done so in the snapshot's
-    /// term and for its range. Returns the safe points.
+    /// Synchronizes with region 1, unless the region's leader has already done so with the same
+    /// term and key range as in the snapshot. Returns the safe points.
     pub(super) async fn sync_leader(
         &self,
         target: &Target,
@@ -210,8 +211,8 @@ impl TxnService {
     }
 
     /// Like [`TxnService::sync`], but fails with a region error once this store no longer leads the
-    /// target. A client retries at the same store if region 1 is unavailable, so an isolated store
-    /// would otherwise keep its clients until the network heals.
+    /// target. If the error only said that region 1 is unavailable, the client would retry at the
+    /// same store. It would then be stuck on an isolated store until the network heals.
     async fn sync_while_leading(&self, target: &Target) -> Result<()> {
         let mut sync = pin!(self.sync(target.deadline()));
         loop {

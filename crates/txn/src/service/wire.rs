@@ -17,8 +17,8 @@ pub struct Refused {
 }
 
 impl Refused {
-    /// Builds the response for the client. `convert` turns the refusal into a region error, or else
-    /// into the text of an `abort`.
+    /// Builds the response for the client. `convert` turns the refusal into either a region error
+    /// or the message of an `abort` error.
     pub fn into_response(
         self,
         convert: impl FnOnce(Refusal) -> Result<errorpb::Error, String>,

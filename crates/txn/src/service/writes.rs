@@ -56,9 +56,9 @@ impl TxnService {
             staged => staged?,
         };
         // If the conflict check was skipped, the key's last commit may have a computed timestamp
-        // that region 1 has not reached yet. Make region 1 allocate a timestamp first. Otherwise
-        // this transaction's commit could be invisible to the next transaction or, with two-phase
-        // commit, overwrite that last commit.
+        // that is ahead of all timestamps that region 1 has allocated. In that case, make region 1
+        // allocate a timestamp first. Otherwise this transaction's commit could be invisible to the
+        // next transaction or, with two-phase commit, overwrite that last commit.
         if staged.last_commit_ts > read_ts && staged.last_commit_ts > self.synced.newest_ts() {
             self.current_ts(target).await?;
         }
@@ -250,8 +250,9 @@ impl TxnService {
         if request.current_ts == u64::MAX && !request.strata_settles {
             request.current_ts = self.gc_expiry_ts(target, start_ts).await?.0;
             is_gc = request.current_ts != u64::MAX;
-            // Do not let a client's GC roll back a missing primary lock. Its prewrite may be in
-            // flight, and without the lock this store does not know the TTL.
+            // Do not let a client's GC roll back a transaction whose primary lock is missing. The
+            // primary key's prewrite may be in flight, and without the lock this store does not
+            // know the TTL.
             request.rollback_if_not_exist &= !is_gc || request.resolving_pessimistic_lock;
         }
         let current_ts = Timestamp(request.current_ts);

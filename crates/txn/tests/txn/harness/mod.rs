@@ -369,7 +369,7 @@ impl Cluster {
         self.advance(gc.round_interval() + 10 * gc.report_interval());
     }
 
-    /// Requests a safe point from the running GC, and waits until GC has reached it.
+    /// Asks the running GC to advance to a safe point, and waits until it has.
     #[track_caller]
     pub fn collect(&self, safe_point: u64) {
         self.state().gc.requested = safe_point;
@@ -406,7 +406,7 @@ fn matches(pattern: &str, text: &str) -> bool {
     let Some((head, tail)) = pattern.split_once("...") else {
         return pattern == text;
     };
-    // The wildcard stays within its line, so that it cannot hide further results.
+    // A wildcard never matches a line break, so that it cannot hide unexpected lines of output.
     text.strip_prefix(head).is_some_and(|rest| {
         let line_end = rest.find('\n').unwrap_or(rest.len());
         (0..=line_end).any(|skipped| rest.get(skipped..).is_some_and(|rest| matches(tail, rest)))

@@ -1,9 +1,9 @@
 //! The fake environment of the services: regions, one engine for all replicas, region 1 and the
 //! clock.
 //!
-//! It provides the guarantees of `strata_raftstore::Changes`: changes are proposed only in the term
-//! of their snapshot and before their deadline, and are applied only if the region's epoch version
-//! is unchanged.
+//! The fake provides the guarantees of `strata_raftstore::Changes`: changes are proposed only in
+//! the term of their snapshot and before their deadline, and are applied only if the region's epoch
+//! version is unchanged.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -282,7 +282,7 @@ impl World {
         Ok(())
     }
 
-    /// Applies changes, unless an election since their proposal has discarded them.
+    /// Applies proposed changes, unless an election has discarded the proposal in the meantime.
     fn apply(
         &self,
         store_id: u64,

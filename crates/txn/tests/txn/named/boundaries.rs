@@ -2,8 +2,8 @@
 
 use crate::harness::Cluster;
 
-/// Runs `steps` three times, with `TS` at 19, 20 and 21, or with `MS` at 99, 100 and 101. The last
-/// step must produce the corresponding output.
+/// Runs `steps` three times, replacing `TS` with 19, 20 and 21, or `MS` with 99, 100 and 101. In
+/// each run, the last step must produce the output that is expected for that value.
 #[track_caller]
 fn around(steps: &str, outputs: [&str; 3]) {
     for (offset, output) in outputs.into_iter().enumerate() {

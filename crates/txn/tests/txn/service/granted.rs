@@ -1,11 +1,11 @@
-//! A client sees only the keys of its grants, and the store settles the locks that name others.
+//! A client sees only the keys of its grants, and the store settles the locks that name other keys.
 //!
 //! Each client here may use the keys that start with `n`. The key `a` lies on another store.
 
 use crate::harness::{Cluster, ms};
 
 const SPANNING: &str = "prewrite 10 a=1\nprewrite 10 n=1 --primary=a";
-/// An async commit whose primary key is granted.
+/// An async commit whose primary key the client may use, but whose secondary key it may not.
 const ASYNC: &str = "prewrite 10 n=1 --async --secondaries=a --min-commit=15 => ok min_commit=15
                      prewrite 10 a=1 --async --primary=n --min-commit=20 => ok min_commit=20";
 
@@ -16,7 +16,7 @@ fn cluster(setup: &str) -> Cluster {
 }
 
 #[test]
-fn scans_skip_other_keys_and_their_locks_without_ending_early() {
+fn scans_skip_keys_and_locks_outside_the_grants_without_ending_early() {
     let cluster = Cluster::new();
     cluster.script(
         "write 1 2 a=1 n1=2 o1=3 o2=4 p1=5 p2=6 q=7
@@ -67,7 +67,7 @@ fn read_waits_for_a_live_hidden_lock_and_then_asks_for_a_retry() {
 }
 
 #[test]
-fn read_passes_a_hidden_lock_whose_commit_it_can_push() {
+fn read_ignores_a_hidden_lock_after_pushing_its_min_commit_ts() {
     cluster(
         "write 1 2 n=0
          prewrite 10 a=1 --min-commit=11
@@ -140,7 +140,7 @@ fn read_only_client_resolves_expired_locks_but_aborts_no_live_transaction() {
 }
 
 #[test]
-fn commands_without_keys_leave_other_grants_alone() {
+fn commands_without_a_key_list_affect_only_granted_keys() {
     let cluster = cluster("lock 10 n\nlock 10 o\nlock 20 p");
     let waiter = cluster.start("lock 10 p --primary=o --wait=0");
     for command in ["unlock 10", "resolve 10 0", "resolve 0 0 --txns=10:0"] {

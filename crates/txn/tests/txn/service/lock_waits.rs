@@ -102,7 +102,7 @@ fn wait_is_limited_by_its_timeout_its_deadline_and_one_second() {
 }
 
 #[test]
-fn losing_to_another_waiter_does_not_extend_the_wait() {
+fn losing_the_lock_to_another_waiter_does_not_extend_the_timeout() {
     let cluster = Cluster::new();
     cluster.script("lock 10 a");
     let [winner, loser] = [20, 30].map(|ts| cluster.start(&format!("lock {ts} a --wait=0")));

@@ -67,7 +67,7 @@ fn requested_safe_point_reaches_both_stores() {
 }
 
 #[test]
-fn a_service_holds_the_safe_point_until_it_expires() {
+fn service_safe_point_holds_gc_back_until_it_expires() {
     let cluster = Cluster::new();
     cluster.state().gc.services.push(ServiceSafePoint {
         id: "backup".into(),
@@ -342,8 +342,9 @@ fn gc_round_commits_an_async_primary_at_its_secondarys_commit_ts() {
     cluster.script("batch_get 40 a b --commit-ts => a=1 commit=20, b=1 commit=20");
 }
 
-/// After a read slightly ahead of region 1, an async commit that falls back to two phases can give
-/// its later locks a `min_commit_ts` above the eventual commit timestamp.
+/// A read at a timestamp slightly ahead of region 1 raises the `min_commit_ts` of the locks that an
+/// async commit writes afterwards. If the transaction then falls back to two-phase commit, its
+/// commit timestamp can be below that `min_commit_ts`.
 #[test]
 fn gc_round_commits_a_secondary_lock_even_below_its_min_commit_ts() {
     let cluster = Cluster::new();

@@ -141,7 +141,7 @@ fn timestamp_raises_max_ts_only_after_it_is_validated() {
 }
 
 /// Here each timestamp from region 1 is only one higher than the last, as happens after a failover
-/// while its timestamps are ahead of its clock.
+/// of region 1, until the new leader's clock catches up with the timestamps.
 #[test]
 fn commit_without_a_conflict_check_is_visible_at_the_next_timestamp() {
     for unchecked in ["--for-update=START --actions=skip", "--skip-check"] {

@@ -25,7 +25,8 @@ fn get_reads_only_one_of_100_000_versions() {
 
 #[test]
 fn scan_steps_over_short_histories_and_seeks_past_long_ones() {
-    // A run of seeks may end early, so one more seek confirms the end of the range.
+    // A run of seeks may stop before the end of the range, so the scanner needs one more seek to
+    // confirm that no key is left.
     for (versions, seeks_max, records_max) in
         [(1, 2, 20), (10, 2, 200), (1000, 3 + 2 * 20, 18 * 20)]
     {
