@@ -32,7 +32,8 @@ impl Default for Recorder {
 
 impl Recorder {
     /// Creates a recorder for tests, which assumes that a failed write was not executed unless its
-    /// error is [`Error::Unknown`]. The default recorder also allows for an unusable response.
+    /// error is [`Error::Unknown`]. The default recorder also treats the outcome as unknown if the
+    /// response was malformed or too large.
     pub fn strict() -> Self {
         Self {
             is_strict: true,
@@ -114,7 +115,8 @@ impl Recorder {
                 }
                 self.responses.fetch_add(1, Ordering::Relaxed);
             }
-            // A failed write to several regions may have been executed in some of them.
+            // Keep a failed write to several regions in the history, because some of the regions
+            // may have executed it.
             Err(error) if !writes || (ids.len() == 1 && self.changed_nothing(error)) => {
                 ids.into_iter().for_each(|id| history.retract(id));
             }

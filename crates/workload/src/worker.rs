@@ -1,8 +1,9 @@
-//! One client, which draws operations, runs them and records them.
+//! One client, which picks random operations, runs them and records them.
 //!
 //! Operations work on groups of keys. The keys of a group are in ascending order and in one region,
 //! and no other key lies between them. A scan, a batch or a range deletion is therefore one atomic
-//! step in each group that it touches, and also covers the keys that it found absent.
+//! step in each group that it touches, and that step includes the keys that the operation found
+//! absent.
 
 use crate::Recorder;
 use bytes::Bytes;
