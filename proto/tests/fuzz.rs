@@ -1,11 +1,11 @@
 //! Fuzzes the decoding of every message that is read from the network or from disk.
 //!
-//! The test generates its own corpus. It discovers a message's fields by trial, because unknown
-//! fields disappear when the message is re-encoded. It then builds an example with every field set,
-//! several levels deep.
+//! The test generates its own corpus. It discovers a message's fields by trying each field number:
+//! a field exists if it survives decoding and re-encoding. It then builds an example with every
+//! field set, several levels deep.
 //!
 //! For any input, decoding must terminate, use memory proportional to the input regardless of the
-//! lengths that it claims, and either fail or return a message that survives a round trip.
+//! lengths that the input declares, and either fail or return a message that survives a round trip.
 
 use prost::Message;
 use strata_fuzz::memory::{CountingAllocator, peak_of};
@@ -149,7 +149,6 @@ fn fuzz<M: Message + Default + PartialEq>(name: &str) {
     }
 }
 
-/// The generated examples include deeply nested fields.
 #[test]
 fn generated_examples_include_deeply_nested_fields() {
     let encoded = wire::write(&example::<raft_serverpb::RaftMessage>(
