@@ -1,6 +1,6 @@
 //! Freezes a node while the Rust or Python `tikv-client` is in use. Whenever these clients connect,
-//! they call the first listed member other than the scheduler's leader, and wait for its response
-//! without a timeout.
+//! they pick the first member in the list that is not the scheduler's leader, call it, and wait for
+//! its response without a timeout.
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
@@ -15,8 +15,8 @@ async fn transfer(cluster: &Cluster, region_id: u64, to: u64) {
     eventually("a transfer", || admin.transfer_leader(region_id, to)).await;
 }
 
-/// Starts a cluster in which node 2 leads the scheduler, and the node that will freeze leads the
-/// region of the keys `key-*`.
+/// Starts a cluster in which node 2 leads the scheduler, and in which the node to be frozen leads
+/// the region of the keys `key-*`.
 pub async fn prepare() -> Cluster {
     let cluster = Cluster::start().await;
     for id in cluster.ids() {

@@ -3,7 +3,8 @@
 //!
 //! Each client has a test program that writes the keys `key-0000` to `key-3999`. The program also
 //! has a bank workload on the keys `account-00` to `account-39`, in which several tellers transfer
-//! money and an auditor checks the total. The program reports when all of them have made progress.
+//! money and an auditor checks the total. The program reports when every teller and the auditor
+//! have made progress.
 
 use strata_storage::memcomparable;
 use strata_tests::{Cluster, ClusterOptions, eventually, is_soak};
@@ -16,8 +17,8 @@ pub async fn for_calls() -> Cluster {
     // Let requests wait longer for a leader. Otherwise the Rust client would use up its retries
     // while a new region elects one.
     let options = ClusterOptions::default().with("STRATA_SERVER_PARK_TIME", "10s");
-    // This GC life time exceeds every test transaction, but is short enough for GC to react to a
-    // client's request within seconds.
+    // This GC life time is longer than any test transaction runs, but is short enough for GC to
+    // react to a client's request within seconds.
     let options = options.with("STRATA_GC_LIFE_TIME", "3m");
     let cluster = Cluster::start_with(options.stable()).await;
     for key in ["key-1000", "key-2000", "key-3000"] {
@@ -28,8 +29,8 @@ pub async fn for_calls() -> Cluster {
 
 /// Starts a cluster in which the accounts initially span two regions.
 pub async fn for_bank() -> Cluster {
-    // Make an election last longer than a region lookup waits for a leader, so that clients get to
-    // see a region without one.
+    // Make an election take longer than the time for which a region lookup waits for a leader, so
+    // that clients encounter regions without a leader.
     let options = ClusterOptions::default().with("STRATA_RAFT_ELECTION_TICKS", 15);
     let cluster = Cluster::start_with(options).await;
     split(&cluster, "account-20").await;

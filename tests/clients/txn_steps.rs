@@ -110,8 +110,9 @@ impl<'a> Steps<'a> {
         assert_eq!(call!(self, keys[0], kv_commit, request()).error, None);
     }
 
-    /// Leaves behind a pessimistic lock that expires immediately and is its own primary. A client
-    /// leaves such a lock if it abandons its transaction's first lock request.
+    /// Leaves behind a pessimistic lock that expires immediately and names its own key as the
+    /// primary key. A client leaves such a lock if it abandons its transaction's first lock
+    /// request.
     pub async fn leave_pessimistic_lock(&self, key: &str) {
         let for_update_ts = self.now().await;
         let request = || kvrpcpb::PessimisticLockRequest {

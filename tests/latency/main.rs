@@ -140,8 +140,8 @@ async fn overloaded_cluster_refuses_excess_writes_and_keeps_latency_bounded() {
 /// Measures how long small writes stall while values of the maximum size are written. Returns the
 /// highest latency of a small write, and the limit that this latency must not exceed.
 ///
-/// The limit is [`STALL_MAX`]. On a busy machine it rises to 120% of the time that a small and a
-/// large write take in total when each kind runs alone.
+/// The limit is [`STALL_MAX`]. On a busy machine it rises to 120% of the sum of two latencies, each
+/// measured without the other kind of write: that of a small write and that of a large write.
 async fn stall_of_small_clients(cluster: &mut Cluster) -> (Duration, Duration) {
     const SMALL_CLIENTS: usize = 255;
     const SECONDS: u64 = 3;

@@ -15,7 +15,8 @@
 //! second, and waits while the test is writing the state. The test picks the time of a rate change
 //! only after it has blocked readers. A reader that saw the old state therefore read the real time
 //! before the change, and for such a time the old and the new state give the same result. The state
-//! remembers only one earlier rate, so a reader that missed several changes starts over.
+//! remembers only one earlier rate, so a reader retries if the rate has changed several times since
+//! it read the real time.
 
 use crate::shim::compile;
 use nix::time::{ClockId, clock_gettime};

@@ -3,8 +3,8 @@
 //! The library is compiled once with the system's C compiler, kept next to the test binaries, and
 //! loaded into nodes with `LD_PRELOAD`. For each `fdatasync` and `fsync`, it appends a line to the
 //! file that `STRATA_SYNC_LOG` names. The line holds the call, the file's length when the sync
-//! began (which is then durable), and the file's path. The line is written before the call returns,
-//! so no acknowledged write depends on an unrecorded sync.
+//! began (the sync makes that many bytes durable), and the file's path. The line is written before
+//! the call returns, so no acknowledged write depends on an unrecorded sync.
 //!
 //! Files of the Raft engine `log` (`raft/*.log`) are preallocated and reused, so their length says
 //! nothing about their content. For these files, the line instead holds the offset at which the
@@ -16,8 +16,8 @@
 //! Both take effect after the real sync has completed.
 //!
 //! `STRATA_SYNC_KILL_AT=N` kills the process before its Nth sync. If `STRATA_SYNC_KILL_THREAD`
-//! names a thread, only syncs of the data engine are counted, and counting starts when that thread
-//! first performs one.
+//! names a thread, only syncs of the data engine are counted, and counting starts with that
+//! thread's first sync of the data engine.
 //!
 //! `STRATA_SYNC_SNAPSHOT_STALL` names a file. For as long as that file exists, syncs of snapshot
 //! files of 24 MiB or more block.

@@ -32,9 +32,9 @@ impl Splits {
         Self::begin(endpoints, pause, seed, false).await
     }
 
-    /// Like [`Splits::start`], but each round first merges a region that was split off earlier, so
-    /// that clients have had time to cache it. A round counts as one split, and only if its merge
-    /// succeeded too.
+    /// Like [`Splits::start`], but each round also merges a region before it splits one. The merged
+    /// region was split off in an earlier round, so clients have had time to cache it. A round
+    /// counts as one split, provided that both its merge and its split succeeded.
     pub async fn with_merges(endpoints: Vec<String>, pause: Duration, seed: u64) -> Self {
         Self::begin(endpoints, pause, seed, true).await
     }
@@ -151,7 +151,7 @@ async fn change_regions(
     if let Some(region_id) = to_merge {
         match client.admin().merge_region(*region_id, |_| {}).await {
             // Either an earlier attempt has merged the region, or the scheduler does not know it
-            // yet. The round does not count, because it proves no merge.
+            // yet. The round does not count, because there is no proof that a merge happened.
             Err(error) if error.to_string().contains("does not exist") => {
                 *region_id = split_one(client, random).await?;
                 return Err(error.to_string());

@@ -71,7 +71,7 @@ async fn rolling_upgrade_from_the_first_release_works_under_load() {
     let load = Load::start(&cluster.endpoints(), LoadOptions::default()).await;
     load.wait_for(200).await;
     let client = cluster.client().await;
-    // Write enough data to need a split long before all nodes support splits.
+    // Write enough data that a region needs a split, although not all nodes support splits yet.
     let mut random = ChaCha8Rng::seed_from_u64(1);
     for n in 0..64 {
         let mut value = vec![0; 32 << 10];
@@ -119,8 +119,8 @@ async fn rolling_upgrade_from_the_first_release_works_under_load() {
     })
     .await;
 
-    // Downgrading a node must fail at startup, because the old binary could not apply the newer
-    // entries that are replayed after a crash.
+    // A downgraded node must refuse to start. After a crash it would have to replay entries of the
+    // newer version, which the old binary cannot apply.
     cluster.kill(3);
     cluster.spec_mut(3).binary = Some(released());
     cluster.start_node(3);

@@ -69,7 +69,7 @@ fn start(program: &Path, name: &str, what: &str, cluster: &Cluster) -> ClientPro
     let mut command = Command::new(program);
     command.arg(what).args(cluster.endpoints());
     if !is_soak() {
-        // Five times the default retry budget, so that exhausting it means a hang.
+        // Allow five times the default retry budget, so that only a hang can exhaust it.
         command.env("BACKOFF_WEIGHT", "10");
     }
     if cluster.security.is_some() {
@@ -108,8 +108,8 @@ async fn progress(load: &mut ClientProgram) {
     load.wait_for_line("under load").await;
 }
 
-/// Holds the program between its writes and its reads until a region has been split, and then waits
-/// for its calls to succeed.
+/// Pauses the program between its writes and its reads until a region has been split, and then
+/// waits for its calls to succeed.
 async fn calls_across_a_split(calls: &mut ClientProgram, splits: &Splits) {
     calls.wait_for_line("written").await;
     splits.wait_for(1).await;

@@ -91,7 +91,7 @@ async fn go_client_misuse_does_not_harm_transactions() {
     }
 }
 
-/// Each user runs one program on its prefix, and one in its keyspace.
+/// Each user runs two programs: one on the user's key prefix, and one in the user's keyspace.
 #[tokio::test]
 async fn go_applications_share_a_cluster_while_a_node_restarts() {
     if !has_tools("Go", &["go"]) {

@@ -1,8 +1,9 @@
 //! Runs the official Java client against a real cluster: every raw call, transactions, and a load
 //! that must see no errors while nodes are restarted and killed.
 //!
-//! No test uses all of the client's default timeouts, which a failover can exceed. The load allows
-//! 60 s for a call, and only `make soak` keeps the default timeout for each attempt.
+//! A failover can exceed the client's default timeouts, so every test raises at least one of them.
+//! The load allows 60 s for a call, and only `make soak` keeps the default timeout for each
+//! attempt.
 //!
 //! The programs are in `src/`. `Example.java` is the README's example.
 
@@ -23,9 +24,9 @@ use strata_tests::{
 const REGIONS: u64 = 50;
 
 /// Timeouts that outlast a stalled process. By default the client resends a request after 200 ms,
-/// fails it after 2 s, and considers a store dead if a health check takes 100 ms. The first value
-/// cannot be much larger: the client retries a dead scheduler for twice that time before it tries
-/// another node.
+/// fails it after 2 s, and considers a store dead if a health check takes 100 ms. The timeout for a
+/// resend cannot be raised much further, because the client retries a dead scheduler for twice that
+/// time before it tries another node.
 const LONG_TIMEOUTS: [&str; 8] = [
     "-Dtikv.grpc.timeout_in_ms=3000ms",
     "-Dtikv.grpc.forward_timeout_in_ms=3000ms",
@@ -117,8 +118,8 @@ async fn cluster_of_many_regions(options: ClusterOptions) -> (Cluster, Splits) {
     (cluster, splits)
 }
 
-/// Holds the program between its writes and its reads until a region has been split, and then waits
-/// for its calls to succeed.
+/// Pauses the program between its writes and its reads until a region has been split, and then
+/// waits for its calls to succeed.
 async fn calls_across_a_split(calls: &mut ClientProgram, splits: &Splits) {
     calls.wait_for_line("written").await;
     splits.wait_for(1).await;
@@ -305,7 +306,7 @@ async fn java_bank_keeps_its_total_while_regions_split_and_a_node_restarts() {
     .await;
 }
 
-/// Covers only prefixes, because the client cannot name a keyspace.
+/// Tests only grants on key prefixes, because the Java client cannot select a keyspace.
 #[tokio::test]
 async fn java_applications_share_a_cluster_while_a_node_restarts() {
     let _lock = ClientProgram::lock("java");

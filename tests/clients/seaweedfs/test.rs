@@ -16,7 +16,8 @@ use strata_tests::{
 };
 
 const FILES_PER_STEP: usize = 200;
-/// A filer reads this key at startup without its `keyPrefix`, and exits if that fails.
+/// A filer reads this key at startup, without prepending its `keyPrefix`, and exits if the read
+/// fails.
 const STORE_ID_KEY: &str = "filer.store.id";
 /// The flags for all ports that `weed server` listens on. The first port serves files over HTTP.
 const PORT_FLAGS: [&str; 6] = [
@@ -225,8 +226,8 @@ async fn two_filers_share_a_cluster_as_two_users_while_a_node_restarts() {
     write(FILES_PER_STEP / 2..FILES_PER_STEP);
     cluster.wait_ready().await;
 
-    // Listings and deletions scan without an end key. The second filer's files outlive the
-    // deletion of the first one's.
+    // SeaweedFS scans without an end key when it lists or deletes a directory. Even so, deleting
+    // the first filer's directory must leave the second filer's files intact.
     for (index, filer) in filers.iter().enumerate() {
         let numbers = index * FILES_PER_STEP..(index + 1) * FILES_PER_STEP;
         let paths: Vec<_> = numbers.map(|number| path("/data", number)).collect();

@@ -11,8 +11,8 @@ use strata_proto::stratapb::change_access_request::Change;
 use strata_proto::stratapb::change_grant::Keys;
 use strata_proto::stratapb::{AddUser, ChangeGrant, ChangeKeyspaceRequest, Role};
 
-/// The user of each application, and that of the other one. A user is granted the prefix `NAME/`
-/// and the keyspace `NAME`.
+/// For each application, its own user and the other application's user. A user is granted the
+/// prefix `NAME/` and the keyspace `NAME`.
 pub const APPLICATIONS: [(&str, &str); 2] = [("alice", "bob"), ("bob", "alice")];
 
 /// The node that leads region 1 throughout. Some clients need many seconds to find a new scheduler.
@@ -24,8 +24,8 @@ const RESTARTED_NODE: u64 = 2;
 pub enum SharingStep {
     /// Writes and reads one more key, both raw and in a transaction.
     Write,
-    /// Checks that scans return exactly its keys and that the other's keys are refused, and calls
-    /// GC with the current timestamp.
+    /// Checks that scans return exactly the application's own keys, and that access to the other
+    /// application's keys is refused. Also calls GC with the current timestamp.
     Check,
 }
 
@@ -86,8 +86,9 @@ impl Cluster {
         .await;
     }
 
-    /// Restarts the leader of all data while the applications write, and then lets them check their
-    /// isolation at that node. `step` returns once every application has completed the step.
+    /// Restarts the node that leads all data regions while the applications write. Then moves the
+    /// leaders back to that node, and lets the applications check their isolation. `step` returns
+    /// once every application has completed the step.
     ///
     /// # Panics
     /// If a wait times out, or an application's GC call has moved the safe point.
@@ -114,8 +115,7 @@ impl Cluster {
     /// Like [`Cluster::check_sharing`], for programs that read each step as a line, `write` or
     /// `check`, and print `done` after it. They exit after the check.
     ///
-    /// # Panics
-    /// Also if a program fails.
+    /// # Panics In the same cases as `check_sharing`, and if a program fails.
     pub async fn check_sharing_programs(&mut self, mut programs: Vec<ClientProgram>) {
         self.check_sharing(async |step| {
             for program in &mut programs {

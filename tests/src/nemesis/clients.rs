@@ -8,9 +8,9 @@
 //! * Unique keys are put once, and must be present at the end if the put was acknowledged.
 //! * Expiring keys are put once. The history models each expiry as a deletion with an unknown
 //!   outcome.
-//! * Each store has a direct reader, which bypasses the scheduler and randomly sends leader reads
-//!   or follower reads. Its timeout is long, so the history includes the responses that a paused or
-//!   isolated store sends when it recovers.
+//! * For each store there is a direct reader, a client that bypasses the scheduler and randomly
+//!   sends leader reads or follower reads. Its timeout is long, so the history includes the
+//!   responses that a paused or isolated store sends when it recovers.
 //! * One client takes timestamps, and checks that each is larger than the previous one.
 //!
 //! The shared keys change every [`GENERATION`], so that each key's history stays short.

@@ -1,5 +1,5 @@
-//! Single operations for directed scenarios, which cannot rely on the load to hit the right key at
-//! the right moment. They are recorded in the same history as the load.
+//! Single operations for scripted scenarios, which cannot rely on the random load to access the
+//! right key at the right moment. These operations are recorded in the same history as the load.
 
 use super::clients::{OPERATION_TIME, get_request, read_replica};
 use super::{Nemesis, POLL};

@@ -53,8 +53,8 @@ pub(crate) fn choose(needs: Needs, nodes: u64) -> Option<Namespaces> {
     }
     match Namespaces::create(nodes) {
         Ok(namespaces) if needs == Needs::Impairment && !namespaces.has_netem() => {
-            // Falling back to proxies does not count as a skipped check: they inject the same
-            // faults, and netem is a kernel option that cannot be installed like a tool.
+            // Do not report the fallback to proxies as a skipped check. Proxies inject the same
+            // faults, and netem is a kernel option, so it cannot be installed like a missing tool.
             println!("network: proxies, as this kernel has no netem");
             None
         }

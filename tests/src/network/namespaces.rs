@@ -323,8 +323,8 @@ mod tests {
         assert_eq!(holders.len(), 4);
         let until = std::time::Instant::now() + crate::DEADLINE;
         for holder in holders {
-            // Check the holder's namespace, not the process itself, which is never reaped and
-            // remains as a zombie.
+            // Check that the holder process has lost its namespace, not that the process is gone.
+            // Nothing reaps the process, so it remains as a zombie.
             while std::fs::read_link(format!("/proc/{holder}/ns/net")).is_ok() {
                 assert!(std::time::Instant::now() < until, "{holder} is left");
                 std::thread::sleep(Duration::from_millis(10));

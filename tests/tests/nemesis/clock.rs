@@ -95,7 +95,8 @@ fn nemesis_paused_clock_is_harmless_without_leases() {
             let seen = tokio::time::timeout(Duration::from_secs(1), read).await;
             assert!(!matches!(seen, Ok(Ok(_))), "a stale read: {seen:?}");
             nemesis.heal().await;
-            // The metric also reveals a lease read whose response arrived after the timeout.
+            // Also check the metric, which counts a lease read even if its response arrived after
+            // the timeout.
             let lease_reads = nemesis.cluster.metric(leader, "strata_store_reads_lease");
             assert_eq!(lease_reads, 0.0, "node {leader} served reads under a lease");
         }

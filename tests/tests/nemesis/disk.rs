@@ -9,7 +9,8 @@ const DISK: u64 = 512 * MIB;
 /// The free space below which a disk counts as full. The test fills all disks until three quarters
 /// of this amount is left.
 const RESERVE: u64 = 128 * MIB;
-/// Maximum number of client responses before a node with a full disk must have paused or exited.
+/// Maximum number of responses that the clients may receive before a node with a full disk has
+/// paused or exited.
 const RESPONSES_MAX: usize = 100_000;
 
 fn small_disks() -> NemesisOptions {
@@ -53,7 +54,7 @@ fn nemesis_cluster_recovers_from_full_disks_under_load() {
                 responses += 50;
             }
             nemesis.disk(follower).empty();
-            // The node may have exited after it paused.
+            // Accept an exit too, because the node may have paused first and exited later.
             eventually_sync("the node to resume or exit", || {
                 let output = nemesis.cluster.output(follower);
                 let has_resumed = output[logged..].contains("resuming this store's");

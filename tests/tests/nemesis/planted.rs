@@ -107,7 +107,7 @@ fn planted_fault_nemesis_detects_lost_writes() {
 /// nodes. Returns the old leader and the probe.
 pub async fn pause_machine_of_leader(nemesis: &mut Nemesis) -> (u64, Probe) {
     // Freeze all clocks until the partition is in place, so that no successor is elected while the
-    // leader could still learn of it.
+    // old leader could still learn of the election.
     let (leader, probe) = nemesis.freeze_with_leader().await;
     nemesis.pause(leader);
     let others = nemesis.others(&[leader]);

@@ -102,7 +102,7 @@ fn nemesis_commands_work_and_name_a_frozen_first_endpoint() {
     run_nemesis(NemesisOptions::light(), async |nemesis| {
         lead_from_first_node(nemesis).await;
         nemesis.pause(1);
-        // The scheduler's new leader has no report from node 1.
+        // Node 1 is shown as silent, because the scheduler's new leader has no report from it.
         let is_shown = |status: &str| health(status) == ["silent", "up", "up"];
         run(
             nemesis,

@@ -73,7 +73,7 @@ struct Application {
     user: &'static str,
     own: Clients,
     neighbor: &'static str,
-    /// This user's clients for the neighbor's keys.
+    /// Clients with this user's identity, for trying to access the other user's keys.
     foreign: Clients,
     written: Vec<Key>,
 }
@@ -99,8 +99,8 @@ impl Application {
         assert_eq!(settled(|| foreign.commit(key.clone(), "x")).await, None);
         assert_eq!(settled(|| foreign.read(key.clone())).await, None);
 
-        // In API v1, this client ends an unbounded raw scan after the first region, which holds
-        // the keys of both users.
+        // In API v1, `tikv-client` ends an unbounded raw scan after the first region. That is
+        // enough here, because the first region holds the keys of both users.
         let limit = 4 * self.written.len() as u32;
         let keys = settled(|| own.raw.scan_keys(.., limit)).await;
         assert_eq!(keys.unwrap(), self.written);

@@ -226,8 +226,8 @@ async fn bad_input_wrong_region_gets_a_region_error() {
     let client = cluster.client().await;
     let place = place(&cluster, &client, KEY).await;
     let mut store = store(&cluster, place.store_id).await;
-    // Both an unknown region and the system region (region 1), which clients may not write to, are
-    // reported as not found.
+    // Two regions are reported as not found: an unknown region, and the system region (region 1),
+    // which clients may not write to.
     for region_id in [987_654, 1] {
         let mut context = place.context.clone();
         context.region_id = region_id;

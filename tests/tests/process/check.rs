@@ -73,8 +73,8 @@ async fn strata_check_passes_while_leaders_are_killed() {
         report["replicas"]["regions_equal_as_a_whole"], 6,
         "{report}"
     );
-    // The six regions begin with one term each, so more than six terms prove that the check saw
-    // leader changes.
+    // The six regions begin with one term each, so a total of more than six terms proves that the
+    // check saw leader changes.
     assert!(report["leader_terms"].as_u64() > Some(6), "{report}");
     assert!(report["answered"].as_u64() > Some(200), "{report}");
     assert!(report["keys"].as_u64() >= Some(24), "{report}");
@@ -122,9 +122,8 @@ async fn strata_check_passes_while_leaders_are_killed() {
     );
 }
 
-/// Finds a value in the history that would be stale to read at the end: the value of a completed
-/// put that a later completed put overwrote. Returns the key and the value as they appear in the
-/// history.
+/// Finds a value that no read at the end of the history may return, because its put completed and a
+/// later completed put overwrote it. Returns the key and the value as they appear in the history.
 fn overwritten_value(text: &str) -> (Value, Value) {
     let operations: Vec<Value> = text
         .lines()

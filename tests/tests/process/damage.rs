@@ -1,4 +1,5 @@
-//! Flips one bit in an SST file. Other replicas take over, or else only the affected calls fail.
+//! Flips one bit in an SST file. If there are other replicas, they take over. On a single node,
+//! only the calls that need the damaged data fail.
 
 use std::path::PathBuf;
 

@@ -86,7 +86,7 @@ async fn debug_command_reads_the_data_dir_of_a_stopped_node() {
                 .expect(0)
                 .stdout,
         );
-        // The store holds as many keys as the client's checksum of all regions counted.
+        // The store's key count equals the count in the client's checksum of all regions.
         let sums = json_lines(dir, &["checksum"]);
         let users = sums.iter().filter(|line| line["region_id"] != 1);
         let keys: u64 = users.map(|line| line["keys"].as_u64().unwrap()).sum();
@@ -116,8 +116,8 @@ async fn debug_command_reads_the_data_dir_of_a_stopped_node() {
 async fn debug_command_shows_a_killed_nodes_data_as_of_the_last_flush() {
     // A long flush interval prevents a periodic flush just before the kill.
     let (mut cluster, client) = filled(("STRATA_STORAGE_FLUSH_INTERVAL", "1h")).await;
-    // Wait for the bootstrap, which also flushes and may outlast the writes above. The next write
-    // is then certain to stay unflushed.
+    // Wait for the bootstrap to finish, because it flushes the data engine and may still be running
+    // after the writes above. The next write is then certain to stay unflushed.
     cluster.wait_bootstrapped().await;
     client.put(b"debug-late", "v").await.unwrap();
     let sum = client.checksum(b"", b"").await.unwrap();

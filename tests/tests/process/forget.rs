@@ -30,8 +30,8 @@ async fn store_is_refused_after_removal_with_store_forget() {
     store("forget", "3").expect(0);
     client.put(b"after", "2").await.unwrap();
 
-    // The removal of store 3 must survive a restart, even while store 1 has no other member to
-    // learn it from.
+    // The removal of store 3 must survive a restart, even if no other member is running that could
+    // tell store 1 about the removal.
     eventually_sync("store 1 to persist the decision", || {
         let status: Value = serde_json::from_str(&cluster.page(1, "/status")?.body)?;
         anyhow::ensure!(status["removed"] == json!([3]), "{status}");

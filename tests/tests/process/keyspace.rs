@@ -34,7 +34,7 @@ async fn keyspaces_are_isolated_from_creation_to_deletion() {
     let txn = TxnClient::new(raw.scheduler().clone()).with_keyspace(one);
     let raw = raw.with_keyspace(one);
 
-    // Split the raw keys, so that calls on ranges have to decode a region boundary.
+    // Split the region of the raw keys, so that range calls have to decode a region boundary.
     let middle = [&b"r"[..], &one.id().to_be_bytes()[1..], &b"m"[..]].concat();
     let middle = Bytes::from(memcomparable::encode(&middle));
     let region = raw.scheduler().region(&middle).await.unwrap().region;

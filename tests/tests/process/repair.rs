@@ -19,7 +19,8 @@ async fn cluster_with_data(nodes: u64, id: u64) -> (Cluster, Acknowledged) {
         nodes,
         ..ClusterOptions::default()
     };
-    // A store that cannot be opened is removed only once it has been silent for this long.
+    // A store whose data cannot be opened is removed only once it has been silent for the down
+    // time, so shorten that time.
     let options = (options.with("STRATA_SCHEDULER_REPORT_INTERVAL", "1s"))
         .with("STRATA_SCHEDULER_STORE_DOWN_TIME", "5s");
     let mut cluster = Cluster::start_with(options).await;
@@ -159,7 +160,7 @@ async fn flipped_bit_is_found_and_the_node_rebuilds_its_data_and_keeps_its_comma
     cluster.stop(3, Signal::SIGTERM).await;
     flip(&cluster.spec(3).dir.join("REBUILD")).unwrap();
     cluster.start_node(3);
-    // Every majority now needs the new store.
+    // With node 1 down, every majority must include the new store.
     cluster.kill(1);
     cluster.wait_ready().await;
     acknowledged.assert_present(&cluster.client().await).await;
@@ -265,7 +266,8 @@ async fn flipped_bit_in_each_kind_of_file_ends_with_three_good_replicas() {
         };
         flip(&file).unwrap();
         if is_running {
-            // A running node finds damage only in SST files. The restart finds the rest.
+            // A running node finds damage only in SST files. Damage in other files is found at the
+            // restart.
             assert_three_good_replicas(&cluster, id, &acknowledged).await;
             cluster.kill(id);
         }

@@ -6,8 +6,9 @@ use strata_tests::{Cluster, ClusterOptions, eventually, eventually_sync};
 
 const REGIONS: u64 = 300;
 
-/// Waits until a node's peers get fewer ticks per second in total than there are regions. An awake
-/// peer alone gets about twenty ticks per second. A slow machine only makes the wait longer.
+/// Waits until all peers of a node together get fewer ticks per second than there are regions. For
+/// comparison, a single awake peer gets about twenty ticks per second. A slow machine only makes
+/// the wait longer.
 async fn wait_until_asleep(cluster: &Cluster, id: u64) {
     let ticks = || cluster.metric(id, "strata_store_peer_ticks_total");
     eventually("sleeping regions", || async {
@@ -52,7 +53,7 @@ async fn sleeping_regions_fail_over_and_fall_asleep_again() {
     wait_until_asleep(&cluster, killed).await;
     cluster.assert_replicas_equal().await;
 
-    // No client wakes the regions, but their lost majority is still reported.
+    // No client wakes the regions, but the node still reports that they have lost their majority.
     wait_until_asleep(&cluster, 1).await;
     cluster.kill(2);
     cluster.kill(3);

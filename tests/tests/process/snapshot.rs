@@ -110,8 +110,8 @@ pub(super) fn number(cluster: &Cluster, id: u64, region: u64, name: &str) -> u64
     state[name].as_u64().unwrap_or_default()
 }
 
-/// Returns the last log index on a killed node's disk. An index read before the kill may be too
-/// low, because the node may have appended more entries before it died.
+/// Returns the last log index on a killed node's disk. An index that was fetched from the node
+/// before the kill may be too low, because the node may have appended more entries before it died.
 pub(super) fn last_index_on_disk(cluster: &Cluster, id: u64, region: u64) -> u64 {
     assert!(!cluster.running().contains(&id), "node {id} runs");
     let dir = cluster.spec(id).dir.display().to_string();

@@ -139,7 +139,8 @@ async fn tikv_client_raw_calls_work_while_regions_split_and_merge() {
     let is_done = AtomicBool::new(false);
     let calls = async {
         for round in 0u64.. {
-            // The last round starts after the merges, with the routes that they have outdated.
+            // The last round starts after the merges, so it uses cached routes that the merges have
+            // made stale.
             let is_last = is_done.load(Ordering::Relaxed);
             let value = round.to_be_bytes().to_vec();
             let pairs = all_keys.iter().map(|key| (key.clone(), value.clone()));

@@ -19,8 +19,8 @@ use tikv_client::{
 
 const KEYS_PER_REGION: usize = 1000;
 const REGIONS: usize = 4;
-/// Retries for about two minutes in total, so that only a hang exhausts it. The client's default
-/// backoff gives up after 1.5 s.
+/// A backoff that retries for about two minutes in total, so that only a hang exhausts it. The
+/// client's default backoff gives up after 1.5 s.
 const BACKOFF: Backoff = Backoff::no_jitter_backoff(2, 100, 1200);
 
 #[derive(Debug, Clone, Copy, PartialEq)]

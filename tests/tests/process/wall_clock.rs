@@ -69,7 +69,7 @@ async fn values_do_not_expire_early_when_the_leaders_clock_is_ahead() {
     .await;
 }
 
-/// Leaves a lock on `key`, as a client does that dies after its prewrite.
+/// Leaves a lock on `key`, as if a client had died after its prewrite.
 async fn abandon_lock(cluster: &Cluster, key: &'static [u8]) -> anyhow::Result<()> {
     let client = cluster.client().await;
     let transaction = TxnClient::new(client.scheduler().clone()).begin().await?;

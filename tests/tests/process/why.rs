@@ -59,8 +59,8 @@ async fn healthy_cluster_has_no_findings_under_load() {
     while healthy_since.elapsed() < HEALTHY_TIME {
         let kinds = wrong(&cluster);
         if !kinds.is_empty() {
-            // Restart the healthy period after a stall. Under `make soak` the machine is idle, so a
-            // stall fails the test.
+            // After a stall, start measuring the time without findings again. Under `make soak` the
+            // machine is idle, so a stall fails the test instead.
             let is_stall = kinds
                 .iter()
                 .all(|kind| STALL_FINDINGS.contains(&kind.as_str()));

@@ -231,8 +231,9 @@ async fn bad_input_aborted_backup_keeps_the_previous_archive() {
     };
     let (service, held) = new_hold(&prefix).await;
     eventually("GC to pass the snapshot", async || {
-        // Remove the service safe points of both backups. The first backup may have left its own
-        // behind, because a backup skips the removal if it takes too long.
+        // Remove the service safe points of both backups. The first backup's safe point may still
+        // exist, because a backup gives up on removing its safe point if the removal takes too
+        // long.
         for service in [&prefix, &service] {
             let release = raw
                 .scheduler()

@@ -83,7 +83,8 @@ async fn restore_recreates_keyspaces_and_adds_users_only_on_request() {
     );
     assert!(!access.enabled);
 
-    // A deleted keyspace returns under its ID, with its grant, beside the other data.
+    // A restore recreates a deleted keyspace with its original ID and its grant, although the
+    // cluster holds other data.
     command(&target, "keyspace disable shop");
     let restore = ["backup", "restore", "-", "--users"];
     assert_fails(run(&target, &restore, &shop), "it is disabled");

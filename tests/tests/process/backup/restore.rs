@@ -96,8 +96,8 @@ async fn a_key_that_has_expired_since_the_backup_stays_expired() {
     let cluster = one_node().await;
     let client = cluster.client().await;
     eventually("a put", || client.put(b"kept", "value")).await;
-    // Double the TTL until the backup reads the key before it expires, which takes longer on a slow
-    // machine.
+    // Retry with twice the TTL until the backup reads the key before it expires. A slow machine
+    // needs a longer TTL.
     let mut ttl = 1;
     let archive = loop {
         eventually("a put", || client.put_with_ttl(b"session", "value", ttl)).await;

@@ -62,8 +62,8 @@ async fn all_nodes_report_the_same_cluster_id_from_bootstrap() {
 }
 
 /// A cluster created by version 0.2.0 must keep the ID that was hashed from its bootstrap flags.
-/// Such a cluster has no store list yet, so it must not be mistaken for a new cluster, which gets a
-/// random ID with its first store list.
+/// Like a new cluster, it has no store list yet. A new cluster gets a random ID with its first
+/// store list, but the upgraded cluster must not.
 #[tokio::test(flavor = "multi_thread")]
 async fn upgraded_cluster_keeps_its_original_cluster_id() {
     let mut cluster = Cluster::prepare(one_node());

@@ -136,8 +136,9 @@ async fn split_and_scatter_returns_new_regions_and_spreads_leaders() {
         })
         .await;
     }
-    // Scatter again until every store leads a new region, because a store gets no leaders while its
-    // disk is slow. Balancing is off, so only scattering moves leaders.
+    // Repeat the scatter until every store leads one of the new regions. One call may not be
+    // enough, because a store gets no leaders while its disk is slow. Balancing is off, so only
+    // scattering moves leaders.
     eventually("leaders on all stores", async || {
         let regions = client.scheduler().all_regions().await?;
         let new = regions.iter().filter(|info| ids.contains(&info.region.id));

@@ -12,7 +12,7 @@ use tikv_client::{Error, Key};
 
 const ACCOUNTS: usize = 40;
 const OPENING_BALANCE: i64 = 100;
-/// Number of successful operations that each worker needs to count as progress.
+/// Number of successful operations after which a worker counts as having made progress.
 const STEPS_PER_REPORT: usize = 5;
 const PAUSE: Duration = Duration::from_millis(20);
 
@@ -26,7 +26,8 @@ fn balance(value: &[u8]) -> i64 {
 
 async fn transfer(client: &Client, mode: Mode, random: &mut ChaCha8Rng) -> Result<(), Error> {
     let from = random.random_range(0..ACCOUNTS);
-    // Choose a nearby account, so that both often share a region, which 1PC requires.
+    // Choose a nearby account, so that the two accounts are often in the same region. 1PC is
+    // possible only within one region.
     let to = (from + random.random_range(1..5)) % ACCOUNTS;
     let amount = random.random_range(1..OPENING_BALANCE);
     let mut txn = client.0.begin_with_options(mode.options()).await?;

@@ -1,4 +1,5 @@
-//! Follows `docs/security.md`, and checks what its two applications can then do.
+//! Runs the commands in `docs/security.md`, and checks what the two applications in that guide are
+//! then allowed to do.
 
 use strata_tests::strata;
 
@@ -6,7 +7,7 @@ use super::Load;
 use super::recipe::Recipe;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn manual_isolates_two_applications_without_downtime() {
+async fn security_guide_isolates_two_applications_without_downtime() {
     let recipe = Recipe::new(&[]);
     recipe.issue(&[]);
     let mut cluster = recipe.start(3);
@@ -27,7 +28,7 @@ async fn manual_isolates_two_applications_without_downtime() {
     allowed("shop", "kv put shop/before cart");
     recipe.follow(&cluster, "Add users");
     allowed("billing", "txn put before invoice --keyspace billing");
-    // Grants have no effect yet.
+    // Access control is not enabled yet, so a user can still read the other user's keys.
     assert_eq!(allowed("billing", "kv get shop/before"), "cart\n");
 
     recipe.follow(&cluster, "Enable access control");
