@@ -5,6 +5,7 @@ use strata_sim::{Counters, RunReport, TikvBehaviors, TxnCounters, TxnWorkload};
 
 /// Number of fixed seeds.
 const SEEDS: u64 = 128;
+const SEEDS_WITH_HIDDEN_LOCKS: u64 = 32;
 /// How often the fixed seeds together must reach each rare situation in `TxnCounters`.
 const REACHED_MIN: u64 = 5;
 
@@ -45,7 +46,7 @@ fn transactional_seeds_reach_rare_situations_without_violations() {
 #[test]
 fn transactions_stay_correct_when_stores_settle_the_locks_that_clients_meet() {
     let mut counters = TxnCounters::default();
-    for seed in 0..seeds_with_hidden_locks() {
+    for seed in 0..SEEDS_WITH_HIDDEN_LOCKS {
         let mut plan = Plan::draw_txn(seed);
         plan.txn.as_mut().expect("a transactional plan").hides_locks = true;
         counters.add(&run(&plan).1);
@@ -55,10 +56,6 @@ fn transactions_stay_correct_when_stores_settle_the_locks_that_clients_meet() {
     // stores must have pushed the others on behalf of readers.
     let pushed_by_stores = counters.commit_ts_expired.saturating_sub(counters.pushed);
     assert!(pushed_by_stores >= REACHED_MIN, "{counters:?}");
-}
-
-fn seeds_with_hidden_locks() -> u64 {
-    std::env::var("HIDDEN_SEEDS").map_or(24, |count| count.parse().unwrap())
 }
 
 /// GC deletes a secondary key's commit record while a client recovers the async commit.

@@ -3,9 +3,9 @@
 //! An engine's size estimates measure file space, so deleted data counts until it is compacted. To
 //! exclude such data, this module narrows a range to its first and last live key. It then
 //! repeatedly halves the largest span and narrows both halves, until all spans are small. The gaps
-//! between the spans hold no live keys and are not counted. Both ends of a span are existing keys,
-//! so its midpoint has any prefix that all its keys share, and no halving is wasted on the empty
-//! key space around that prefix.
+//! between the spans hold no live keys and are not counted. Both ends of a span are existing keys.
+//! If all keys in the span share a prefix, the midpoint therefore has that prefix too, and no step
+//! is wasted on halving the empty key space before and after those keys.
 //!
 //! Limitation: expired values count as live, and so do deleted keys that are evenly mixed with live
 //! keys.

@@ -252,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn only_salvaged_data_may_get_its_name_from_the_target() {
+    fn only_a_salvaged_archive_may_restore_unnamed_data_into_an_existing_keyspace() {
         let known = vec![
             keyspace(7, "named", Enabled),
             keyspace(8, "gone", Tombstone),

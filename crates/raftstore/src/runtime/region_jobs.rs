@@ -401,7 +401,7 @@ mod tests {
     }
 
     #[test]
-    fn step_that_reads_nothing_does_not_shorten_the_delay() {
+    fn reading_zero_bytes_does_not_shorten_the_pause_of_snapshot_generation() {
         let mut pace = SnapshotPace::new(MIB);
         let now = Duration::from_secs(9);
         pace.on_read(now, MIB);

@@ -64,8 +64,8 @@ impl LeaderState {
                 true => settings.random_cluster_id,
                 false => 0,
             },
-            // Enable merging only in a new cluster. An upgraded cluster cannot tell which of its
-            // boundaries users requested.
+            // Enable merging only in a new cluster. An upgraded cluster has no record of which
+            // boundaries users requested, so merges could remove them.
             merges: known.in_use >= MERGE_LEVEL && self.may_generate_cluster_id(known),
             ..StoreList::default()
         }

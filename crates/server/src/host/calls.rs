@@ -22,7 +22,8 @@ use crate::rpc::forwarding::{call_error, forwarding};
 const RESPONSE_BYTES_MAX: usize = 64 << 20;
 /// Maximum number of concurrent lookups for one QueryRegion request.
 const CONCURRENT_LOOKUPS: usize = 16;
-/// Timeout of each such lookup. The leader waits this long for a region to elect a leader.
+/// Timeout of each such lookup. If the region has no leader, the scheduler waits this long for it
+/// to elect one.
 const LOOKUP_TIME: Duration = Duration::from_millis(200);
 /// How long a store may take to verify one file.
 const VERIFY_FILE_TIME: Duration = Duration::from_secs(300);

@@ -154,7 +154,7 @@ fn store_that_crashes_before_it_learns_of_its_removal_is_still_replaced() {
 }
 
 #[test]
-fn store_that_cannot_be_opened_is_replaced_unless_its_original_is_running() {
+fn store_that_cannot_be_opened_is_replaced_only_if_no_process_runs_under_its_id() {
     scenario(3, |cluster| {
         cluster.rebuild_unopened(3);
         cluster.run_for(5 * SECOND);

@@ -130,7 +130,7 @@ impl Secured {
             security: Some(Arc::new(self.security(user))),
         };
         let address = &self.nodes[store_id as usize - 1].address;
-        connector.connect(address).await.unwrap()
+        connector.connect(address).await.ok().expect("a connection")
     }
 
     /// Requests a change as a user. Returns the reason if it is refused.
