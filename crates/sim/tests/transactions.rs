@@ -51,11 +51,9 @@ fn transactions_stay_correct_when_stores_settle_the_locks_that_clients_meet() {
         plan.txn.as_mut().expect("a transactional plan").hides_locks = true;
         counters.add(&run(&plan).1);
     }
-    println!("{counters:?}");
-    // The clients were shown hardly any locks, so they pushed few commit timestamps themselves. The
-    // stores must have pushed the others on behalf of readers.
-    let pushed_by_stores = counters.commit_ts_expired.saturating_sub(counters.pushed);
-    assert!(pushed_by_stores >= REACHED_MIN, "{counters:?}");
+    // Commits were pushed, and only by stores on behalf of readers.
+    assert_eq!(counters.pushed, 0);
+    assert!(counters.commit_ts_expired > 0, "{counters:?}");
 }
 
 /// GC deletes a secondary key's commit record while a client recovers the async commit.

@@ -21,7 +21,6 @@ impl Plan {
             true => Plan::draw_txn(seed),
             false => Plan::draw(seed),
         };
-        // A wiped store would be a second lasting fault, and the scheduler would undo random
         // Remove three kinds of fault. A wiped store would be a second lasting fault. Random
         // membership changes would be undone by the scheduler. A requested merge would be retried
         // during the lasting fault, and each attempt briefly stops its region from serving.
