@@ -23,6 +23,7 @@ use strata_raftstore::{SYSTEM_REGION_ID, WALL_AHEAD_MAX};
 
 use crate::checks::violation::Violation;
 use crate::cluster::Cluster;
+use crate::world::disk::Disk;
 use fault::Injected;
 use probes::PROBE_TIME;
 
@@ -63,6 +64,8 @@ impl Cluster {
         self.stop_clients();
         self.stop_transactions();
         self.heal();
+        // A store that joins later, to replace a damaged one, must not be a second fault.
+        self.options.disk = Disk::good();
         for id in self.store_ids() {
             self.store_mut(id).clock.set_wall_offset(0);
         }
