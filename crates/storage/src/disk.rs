@@ -14,7 +14,6 @@ use crate::engine::{
     Cf, Direction, Durability, Engine, EngineError, EngineKind, EnginePressure, ReadView, Visitor,
 };
 use crate::expiry::{ExpiredRange, ExpiryLookup};
-use crate::key_range::KeyRange;
 use crate::raft_db::{self, RaftDbEngine};
 use crate::raft_log::{RaftLogEngine, RaftLogSnapshot};
 use crate::rocks::{
@@ -314,10 +313,7 @@ impl Engine for DiskEngine {
         dispatch!(self, engine => engine.find_garbage(now_ms, proceed))
     }
 
-    fn compact_garbage(
-        &self,
-        proceed: &mut dyn FnMut() -> bool,
-    ) -> Result<Vec<KeyRange>, EngineError> {
+    fn compact_garbage(&self, proceed: &mut dyn FnMut() -> bool) -> Result<u64, EngineError> {
         dispatch!(self, engine => engine.compact_garbage(proceed))
     }
 

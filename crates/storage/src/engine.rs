@@ -27,7 +27,6 @@ use bytes::Bytes;
 use crate::batch::WriteBatch;
 use crate::damage::Damage;
 use crate::expiry::{ExpiredRange, ExpiryLookup};
-use crate::key_range::KeyRange;
 
 /// One of a node's two engines.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -523,16 +522,13 @@ pub trait Engine: ReadView + Clone + Send + Sync + 'static {
 
     /// Compacts the tables in which `find_garbage` found much deleted or expired data, one table at
     /// a time while `proceed` returns true. Expiry is judged by the published region clocks.
-    /// Returns the range that each compaction has rewritten.
+    /// Returns the number of compactions.
     ///
     /// # Errors
     /// The errors of [`ReadView::scan`].
-    fn compact_garbage(
-        &self,
-        proceed: &mut dyn FnMut() -> bool,
-    ) -> Result<Vec<KeyRange>, EngineError> {
+    fn compact_garbage(&self, proceed: &mut dyn FnMut() -> bool) -> Result<u64, EngineError> {
         let _ = proceed;
-        Ok(Vec::new())
+        Ok(0)
     }
 
     /// Returns the engine's damage record. Only a data engine exposes its damage here; a Raft

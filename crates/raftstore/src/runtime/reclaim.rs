@@ -3,16 +3,16 @@
 //!
 //! A round finds expired and deleted data, and asks leaders to advance any region clock that is too
 //! far behind for that data to be removed. It then passes the region clocks to the engine, and runs
-//! compactions. An advanced clock takes effect in the next round. The decisions are made in
-//! [`expiry`](crate::store::expiry) and in the engine.
+//! compactions. An advanced clock takes effect in the next round. Finally, it tells leaders whose
+//! regions have become smaller. The decisions are made in [`expiry`](crate::store::expiry), in
+//! [`shrink`](crate::store::shrink) and in the engine.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use crossbeam::channel::{Receiver, RecvTimeoutError};
 use slog::{Logger, warn};
-use strata_storage::{Engine, Error, KeyRange, keys};
+use strata_storage::{Engine, Error};
 
 use super::clock::{self, Clock};
 use super::inbox::Inbox;
@@ -21,6 +21,7 @@ use crate::local_regions::LocalRegionsCell;
 use crate::message::shard::{ShardEvent, shard_of};
 use crate::metrics::StoreMetrics;
 use crate::store::expiry::ClockPublisher;
+use crate::store::shrink::ShrinkSearch;
 
 /// The search for garbage may take up to `expiry_interval` divided by this number, so that a store
 /// that starts with many tables does not overload the disk.
@@ -46,9 +47,9 @@ pub(super) struct ReclaimThread<E> {
 
 impl<E: Engine> ReclaimThread<E> {
     pub fn run(self) {
-        let mut publisher = ClockPublisher::default();
+        let (mut publisher, mut search) = (ClockPublisher::default(), ShrinkSearch::default());
         while self.runs_after(self.interval) {
-            match self.round(&mut publisher) {
+            match self.round(&mut publisher, &mut search) {
                 Ok(()) => {}
                 // The store is stopping, which cancels flushes and compactions, so the error is
                 // expected.
@@ -61,7 +62,11 @@ impl<E: Engine> ReclaimThread<E> {
         }
     }
 
-    fn round(&self, publisher: &mut ClockPublisher) -> Result<(), Error> {
+    fn round(
+        &self,
+        publisher: &mut ClockPublisher,
+        search: &mut ShrinkSearch,
+    ) -> Result<(), Error> {
         let mut proceed = self.proceed_for(self.interval / SURVEY_PART);
         let expired = self
             .kv
@@ -70,30 +75,15 @@ impl<E: Engine> ReclaimThread<E> {
             let shard = shard_of(region_id, self.inboxes.len());
             self.inboxes[shard].event(ShardEvent::AdvanceClock { region_id });
         }
-        let compacted = self
+        let compactions = self
             .kv
             .compact_garbage(&mut self.proceed_for(COMPACTION_TIME))?;
-        (self.metrics.reclaim_compactions_total).add(compacted.len() as u64);
-        self.report_compacted(&compacted);
-        Ok(())
-    }
-
-    /// Requests a new size measurement for each large region that this store leads and that
-    /// overlaps these compacted ranges.
-    fn report_compacted(&self, ranges: &[KeyRange]) {
-        let (regions, mut shrunk) = (self.local_regions.load(), BTreeSet::new());
-        let bound = |key| keys::parse_data_key(key).unwrap_or_default();
-        for range in ranges {
-            for entry in regions.between(bound(&range.start), bound(&range.end)) {
-                if entry.leads() && entry.view.numbers().size_bytes >= self.small_bytes {
-                    shrunk.insert(entry.region.id);
-                }
-            }
-        }
-        for region_id in shrunk {
+        self.metrics.reclaim_compactions_total.add(compactions);
+        for region_id in search.round(&self.kv, &self.local_regions.load(), self.small_bytes)? {
             let shard = shard_of(region_id, self.inboxes.len());
             self.inboxes[shard].event(ShardEvent::Compacted { region_id });
         }
+        Ok(())
     }
 
     /// Returns a closure that tells its caller whether to continue. The closure returns false once

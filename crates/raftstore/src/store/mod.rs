@@ -18,6 +18,7 @@
 pub(crate) mod core;
 pub(crate) mod events;
 pub(crate) mod expiry;
+pub(crate) mod shrink;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

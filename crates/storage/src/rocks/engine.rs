@@ -33,7 +33,6 @@ use crate::engine::{
     Cf, Direction, Durability, Engine, EngineError, EngineKind, EnginePressure, first_of,
 };
 use crate::expiry::{ExpiredRange, ExpiryClocks, ExpiryLookup};
-use crate::key_range::KeyRange;
 
 /// The key under which the RocksDB Raft engine stores the last batch's number. It sorts after all
 /// other keys and is hidden from callers.
@@ -576,10 +575,7 @@ impl Engine for RocksEngine {
         self.survey_tables(now_ms, proceed)
     }
 
-    fn compact_garbage(
-        &self,
-        proceed: &mut dyn FnMut() -> bool,
-    ) -> Result<Vec<KeyRange>, EngineError> {
+    fn compact_garbage(&self, proceed: &mut dyn FnMut() -> bool) -> Result<u64, EngineError> {
         self.compact_surveyed(proceed)
     }
 

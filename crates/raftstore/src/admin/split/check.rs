@@ -1,9 +1,9 @@
 //! Splits by size: when a leader measures its region, and what it does with the result.
 //!
 //! A leader measures its region after being elected, and whenever a sixteenth of the size limit has
-//! been written since the last measurement. It also measures after deletions and after compactions
-//! of garbage, because a region that has shrunk may be merged. The region worker measures one region
-//! at a time.
+//! been written since the last measurement. It also measures after deletions, and after compactions
+//! have made the region smaller (`store::shrink`), because a small region may be merged. The region
+//! worker measures one region at a time.
 //!
 //! If the region is too large, the result contains split keys, and the leader requests a split from
 //! the driver, which allocates the new IDs from region 1. If the region has not been split within

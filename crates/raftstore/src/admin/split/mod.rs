@@ -41,4 +41,4 @@ pub(crate) mod region;
 mod size;
 
 pub use region::{MAX_SPLIT_KEYS, split_ids};
-pub(crate) use size::measure;
+pub(crate) use size::{bytes_between, measure};

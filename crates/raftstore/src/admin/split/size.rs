@@ -92,7 +92,12 @@ fn is_empty<E: Engine>(kv: &E, start: &[u8], end: &[u8]) -> bool {
     (Cf::DATA.into_iter()).all(|cf| matches!(first(cf), Ok(None)))
 }
 
-fn bytes_between<E: Engine>(kv: &E, start: &[u8], end: &[u8]) -> Result<u64, EngineError> {
+/// Returns the engine's estimate of the user data between two engine keys.
+pub(crate) fn bytes_between<E: Engine>(
+    kv: &E,
+    start: &[u8],
+    end: &[u8],
+) -> Result<u64, EngineError> {
     Cf::DATA
         .iter()
         .map(|cf| kv.approximate_bytes(*cf, start, end))

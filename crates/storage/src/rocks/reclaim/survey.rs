@@ -191,7 +191,7 @@ impl RocksEngine {
     pub(in crate::rocks) fn compact_surveyed(
         &self,
         proceed: &mut dyn FnMut() -> bool,
-    ) -> Result<Vec<KeyRange>, EngineError> {
+    ) -> Result<u64, EngineError> {
         let clocks = self.inner.clocks.usable();
         let garbage = |survey: &Survey| survey.garbage(|key| clocks.as_ref()?(survey.cf, key));
         let mut known = self.inner.surveys.by_table.lock();
@@ -203,7 +203,7 @@ impl RocksEngine {
         // Compact the smallest ranges first: they need little free space, and often make compacting
         // a wider range unnecessary.
         due.sort_by_key(|(_, survey)| survey.bytes);
-        let mut compacted = Vec::new();
+        let mut compactions = 0;
         for (name, survey) in due.into_iter().take_while(|_| proceed()) {
             let tables = self.tables(survey.cf)?;
             let Some(table) = tables.iter().find(|table| table.name == *name) else {
@@ -228,15 +228,10 @@ impl RocksEngine {
                 let handle = self.inner.handle(survey.cf)?;
                 let (first, last) = (Some(&table.start), Some(&table.end));
                 self.inner.db.compact_range_cf(handle, first, last);
-                // The compaction has dropped the garbage of all its inputs, not only of this table.
-                let ranges = inputs.iter().map(|input| input.range());
-                compacted.push(ranges.fold(table.range(), |hull, range| KeyRange {
-                    start: hull.start.min(range.start),
-                    end: hull.end.max(range.end),
-                }));
+                compactions += 1;
             }
         }
-        Ok(compacted)
+        Ok(compactions)
     }
 
     fn survey(&self, cf: Cf, table: &Table, depth: Depth) -> Result<Survey, EngineError> {

@@ -24,7 +24,7 @@ fn write_table(
 fn reclaim(engine: &RocksEngine, now_ms: u64) -> u64 {
     engine.find_garbage(now_ms, &mut || true).unwrap();
     engine.publish_expiry_clocks(Arc::new(move |_, _| Some(now_ms)));
-    engine.compact_garbage(&mut || true).unwrap().len() as u64
+    engine.compact_garbage(&mut || true).unwrap()
 }
 
 fn megabytes(engine: &RocksEngine) -> u64 {
@@ -48,7 +48,7 @@ fn tables_of_ascending_keys_are_reclaimed_as_they_expire() {
         assert_eq!(found, [(100, true), (101, true)]);
         assert_eq!(
             engine.compact_garbage(&mut || true),
-            Ok(Vec::new()),
+            Ok(0),
             "the region clock is at 99"
         );
         assert_eq!((reclaim(&engine, 101), megabytes(&engine)), (2, 1));
@@ -71,21 +71,6 @@ fn reclaiming_expired_values_does_not_resurrect_older_versions() {
         assert_eq!(bytes, (n % 2 == 0).then_some(1001), "key {n}");
     }
     assert_eq!(reclaim(&engine, 200), 0);
-}
-
-/// Region sizes are measured again only within the ranges that `compact_garbage` returns, so those
-/// ranges must cover every table that it rewrote.
-#[test]
-fn compact_garbage_returns_a_range_that_covers_every_rewritten_table() {
-    let (_directory, engine) = default_engine();
-    write_table(&engine, 0..2000, 1000, |_| Some(100));
-    engine.compact(Cf::Raw).unwrap();
-    write_table(&engine, 500..1500, 1000, |_| Some(100));
-    engine.find_garbage(100, &mut || true).unwrap();
-    engine.publish_expiry_clocks(Arc::new(|_, _| Some(100)));
-    let ranges = engine.compact_garbage(&mut || true).unwrap();
-    assert_eq!((ranges.len(), megabytes(&engine)), (1, 0));
-    assert!(ranges[0].contains(&key(0)) && ranges[0].contains(&key(1999)));
 }
 
 #[test]

@@ -1,0 +1,154 @@
+//! Finds the regions that compactions have made smaller, so that their leaders measure them again.
+//!
+//! A flush or compaction drops expired and deleted values without any write to their region, and
+//! the engine does not report which values it dropped. So whenever the size of the store's data has
+//! changed, a pass compares each large region's last measurement with the engine's estimate. An
+//! idle store makes no pass.
+
+use std::mem;
+
+use bytes::Bytes;
+use strata_storage::{Engine, EngineError, keys};
+
+use crate::admin::split::bytes_between;
+use crate::local_regions::LocalRegions;
+
+/// Maximum number of regions whose size is estimated in one round.
+const REGIONS_MAX: usize = 1024;
+/// A region is measured again if it has lost at least its size divided by this number.
+const LOST_PART: u64 = 8;
+
+/// The state of the search between two rounds.
+#[derive(Debug, Default)]
+pub(crate) struct ShrinkSearch {
+    /// The size of all data in the previous round.
+    store_bytes: u64,
+    /// Whether that size has changed since the current or last pass started.
+    has_changed: bool,
+    /// The key at which the current pass continues.
+    resume_at: Option<Bytes>,
+}
+
+impl ShrinkSearch {
+    /// Returns regions that this store leads, that were measured at `small_bytes` or more, and that
+    /// have shrunk since then.
+    pub(crate) fn round(
+        &mut self,
+        kv: &impl Engine,
+        regions: &LocalRegions,
+        small_bytes: u64,
+    ) -> Result<Vec<u64>, EngineError> {
+        let estimate = |start: &[u8], end: &[u8]| {
+            let (start, end) = keys::data_range(start, end);
+            bytes_between(kv, &start, &end)
+        };
+        // A pass starts one round after the change. By then, leaders have published the
+        // measurements that were in progress during the compaction.
+        if self.resume_at.is_none() && mem::take(&mut self.has_changed) {
+            self.resume_at = Some(Bytes::new());
+        }
+        let store_bytes = estimate(b"", b"")?;
+        self.has_changed |= mem::replace(&mut self.store_bytes, store_bytes) != store_bytes;
+        let Some(start) = self.resume_at.clone() else {
+            return Ok(Vec::new());
+        };
+        let led = regions.between(&start, b"").filter(|entry| entry.leads());
+        let mut large = led
+            .map(|entry| (&entry.region, entry.view.numbers().size_bytes))
+            .filter(|(_, measured)| *measured >= small_bytes);
+        let mut shrunk = Vec::new();
+        for (region, measured) in large.by_ref().take(REGIONS_MAX) {
+            if estimate(&region.start_key, &region.end_key)? < measured - measured / LOST_PART {
+                shrunk.push(region.id);
+            }
+        }
+        self.resume_at = large.next().map(|(region, _)| region.start_key.clone());
+        Ok(shrunk)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+    use std::time::Duration;
+
+    use strata_proto::metapb::{Peer, Region};
+    use strata_storage::{Cf, Durability, EngineKind, MemEngine, WriteBatch};
+
+    use super::*;
+    use crate::local_regions::{LocalRegion, PeerNumbers, PeerView};
+
+    const BYTES: u64 = 1000;
+
+    fn start_key(id: u64) -> Bytes {
+        format!("{id:08}").into()
+    }
+
+    /// Returns a region whose peer on this store has ID 1.
+    fn region(id: u64, leader: u64, size_bytes: u64) -> LocalRegion {
+        let peer = Peer {
+            id: 1,
+            ..Peer::default()
+        };
+        let view = PeerView::default();
+        let numbers = PeerNumbers {
+            leader,
+            size_bytes,
+            ..PeerNumbers::default()
+        };
+        view.publish(&numbers, None, Duration::ZERO);
+        LocalRegion {
+            region: Arc::new(Region {
+                id,
+                start_key: start_key(id),
+                end_key: start_key(id + 1),
+                peers: vec![peer],
+                ..Region::default()
+            }),
+            peer,
+            shard: 0,
+            view: Arc::new(view),
+            split_off: Arc::default(),
+        }
+    }
+
+    /// Sets the size of the only value in each of these regions.
+    fn resize(kv: &MemEngine, ids: impl IntoIterator<Item = u64>, bytes: u64) {
+        let mut batch = WriteBatch::new();
+        for id in ids {
+            let value = vec![0; bytes as usize];
+            batch.put(Cf::Raw, keys::data_key(&start_key(id)), value);
+        }
+        kv.write(&batch, Durability::Unsynced).unwrap();
+    }
+
+    #[test]
+    fn large_led_region_is_found_once_after_the_engine_drops_its_data() {
+        let kv = MemEngine::new(EngineKind::Kv);
+        let (shrinks, stays, follows, is_small) = (2, 3, 4, 5);
+        let regions = vec![
+            region(shrinks, 1, BYTES),
+            region(stays, 1, BYTES),
+            region(follows, 9, BYTES),
+            region(is_small, 1, BYTES - 1),
+        ];
+        let (regions, mut search) = (LocalRegions::new(1, regions), ShrinkSearch::default());
+        let mut three_rounds = || [(); 3].map(|()| search.round(&kv, &regions, BYTES).unwrap());
+        resize(&kv, 2..6, BYTES);
+        assert!(three_rounds().iter().all(Vec::is_empty));
+        resize(&kv, [shrinks, follows, is_small], BYTES / 2);
+        assert_eq!(three_rounds(), [vec![], vec![shrinks], vec![]]);
+    }
+
+    #[test]
+    fn pass_over_many_regions_takes_several_rounds_and_skips_none() {
+        let kv = MemEngine::new(EngineKind::Kv);
+        let ids = 2..REGIONS_MAX as u64 + 12;
+        let regions = ids.clone().map(|id| region(id, 1, BYTES)).collect();
+        let (regions, mut search) = (LocalRegions::new(1, regions), ShrinkSearch::default());
+        resize(&kv, [2], 1);
+        let found = [(); 4].map(|()| search.round(&kv, &regions, BYTES).unwrap());
+        assert_eq!(found.each_ref().map(Vec::len), [0, REGIONS_MAX, 10, 0]);
+        assert_eq!(found.concat(), Vec::from_iter(ids));
+    }
+}
