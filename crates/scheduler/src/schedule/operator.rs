@@ -189,6 +189,9 @@ pub(super) struct Operator {
     resend_at: Duration,
     /// The number of leader transfers sent so far.
     transfers: u32,
+    /// Whether the membership change of the first step has been sent. The step must then stay as it
+    /// is, because the leader may execute it at any time.
+    has_sent_step: bool,
 }
 
 impl Operator {
@@ -216,6 +219,7 @@ impl Operator {
             due: None,
             resend_at: now,
             transfers: 0,
+            has_sent_step: false,
         }
     }
 
@@ -235,11 +239,12 @@ impl Operator {
         if let Some(step) = self.steps.front().filter(|step| step.is_done(region)) {
             self.epoch.conf_ver += step.conf_changes();
             self.steps.pop_front();
+            self.has_sent_step = false;
             self.resend_at = now;
         }
-        let Some(step) = self.steps.front() else {
+        if self.steps.is_empty() {
             return Progress::Done;
-        };
+        }
         let timeout = if self.plan.moves_leader() {
             TRANSFER_TIMEOUT
         } else {
@@ -260,6 +265,8 @@ impl Operator {
         if region.region.region_epoch != Some(self.epoch) {
             return Progress::Cancelled;
         }
+        self.promote_successor_first(view, region);
+        let step = &self.steps[0];
         match self.request(step, view, region) {
             Ok(request) => {
                 step.assert_safe(view, region);
@@ -268,6 +275,24 @@ impl Operator {
             Err(progress) => return progress,
         }
         Progress::Running
+    }
+
+    /// Splits a step that replaces the leader in two, if none of its followers is fit to take over.
+    /// The new voter is then promoted first, and receives the leadership before the old leader is
+    /// demoted. Otherwise the region would have no leader until an election timeout passes.
+    fn promote_successor_first(&mut self, view: &View, region: &RegionView) {
+        let is_fit = |store: &u64| view.store(*store).is_fit;
+        if let Some(Step::ChangeVoters { promote, demote }) = self.steps.front_mut()
+            && *demote == Some(region.leader)
+            && !self.has_sent_step
+            && promote.iter().any(is_fit)
+            && region.voters().all(|voter| view.is_healthy(region, voter))
+            && !successor(view, region).is_some_and(|to| is_fit(&to))
+        {
+            let promote = std::mem::take(promote);
+            let demote = None;
+            (self.steps).push_front(Step::ChangeVoters { promote, demote });
+        }
     }
 
     /// Builds the request for a step. `Err(Running)` means that the step has to wait.
@@ -357,6 +382,7 @@ impl Operator {
             step.region_id
         );
         self.transfers += u32::from(step.changes.is_empty());
+        self.has_sent_step |= !step.changes.is_empty();
         self.resend_at = now + RESEND_INTERVAL * self.transfers.max(1);
         Some(step)
     }

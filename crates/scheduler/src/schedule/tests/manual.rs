@@ -196,3 +196,18 @@ fn ended_operators_report_whether_they_finished() {
         [(OperatorOutcome::Cancelled, "catch-up-and-promote".into())]
     );
 }
+
+#[test]
+fn leader_hands_over_to_the_new_voter_if_its_followers_refuse_leaders() {
+    let mut model = Model::balanced(5);
+    assert_eq!(model.regions[&4].leader.unwrap().store_id, 5);
+    for follower in [1, 2] {
+        model.stores.get_mut(&follower).unwrap().1.refuses_leaders = true;
+    }
+    model.run(1);
+    // The model panics if a step demotes the current leader.
+    model.finish(Some(5), Some(3)).unwrap();
+    assert_eq!(model.regions[&4].leader.unwrap().store_id, 3);
+    let stores = model.peers(4).iter().map(|peer| peer.store_id);
+    assert_eq!(BTreeSet::from_iter(stores), [1, 2, 3].into());
+}
