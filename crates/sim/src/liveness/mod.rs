@@ -100,7 +100,7 @@ impl Cluster {
         // to notice that its disk is faulty.
         let strict_from = began + service_max - PROBE_TIME;
         while self.now() + PROBE_TIME + PROBE_PAUSE <= strict_from {
-            let _ = self.probe(&serving);
+            self.probe_during_recovery(&serving);
             self.run_for(PROBE_PAUSE);
         }
         self.run_for(strict_from - self.now());
@@ -214,8 +214,9 @@ impl Cluster {
     }
 
     /// Checks that each region has as many up-to-date voters as the usable stores allow. A voter is
-    /// up to date if it has applied its region's index in `written`. It may lack later entries,
-    /// which GC or log compaction has written.
+    /// up to date if its log contains its region's index in `written`, and it has applied those of
+    /// the entries that it knows to be committed. An idle leader may announce the last commit later.
+    /// The voter may lack later entries, which GC or log compaction has written.
     fn check_redundancy(
         &self,
         fault: Option<Injected>,
@@ -234,9 +235,11 @@ impl Cluster {
             // Count a replica on a slow disk as up to date, because it cannot catch up while writes
             // continue.
             let is_current = |store: u64| {
-                let peer = self.store(store).entry(id);
+                let peer = self.store(store).entry(id).map(|peer| peer.view.numbers());
                 victim == Some((store, LastingKind::SlowDisk))
-                    || peer.is_some_and(|peer| peer.view.numbers().applied >= index)
+                    || peer.is_some_and(|peer| {
+                        peer.last >= index && peer.applied >= index.min(peer.committed)
+                    })
             };
             let voters = (leader.region.peers.iter()).filter(|peer| peer.role() == PeerRole::Voter);
             let stores = voters.map(|peer| peer.store_id);

@@ -17,6 +17,7 @@ use crate::control::send_call;
 use crate::scenario::{spread_keys, suffixed};
 use crate::tasks::Process;
 use crate::tasks::rpc::Callee;
+use crate::txn::Locks;
 
 /// Time limit for one round of probes, including retries.
 pub(super) const PROBE_TIME: Duration = Duration::from_secs(1);
@@ -24,9 +25,20 @@ pub(super) const PROBE_TIME: Duration = Duration::from_secs(1);
 impl Cluster {
     /// Runs one round of probes. Each of the `serving` stores must reach the scheduler.
     pub(super) fn probe(&mut self, serving: &[u64]) -> Result<(), String> {
+        self.probe_with(serving, Locks::Shared)
+    }
+
+    /// Runs one round of probes that may fail. A transaction that is late continues in the
+    /// background, so it locks only keys of its own. Otherwise, several late probes would block each
+    /// other, and the later probes, until their locks expire.
+    pub(super) fn probe_during_recovery(&mut self, serving: &[u64]) {
+        let _ = self.probe_with(serving, Locks::Private);
+    }
+
+    fn probe_with(&mut self, serving: &[u64], locks: Locks) -> Result<(), String> {
         let end = self.now() + PROBE_TIME;
         match self.txn.is_some() {
-            true => self.probe_transactions(end)?,
+            true => self.probe_transactions(end, locks)?,
             false => self.probe_raw_keys(end)?,
         }
         for &id in serving {

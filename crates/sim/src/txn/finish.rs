@@ -16,6 +16,7 @@ use super::session::Recorder;
 use super::{SUPERVISOR, TxnCounters, TxnWorkload};
 use crate::checks::violation::Violation;
 use crate::cluster::Cluster;
+use crate::scenario::suffixed;
 use crate::txn_history::{Outcome, check_bank, check_cycles, check_timestamps};
 
 /// Time limit for the clients to finish, and for the final transaction to commit.
@@ -25,12 +26,28 @@ const COLLECTION_MAX: Duration = Duration::from_secs(140);
 /// Pause between two attempts, and between two searches for garbage.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// Reads all keys, and optionally locks them. Returns a timestamp after the commit.
-async fn visit_all(recorder: &Recorder, locks: bool) -> TxnResult<u64> {
+/// The keys that [`visit_all`] locks.
+#[derive(Clone, Copy)]
+pub(crate) enum Locks {
+    None,
+    /// All keys of the run.
+    Shared,
+    /// A new key next to each key of the run, so that the transaction conflicts with no other.
+    Private,
+}
+
+/// Reads all keys, and takes the given locks. Returns a timestamp after the commit.
+async fn visit_all(recorder: &Recorder, locks: Locks) -> TxnResult<u64> {
     let mut session = recorder.begin(TxnOptions::default()).await?;
     session.batch_get(&recorder.keys).await?;
-    if locks {
-        session.lock_keys(&recorder.keys).await?;
+    match locks {
+        Locks::None => {}
+        Locks::Shared => session.lock_keys(&recorder.keys).await?,
+        Locks::Private => {
+            let suffix = recorder.port.now().as_micros().to_string();
+            let keys = recorder.keys.iter().map(|key| suffixed(key, &suffix));
+            session.lock_keys(&Vec::from_iter(keys)).await?;
+        }
     }
     session.commit().await?;
     Ok(recorder.client.timestamp().await?.version())
@@ -77,13 +94,13 @@ impl Cluster {
     }
 
     /// Retries [`visit_all`] in each key space with a new client, until it succeeds or until `end`.
-    pub(crate) fn probe_transactions(&mut self, end: Duration) -> Result<(), String> {
+    pub(crate) fn probe_transactions(&mut self, end: Duration, locks: Locks) -> Result<(), String> {
         for node in self.txn().nodes.values() {
             node.host.is_timed.store(true, Ordering::Relaxed);
         }
         let spaces = self.journal().spaces.len();
         for space in 0..spaces {
-            let visited = self.visit_until(end, true, |cluster| cluster.start_process(space).0);
+            let visited = self.visit_until(end, locks, |cluster| cluster.start_process(space).0);
             visited.map_err(|result| format!("no transaction commits: {result}"))?;
         }
         Ok(())
@@ -106,7 +123,7 @@ impl Cluster {
         time: Duration,
     ) -> Result<(), String> {
         for recorder in &clients.0 {
-            let visited = self.visit_until(self.now() + time, false, |_| recorder.clone());
+            let visited = self.visit_until(self.now() + time, Locks::None, |_| recorder.clone());
             visited.map_err(|result| format!("a client that was idle cannot read: {result}"))?;
         }
         Ok(())
@@ -117,7 +134,7 @@ impl Cluster {
     fn visit_until(
         &mut self,
         end: Duration,
-        locks: bool,
+        locks: Locks,
         client: impl Fn(&mut Self) -> Recorder,
     ) -> Result<(), String> {
         loop {
@@ -138,7 +155,7 @@ impl Cluster {
             let detail = "a transaction does not finish".to_owned();
             return Err(Violation::NoProgress(detail));
         }
-        let last_ts = self.visit_spaces(true)?;
+        let last_ts = self.visit_spaces(Locks::Shared)?;
         let deadline = self.now() + COLLECTION_MAX;
         loop {
             let safe_point = self.journal().gc_safe_point;
@@ -149,7 +166,7 @@ impl Cluster {
                 false => self.garbage(),
             };
             match left {
-                None => return self.visit_spaces(false).map(drop),
+                None => return self.visit_spaces(Locks::None).map(drop),
                 Some(left) if self.now() >= deadline => {
                     return Err(Violation::GarbageCollection(left));
                 }
@@ -170,7 +187,7 @@ impl Cluster {
     }
 
     /// Retries [`visit_all`] in each key space until it succeeds, and returns its last timestamp.
-    fn visit_spaces(&mut self, locks: bool) -> Result<u64, Violation> {
+    fn visit_spaces(&mut self, locks: Locks) -> Result<u64, Violation> {
         let (spaces, mut last_ts) = (self.journal().spaces.len(), 0);
         for space in 0..spaces {
             let (recorder, _) = self.start_process(space);

@@ -38,6 +38,7 @@ use strata_client::txn::ApiVersion;
 use strata_txn::Timestamp;
 
 pub use counters::TxnCounters;
+pub(crate) use finish::Locks;
 pub use tikv::TikvBehaviors;
 
 use crate::cluster::Cluster;
