@@ -12,8 +12,8 @@ use crate::peer_log::{LogAppend, LogRead};
 use crate::raft_group::RaftCommit;
 use crate::raft_log::RaftLogWrite;
 use crate::rocks::{RocksGet, RocksWrite};
-use crate::secure_server::SecureCall;
-use crate::server::{Call, ServerCall};
+use crate::secure_server;
+use crate::server::{self, Call};
 use crate::store::{LeaseGet, StorePut};
 
 /// A benchmark of one hot path, set up and ready to run.
@@ -50,8 +50,8 @@ type Prepare = fn(&Path) -> anyhow::Result<Box<dyn HotPath>>;
 pub struct PathEntry {
     /// Name on the command line and in `docs/benchmarks.json`.
     pub name: &'static str,
-    /// Number of operations in the measured run. It is fixed, since the cost of an operation depends on the
-    /// size of memtables and maps.
+    /// Number of operations in the measured run. It is fixed, because the cost of an operation
+    /// depends on the size of memtables and maps.
     pub operations: u64,
     /// Description of one operation.
     pub operation: &'static str,
@@ -95,13 +95,13 @@ pub static PATHS: [PathEntry; 18] = [
         name: "server-put",
         operations: 1024,
         operation: "a put to a node over a socket: its network, the metrics and the client",
-        prepare: |dir| Ok(Box::new(ServerCall::new(dir, Call::Put)?)),
+        prepare: |dir| server::prepare(dir, Call::Put),
     },
     PathEntry {
         name: "server-get",
         operations: 4096,
         operation: "a get from a node over a socket: its network, the metrics and the client",
-        prepare: |dir| Ok(Box::new(ServerCall::new(dir, Call::Get)?)),
+        prepare: |dir| server::prepare(dir, Call::Get),
     },
     PathEntry {
         name: "store-idle",
@@ -178,25 +178,25 @@ pub static ACCESS_PATHS: [PathEntry; 4] = [
         name: "server-tls-get",
         operations: 4096,
         operation: "a get over TLS, without the client",
-        prepare: |dir| Ok(Box::new(SecureCall::new(dir, Call::Get, 0)?)),
+        prepare: |dir| secure_server::prepare(dir, Call::Get, 0),
     },
     PathEntry {
         name: "server-access-get",
         operations: 4096,
         operation: "a get over TLS among 1,000 users, without the client",
-        prepare: |dir| Ok(Box::new(SecureCall::new(dir, Call::Get, 1000)?)),
+        prepare: |dir| secure_server::prepare(dir, Call::Get, 1000),
     },
     PathEntry {
         name: "server-tls-put",
         operations: 1024,
         operation: "a put over TLS, without the client",
-        prepare: |dir| Ok(Box::new(SecureCall::new(dir, Call::Put, 0)?)),
+        prepare: |dir| secure_server::prepare(dir, Call::Put, 0),
     },
     PathEntry {
         name: "server-access-put",
         operations: 1024,
         operation: "a put over TLS among 1,000 users, without the client",
-        prepare: |dir| Ok(Box::new(SecureCall::new(dir, Call::Put, 1000)?)),
+        prepare: |dir| secure_server::prepare(dir, Call::Put, 1000),
     },
 ];
 
@@ -205,7 +205,7 @@ static FEW_USERS: PathEntry = PathEntry {
     name: "server-few-users",
     operations: 0,
     operation: "a get over TLS among two users",
-    prepare: |dir| Ok(Box::new(SecureCall::new(dir, Call::Get, 2)?)),
+    prepare: |dir| secure_server::prepare(dir, Call::Get, 2),
 };
 
 /// Returns the path with this name.

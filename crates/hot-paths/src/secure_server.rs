@@ -18,68 +18,60 @@ use strata_socket::authority::Authority;
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::oneshot;
 
-use crate::paths::{HotPath, check_count};
-use crate::server::{Call, KEYS, Node, POLL, START_MAX, VALUE_BYTES, config};
+use crate::paths::HotPath;
+use crate::server::{Call, Caller, KEYS, Node, POLL, START_MAX, VALUE_BYTES, config, load};
 
 const NODE_USER: &str = "node";
 /// The year in which the certificates expire.
 const LAST_YEAR: i32 = 4000;
 
 /// A single node with TLS, and a client connected to it.
-pub struct SecureCall {
+struct SecureCaller {
     client: RawClient,
     client_runtime: Runtime,
     node: Node,
-    call: Call,
-    good: u64,
 }
 
-impl SecureCall {
-    /// Starts a node with its data in `dir`, and writes all keys. Unless `users` is 0, enables
-    /// access control for that many clients, each with its own prefix.
-    ///
-    /// # Errors
-    /// The node fails to start, or a call has an unexpected result.
-    pub fn new(dir: &Path, call: Call, users: u64) -> anyhow::Result<Self> {
-        let authority = Authority::new("hot-paths")?;
-        let sign = |name: &str| -> anyhow::Result<CertificateFiles> {
-            let signed = authority.sign(name, &["127.0.0.1"], LAST_YEAR)?;
-            Ok(signed.write(&authority, &dir.join("tls").join(name))?)
-        };
-        let (node_files, client_files) = (sign(NODE_USER)?, sign(&user(0))?);
-        let mut config = config();
-        config.security.ca_path = node_files.ca.display().to_string();
-        config.security.cert_path = node_files.certificate.display().to_string();
-        config.security.key_path = node_files.key.display().to_string();
-        let node = Node::start(dir, config)?;
-        let client_runtime = Builder::new_current_thread().enable_all().build()?;
-        let address = node.address.as_str();
-        let client = serve_during(&node, || {
-            client_runtime.block_on(async {
-                if users > 0 {
-                    enable_access(&connect(address, node_files).await?.admin(), users).await?;
-                }
-                let client = connect(address, client_files).await?;
-                let foreign = client.get(b"foreign").await;
-                let is_denied = foreign.is_err_and(|e| e.to_string().contains(PERMISSION_DENIED));
-                ensure!(
-                    is_denied == (users > 0),
-                    "access control is not as requested"
-                );
-                Ok(client)
-            })
-        })?;
-        let mut served = Self {
-            client,
-            client_runtime,
-            node,
-            call: Call::Put,
-            good: 0,
-        };
-        served.run(KEYS)?;
-        (served.call, served.good) = (call, 0);
-        Ok(served)
-    }
+/// Starts a node with its data in `dir`, and returns the path that repeats `call`. Unless `users`
+/// is 0, enables access control for that many clients, each with its own prefix.
+///
+/// # Errors
+/// The node fails to start, or a call has an unexpected result.
+pub fn prepare(dir: &Path, call: Call, users: u64) -> anyhow::Result<Box<dyn HotPath>> {
+    let authority = Authority::new("hot-paths")?;
+    let sign = |name: &str| -> anyhow::Result<CertificateFiles> {
+        let signed = authority.sign(name, &["127.0.0.1"], LAST_YEAR)?;
+        Ok(signed.write(&authority, &dir.join("tls").join(name))?)
+    };
+    let (node_files, client_files) = (sign(NODE_USER)?, sign(&user(0))?);
+    let mut config = config();
+    config.security.ca_path = node_files.ca.display().to_string();
+    config.security.cert_path = node_files.certificate.display().to_string();
+    config.security.key_path = node_files.key.display().to_string();
+    let node = Node::start(dir, config)?;
+    let client_runtime = Builder::new_current_thread().enable_all().build()?;
+    let address = node.address.as_str();
+    let client = serve_during(&node, || {
+        client_runtime.block_on(async {
+            if users > 0 {
+                enable_access(&connect(address, node_files).await?.admin(), users).await?;
+            }
+            let client = connect(address, client_files).await?;
+            let foreign = client.get(b"foreign").await;
+            let is_denied = foreign.is_err_and(|e| e.to_string().contains(PERMISSION_DENIED));
+            ensure!(
+                is_denied == (users > 0),
+                "access control is not as requested"
+            );
+            Ok(client)
+        })
+    })?;
+    let caller = SecureCaller {
+        client,
+        client_runtime,
+        node,
+    };
+    load(caller, call)
 }
 
 /// Runs the node on this thread while `work` runs on another.
@@ -137,15 +129,15 @@ async fn enable_access(admin: &Admin, users: u64) -> anyhow::Result<()> {
     Ok(())
 }
 
-impl HotPath for SecureCall {
-    fn run(&mut self, operations: u64) -> anyhow::Result<()> {
-        let (client, runtime, call) = (&self.client, &self.client_runtime, self.call);
-        let good = serve_during(&self.node, || {
+impl Caller for SecureCaller {
+    fn send(&mut self, call: Call, operations: u64) -> anyhow::Result<u64> {
+        let (client, runtime) = (&self.client, &self.client_runtime);
+        serve_during(&self.node, || {
             runtime.block_on(async {
-                let mut good = 0;
+                let mut correct = 0;
                 for number in 0..operations {
                     let key = format!("{}/key-{:016}", user(0), number % KEYS).into_bytes();
-                    good += u64::from(match call {
+                    correct += u64::from(match call {
                         Call::Get => {
                             let value = client.get(&key).await?;
                             value.is_some_and(|value| value.len() == VALUE_BYTES)
@@ -153,14 +145,8 @@ impl HotPath for SecureCall {
                         Call::Put => client.put(&key, vec![b'v'; VALUE_BYTES]).await.is_ok(),
                     });
                 }
-                anyhow::Ok(good)
+                anyhow::Ok(correct)
             })
-        })?;
-        self.good += good;
-        Ok(())
-    }
-
-    fn check(&self, operations: u64) -> anyhow::Result<()> {
-        check_count("correct responses", self.good, operations)
+        })
     }
 }

@@ -99,34 +99,66 @@ impl Drop for Node {
     }
 }
 
-/// A single node and a client connected to it.
-pub struct ServerCall {
+/// A node together with a client that is connected to it.
+pub trait Caller {
+    /// Sends `operations` calls, one at a time, and returns the number of correct responses.
+    ///
+    /// # Errors
+    /// A call fails.
+    fn send(&mut self, call: Call, operations: u64) -> anyhow::Result<u64>;
+}
+
+/// Repeats one kind of call, and counts the correct responses.
+struct Calls<C> {
+    caller: C,
+    call: Call,
+    correct: u64,
+}
+
+impl<C: Caller> HotPath for Calls<C> {
+    fn run(&mut self, operations: u64) -> anyhow::Result<()> {
+        self.correct += self.caller.send(self.call, operations)?;
+        Ok(())
+    }
+
+    fn check(&self, operations: u64) -> anyhow::Result<()> {
+        check_count("correct responses", self.correct, operations)
+    }
+}
+
+/// Writes all keys, and returns the path that repeats `call`.
+///
+/// # Errors
+/// A put fails.
+pub fn load(mut caller: impl Caller + 'static, call: Call) -> anyhow::Result<Box<dyn HotPath>> {
+    caller.send(Call::Put, KEYS)?;
+    Ok(Box::new(Calls {
+        caller,
+        call,
+        correct: 0,
+    }))
+}
+
+/// A single node, and a client without TLS.
+struct PlainCaller {
     node: Node,
     client: TikvClient<Channel>,
     context: kvrpcpb::Context,
-    call: Call,
-    good: u64,
 }
 
-impl ServerCall {
-    /// Starts a node with its data in `dir`, and writes all keys.
-    ///
-    /// # Errors
-    /// The node fails to start, or a put fails.
-    pub fn new(dir: &Path, call: Call) -> anyhow::Result<Self> {
-        let node = Node::start(dir, config())?;
-        let (client, context) = node.runtime.block_on(connect(&node.address))?;
-        let mut served = Self {
-            node,
-            client,
-            context,
-            call: Call::Put,
-            good: 0,
-        };
-        served.run(KEYS)?;
-        (served.call, served.good) = (call, 0);
-        Ok(served)
-    }
+/// Starts a node with its data in `dir`, and returns the path that repeats `call`.
+///
+/// # Errors
+/// The node fails to start, or a put fails.
+pub fn prepare(dir: &Path, call: Call) -> anyhow::Result<Box<dyn HotPath>> {
+    let node = Node::start(dir, config())?;
+    let (client, context) = node.runtime.block_on(connect(&node.address))?;
+    let caller = PlainCaller {
+        node,
+        client,
+        context,
+    };
+    load(caller, call)
 }
 
 /// Returns a configuration with long timeouts, so that on a slow machine no call fails, and timer
@@ -179,15 +211,15 @@ fn key(number: u64) -> Bytes {
     Bytes::from(format!("hot-path-key-{:016}", number % KEYS))
 }
 
-impl HotPath for ServerCall {
-    fn run(&mut self, operations: u64) -> anyhow::Result<()> {
+impl Caller for PlainCaller {
+    fn send(&mut self, call: Call, operations: u64) -> anyhow::Result<u64> {
         let (runtime, client) = (&self.node.runtime, &mut self.client);
-        let (call, context) = (self.call, Some(self.context.clone()));
-        self.good += runtime.block_on(async {
-            let mut good = 0;
+        let context = Some(self.context.clone());
+        runtime.block_on(async {
+            let mut correct = 0;
             for number in 0..operations {
                 let (key, context) = (key(number), context.clone());
-                good += u64::from(match call {
+                correct += u64::from(match call {
                     Call::Get => {
                         let request = RawGetRequest {
                             context,
@@ -209,12 +241,7 @@ impl HotPath for ServerCall {
                     }
                 });
             }
-            anyhow::Ok(good)
-        })?;
-        Ok(())
-    }
-
-    fn check(&self, operations: u64) -> anyhow::Result<()> {
-        check_count("correct responses", self.good, operations)
+            anyhow::Ok(correct)
+        })
     }
 }
