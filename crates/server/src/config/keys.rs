@@ -391,8 +391,9 @@ settings! {
         /// Memtable size of the `rocksdb` Raft engine, which may use up to three times as much
         /// memory.
         raft_write_buffer_size: Size = "storage.raft-write-buffer-size", "16MiB", "64KiB" ..= "4GiB";
-        /// Size of each file of the `log` Raft engine, which creates four files before reusing
-        /// one. All files stay open, so smaller files retain less log for followers.
+        /// Size of each file of the `log` Raft engine. The log grows to at least four files
+        /// before any is reused. Each file stays open, so with small files, the open file limit
+        /// reduces how much log a node can retain for recovering replicas.
         log_file_size: Size = "storage.log-file-size", "8MiB", "64KiB" ..= "1GiB";
         /// Maximum number of files that the data engine keeps open.
         open_files_max: u64 = "storage.open-files-max", "1024", "64" ..= "1048576";
