@@ -70,7 +70,7 @@ pub enum OptionsError {
     /// Rule `atomic-flush`: without a WAL or atomic flush, the data engine's column families would
     /// be flushed independently, and a crash could leave the data inconsistent with the apply
     /// state.
-    #[error("the kv engine's write-ahead log may be off only with atomic flush")]
+    #[error("the data engine's write-ahead log may be off only with atomic flush")]
     KvWalOffWithoutAtomicFlush,
 }
 

@@ -210,7 +210,7 @@ fn reclaim_all(log: &Log<MemDir>) {
     while log.reclaim().unwrap() {}
 }
 
-/// Each file has room for only one of these entries, so the files always take more than twice the
+/// Each file holds only one of these entries, so the files always take more than twice the
 /// live bytes. Reclaiming must stop although it can never get below that ratio.
 #[test]
 fn reclaim_terminates_when_no_space_can_be_freed() {
