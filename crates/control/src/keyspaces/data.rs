@@ -7,7 +7,6 @@ use futures::future::BoxFuture;
 use strata_access::keyspace_ranges;
 use strata_proto::kvrpcpb::{
     ApiVersion, Context, DeleteRangeRequest, KeyError, RawDeleteRangeRequest, RawScanRequest,
-    ScanLockRequest, ScanRequest,
 };
 use strata_proto::pdpb::GetRegionRequest;
 use strata_storage::keys::range_contains;
@@ -23,7 +22,7 @@ const COMMAND_TIME: Duration = Duration::from_secs(3);
 
 /// Sends data commands to the leaders of regions.
 pub trait RegionLeaders: Sync {
-    /// Sends a scan, a lock scan or a range deletion to a store, which may be this one. If the
+    /// Sends a raw scan or a range deletion to a store, which may be this one. If the
     /// store does not respond, the error says why.
     fn send(
         &self,
@@ -53,12 +52,13 @@ pub(super) struct Data<'a> {
 }
 
 impl Data<'_> {
-    /// Returns whether a keyspace has a value or a lock. Expired and deleted values do not count,
-    /// although a deleted version stays readable at its timestamp until GC removes it.
+    /// Returns whether a keyspace holds a raw value or any transactional record. A deleted version
+    /// counts, because it stays readable at its timestamp until GC removes it. Raw keys have no
+    /// versions, so nobody can read a raw value that is deleted or has expired.
     pub(super) async fn exists(&self, id: u32) -> Result<bool, CallError> {
         let mut next = Bytes::new();
         while let Some(part) = self.part_from(id, &next).await? {
-            if self.has_keys(&part).await? {
+            if self.holds_records(&part).await? {
                 return Ok(true);
             }
             next = part.end;
@@ -126,7 +126,7 @@ impl Data<'_> {
         }
     }
 
-    async fn has_keys(&self, part: &Part) -> Result<bool, CallError> {
+    async fn holds_records(&self, part: &Part) -> Result<bool, CallError> {
         if part.is_raw {
             let scan = RawScanRequest {
                 context: Some(part.context.clone()),
@@ -138,26 +138,15 @@ impl Data<'_> {
             };
             return self.send(part, Request::RawScan(scan)).await;
         }
-        let locks = ScanLockRequest {
+        // With `notify_only`, the leader deletes nothing, and only reports whether the range is
+        // empty.
+        let check = DeleteRangeRequest {
             context: Some(part.context.clone()),
             start_key: part.start.clone(),
             end_key: part.end.clone(),
-            limit: 1,
-            max_version: u64::MAX,
+            notify_only: true,
         };
-        let values = ScanRequest {
-            context: Some(part.context.clone()),
-            start_key: part.start.clone(),
-            end_key: part.end.clone(),
-            limit: 1,
-            key_only: true,
-            version: u64::MAX,
-            ..ScanRequest::default()
-        };
-        // Scan the locks before the values. A transaction that commits between the two scans is
-        // then found by its lock; in the opposite order, both scans would miss it.
-        Ok(self.send(part, Request::ScanLock(locks)).await?
-            || self.send(part, Request::Scan(values)).await?)
+        self.send(part, Request::DeleteRange(check)).await
     }
 
     /// Deletes all values, versions and locks in a part.
@@ -181,7 +170,7 @@ impl Data<'_> {
         self.send(part, command).await.map(drop)
     }
 
-    /// Sends a command to a part's leader, and returns whether it has found a key.
+    /// Sends a command to a part's leader, and returns whether it has found a record.
     async fn send(&self, part: &Part, command: Request) -> Result<bool, CallError> {
         let host = &*self.locator.context.host;
         let time = COMMAND_TIME.min(host.time_until(self.deadline));
@@ -195,25 +184,28 @@ impl Data<'_> {
     }
 }
 
-/// Returns whether a response contains a key, or else its error.
+/// Returns whether a response reports a record, or else its error. For a command that deletes data,
+/// only the error is meaningful.
 fn has_found(response: Response) -> Result<bool, String> {
     let of_key = |error: KeyError| match error.abort.is_empty() {
         true => "a key is being written".to_owned(),
         false => error.abort,
     };
     let of_text = |error: String| Some(error).filter(|error| !error.is_empty());
-    let (region_error, error, count) = match response {
+    let (region_error, error, is_empty) = match response {
         Response::RawScan(mut scan) => {
             let error = scan.kvs.first_mut().and_then(|pair| pair.error.take());
             let error = error.map(|error| of_key(*error));
-            (scan.region_error, error, scan.kvs.len())
+            (scan.region_error, error, scan.kvs.is_empty())
         }
-        Response::Scan(scan) => (scan.region_error, scan.error.map(of_key), scan.pairs.len()),
-        Response::ScanLock(scan) => (scan.region_error, scan.error.map(of_key), scan.locks.len()),
-        Response::RawDeleteRange(deleted) => (deleted.region_error, of_text(deleted.error), 0),
-        Response::DeleteRange(deleted) => (deleted.region_error, of_text(deleted.error), 0),
+        Response::RawDeleteRange(deleted) => (deleted.region_error, of_text(deleted.error), true),
+        Response::DeleteRange(range) => (
+            range.region_error,
+            of_text(range.error),
+            range.strata_is_empty,
+        ),
         _ => return Err("the response belongs to another command".to_owned()),
     };
     let error = region_error.map(|error| error.message).or(error);
-    error.map_or(Ok(count > 0), Err)
+    error.map_or(Ok(!is_empty), Err)
 }

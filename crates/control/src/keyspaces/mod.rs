@@ -4,8 +4,8 @@
 //! node can therefore continue a change.
 //!
 //! Invariants
-//! * A keyspace is recorded only after its ID was found to hold no data, and regions were split at
-//!   its bounds.
+//! * A keyspace is recorded only after its ID was found to hold no data, not even deleted versions,
+//!   and regions were split at its bounds.
 //! * Data is deleted only while its keyspace is ARCHIVED, a state that leads only to TOMBSTONE.
 //!
 //! A write that a store accepted before the keyspace was disabled may still be pending when the
@@ -246,7 +246,8 @@ impl Work<'_> {
             .map_err(CallError::invalid)?;
         if self.id.is_some() && self.data.exists(id).await? {
             return Err(CallError::Invalid(format!(
-                "keyspace {:?} cannot take ID {id}, which already holds data",
+                "keyspace {:?} cannot take ID {id}, which already holds data, or deleted data that GC \
+                 has yet to remove",
                 self.name
             )));
         }

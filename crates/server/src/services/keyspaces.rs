@@ -60,8 +60,6 @@ impl RegionLeaders for Leaders<'_> {
             send! {
                 RawScan => raw_scan,
                 RawDeleteRange => raw_delete_range,
-                Scan => kv_scan,
-                ScanLock => kv_scan_lock,
                 DeleteRange => kv_delete_range,
             }
         })

@@ -179,7 +179,7 @@ impl TxnService {
         // Latch the whole region. Otherwise a prewrite that is computed before the deletion and
         // applied after it would leave a lock without its value.
         let latched = self.latch(target, Scope::Region, 0).await?;
-        let batch = self.compute(
+        let computed = self.compute(
             &latched.snapshot,
             ReadClass::Scan,
             target.deadline(),
@@ -188,15 +188,19 @@ impl TxnService {
                     reader.batch(),
                     reader.span(&request.start_key, &request.end_key),
                 );
-                if !request.notify_only && reader.holds_records(&span)? {
+                let holds_records = reader.holds_records(&span)?;
+                if holds_records && !request.notify_only {
                     batch.delete_span(&span);
                 }
-                Ok(batch)
+                Ok((batch, request.notify_only && !holds_records))
             },
         );
-        let batch = batch.await?;
+        let (batch, strata_is_empty) = computed.await?;
         self.replicate_latched(target, latched, batch, None).await?;
-        Ok(DeleteRangeResponse::default())
+        Ok(DeleteRangeResponse {
+            strata_is_empty,
+            ..DeleteRangeResponse::default()
+        })
     }
 
     /// UnsafeDestroyRange: deletes a range region by region, through each region's leader and log.

@@ -111,6 +111,35 @@ async fn write(nodes: &[TestNode], key: Bytes) {
     assert!(exists(nodes, key).await);
 }
 
+/// Commits a put or a deletion of a transactional key.
+async fn commit(nodes: &[TestNode], key: &Bytes, op: Op) {
+    let start_version = timestamp(&nodes[0]).await;
+    let errors = until(async || {
+        let (mut tikv, context) = leader(nodes, key).await;
+        let mut prewrite = transactions::prewrite(&context.unwrap(), start_version);
+        (prewrite.mutations[0].key, prewrite.primary_lock) = (key.clone(), key.clone());
+        prewrite.mutations[0].op = op.into();
+        let response = tikv.kv_prewrite(prewrite).await.unwrap().into_inner();
+        (response.region_error).map_or(Ok(response.errors), |error| Err(error.message))
+    });
+    assert!(errors.await.is_empty());
+    let commit_version = timestamp(&nodes[0]).await;
+    let error = until(async || {
+        let (mut tikv, context) = leader(nodes, key).await;
+        let request = CommitRequest {
+            context,
+            keys: vec![key.clone()],
+            start_version,
+            commit_version,
+            ..Default::default()
+        };
+        let response = tikv.kv_commit(request).await;
+        let response = response.map_err(|status| status.to_string())?.into_inner();
+        (response.region_error).map_or(Ok(response.error), |error| Err(error.message))
+    });
+    assert_eq!(error.await, None);
+}
+
 /// Returns whether a raw key has a value, or a transactional key has a lock.
 async fn exists(nodes: &[TestNode], key: Bytes) -> bool {
     until(async || {
@@ -200,6 +229,31 @@ async fn new_keyspaces_take_distinct_ids_that_hold_no_data() {
     assert_eq!(load(served, "new").await, None);
     let [served] = nodes;
     served.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn new_keyspace_takes_no_id_that_holds_deleted_versions() {
+    let nodes = TestNode::start_three().await;
+    let deleted = key(b'x', 1, b"deleted");
+    commit(&nodes, &deleted, Op::Put).await;
+    commit(&nodes, &deleted, Op::Del).await;
+    // At least two of the nodes must ask another node, which leads the key's region.
+    for node in &nodes {
+        let refusal = change(node, Action::Create, "new", Some(1)).await;
+        assert!(refusal.unwrap_err().contains("holds data"));
+    }
+    assert_eq!(create(&nodes[0], "new").await, 2);
+
+    // Deleting a keyspace removes its deleted versions too, so a restore can take its ID.
+    let deleted = key(b'x', 2, b"deleted");
+    commit(&nodes, &deleted, Op::Put).await;
+    commit(&nodes, &deleted, Op::Del).await;
+    for action in [Action::Disable, Action::Delete, Action::Create] {
+        change(&nodes[1], action, "new", Some(2)).await.unwrap();
+    }
+    for node in nodes {
+        node.stop().await;
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
