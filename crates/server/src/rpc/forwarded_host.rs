@@ -13,8 +13,7 @@ use tonic::codegen::{Service, http};
 use tonic::transport::Channel;
 
 use crate::connections::Connections;
-
-static FORWARDED_HOST: http::HeaderName = http::HeaderName::from_static("tikv-forwarded-host");
+use crate::security::FORWARDED_HOST;
 
 /// Where a call is served.
 pub(crate) enum Destination {

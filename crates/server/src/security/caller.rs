@@ -19,13 +19,15 @@ use tonic::codegen::http::{self, HeaderName, HeaderValue, StatusCode};
 use tonic::{Extensions, Status};
 
 use super::recent::{HighestRole, RecentCallers, Usage};
-use super::rules::{must_keep_role, need_of};
+use super::rules::{is_key_call, must_keep_role, need_of};
 use crate::protocol;
 use crate::warning_limit::WarningLimit;
 
 /// Marks a call for the leader of region 1 that one node forwards to another.
 pub(crate) const FORWARDED: &str = "strata-forwarded";
 static FORWARDED_HEADER: HeaderName = HeaderName::from_static(FORWARDED);
+/// Names the store to which a client wants its TiKV call forwarded.
+pub(crate) static FORWARDED_HOST: HeaderName = HeaderName::from_static("tikv-forwarded-host");
 /// Names the original caller of a forwarded TiKV call.
 static CALLER_HEADER: HeaderName = HeaderName::from_static("strata-caller");
 
@@ -202,6 +204,7 @@ impl Caller {
         let is_forwarded = original.is_some() || headers.contains_key(&FORWARDED_HEADER);
         match if is_forwarded { Some(Role::Node) } else { need } {
             Some(role) if must_keep_role(path, role) => self.keep(role, path)?,
+            Some(role) if self.is_left_to_handler(path, headers) => self.usage.needs.raise(role),
             Some(role) => self.require(role, path)?,
             None => {}
         }
@@ -212,6 +215,14 @@ impl Caller {
         let caller = (self.callers).caller(name, self.usage.clone());
         need.map_or(Ok(()), |role| caller.require(role, path))?;
         Ok(caller)
+    }
+
+    /// Returns whether a call's handler checks the role instead. It refuses an unknown user inside
+    /// the response, because the Go and Java clients would retry a gRPC error for many seconds.
+    /// The call then uses the node's memory budget for requests, so it needs a certificate with a
+    /// valid name. It is never forwarded, because that would reveal the addresses of the stores.
+    fn is_left_to_handler(&self, path: &str, headers: &http::HeaderMap) -> bool {
+        !self.name.is_empty() && is_key_call(path) && !headers.contains_key(&FORWARDED_HOST)
     }
 
     /// Names this caller in a call that is forwarded to another store.

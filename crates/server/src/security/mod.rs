@@ -25,7 +25,7 @@ use crate::config::options::NodeError;
 use crate::config::{SecurityConfig, Switch};
 use crate::protocol;
 
-pub(crate) use caller::{Caller, Callers, FORWARDED};
+pub(crate) use caller::{Caller, Callers, FORWARDED, FORWARDED_HOST};
 pub(crate) use monitor::CertificateMonitor;
 use rules::OPEN_PAGES;
 

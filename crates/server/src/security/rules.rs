@@ -11,20 +11,27 @@ const CLIENT: Need = Some(Role::Client);
 const ADMIN: Need = Some(Role::Admin);
 const NODE: Need = Some(Role::Node);
 
+const TIKV: &str = "/tikvpb.Tikv/";
+/// The TiKV calls whose handlers check the caller's role and the keys of each command, unary or
+/// batched (`strata_access`), before they do anything else.
+#[rustfmt::skip]
+const KEY_CALLS: &[&str] = &[
+    "RawGet", "RawPut", "RawBatchGet", "RawGetKeyTTL", "RawBatchPut", "RawDelete",
+    "RawBatchDelete", "RawDeleteRange", "RawScan", "RawBatchScan", "RawCompareAndSwap",
+    "RawChecksum", "KvGet", "KvScan", "KvBatchGet", "KvPrewrite", "KvCommit", "KvCleanup",
+    "KvBatchRollback", "KvPessimisticLock", "KVPessimisticRollback", "KvTxnHeartBeat",
+    "KvCheckTxnStatus", "KvCheckSecondaryLocks", "KvScanLock", "KvResolveLock",
+    "KvDeleteRange", "UnsafeDestroyRange", "BatchCommands",
+];
+
 /// The rules of the RPCs, by service.
 #[rustfmt::skip]
 const CALLS: &[(&str, Need, &[&str])] = &[
-    // The handlers also check the keys of each command, unary or batched (`strata_access`).
-    ("/tikvpb.Tikv/", CLIENT, &[
-        "RawGet", "RawPut", "RawBatchGet", "RawGetKeyTTL", "RawBatchPut", "RawDelete",
-        "RawBatchDelete", "RawDeleteRange", "RawScan", "RawBatchScan", "RawCompareAndSwap",
-        "RawChecksum", "KvGet", "KvScan", "KvBatchGet", "KvPrewrite", "KvCommit", "KvCleanup",
-        "KvBatchRollback", "KvPessimisticLock", "KVPessimisticRollback", "KvTxnHeartBeat",
-        "KvCheckTxnStatus", "KvCheckSecondaryLocks", "KvScanLock", "KvResolveLock", "KvGC",
-        "KvDeleteRange", "UnsafeDestroyRange", "GetStoreSafeTS", "BatchCommands",
-    ]),
+    (TIKV, CLIENT, KEY_CALLS),
+    (TIKV, CLIENT, &["KvGC", "GetStoreSafeTS"]),
+    // These handlers also check the keys of each command.
     ("/stratapb.Clerk/", CLIENT, &["OpenSession", "Execute"]),
-    ("/tikvpb.Tikv/", ADMIN, &[
+    (TIKV, ADMIN, &[
         "SplitRegion", "MvccGetByKey", "MvccGetByStartTs", "GetLockWaitInfo",
     ]),
     ("/pdpb.PD/", CLIENT, &[
@@ -86,6 +93,11 @@ pub(crate) fn need_of(path: &str) -> Option<Need> {
         let rule = rules.find(|(_, routes)| routes.iter().any(|route| matches(route, path)));
         rule.map(|(need, _)| *need)
     })
+}
+
+/// Returns whether a path is one of the [`KEY_CALLS`].
+pub(super) fn is_key_call(path: &str) -> bool {
+    (path.strip_prefix(TIKV)).is_some_and(|method| KEY_CALLS.contains(&method))
 }
 
 /// Returns whether a request must end if its caller loses the role. A role is checked when the

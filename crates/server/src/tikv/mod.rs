@@ -20,8 +20,10 @@ mod unserved;
 use std::sync::Arc;
 use std::time::Duration;
 
+use strata_access::Denied;
 use strata_control::{Cluster, Control, SPLIT_KEYS_MAX};
 use strata_proto::kvrpcpb::*;
+use strata_proto::stratapb::Role;
 use strata_proto::tikvpb::tikv_server::Tikv;
 use strata_proto::tikvpb::{BatchCommandsRequest, BatchCommandsResponse};
 use strata_raftstore::{Error, RegionResponse, Request as StoreRequest, RequestBody, StoreHandle};
@@ -70,13 +72,16 @@ impl TikvService {
         call: C,
         time: Duration,
     ) -> Result<Option<StoreRequest>, Refusal> {
+        let permissions = caller.permissions();
+        let deny = |denied: Denied| Refusal::Denied(caller.refuse(C::NAME, &denied));
+        // Check the role first, because the other errors reveal the cluster's ID and limits.
+        permissions.check_role(Role::Client).map_err(deny)?;
         convert::check_cluster(call.context(), self.cluster.client_cluster_id())?;
         let header = convert::header(call.context(), self.store.now() + time);
         let Some(mut body) = call.into_request_body(self.max_key_bytes)? else {
             return Ok(None);
         };
-        let admitted = caller.permissions().admit_raw(&mut body);
-        admitted.map_err(|denied| Refusal::Denied(caller.refuse(C::NAME, &denied)))?;
+        permissions.admit_raw(&mut body).map_err(deny)?;
         Ok(Some(StoreRequest { header, body }))
     }
 
@@ -303,13 +308,13 @@ impl Tikv for TikvService {
                 .permissions()
                 .admit_deletion(is_v2, &message.start_key, &message.end_key);
         let message = &message;
+        // Do not check the context of a refused call, because that error reveals the cluster's ID.
+        let context = message.context.as_ref().filter(|_| admitted.is_ok());
         let call = |deadline| async move {
             admitted.map_err(|denied| strata_txn::Refusal::Abort(caller.refuse(NAME, &denied)))?;
             self.txn.destroy_range(message.clone(), deadline).await
         };
-        let ((), region_error, error) = self
-            .unary_other(NAME, &metadata, message.context.as_ref(), call)
-            .await;
+        let ((), region_error, error) = self.unary_other(NAME, &metadata, context, call).await;
         // Move a region error into the error string, because Go clients check only the string in
         // this response.
         let error = region_error.map_or(error, |region_error| region_error.message);

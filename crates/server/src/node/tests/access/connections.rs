@@ -42,6 +42,12 @@ async fn forwarded_call_is_checked_as_its_original_caller() {
         let response = tikv.raw_put(request).await.unwrap().into_inner();
         assert_eq!(is_denied(&response), denied, "{user} {key}");
     }
+    let mut request = Request::new(put("a/"));
+    let target = cluster.nodes[0].address.parse().unwrap();
+    request.metadata_mut().insert("tikv-forwarded-host", target);
+    let mut stranger = TikvClient::new(cluster.channel("stranger", 2).await);
+    let refusal = stranger.raw_put(request).await.unwrap_err();
+    assert_eq!(refusal.code(), Code::PermissionDenied);
     let (first, security) = (&cluster.nodes[0].address, cluster.security("admin"));
     let metrics = strata_socket::http_get(first, "/metrics", TIMEOUT, Some(&security));
     let (_, page) = metrics.await.unwrap();

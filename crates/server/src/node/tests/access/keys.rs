@@ -136,7 +136,7 @@ async fn commands_outside_the_grants_are_refused_and_change_and_reveal_nothing()
     let cluster = Secured::start_enabled(1).await;
     let mut admin = User::connect(&cluster, "admin").await;
     let mut users = Vec::new();
-    for name in ["admin", "app", "reader", "idle"] {
+    for name in ["admin", "app", "reader", "idle", "stranger"] {
         users.push((name, User::connect(&cluster, name).await));
     }
     let prefixes = [
@@ -184,7 +184,7 @@ async fn commands_outside_the_grants_are_refused_and_change_and_reveal_nothing()
                             continue;
                         };
                         let is_empty_scan = own.usage == Use::Scan
-                            && *name != "idle"
+                            && !matches!(*name, "idle" | "stranger")
                             && (api == V1 || own.rpc == "KvScanLock");
                         let is_refused = contains(&response, PERMISSION_DENIED);
                         assert_eq!(is_refused, !is_allowed && !is_empty_scan, "{case}");
@@ -200,6 +200,45 @@ async fn commands_outside_the_grants_are_refused_and_change_and_reveal_nothing()
         }
     }
     assert!(refusals > 400, "{refusals} refusals");
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn removed_user_gets_the_same_final_refusal_whatever_it_sends() {
+    let cluster = Secured::start_enabled(1).await;
+    let connected = User::connect(&cluster, "app").await;
+    cluster.change(Change::RemoveUser("app".to_owned())).await;
+    let reconnected = User::connect(&cluster, "app").await;
+    let valid = cluster.context(b"a/", ApiVersion::V1).await;
+    // A user would learn the cluster's ID, the region or the limit for keys from these requests.
+    let mut invalid = [valid.clone(), valid.clone(), valid.clone()];
+    (invalid[0].cluster_id, invalid[1].region_epoch) = (1, None);
+    let keys = [2, 2, 20_000].map(|length| Bytes::from("a".repeat(length)));
+    let commands = |context: &Context, key: &Bytes| {
+        let mut commands = raw_commands(context, key);
+        commands.extend(txn_commands(context, key, 1));
+        commands
+    };
+    let reason = format!(r#"{PERMISSION_DENIED}: user "app" does not exist"#);
+    for mut user in [connected, reconnected] {
+        for (context, key) in invalid.iter().zip(&keys) {
+            let pairs = commands(&valid, &"a/k".into()).into_iter();
+            for (good, bad) in pairs.zip(commands(context, key)) {
+                for is_batched in [false, true] {
+                    let refusal = user.send(&good, is_batched).await;
+                    assert_eq!(user.send(&bad, is_batched).await, refusal, "{}", bad.rpc);
+                    let has_reason = refusal.is_none_or(|bytes| contains(&bytes, &reason));
+                    assert!(has_reason, "{}", good.rpc);
+                }
+            }
+        }
+        let Reply::RawGet(response) = user.send_batched(Cmd::RawGet(Default::default())).await
+        else {
+            panic!("the response has another type");
+        };
+        let error = crate::tikv::refusal::final_error(reason.clone());
+        assert_eq!(response.region_error, Some(error));
+    }
     cluster.stop().await;
 }
 

@@ -38,6 +38,13 @@ fn lowest_role(path: &str) -> Option<Role> {
     }
 }
 
+/// Returns whether a call is refused inside its response, which the tests in `keys` check.
+fn names_keys(path: &str) -> bool {
+    let kinds = ["Raw", "Kv", "KV", "UnsafeDestroyRange", "BatchCommands"];
+    path.strip_prefix("/tikvpb.Tikv/")
+        .is_some_and(|method| method != "KvGC" && kinds.iter().any(|kind| method.starts_with(kind)))
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn each_call_and_page_needs_its_role() {
     let cluster = Secured::start_enabled(1).await;
@@ -51,7 +58,8 @@ async fn each_call_and_page_needs_its_role() {
             let refusal = opened
                 .err()
                 .filter(|status| status.code() == Code::PermissionDenied);
-            assert_eq!(refusal.is_some(), role < lowest_role(path), "{user} {path}");
+            let is_refused = role < lowest_role(path) && !names_keys(path);
+            assert_eq!(refusal.is_some(), is_refused, "{user} {path}");
             assert!(refusal.is_none_or(|status| status.message().contains(user)));
         }
         for route in declared_routes() {
