@@ -10,7 +10,7 @@ use prost::Message;
 use strata_proto::keyspacepb::{KeyspaceMeta, KeyspaceState};
 use strata_proto::stratapb::change_access_request::Change;
 use strata_proto::stratapb::{
-    AccessPolicy, AddUser, ChangeGrant, Grant, Role, User, change_grant, grant,
+    AccessPolicy, AddUser, ChangeGrant, Grant, PutKeyspace, Role, User, change_grant, grant,
 };
 
 use crate::policy::{
@@ -214,7 +214,7 @@ fn revoke(policy: &mut AccessPolicy, change: &ChangeGrant) -> Result<(), ChangeE
 
 fn put_keyspace(
     policy: &mut AccessPolicy,
-    wanted: &KeyspaceMeta,
+    wanted: &PutKeyspace,
     now_seconds: i64,
 ) -> Result<(), ChangeError> {
     use KeyspaceState::{Archived, Disabled, Enabled, Tombstone};
@@ -239,6 +239,7 @@ fn put_keyspace(
     // For an unused ID, first insert a tombstone record with this name. Creating a keyspace is then
     // the same state change as restoring a deleted keyspace.
     let position = (policy.keyspaces).binary_search_by_key(&id, |keyspace| keyspace.id);
+    let recorded = position.ok().map(|at| policy.keyspaces[at].state);
     let position = position.unwrap_or_else(|position| {
         let unused = KeyspaceMeta {
             id,
@@ -256,6 +257,10 @@ fn put_keyspace(
             "ID {id} belongs to keyspace {:?}, and IDs are never reused",
             known.name
         )));
+    }
+    // Without this check, a delayed `enable` would restore a keyspace that has been deleted.
+    if recorded != wanted.previous && recorded != Some(wanted.state) {
+        return Err(Invalid(format!("keyspace {name:?} has changed meanwhile")));
     }
     match (known.state(), state) {
         (before, after) if before == after => return Ok(()),

@@ -6,9 +6,9 @@ mod ranges;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use strata_proto::keyspacepb::{KeyspaceMeta, KeyspaceState};
+use strata_proto::keyspacepb::KeyspaceState;
 use strata_proto::stratapb::change_access_request::Change;
-use strata_proto::stratapb::{AccessPolicy, AddUser, ChangeGrant, Role, change_grant};
+use strata_proto::stratapb::{AccessPolicy, AddUser, ChangeGrant, PutKeyspace, Role, change_grant};
 
 use super::*;
 
@@ -27,12 +27,12 @@ fn prefix(user: &str, prefix: &[u8]) -> ChangeGrant {
     }
 }
 
-fn keyspace(name: &str, id: u32, state: KeyspaceState) -> Change {
-    Change::PutKeyspace(KeyspaceMeta {
-        name: name.to_owned(),
+fn keyspace(name: &str, id: u32, previous: Option<KeyspaceState>, state: KeyspaceState) -> Change {
+    Change::PutKeyspace(PutKeyspace {
         id,
+        name: name.to_owned(),
         state: state.into(),
-        ..KeyspaceMeta::default()
+        previous: previous.map(i32::from),
     })
 }
 

@@ -6,6 +6,13 @@ use strata_proto::tikvpb::batch_commands_request::request::Cmd;
 
 use super::*;
 
+/// The changes of state that delete an enabled keyspace.
+const DELETION: [(KeyspaceState, KeyspaceState); 3] = [
+    (Enabled, Disabled),
+    (Disabled, Archived),
+    (Archived, Tombstone),
+];
+
 #[track_caller]
 fn assert_refused(policy: &AccessPolicy, change: Change, reason: &str) {
     let error = apply(policy, &change, 7).unwrap_err().to_string();
@@ -32,15 +39,19 @@ fn bad_input_names_and_unknown_targets_are_refused() {
         assert_refused(&policy, Change::RemoveUser(name.into()), "a user's name");
     }
     for name in ["", "a/b", "é", &"n".repeat(65)] {
-        assert_refused(&policy, keyspace(name, 1, Enabled), "a keyspace's name");
+        assert_refused(
+            &policy,
+            keyspace(name, 1, None, Enabled),
+            "a keyspace's name",
+        );
     }
     assert_refused(
         &policy,
-        keyspace("DEFAULT", 1, Disabled),
+        keyspace("DEFAULT", 1, None, Disabled),
         "cannot be changed",
     );
-    assert_refused(&policy, keyspace("k", 0, Enabled), "ID must be");
-    assert_refused(&policy, keyspace("k", 65_535, Enabled), "ID must be");
+    assert_refused(&policy, keyspace("k", 0, None, Enabled), "ID must be");
+    assert_refused(&policy, keyspace("k", 65_535, None, Enabled), "ID must be");
     assert_refused(
         &policy,
         add("app", Role::Admin),
@@ -130,7 +141,7 @@ fn keyspace_is_disabled_before_its_deletion_and_keeps_its_id() {
     const KEY: &str = "x\0\0\x01k";
     let mut policy = enabled();
     change(&mut policy, add("admin", Role::Admin));
-    change(&mut policy, keyspace("k", 1, Enabled));
+    change(&mut policy, keyspace("k", 1, None, Enabled));
     let grant = ChangeGrant {
         keys: Some(change_grant::Keys::Keyspace("k".into())),
         ..prefix("app", b"")
@@ -150,15 +161,35 @@ fn keyspace_is_disabled_before_its_deletion_and_keeps_its_id() {
         .map(|(user, command)| permissions(policy, user).admit_txn(true, command).is_ok())
     };
     assert_eq!(allowed(&policy), [true; 3]);
-    assert_refused(&policy, keyspace("k", 1, Archived), "must be disabled");
-    assert_refused(&policy, keyspace("k", 2, Enabled), "already exists");
-    for state in [Disabled, Archived, Tombstone] {
-        change(&mut policy, keyspace("k", 1, state));
+    assert_refused(
+        &policy,
+        keyspace("k", 1, Some(Enabled), Archived),
+        "must be disabled",
+    );
+    assert_refused(&policy, keyspace("k", 2, None, Enabled), "already exists");
+    for (previous, state) in DELETION {
+        change(&mut policy, keyspace("k", 1, Some(previous), state));
         assert_eq!(allowed(&policy), [false, true, false], "{state:?}");
     }
     assert_eq!(find_keyspace(&policy, "k"), None);
-    assert_refused(&policy, keyspace("other", 1, Enabled), "never reused");
+    assert_refused(&policy, keyspace("other", 1, None, Enabled), "never reused");
     // A restore brings the keyspace back, but not its grants.
-    change(&mut policy, keyspace("k", 1, Enabled));
+    change(&mut policy, keyspace("k", 1, Some(Tombstone), Enabled));
     assert_eq!(allowed(&policy), [false, true, true]);
+}
+
+#[test]
+fn delayed_change_does_not_bring_a_deleted_keyspace_back() {
+    let mut policy = enabled();
+    let create = keyspace("k", 1, None, Enabled);
+    change(&mut policy, create.clone());
+    assert_eq!(apply(&policy, &create, 7), Ok(None));
+    for (previous, state) in DELETION {
+        change(&mut policy, keyspace("k", 1, Some(previous), state));
+    }
+    let enable = keyspace("k", 1, Some(Disabled), Enabled);
+    let disable = keyspace("k", 1, Some(Enabled), Disabled);
+    for delayed in [create, enable, disable] {
+        assert_refused(&policy, delayed, "has changed meanwhile");
+    }
 }

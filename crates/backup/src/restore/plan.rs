@@ -7,12 +7,12 @@
 use std::collections::BTreeMap;
 
 use strata_access::{ChangeError, apply, describe, find_keyspace, find_user};
-use strata_proto::keyspacepb::{KeyspaceMeta, KeyspaceState};
+use strata_proto::keyspacepb::KeyspaceState;
 use strata_proto::stratapb::change_access_request::Change;
 use strata_proto::stratapb::change_keyspace_request::Action;
 use strata_proto::stratapb::{
-    AccessPolicy, AddUser, ArchiveHeader, ChangeGrant, ChangeKeyspaceRequest, Grant, User,
-    change_grant, grant,
+    AccessPolicy, AddUser, ArchiveHeader, ChangeGrant, ChangeKeyspaceRequest, Grant, PutKeyspace,
+    User, change_grant, grant,
 };
 
 use crate::{Error, Result, keyspace_name};
@@ -57,9 +57,12 @@ impl Keyspaces {
                 id: (action == Action::Create).then_some(id),
             };
             let known = find_keyspace(target, name).map(|known| (known.id, known.state()));
-            let enabled = Change::PutKeyspace(KeyspaceMeta {
+            let recorded = target.keyspaces.iter().find(|recorded| recorded.id == id);
+            let enabled = Change::PutKeyspace(PutKeyspace {
+                id,
+                name: name.clone(),
                 state: KeyspaceState::Enabled.into(),
-                ..keyspace.clone()
+                previous: recorded.map(|recorded| recorded.state),
             });
             try_change(target, &enabled).map_err(|error| {
                 let advice = match known {
@@ -185,6 +188,7 @@ fn grant_change(
 
 #[cfg(test)]
 mod tests {
+    use strata_proto::keyspacepb::KeyspaceMeta;
     use strata_proto::keyspacepb::KeyspaceState::{Archived, Disabled, Enabled, Tombstone};
     use strata_proto::stratapb::Role;
 

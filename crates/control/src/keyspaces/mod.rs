@@ -26,7 +26,7 @@ use strata_proto::stratapb::change_access_request::Change;
 use strata_proto::stratapb::change_keyspace_request::Action;
 use strata_proto::stratapb::{
     AccessPolicy, ChangeAccessRequest, ChangeKeyspaceRequest, ChangeKeyspaceResponse,
-    GetAccessRequest,
+    GetAccessRequest, PutKeyspace,
 };
 use strata_raftstore::ACCESS_LEVEL;
 use strata_storage::memcomparable;
@@ -199,33 +199,39 @@ impl Work<'_> {
             )));
         }
         self.response.keyspace = Some(keyspace.clone());
+        let found = Some(keyspace.state());
         match self.action {
             Action::Create if keyspace.state() == KeyspaceState::Archived => Err(
                 CallError::Invalid(format!("keyspace {:?} is being deleted", self.name)),
             ),
             Action::Create => Ok(()),
-            Action::Disable => self.put(id, KeyspaceState::Disabled).await.map(drop),
-            Action::Enable => self.put(id, KeyspaceState::Enabled).await.map(drop),
+            Action::Disable => self.put(id, found, KeyspaceState::Disabled).await.map(drop),
+            Action::Enable => self.put(id, found, KeyspaceState::Enabled).await.map(drop),
             Action::Delete => self.delete(keyspace).await,
         }
     }
 
-    fn change_to(&self, id: u32, state: KeyspaceState) -> Change {
-        Change::PutKeyspace(KeyspaceMeta {
+    fn change_to(&self, id: u32, found: Option<KeyspaceState>, state: KeyspaceState) -> Change {
+        Change::PutKeyspace(PutKeyspace {
             id,
             name: self.name.clone(),
             state: state.into(),
-            ..KeyspaceMeta::default()
+            previous: found.map(i32::from),
         })
     }
 
-    /// Records the keyspace's new state in region 1, whose leader sends it to all stores. Returns
-    /// the keyspace's newest record.
-    async fn put(&mut self, id: u32, state: KeyspaceState) -> Result<KeyspaceMeta, CallError> {
+    /// Records the keyspace's new state in region 1, whose leader sends it to all stores. Fails if
+    /// the ID has left the state in which it was `found`. Returns the keyspace's newest record.
+    async fn put(
+        &mut self,
+        id: u32,
+        found: Option<KeyspaceState>,
+        state: KeyspaceState,
+    ) -> Result<KeyspaceMeta, CallError> {
         let (locator, deadline) = (self.data.locator, self.data.deadline);
         let call = calls::ChangeAccess(ChangeAccessRequest {
             caller: self.caller.to_owned(),
-            change: Some(self.change_to(id, state)),
+            change: Some(self.change_to(id, found, state)),
         });
         // Use only half of the remaining time. The leader waits for unresponsive stores, and would
         // otherwise leave no time for the next steps.
@@ -241,9 +247,14 @@ impl Work<'_> {
             Some(id) => id,
             None => self.free_id(policy).await?,
         };
+        let found = record(policy, id).map(KeyspaceMeta::state);
         // Validate the change first, so that no region is split for a change that will be refused.
-        apply(policy, &self.change_to(id, KeyspaceState::Enabled), 0)
-            .map_err(CallError::invalid)?;
+        apply(
+            policy,
+            &self.change_to(id, found, KeyspaceState::Enabled),
+            0,
+        )
+        .map_err(CallError::invalid)?;
         if self.id.is_some() && self.data.exists(id).await? {
             return Err(CallError::Invalid(format!(
                 "keyspace {:?} cannot take ID {id}, which already holds data, or deleted data that GC \
@@ -252,7 +263,7 @@ impl Work<'_> {
             )));
         }
         self.split(id).await?;
-        self.put(id, KeyspaceState::Enabled).await.map(drop)
+        self.put(id, found, KeyspaceState::Enabled).await.map(drop)
     }
 
     /// Returns the lowest ID that has neither a keyspace record nor data. Clients choose their own
@@ -297,7 +308,7 @@ impl Work<'_> {
         // record means that the keyspace has been deleted and restored in the meantime.
         let (archived, mut next) = match begun.filter(|(archived, _)| *archived == keyspace) {
             Some(begun) => begun,
-            None => (self.archive(id).await?, Bytes::new()),
+            None => (self.archive(&keyspace).await?, Bytes::new()),
         };
         while let Some(part) = self.data.part_from(id, &next).await? {
             // Check the record before deleting each part. Another call may have completed the
@@ -314,7 +325,8 @@ impl Work<'_> {
             let progress = (archived.clone(), next.clone());
             keyspaces.deletions.lock().insert(id, progress);
         }
-        self.put(id, KeyspaceState::Tombstone).await?;
+        self.put(id, Some(KeyspaceState::Archived), KeyspaceState::Tombstone)
+            .await?;
         keyspaces.deletions.lock().remove(&id);
         Ok(())
     }
@@ -322,8 +334,9 @@ impl Work<'_> {
     /// Archives a keyspace, and checks that every running store has confirmed the change and so
     /// refuses writes to the keyspace. A silent store need not confirm: it cannot commit a write,
     /// and it gets the policy in the handshakes when it reconnects.
-    async fn archive(&mut self, id: u32) -> Result<KeyspaceMeta, CallError> {
-        let archived = self.put(id, KeyspaceState::Archived).await?;
+    async fn archive(&mut self, keyspace: &KeyspaceMeta) -> Result<KeyspaceMeta, CallError> {
+        let (id, found) = (keyspace.id, Some(keyspace.state()));
+        let archived = self.put(id, found, KeyspaceState::Archived).await?;
         let links = self.data.locator.context.pulses.connectivity();
         let links = links.filter(|links| !links.is_cut_off).unwrap_or_default();
         let mut unconfirmed = self.response.unconfirmed.iter();
