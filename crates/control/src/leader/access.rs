@@ -2,7 +2,7 @@
 //!
 //! A store that misses a version gets it in the response to its next report or handshake.
 
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures::{StreamExt, stream};
@@ -17,14 +17,55 @@ use strata_scheduler::{read_access, replace_access};
 
 use super::Leader;
 use crate::calls::{Call, CallError, SyncAccess, SystemCall};
-use crate::host::{Observation, within};
+use crate::host::{Host, Observation, within};
 
 /// Timeout for a store to adopt a policy.
 const SYNC_TIME: Duration = Duration::from_secs(3);
 /// Maximum number of stores that are called concurrently.
 const CONCURRENT_SYNCS: usize = 64;
+/// How often the leader checks for a version that has committed but has not been sent.
+const PUSH_POLL: Duration = Duration::from_millis(500);
+
+/// The highest versions of the policy that a leader has handled.
+#[derive(Default)]
+pub(super) struct Pushes {
+    /// Proposed to region 1, whatever the outcome.
+    proposed: u64,
+    /// Sent to all stores, whether or not they have confirmed it.
+    sent: u64,
+}
+
+/// Sends a version of the policy to all stores once it has committed, unless a call has done so.
+/// The call that proposes a version cannot guarantee that: it may time out or be cancelled before
+/// the commit. The task ends with the leader's term at the latest.
+async fn push_once_committed(host: Arc<dyn Host>, leader: Weak<Leader>, version: u64) {
+    loop {
+        host.sleep(PUSH_POLL).await;
+        let Some(leader) = leader.upgrade() else {
+            return;
+        };
+        if leader.pushes.lock().sent >= version || !leader.is_in_current_term() {
+            return;
+        }
+        let policy = leader.read_access(host.now() + SYNC_TIME).await;
+        if policy.is_ok_and(|policy| policy.version >= version) {
+            leader.sync_stores(host.now() + SYNC_TIME).await;
+            return;
+        }
+    }
+}
 
 impl Leader {
+    /// Starts [`push_once_committed`], unless an earlier attempt to write this version has.
+    fn ensure_push(self: &Arc<Self>, version: u64) {
+        let before = std::mem::replace(&mut self.pushes.lock().proposed, version);
+        if before != version {
+            let host = &self.context.host;
+            let push = push_once_committed(host.clone(), Arc::downgrade(self), version);
+            host.spawn(Box::pin(push));
+        }
+    }
+
     /// Returns the policy if it is newer than `version`, which is the version that a store has.
     pub(super) fn access_newer_than(&self, version: u64) -> Option<AccessPolicy> {
         let access = self.access.lock().clone();
@@ -61,7 +102,7 @@ impl Leader {
     }
 
     pub(super) async fn change_access(
-        &self,
+        self: &Arc<Self>,
         request: ChangeAccessRequest,
         deadline: Duration,
     ) -> Result<ChangeAccessResponse, CallError> {
@@ -89,6 +130,7 @@ impl Leader {
                 let stores = self.sync_stores(deadline).await;
                 check_lockout(&next, &caller, &stores).map_err(CallError::Invalid)?;
             }
+            self.ensure_push(next.version);
             let written = self.write(replace_access(next.clone())).await;
             written.map_err(CallError::Unavailable)?;
             info!(self.context.logger, "access policy changed"; "change" => describe(&change),
@@ -147,6 +189,10 @@ impl Leader {
             }
         };
         let states = stream::iter(store_ids).map(sync);
-        states.buffered(CONCURRENT_SYNCS).collect().await
+        let states: Vec<StoreAccess> = states.buffered(CONCURRENT_SYNCS).collect().await;
+        let version = decisions.access.as_ref().map_or(0, |policy| policy.version);
+        let mut pushes = self.pushes.lock();
+        pushes.sent = pushes.sent.max(version);
+        states
     }
 }

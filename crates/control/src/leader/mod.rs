@@ -64,6 +64,7 @@ pub struct Leader {
     access: Mutex<Arc<AccessPolicy>>,
     /// Held while the access policy is changed, so that concurrent changes do not fail each other.
     changing_access: futures::lock::Mutex<()>,
+    pushes: Mutex<access::Pushes>,
     verifications: Mutex<replace::Verifications>,
     oracle: Mutex<TimestampOracle>,
     /// Held while a new upper bound for timestamps is written to region 1, so that one write serves
@@ -105,6 +106,7 @@ impl Leader {
             restore: Mutex::new(system.restore),
             access: Mutex::new(Arc::new(access)),
             changing_access: futures::lock::Mutex::new(()),
+            pushes: Mutex::default(),
             verifications: Mutex::default(),
             state: Mutex::new(LeaderState::new(
                 store_id,

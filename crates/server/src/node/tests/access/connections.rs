@@ -139,6 +139,44 @@ async fn call_whose_body_is_held_back_ends_when_its_caller_loses_the_role() {
     cluster.stop().await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn change_reaches_the_stores_although_its_call_ends_before_the_commit() {
+    use strata_raftstore::{RegionResponse, RequestBody, RequestHeader, SYSTEM_REGION_ID};
+    let cluster = Secured::start(1).await;
+    cluster.change(add_user("first", Role::Client)).await;
+    let node = &cluster.nodes[0];
+    let request = calls::ChangeAccess(ChangeAccessRequest {
+        caller: "node".to_owned(),
+        change: Some(add_user("second", Role::Client)),
+    });
+    let mut change = Box::pin(node.control.call(request, Origin::Direct, TIMEOUT).fuse());
+    // Advance the call only until its write has committed. Read region 1 directly, so that the
+    // scheduler's leader does not learn of the commit.
+    until(async || {
+        let read = strata_raftstore::Request {
+            header: RequestHeader {
+                region_id: SYSTEM_REGION_ID,
+                deadline: node.store.now() + TIMEOUT,
+                ..RequestHeader::default()
+            },
+            body: RequestBody::SystemRead,
+        };
+        let read = crate::rpc::store_call::call(&node.store, read).await;
+        if let Ok(RegionResponse::System(view)) = read
+            && strata_scheduler::read_access(&*view).unwrap().version == 2
+        {
+            return Ok(());
+        }
+        Err(change.as_mut().now_or_never())
+    })
+    .await;
+    drop(change);
+    let has_changed = |cluster: &Cluster| cluster.access_version() == 2;
+    let changed = timeout(TIMEOUT, node.cluster.wait_until(has_changed));
+    changed.await.unwrap();
+    cluster.stop().await;
+}
+
 /// Opens a stream of Raft messages to store 1, with store 2's handshake. Returns the refusal.
 async fn handshake(cluster: &Secured, user: &str) -> (String, FrameReader<ReadHalf>, WriteHalf) {
     let hello = StoreHello {
