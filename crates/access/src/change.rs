@@ -230,7 +230,10 @@ fn put_keyspace(
             "a keyspace's ID must be from 1 to {KEYSPACE_ID_MAX}"
         )));
     }
-    if let Some(other) = find_keyspace(policy, name).filter(|other| other.id != id) {
+    // A deleted keyspace may share its name with a later one.
+    if state != Tombstone
+        && let Some(other) = find_keyspace(policy, name).filter(|other| other.id != id)
+    {
         return Err(Invalid(format!(
             "keyspace {name:?} already exists, with ID {}",
             other.id

@@ -1,6 +1,6 @@
 //! The part of the access policy that an archive's header holds: keyspaces, users and grants.
 //!
-//! It omits deleted keyspaces, and whether access control is enabled.
+//! It omits whether access control is enabled.
 
 use std::collections::BTreeSet;
 
@@ -36,7 +36,7 @@ pub fn keyspace_name(header: &ArchiveHeader, id: u32) -> Option<&str> {
 }
 
 /// Adds to the header the keyspaces and grants that overlap its scope, and the users who hold those
-/// grants. If the archive covers all keys, all users are added.
+/// grants. If the archive covers all keys, all users and deleted keyspaces are added.
 pub(crate) fn record(header: &mut ArchiveHeader, policy: &AccessPolicy) {
     let (scope, deleted) = (Scope::of(header), deleted_ids(policy));
     let has_keyspace = |id: u32| scope.has_keyspace(id) && !deleted.contains(&id);
@@ -54,7 +54,10 @@ pub(crate) fn record(header: &mut ArchiveHeader, policy: &AccessPolicy) {
         user.grants.retain(overlaps);
         scope.is_whole() || !user.grants.is_empty()
     });
+    let mut reserved = policy.keyspaces.clone();
+    reserved.retain(|keyspace| scope.is_whole() && !is_live(keyspace));
     (header.keyspaces, header.users) = (keyspaces, users);
+    header.deleted_keyspaces = reserved;
 }
 
 /// Returns whether all names in a header are valid, and every keyspace ID that the header refers to
@@ -65,8 +68,8 @@ pub(crate) fn is_well_formed(header: &ArchiveHeader) -> bool {
         (1..=KEYSPACE_ID_MAX).contains(&keyspace.id)
             && Scope::of(header).has_keyspace(keyspace.id)
             && check_keyspace_name(&keyspace.name).is_ok()
-            && is_live(keyspace)
     };
+    let is_deleted = |keyspace: &KeyspaceMeta| is_keyspace(keyspace) && !is_named(keyspace.id);
     let is_grant = |grant: &Grant| match &grant.keys {
         Some(Keys::Prefix(_)) => true,
         Some(Keys::KeyspaceId(id)) => is_named(*id),
@@ -78,7 +81,9 @@ pub(crate) fn is_well_formed(header: &ArchiveHeader) -> bool {
             && user.grants.iter().all(is_grant)
     };
     header.keyspaces.is_sorted_by(|one, next| one.id < next.id)
+        && header.keyspaces.iter().all(is_live)
         && header.keyspaces.iter().all(is_keyspace)
+        && header.deleted_keyspaces.iter().all(is_deleted)
         && header.keyspace_id.is_none_or(is_named)
         && header.users.iter().all(is_user)
 }
@@ -134,6 +139,8 @@ pub(crate) mod tests {
             };
             record(&mut header, &policy);
             assert!(is_well_formed(&header));
+            let deleted = if Scope::of(&header).is_whole() { 2 } else { 0 };
+            assert_eq!(header.deleted_keyspaces.len(), deleted);
             (
                 Vec::from_iter(header.keyspaces.iter().map(|keyspace| keyspace.id)),
                 Vec::from_iter(header.users.iter().map(|user| user.grants.len())),

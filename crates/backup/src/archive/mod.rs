@@ -32,7 +32,8 @@ pub const VERSION: u32 = 2;
 /// format 1 would silently ignore those fields.
 #[must_use]
 pub fn version(header: &ArchiveHeader) -> u32 {
-    match header.keyspace_id.is_none() && header.keyspaces.is_empty() && header.users.is_empty() {
+    let has_keyspaces = !header.keyspaces.is_empty() || !header.deleted_keyspaces.is_empty();
+    match header.keyspace_id.is_none() && !has_keyspaces && header.users.is_empty() {
         true => 1,
         false => 2,
     }

@@ -31,7 +31,7 @@ pub(super) async fn change_keyspaces(
         let state = match request.action() {
             Action::Enable => "enabled while its data is restored",
             Action::Disable => "disabled, as in the archive",
-            Action::Create | Action::Delete => continue,
+            Action::Create | Action::Delete | Action::Reserve => continue,
         };
         progress.warn(&format!("keyspace {:?} is now {state}", request.name));
     }

@@ -182,7 +182,8 @@ async fn check(
     header: &ArchiveHeader,
     with_users: bool,
 ) -> Result<(bool, Keyspaces)> {
-    if !header.keyspaces.is_empty() || (with_users && !header.users.is_empty()) {
+    let has_keyspaces = !header.keyspaces.is_empty() || !header.deleted_keyspaces.is_empty();
+    if has_keyspaces || (with_users && !header.users.is_empty()) {
         cluster.await_level(ACCESS_LEVEL, Error::OldTarget).await?;
     }
     let mut policy = cluster.policy().await?;

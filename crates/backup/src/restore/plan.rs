@@ -20,7 +20,8 @@ use crate::{Error, Result, keyspace_name};
 /// What a restore does with keyspaces.
 #[derive(Debug, Default)]
 pub(super) struct Keyspaces {
-    /// The changes that make the archive's keyspaces writable.
+    /// The changes that make the archive's keyspaces writable, and reserve the IDs of its deleted
+    /// ones.
     pub(super) before: Vec<ChangeKeyspaceRequest>,
     /// The changes that disable keyspaces. They must follow the last write, because stores refuse
     /// writes to a disabled keyspace.
@@ -97,6 +98,16 @@ impl Keyspaces {
                 ));
             } else if is_disabled {
                 plan.after.push(request(Action::Disable));
+            }
+        }
+        for deleted in &header.deleted_keyspaces {
+            let position = (target.keyspaces).binary_search_by_key(&deleted.id, |known| known.id);
+            if position.is_err() {
+                plan.before.push(ChangeKeyspaceRequest {
+                    action: Action::Reserve.into(),
+                    name: deleted.name.clone(),
+                    id: Some(deleted.id),
+                });
             }
         }
         for keyspace in &target.keyspaces {

@@ -4,7 +4,7 @@
 //! node can therefore continue a change.
 //!
 //! Invariants
-//! * A keyspace is recorded only after its ID was found to hold no data, not even deleted versions,
+//! * A keyspace is created only after its ID was found to hold no data, not even deleted versions,
 //!   and regions were split at its bounds.
 //! * Data is deleted only while its keyspace is ARCHIVED, a state that leads only to TOMBSTONE.
 //!
@@ -176,6 +176,9 @@ impl Work<'_> {
     }
 
     async fn attempt(&mut self, policy: &AccessPolicy) -> Result<(), CallError> {
+        if self.action == Action::Reserve {
+            return self.reserve(policy).await;
+        }
         if self.action == Action::Delete
             && let Some(known) = self.id.and_then(|id| record(policy, id))
             && known.name == self.name
@@ -208,6 +211,7 @@ impl Work<'_> {
             Action::Disable => self.put(id, found, KeyspaceState::Disabled).await.map(drop),
             Action::Enable => self.put(id, found, KeyspaceState::Enabled).await.map(drop),
             Action::Delete => self.delete(keyspace).await,
+            Action::Reserve => unreachable!("a reservation does not look the name up"),
         }
     }
 
@@ -264,6 +268,16 @@ impl Work<'_> {
         }
         self.split(id).await?;
         self.put(id, found, KeyspaceState::Enabled).await.map(drop)
+    }
+
+    /// Records an ID as that of a deleted keyspace, so that no new keyspace takes it.
+    async fn reserve(&mut self, policy: &AccessPolicy) -> Result<(), CallError> {
+        let id = (self.id).ok_or_else(|| CallError::invalid("a reservation needs an ID"))?;
+        self.response.keyspace = record(policy, id).cloned();
+        if self.response.keyspace.is_none() {
+            self.put(id, None, KeyspaceState::Tombstone).await?;
+        }
+        Ok(())
     }
 
     /// Returns the lowest ID that has neither a keyspace record nor data. Clients choose their own

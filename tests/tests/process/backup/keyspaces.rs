@@ -44,6 +44,10 @@ async fn keyspaces(client: &RawClient) -> Vec<(u32, KeyspaceState, String)> {
 async fn restore_recreates_keyspaces_and_adds_users_only_on_request() {
     let mut source = one_node().await;
     let original = source.client().await;
+    // The restored cluster must keep the ID of this deleted keyspace reserved.
+    for action in ["create", "disable", "delete"] {
+        command(&source, &format!("keyspace {action} paused"));
+    }
     fill_keyspace(&original, "shop").await;
     fill_keyspace(&original, "paused").await;
     command(&source, "keyspace disable paused");
@@ -73,6 +77,7 @@ async fn restore_recreates_keyspaces_and_adds_users_only_on_request() {
     let restored = run(&target, &["backup", "restore", "-"], &whole).expect(0);
     assert!(restored.stderr.contains("--users-only"), "{restored:?}");
     assert_eq!(keyspaces(&copy).await, keyspaces(&original).await);
+    assert_eq!(keyspaces(&copy).await[0].1, KeyspaceState::Tombstone);
     assert!(policy(&copy).await.users.is_empty());
     let added = json(&target, &["backup", "restore", "-", "--users-only"], &whole);
     assert_eq!(added["added_users"], 1);
