@@ -10,13 +10,21 @@ use crate::{levels, released, wait_for_highest_level, wait_for_lowered_record};
 /// The highest cluster level that the latest release supports.
 const LEVEL: u64 = 5;
 
+/// Backs up a cluster that is below the level of keyspaces and users. The archive must have format
+/// 1, so that the release can restore it.
 async fn assert_backup_works(cluster: &Cluster) {
     let endpoints = cluster.endpoints_flag();
-    eventually_sync("a backup", || {
-        let backup = strata(&["--endpoints", &endpoints, "backup", "create", "-"], b"");
-        (backup.code == 0).then_some(()).ok_or(backup.stderr)
+    let summary = eventually_sync("a backup", || {
+        let directory = tempfile::tempdir().unwrap();
+        let file = directory.path().join("backup.strata");
+        let file = file.to_str().unwrap();
+        let backup = strata(&["--endpoints", &endpoints, "backup", "create", file], b"");
+        let verify = || strata(&["backup", "verify", file, "--format", "json"], b"");
+        (backup.code == 0).then(verify).ok_or(backup.stderr)
     })
     .await;
+    let summary: serde_json::Value = serde_json::from_str(&summary.expect(0).stdout).unwrap();
+    assert_eq!(summary["format"], 1);
 }
 
 #[tokio::test(flavor = "multi_thread")]

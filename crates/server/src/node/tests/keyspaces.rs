@@ -1,6 +1,7 @@
 //! Tests of named keyspaces: the choice of IDs, deletion, and PD's HTTP API.
 
 use serde_json::{Value, json};
+use strata_control::RegionLeaders;
 use strata_proto::keyspacepb::keyspace_client::KeyspaceClient;
 use strata_proto::keyspacepb::{KeyspaceMeta, KeyspaceState, LoadKeyspaceRequest};
 use strata_proto::stratapb::ChangeKeyspaceRequest;
@@ -72,7 +73,8 @@ async fn leader(nodes: &[TestNode], key: &[u8]) -> (TikvClient<Channel>, Option<
     let found = until(async || {
         let deadline = nodes[0].store.now() + Duration::from_secs(10);
         let found = nodes[0].control.locate(boundary(key), deadline).await;
-        found.ok_or("the region has no leader")
+        let found = found.filter(|(_, peer)| peer.store_id <= nodes.len() as u64);
+        found.ok_or("the region has no leader among these nodes")
     });
     let (region, peer) = found.await;
     let context = Context {
@@ -292,6 +294,66 @@ async fn deletion_empties_every_region_of_a_keyspace_and_no_other() {
     assert_eq!(create(&nodes[2], "new").await, 3);
     let restored = change(&nodes[0], Action::Create, "old", Some(1)).await;
     assert_eq!(restored.unwrap().state(), KeyspaceState::Enabled);
+    for node in nodes {
+        node.stop().await;
+    }
+}
+
+/// Leaders that no command reaches.
+struct Unreachable;
+
+impl RegionLeaders for Unreachable {
+    fn send(
+        &self,
+        _: u64,
+        _: strata_txn::Request,
+        _: Duration,
+    ) -> BoxFuture<'_, Result<strata_txn::Response, String>> {
+        Box::pin(async { Err("the leader is cut off".to_owned()) })
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn interrupted_deletion_is_completed_by_another_node_while_a_store_is_down() {
+    let mut nodes = TestNode::start_three().await;
+    assert_eq!(create(&nodes[0], "old").await, 1);
+    let keys = [key(b'r', 1, b"a"), key(b'x', 1, b"a")];
+    for key in &keys {
+        write(&nodes, key.clone()).await;
+    }
+    change(&nodes[0], Action::Disable, "old", None)
+        .await
+        .unwrap();
+    let request = ChangeKeyspaceRequest {
+        action: Action::Delete.into(),
+        name: "old".to_owned(),
+        id: Some(1),
+    };
+    let (control, mut time) = (nodes[2].control.clone(), Duration::ZERO);
+    // The call retries until its time is up, so start with little time.
+    until(async || {
+        time += Duration::from_millis(500);
+        let begun = control.change_keyspace(&Unreachable, "", request.clone(), time);
+        match begun.await {
+            Ok(response) if response.waits_for.contains("the leader is cut off") => Ok(()),
+            other => Err(other),
+        }
+    })
+    .await;
+    drop(control);
+    nodes.pop().unwrap().stop().await;
+    for key in &keys {
+        assert!(exists(&nodes, key.clone()).await);
+    }
+    for action in [Action::Enable, Action::Create] {
+        let refusal = change(&nodes[0], action, "old", None).await.unwrap_err();
+        assert!(refusal.contains("is being deleted"), "{refusal}");
+    }
+    let deleted = change(&nodes[1], Action::Delete, "old", Some(1)).await;
+    assert_eq!(deleted.unwrap().state(), KeyspaceState::Tombstone);
+    for key in keys {
+        assert!(!exists(&nodes, key).await);
+    }
     for node in nodes {
         node.stop().await;
     }
