@@ -22,8 +22,8 @@ const COMMAND_TIME: Duration = Duration::from_secs(3);
 
 /// Sends data commands to the leaders of regions.
 pub trait RegionLeaders: Sync {
-    /// Sends a raw scan or a range deletion to a store, which may be this one. If the
-    /// store does not respond, the error says why.
+    /// Sends a raw scan or a range deletion to a store, which may be this one. If the store does
+    /// not respond, the error says why.
     fn send(
         &self,
         store_id: u64,

@@ -261,8 +261,8 @@ impl Work<'_> {
         .map_err(CallError::invalid)?;
         if self.id.is_some() && self.data.exists(id).await? {
             return Err(CallError::Invalid(format!(
-                "keyspace {:?} cannot take ID {id}, which already holds data, or deleted data that GC \
-                 has yet to remove",
+                "keyspace {:?} cannot take ID {id}, which already holds data, or deleted data \
+                 that GC has yet to remove",
                 self.name
             )));
         }

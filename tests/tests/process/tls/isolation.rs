@@ -1,7 +1,7 @@
 //! Runs the commands in `docs/security.md`, and checks what the two applications in that guide are
 //! then allowed to do.
 
-use strata_tests::strata;
+use strata_tests::{eventually_sync, strata};
 
 use super::Load;
 use super::recipe::Recipe;
@@ -55,4 +55,20 @@ async fn security_guide_isolates_two_applications_without_downtime() {
     let keys = allowed("shop", "kv scan");
     let has_own = keys.contains("shop/before") && keys.contains("shop/after");
     assert!(has_own && !keys.contains("other"), "{keys}");
+
+    for (message, user) in [
+        ("access policy changed", "admin"),
+        ("refused a call", "billing"),
+    ] {
+        eventually_sync("a log line that names the user", || {
+            let logs = [1, 2, 3].map(|id| cluster.output(id)).join("\n");
+            let mut lines = logs.lines();
+            let is_logged = lines.any(|line| line.contains(message) && line.contains(user));
+            is_logged.then_some(()).ok_or(message)
+        })
+        .await;
+    }
+    cluster.kill(3);
+    let warning = run("admin", "user add late").expect(0).stderr;
+    assert!(warning.contains("store 3 has not confirmed"), "{warning}");
 }

@@ -86,6 +86,10 @@ async fn each_call_and_page_needs_its_role() {
             );
         }
     }
+    // A caller without a valid name, which includes a plaintext caller, reaches no handler.
+    let nameless = cluster.channel(&"n".repeat(256), 1).await;
+    let refusal = call(&nameless, "/tikvpb.Tikv/RawGet", Request::new(Vec::new())).await;
+    assert_eq!(refusal.unwrap_err().code(), Code::PermissionDenied);
     let metrics = cluster.security("stranger");
     let (_, page) = http_get(address, "/metrics", TIMEOUT, Some(&metrics))
         .await
