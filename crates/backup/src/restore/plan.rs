@@ -7,12 +7,12 @@
 use std::collections::BTreeMap;
 
 use strata_access::{ChangeError, apply, describe, find_keyspace, find_user};
-use strata_proto::keyspacepb::{KeyspaceMeta, KeyspaceState};
+use strata_proto::keyspacepb::KeyspaceState;
 use strata_proto::stratapb::change_access_request::Change;
 use strata_proto::stratapb::change_keyspace_request::Action;
 use strata_proto::stratapb::{
-    AccessPolicy, AddUser, ArchiveHeader, ChangeGrant, ChangeKeyspaceRequest, Grant, User,
-    change_grant, grant,
+    AccessPolicy, AddUser, ArchiveHeader, ChangeGrant, ChangeKeyspaceRequest, Grant, PutKeyspace,
+    User, change_grant, grant,
 };
 
 use crate::{Error, Result, keyspace_name};
@@ -20,7 +20,8 @@ use crate::{Error, Result, keyspace_name};
 /// What a restore does with keyspaces.
 #[derive(Debug, Default)]
 pub(super) struct Keyspaces {
-    /// The changes that make the archive's keyspaces writable.
+    /// The changes that make the archive's keyspaces writable, and reserve the IDs of its deleted
+    /// ones.
     pub(super) before: Vec<ChangeKeyspaceRequest>,
     /// The changes that disable keyspaces. They must follow the last write, because stores refuse
     /// writes to a disabled keyspace.
@@ -57,9 +58,12 @@ impl Keyspaces {
                 id: (action == Action::Create).then_some(id),
             };
             let known = find_keyspace(target, name).map(|known| (known.id, known.state()));
-            let enabled = Change::PutKeyspace(KeyspaceMeta {
+            let recorded = target.keyspaces.iter().find(|recorded| recorded.id == id);
+            let enabled = Change::PutKeyspace(PutKeyspace {
+                id,
+                name: name.clone(),
                 state: KeyspaceState::Enabled.into(),
-                ..keyspace.clone()
+                previous: recorded.map(|recorded| recorded.state),
             });
             try_change(target, &enabled).map_err(|error| {
                 let advice = match known {
@@ -94,6 +98,16 @@ impl Keyspaces {
                 ));
             } else if is_disabled {
                 plan.after.push(request(Action::Disable));
+            }
+        }
+        for deleted in &header.deleted_keyspaces {
+            let position = (target.keyspaces).binary_search_by_key(&deleted.id, |known| known.id);
+            if position.is_err() {
+                plan.before.push(ChangeKeyspaceRequest {
+                    action: Action::Reserve.into(),
+                    name: deleted.name.clone(),
+                    id: Some(deleted.id),
+                });
             }
         }
         for keyspace in &target.keyspaces {
@@ -185,6 +199,7 @@ fn grant_change(
 
 #[cfg(test)]
 mod tests {
+    use strata_proto::keyspacepb::KeyspaceMeta;
     use strata_proto::keyspacepb::KeyspaceState::{Archived, Disabled, Enabled, Tombstone};
     use strata_proto::stratapb::Role;
 
