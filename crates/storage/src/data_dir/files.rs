@@ -22,6 +22,9 @@ use crate::record::{self, RecordKind};
 use crate::rocks::RaftEngineKind;
 
 pub(super) const FORMAT_FILE: &str = "FORMAT";
+/// A copy of `FORMAT`, which is read if that file is missing or holds no version. Every later
+/// version must keep writing it first, so that a damaged `FORMAT` never hides a newer format.
+const SPARE_FORMAT_FILE: &str = "FORMAT.spare";
 pub(super) const LOCK_FILE: &str = "LOCK";
 pub(super) const IDENT_FILE: &str = "IDENT";
 /// The version in `FORMAT` if the Raft engine is RocksDB. The layout is otherwise that of
@@ -73,9 +76,27 @@ pub(super) fn read_format(path: &Path) -> Result<Option<RaftEngineKind>, DataDir
         let dir = path.to_owned();
         return Err(DataDirError::NotADirectory { dir });
     }
-    let Some(text) = read_text(&path.join(FORMAT_FILE))? else {
-        return check_no_engines(path).map(|()| None);
+    match format_text(path)? {
+        Some(text) => parse_format(path, text),
+        None => check_no_engines(path).map(|()| None),
+    }
+}
+
+/// Returns the contents of `FORMAT`, or those of its spare if only the spare holds a version.
+fn format_text(path: &Path) -> Result<Option<String>, DataDirError> {
+    let has_version = |text: &String| {
+        let parsed = parse_format(path, text.clone());
+        !matches!(parsed, Err(DataDirError::UnknownFormat { .. }))
     };
+    let text = read_text(&path.join(FORMAT_FILE))?;
+    if text.as_ref().is_some_and(has_version) {
+        return Ok(text);
+    }
+    let spare = read_text(&path.join(SPARE_FORMAT_FILE))?;
+    Ok(spare.filter(has_version).or(text))
+}
+
+fn parse_format(path: &Path, text: String) -> Result<Option<RaftEngineKind>, DataDirError> {
     let version = text
         .trim_end()
         .strip_prefix(FORMAT_WORD)
@@ -153,7 +174,25 @@ pub(super) fn write_format(
         (RaftEngineKind::RocksDb, _) => FORMAT_VERSION_RAFT_DB,
     };
     let text = format!("{FORMAT_WORD} {version}\n");
+    write_if_different(path, SPARE_FORMAT_FILE, &text)?;
     write_small(path, FORMAT_FILE, text.as_bytes())
+}
+
+/// Rewrites `FORMAT` or its spare from the other file. The spare is also absent or outdated after
+/// an earlier release has used the directory.
+pub(super) fn restore_format(path: &Path) -> Result<(), DataDirError> {
+    if let Some(text) = format_text(path)? {
+        write_if_different(path, SPARE_FORMAT_FILE, &text)?;
+        write_if_different(path, FORMAT_FILE, &text)?;
+    }
+    Ok(())
+}
+
+fn write_if_different(dir: &Path, name: &str, text: &str) -> Result<(), DataDirError> {
+    match read_text(&dir.join(name)) {
+        Ok(Some(found)) if found == text => Ok(()),
+        _ => write_small(dir, name, text.as_bytes()),
+    }
 }
 
 /// Removes the files of an inactive Raft engine. Its directory may remain, because it may be a
@@ -336,8 +375,8 @@ fn read_text(file: &Path) -> Result<Option<String>, DataDirError> {
     Ok(bytes.map(|bytes| String::from_utf8_lossy(&bytes).into_owned()))
 }
 
-/// Refuses a path that is not a regular file, because opening a pipe would block until it has a
-/// writer.
+/// Refuses a path that is not a regular file, because opening a pipe would block until its other
+/// end is opened.
 fn check_is_file(path: &Path) -> io::Result<()> {
     match fs::metadata(path) {
         Ok(found) if !found.is_file() => Err(io::Error::other("it is not a regular file")),
@@ -361,6 +400,7 @@ pub(super) fn write_small(dir: &Path, name: &str, bytes: &[u8]) -> Result<(), Da
     let file = dir.join(name);
     let temporary = dir.join(format!("{name}.tmp"));
     let write = || {
+        check_is_file(&temporary)?;
         let mut opened = File::create(&temporary)?;
         opened.write_all(bytes)?;
         opened.sync_all()?;

@@ -1,7 +1,7 @@
 //! A node's data directory, which only one process can open at a time.
 //!
 //! ```text
-//! DATA/FORMAT   layout version, as text
+//! DATA/FORMAT   layout version, as text; FORMAT.spare replaces it if it is damaged
 //! DATA/LOCK     locked by the process that has the directory open; contains its process ID
 //! DATA/IDENT    copy of the store's identity, read before anything is opened
 //! DATA/kv       data engine, with the file DAMAGED if it is damaged
@@ -148,6 +148,9 @@ impl DataDir {
             ..options.clone()
         };
         let engines = open_engines(path, &options, ident_copy.is_none(), &lock)?;
+        // Copy the format only now that the engines have opened, because a flipped bit can turn one
+        // valid version into another.
+        files::restore_format(path)?;
         files::sync_entries(path, ident_copy.is_none())?;
         let ident = bootstrap::read_ident(&engines)?;
         let dir = Self {

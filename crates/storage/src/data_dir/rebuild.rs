@@ -119,6 +119,8 @@ pub fn resume_rebuild(path: &Path) -> Result<Option<RebuildRecord>, DataDirError
         return Ok(found);
     }
     let _lock = files::lock(path)?;
+    // The damaged copy needs an intact `FORMAT`.
+    files::restore_format(path)?;
     // Read the record again: another process may have changed it before we took the lock.
     let Some(mut record) = read_record(path)? else {
         return Ok(None);

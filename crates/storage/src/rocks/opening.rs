@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 
 use super::options::OptionsError;
 use crate::engine::EngineKind;
-use crate::raft_log::{self, LogDamage, RecoveryError};
+use crate::raft_log::{self, DiskDir, LogDamage, RecoveryError, read_marker};
 use crate::wal::{self, WalDamage};
 
 /// Why an engine could not be opened.
@@ -158,6 +158,11 @@ pub(crate) fn check_raft_dir(dir: &Path, create: bool) -> Result<(), OpenError> 
     // If the directory cannot be listed, assume that it has a log. Opening it then reports the
     // error.
     if create || raft_log::has_files(dir).unwrap_or(true) {
+        return Ok(());
+    }
+    // A synced marker shows that the disk is mounted. Opening the log then reports its missing file
+    // as damage.
+    if read_marker(&DiskDir::new(dir)).is_ok_and(|marker| marker.generation > 0) {
         return Ok(());
     }
     Err(OpenError::RaftLogMissing(dir.to_owned()))

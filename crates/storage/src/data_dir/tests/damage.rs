@@ -1,5 +1,5 @@
-//! Tests of damage that terminates a running process. The next startup must report the failure as
-//! damage, because only then does the node repair itself.
+//! Tests of damage that a startup finds. It must restore the file or report the failure as damage,
+//! because only then does the node repair itself.
 
 use rand::{RngCore, SeedableRng};
 
@@ -104,4 +104,45 @@ fn unreadable_apply_state_is_damage_at_startup() {
     (engines.kv).corrupt(Cf::Raft, &key, &[&key[..], &[0]].concat());
     let loaded = PeerStorage::load(&engines, 2, 1, &PeerStorageOptions::default());
     assert!(loaded.is_err_and(|error| error.is_damage()));
+}
+
+#[test]
+fn damaged_or_missing_format_is_restored_from_its_spare() {
+    let dir = initialised();
+    let reopen = || open(dir.path(), &expected()).unwrap();
+    reopen().mark_level(TRANSACTION_LEVEL).unwrap();
+    for name in ["FORMAT", "FORMAT.spare", "FORMAT"] {
+        let file = dir.path().join(name);
+        for damage in [None, Some("stsata 8\n"), Some("strata 0\n")] {
+            match damage {
+                Some(text) => fs::write(&file, text).unwrap(),
+                None => fs::remove_file(&file).unwrap(),
+            }
+            assert_eq!(reopen().ident().unwrap().incarnation, 42);
+            assert_eq!(fs::read_to_string(&file).unwrap(), "strata 8\n");
+        }
+    }
+}
+
+#[test]
+fn newer_format_is_refused_although_the_file_format_is_missing() {
+    let dir = initialised();
+    fs::write(dir.path().join("FORMAT.spare"), "strata 9\n").unwrap();
+    fs::remove_file(dir.path().join("FORMAT")).unwrap();
+    let error = refused(dir.path(), &expected());
+    assert!(matches!(error, DataDirError::NewerFormat { found: 9, .. }));
+}
+
+#[test]
+fn loss_of_the_only_raft_log_file_is_damage_unless_the_whole_engine_is_missing() {
+    let dir = initialised();
+    let raft = dir.path().join("raft");
+    for file in crate::wal::log_files(&raft).unwrap() {
+        fs::remove_file(file).unwrap();
+    }
+    let error = open(dir.path(), &expected()).unwrap_err();
+    assert!(error.damage().is_some(), "{error}");
+    fs::remove_file(raft.join("synced")).unwrap();
+    let error = open(dir.path(), &expected()).unwrap_err();
+    assert_eq!(error.damage(), None, "{error}");
 }
