@@ -1,7 +1,10 @@
-//! Verifies the checksums of the store's SST files, in the background and on request.
+//! Verifies the checksums of the store's SST files and manifests, in the background and on request.
 //!
 //! The background scrub reads one file at a time, from the newest to the oldest, so a round ends
 //! however fast new files appear. The file `SCRUB` records its position across restarts.
+//!
+//! The Raft engine's logs are verified only at startup, because they are overwritten or deleted
+//! while the store runs.
 
 use std::cmp::Reverse;
 use std::path::{Path, PathBuf};
@@ -22,6 +25,8 @@ const ROUND_TIME: Duration = Duration::from_secs(7 * 24 * 3600);
 const PAUSE_MAX: Duration = Duration::from_secs(3600);
 /// The pause after startup, when the disk is busy with recovery.
 const FIRST_PAUSE: Duration = Duration::from_secs(600);
+/// The shortest pause between two verifications of the manifests.
+const MANIFEST_PAUSE: Duration = Duration::from_secs(3600);
 /// The limit on the average read rate of all verifications together.
 const BYTES_PER_SECOND_MAX: f64 = (128 << 20) as f64;
 /// The file with the name of the last table that the background scrub has read.
@@ -54,7 +59,14 @@ impl Scrubber {
     /// Scrubs the store until it finds damage.
     pub(crate) async fn run(self: Arc<Self>, logger: Logger) {
         sleep(FIRST_PAUSE).await;
+        let mut manifests_due = Instant::now();
         while self.damage.get().is_none() {
+            if Instant::now() >= manifests_due {
+                manifests_due = Instant::now() + MANIFEST_PAUSE;
+                if let Err(error) = self.verify_manifests().await {
+                    warn!(logger, "cannot verify a data file"; "reason" => %error);
+                }
+            }
             let pause = self.scrub_next().await.unwrap_or_else(|error| {
                 warn!(logger, "cannot verify a data file"; "reason" => %error);
                 PAUSE_MAX
@@ -84,11 +96,13 @@ impl Scrubber {
         self.verify(next).await.map(|()| pause)
     }
 
-    /// Verifies all current tables, and yields the progress after each. It ends at the first damage,
-    /// including any that is already recorded. Dropping the stream cancels the verification.
+    /// Verifies the manifests and all current tables, and yields the progress after each table. It
+    /// ends at the first damage, including any that is already recorded. Dropping the stream cancels
+    /// the verification.
     pub(crate) async fn verify_all(
         self: Arc<Self>,
     ) -> Result<impl Stream<Item = Result<VerifyStoreResponse, VerifyError>>, VerifyError> {
+        self.verify_manifests().await?;
         let tables = self.tables().await?;
         let start = VerifyStoreResponse {
             total_bytes: tables.iter().map(|(table, _)| table.bytes).sum(),
@@ -122,6 +136,19 @@ impl Scrubber {
                 all.extend(tables.map(|table| (table, engine.clone())));
             }
             Ok(all)
+        })
+        .await
+    }
+
+    /// Verifies each engine's manifest. Damage is recorded, and is not an error.
+    async fn verify_manifests(&self) -> Result<(), VerifyError> {
+        let (engines, damage) = (self.engines.clone(), self.damage.clone());
+        blocking(move || {
+            match engines.iter().try_for_each(DiskEngine::verify_manifest) {
+                Err(VerifyError::Damaged(description)) => damage.record(description),
+                verified => verified?,
+            }
+            Ok(())
         })
         .await
     }
@@ -248,6 +275,23 @@ mod tests {
         std::fs::rename(tables[0].path.with_extension("moved"), &tables[0].path).unwrap();
         scrubber.scrub_next().await.unwrap();
         assert!(kv.damage().get().is_some());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn background_scrub_and_verification_record_a_missing_manifest() {
+        for is_requested in [false, true] {
+            let path = tempfile::tempdir().unwrap();
+            let (kv, _) = corrupt_engine(path.path());
+            std::fs::write(path.path().join("kv/CURRENT"), "MANIFEST-999999\n").unwrap();
+            let scrubber = Scrubber::new(vec![kv.clone()], kv.damage(), path.path());
+            if is_requested {
+                assert!(scrubber.verify_all().await.is_ok());
+            } else {
+                scrubber.run(Logger::root(slog::Discard, slog::o!())).await;
+            }
+            let found = kv.damage().get().expect("damage");
+            assert!(found.ends_with("MANIFEST-999999 is missing"), "{found}");
+        }
     }
 
     #[tokio::test]

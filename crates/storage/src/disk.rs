@@ -117,6 +117,14 @@ impl DiskEngine {
         (self.rocks()).map_or(Ok(()), |engine| engine.verify_table(table, scratch))
     }
 
+    /// Verifies the files that list the engine's SST files: `CURRENT` and the manifest.
+    ///
+    /// # Errors
+    /// If one of the files is damaged or cannot be read.
+    pub fn verify_manifest(&self) -> Result<(), VerifyError> {
+        self.rocks().map_or(Ok(()), RocksEngine::verify_manifest)
+    }
+
     fn rocks(&self) -> Option<&RocksEngine> {
         match self {
             Self::Kv(kv) => Some(kv),

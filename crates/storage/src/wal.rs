@@ -158,6 +158,16 @@ pub(crate) fn intact_bytes(log: &[u8]) -> usize {
     log.len()
 }
 
+/// Returns the offset of the first corrupt record in a log that may still be growing. A record that
+/// extends beyond the last nonzero byte may be incomplete, and does not count.
+pub(crate) fn first_corrupt_record(log: &[u8]) -> Option<usize> {
+    let last = log.iter().rposition(|byte| *byte != 0)?;
+    let at = intact_bytes(log);
+    let header = log.get(at..at + HEADER_BYTES)?;
+    let length = usize::from(u16::from_le_bytes([header[4], header[5]]));
+    (at + HEADER_BYTES + length <= last + 1).then_some(at)
+}
+
 pub(crate) fn checksum_matches(header: &[u8], payload: &[u8]) -> bool {
     header[..4] == checksum(header[6], payload)
 }
@@ -253,6 +263,18 @@ mod tests {
             damaged[flipped] ^= 1;
             assert_eq!(intact_bytes(&damaged), intact);
         }
+    }
+
+    #[test]
+    fn incomplete_last_record_is_not_corrupt() {
+        let mut log = log();
+        for cut in log.len() - 25..=log.len() {
+            assert_eq!(first_corrupt_record(&log[..cut]), None);
+            let preallocated = [&log[..cut], &[0; 100][..]].concat();
+            assert_eq!(first_corrupt_record(&preallocated), None);
+        }
+        log[120] ^= 1;
+        assert_eq!(first_corrupt_record(&log), Some(107));
     }
 
     #[test]

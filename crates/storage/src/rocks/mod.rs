@@ -9,7 +9,7 @@
 //! * [`corruption`] detects corrupt and missing tables.
 //! * [`filter`] drops expired raw values during compaction.
 //! * [`table`] writes and ingests the SST files of region snapshots.
-//! * [`verify`] checks the checksums of SST files.
+//! * [`verify`] checks the checksums of SST files, and [`manifest`] those of the manifest.
 //! * [`reader`] opens a database read-only, and [`damaged`] opens a copy for salvage.
 //!
 //! The only background threads are RocksDB's own, for flushes and compactions.
@@ -20,6 +20,7 @@ mod engine;
 mod families;
 mod filter;
 mod flush;
+mod manifest;
 mod opening;
 mod options;
 mod pressure;
