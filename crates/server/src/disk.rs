@@ -86,7 +86,8 @@ impl DiskSpace {
     }
 
     /// Returns the lowest free space among the data directory's disks, or `None` if it is unknown.
-    /// Blocks while the disk hangs.
+    /// Blocks while the disk hangs. It also updates the last measurement, so that the finding about
+    /// a full disk does not show the free space from before the disk filled.
     pub(crate) fn available(&self) -> Option<u64> {
         let free = |dir: PathBuf| {
             let stat = nix::sys::statvfs::statvfs(&dir).ok()?;
@@ -99,6 +100,7 @@ impl DiskSpace {
             .chain(parts)
             .filter_map(free)
             .min()
+            .inspect(|free_bytes| self.usage.lock().free_bytes = *free_bytes)
     }
 }
 
@@ -125,6 +127,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let disk = DiskSpace::new(dir.path());
         assert!(disk.available().unwrap() > 0);
+        assert!(disk.usage().free_bytes > 0);
         let nowhere = DiskSpace::new(&dir.path().join("missing"));
         assert_eq!(nowhere.available(), None);
     }
