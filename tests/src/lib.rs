@@ -11,7 +11,8 @@
 //! | equal replicas | [`Cluster::assert_replicas_equal`] |
 //! | load at a fixed rate, regardless of responses | [`open_loop()`] |
 //! | a power cut on real files | [`SyncShim`], [`truncate_to_synced`] |
-//! | a full disk | [`SmallDisk`] |
+//! | a full disk | [`SmallDisk`], [`full_disk`] |
+//! | a corrupt SST file | [`flipped_bit`] |
 //! | broken connections | [`Proxy`] |
 //! | region splits in the background | [`Splits`] |
 //! | faults of all kinds, with a [`network`] and clocks ([`NodeClocks`]) for each node | [`nemesis`] |
@@ -28,6 +29,8 @@ mod binary;
 mod client_program;
 mod cluster;
 mod command;
+pub mod flipped_bit;
+pub mod full_disk;
 mod http_get;
 mod load;
 pub mod nemesis;

@@ -6,10 +6,12 @@ use super::{build, secure};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use strata_storage::memcomparable;
+use strata_tests::full_disk::FullDisk;
 use strata_tests::nemesis::{NemesisOptions, run_nemesis};
 use strata_tests::network::between;
 use strata_tests::{
-    APPLICATIONS, ClientProgram, Cluster, eventually, eventually_sync, has_tools, strata,
+    APPLICATIONS, ClientProgram, Cluster, eventually, eventually_sync, flipped_bit, has_tools,
+    strata,
 };
 
 const VERSIONS: [&str; 2] = ["new", "v207"];
@@ -114,6 +116,68 @@ async fn go_applications_share_a_cluster_while_a_node_restarts() {
     cluster.check_sharing_programs(programs).await;
 }
 
+/// Once the nodes exchange pulses, moves the leader of region 1 to the node `scheduler`, and the
+/// leader of the test program's keys to the node `keys`.
+async fn place_leaders(cluster: &Cluster, scheduler: u64, keys: u64) {
+    let client = cluster.client().await;
+    for id in cluster.ids() {
+        cluster.wait_for_pulses(id).await;
+    }
+    let key = memcomparable::encode(b"key-0000");
+    let region_id = cluster.region_of(&client, &key).await.region.id;
+    let admin = client.admin();
+    for (region_id, to) in [(1, scheduler), (region_id, keys)] {
+        eventually("a transfer", || admin.transfer_leader(region_id, to)).await;
+    }
+}
+
+/// Makes the subcommand `defaults` commit a value, and read it back.
+async fn commit(running: &mut ClientProgram, value: &str) {
+    running.write_line(value);
+    running.wait_for_line("committed").await;
+}
+
+#[tokio::test]
+async fn go_transactions_continue_after_a_bit_flips_on_their_leader() {
+    if !has_tools("Go", &["go"]) {
+        return;
+    }
+    let _lock = ClientProgram::lock("go");
+    let program = program("new").await;
+    let mut cluster = flipped_bit::written(3, "txn").await;
+    let file = flipped_bit::restart_corrupted_as_leader(&mut cluster).await;
+    let mut running = start(&program, "defaults", "v1", &cluster);
+    running.write_line("scan");
+    let values = (0..flipped_bit::KEYS).flat_map(flipped_bit::value);
+    let sum: u64 = values.map(u64::from).sum();
+    let expected = format!("{} values with the sum {sum}", flipped_bit::KEYS);
+    assert_eq!(running.wait_for_line("scanned ").await, expected);
+    flipped_bit::wait_until_why_names(&cluster, &file).await;
+    commit(&mut running, "later").await;
+    running.write_line("stop");
+    running.succeeded().await;
+    assert_eq!(cluster.node(flipped_bit::VICTIM).ended(), None);
+}
+
+#[tokio::test]
+async fn go_transactions_continue_while_the_disk_of_their_leader_is_full() {
+    if !has_tools("Go", &["go"]) {
+        return;
+    }
+    let _lock = ClientProgram::lock("go");
+    let program = program("new").await;
+    let mut scenario = FullDisk::start().await;
+    place_leaders(&scenario.cluster, FullDisk::NODE, FullDisk::NODE).await;
+    let mut running = start(&program, "defaults", "v1", &scenario.cluster);
+    commit(&mut running, "before").await;
+    scenario.fill().await;
+    commit(&mut running, "during").await;
+    scenario.explain_and_enlarge().await;
+    commit(&mut running, "later").await;
+    running.write_line("stop");
+    running.succeeded().await;
+}
+
 #[test]
 fn go_transactions_continue_while_a_link_of_the_scheduler_is_cut() {
     if !has_tools("Go", &["go"]) {
@@ -124,23 +188,12 @@ fn go_transactions_continue_while_a_link_of_the_scheduler_is_cut() {
     let program = runtime.block_on(program("new"));
     run_nemesis(NemesisOptions::light(), async move |nemesis| {
         let cluster = &nemesis.cluster;
-        let client = cluster.client().await;
-        for id in cluster.ids() {
-            cluster.wait_for_pulses(id).await;
-        }
-        let key = memcomparable::encode(b"key-0000");
-        let region_id = cluster.region_of(&client, &key).await.region.id;
-        let admin = client.admin();
-        for (region_id, to) in [(1, 1), (region_id, 2)] {
-            eventually("a transfer", || admin.transfer_leader(region_id, to)).await;
-        }
+        place_leaders(cluster, 1, 2).await;
         let mut running = start(&program, "defaults", "v1", cluster);
-        running.write_line("before");
-        running.wait_for_line("committed").await;
+        commit(&mut running, "before").await;
 
         nemesis.cut("the scheduler from a leader", &between(&[1], &[2]));
-        running.write_line("during");
-        running.wait_for_line("committed").await;
+        commit(&mut running, "during").await;
         let cluster = &nemesis.cluster;
         let (one, other) = (cluster.address(1), cluster.address(2));
         let cause = format!("the link between node 1 at {one} and node 2 at {other} is cut");
@@ -155,8 +208,7 @@ fn go_transactions_continue_while_a_link_of_the_scheduler_is_cut() {
                 .await;
             }
         }
-        running.write_line("later");
-        running.wait_for_line("committed").await;
+        commit(&mut running, "later").await;
         running.write_line("stop");
         running.succeeded().await;
         nemesis.heal_network();

@@ -1,114 +1,18 @@
 //! Flips one bit in an SST file. If there are other replicas, they take over. On a single node,
 //! only the calls that need the damaged data fail.
 
-use std::path::PathBuf;
-
-use bytes::Bytes;
-use nix::sys::signal::Signal;
 use strata_client::{TxnClient, TxnError, TxnOptions};
-use strata_tests::{Cluster, ClusterOptions, Finished, eventually, eventually_sync, strata};
-
-use crate::snapshot::random_bytes;
-
-const VICTIM: u64 = 1;
-const KEYS: u64 = 300;
-
-fn key(number: u64) -> Bytes {
-    format!("key/{number:04}").into()
-}
-
-fn value(number: u64) -> Bytes {
-    random_bytes(number, 2000)
-}
-
-fn run(cluster: &Cluster, args: &[&str]) -> Finished {
-    let flags = ["--endpoints", &cluster.endpoints_flag(), "--timeout", "20"];
-    strata(&[&flags, args].concat(), b"")
-}
-
-/// Starts a cluster and writes the keys. `api` is `kv` for raw keys, or `txn` for transactional
-/// keys.
-async fn written(nodes: u64, api: &str) -> Cluster {
-    let options = ClusterOptions {
-        nodes,
-        ..ClusterOptions::default()
-    };
-    let cluster = Cluster::start_with(options.stable()).await;
-    // Pause scheduling to delay the repair, so that `strata why` keeps reporting the damage.
-    run(&cluster, &["operator", "pause"]).expect(0);
-    let raw = cluster.client().await;
-    let pairs = Vec::from_iter((0..KEYS).map(|number| (key(number), value(number))));
-    if api == "kv" {
-        eventually("a batch", || raw.batch_put(pairs.clone(), 0)).await;
-    } else {
-        let client = TxnClient::new(raw.scheduler().clone());
-        eventually("a commit", || {
-            client.run(async |txn| {
-                for (key, value) in &pairs {
-                    txn.put(key, value.clone()).await?;
-                }
-                Ok(())
-            })
-        })
-        .await;
-        client.flush().await;
-    }
-    if nodes > 1 {
-        cluster.assert_replicas_equal().await;
-    }
-    cluster
-}
-
-/// Restarts the victim with a flipped bit in its largest table, and returns that file's name.
-async fn restart_corrupted(cluster: &mut Cluster) -> String {
-    cluster.stop(VICTIM, Signal::SIGTERM).await;
-    let files = std::fs::read_dir(cluster.spec(VICTIM).dir.join("kv")).unwrap();
-    let tables = files.map(|file| file.unwrap().path());
-    let tables = tables.filter(|path| path.extension().is_some_and(|end| end == "sst"));
-    let size = |path: &PathBuf| path.metadata().unwrap().len();
-    let table = tables.max_by_key(size).unwrap();
-    let mut bytes = std::fs::read(&table).unwrap();
-    let middle = bytes.len() / 2;
-    assert!(middle > 100_000, "the values are not in one table");
-    bytes[middle] ^= 1;
-    std::fs::write(&table, bytes).unwrap();
-    cluster.start_node(VICTIM);
-    table.file_name().unwrap().to_str().unwrap().to_owned()
-}
-
-async fn wait_until_why_names(cluster: &Cluster, file: &str) {
-    eventually_sync("`strata why` to name the file", || {
-        let why = run(cluster, &["why"]);
-        let is_named = why.stdout.contains(file) && why.stdout.contains("node 1 has a corrupt");
-        is_named.then_some(()).ok_or(why)
-    })
-    .await;
-}
+use strata_tests::flipped_bit::{
+    KEYS, VICTIM, key, restart_corrupted, restart_corrupted_as_leader, run, wait_until_why_names,
+    written,
+};
+use strata_tests::{Cluster, eventually_sync};
 
 /// Makes the corrupt replica the leader, so that the command `first` reads the flipped bit. Asserts
 /// that this command and later ones succeed.
 async fn assert_survives(api: &str, first: &[&str]) {
     let mut cluster = written(3, api).await;
-    let client = cluster.client().await;
-    let region = cluster.region_of(&client, &key(0)).await.region.id;
-    let file = restart_corrupted(&mut cluster).await;
-    let transfer = [
-        "region",
-        "transfer-leader",
-        &region.to_string(),
-        "--to",
-        "1",
-    ];
-    eventually_sync(
-        "the victim to lead, or to find the damage by itself",
-        || match cluster.output(VICTIM).contains(&file) {
-            true => Ok(()),
-            false => Some(run(&cluster, &transfer))
-                .filter(|done| done.code != 0)
-                .map_or(Ok(()), Err),
-        },
-    )
-    .await;
+    let file = restart_corrupted_as_leader(&mut cluster).await;
     run(&cluster, first).expect(0);
     wait_until_why_names(&cluster, &file).await;
 

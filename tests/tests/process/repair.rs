@@ -158,7 +158,9 @@ async fn flipped_bit_is_found_and_the_node_rebuilds_its_data_and_keeps_its_comma
     let store_id = assert_three_good_replicas(&cluster, 3, &acknowledged).await;
     assert_eq!(store_id, NEW_ID);
     cluster.stop(3, Signal::SIGTERM).await;
-    flip(&cluster.spec(3).dir.join("REBUILD")).unwrap();
+    for name in ["REBUILD", "FORMAT"] {
+        flip(&cluster.spec(3).dir.join(name)).unwrap();
+    }
     cluster.start_node(3);
     // With node 1 down, every majority must include the new store.
     cluster.kill(1);
@@ -228,7 +230,7 @@ async fn single_node_reports_its_missing_file_and_keeps_its_data() {
 #[tokio::test(flavor = "multi_thread")]
 async fn flipped_bit_in_each_kind_of_file_ends_with_three_good_replicas() {
     // Node 2 uses the Raft engine `log`.
-    const FILES: [(u64, &str, &str); 11] = [
+    const FILES: [(u64, &str, &str); 13] = [
         (3, "raftdb", "MANIFEST-"),
         (3, "raftdb", ".log"),
         (3, "raftdb", ".sst"),
@@ -239,7 +241,9 @@ async fn flipped_bit_in_each_kind_of_file_ends_with_three_good_replicas() {
         (3, "kv", "MANIFEST-"),
         (3, "kv", "CURRENT"),
         (3, "kv", "OPTIONS-"),
+        (3, "kv", "IDENTITY"),
         (3, "", "IDENT"),
+        (3, "", "FORMAT"),
     ];
     let cases = FILES.iter().flat_map(|file| [(file, false), (file, true)]);
     let count = if is_soak() { usize::MAX } else { 1 };
@@ -259,15 +263,16 @@ async fn flipped_bit_in_each_kind_of_file_ends_with_three_good_replicas() {
             true => cluster.spec(id).raft_dir(),
             false => cluster.spec(id).dir.join(engine),
         };
+        let exact = Some(dir.join(part)).filter(|file| file.exists());
         // `STRATA_STORAGE_RAFT_ENGINE` may select an engine without this kind of file.
-        let Some(file) = largest(&dir, part) else {
+        let Some(file) = exact.or_else(|| largest(&dir, part)) else {
             assert!(!dir.ends_with(engine), "{dir:?} has no file {part}");
             continue;
         };
         flip(&file).unwrap();
         if is_running {
-            // A running node finds damage only in SST files. Damage in other files is found at the
-            // restart.
+            // A running node finds damage only in SST files, manifests and `CURRENT`. Damage in other
+            // files is found at the restart.
             assert_three_good_replicas(&cluster, id, &acknowledged).await;
             cluster.kill(id);
         }

@@ -3,9 +3,10 @@
 use std::time::Duration;
 
 use strata_client::{Options, RawClient};
+use strata_tests::full_disk::FullDisk;
 use strata_tests::{Cluster, ClusterOptions, SmallDisk, eventually, eventually_sync};
 
-use super::{run, wait_for};
+use super::wait_for;
 use crate::snapshot::{MIB, patient_client, random_bytes};
 
 const VALUE: usize = 256 << 10;
@@ -69,28 +70,14 @@ async fn small_node_gets_only_what_fits_and_sheds_it_when_its_disk_fills() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn node_with_a_full_disk_pauses_and_catches_up_once_it_has_space() {
-    let options = ClusterOptions::default().with("STRATA_STORE_RESERVE_SPACE", "32MiB");
-    let mut cluster = Cluster::prepare(options.stable());
-    let disk = mount(&mut cluster, 3, 128 * MIB);
-    cluster.start_all();
-    cluster.wait_ready().await;
-    let client = patient_client(&cluster).await;
-    disk.fill_leaving(12 * MIB);
-    wait_logged(&cluster, 3, "pausing this store's replicas").await;
+    let mut scenario = FullDisk::start().await;
+    let client = patient_client(&scenario.cluster).await;
+    scenario.fill().await;
     // These values would fill the disk twice.
     for number in 0..96 {
         eventually("a write", || put(&client, number)).await;
     }
-    eventually_sync("the finding", || {
-        let why = run(&cluster, "why");
-        let parts = ["the disk of node 3", "replicas pause"];
-        let is_named = parts.iter().all(|part| why.stdout.contains(part));
-        is_named.then_some(()).ok_or(why)
-    })
-    .await;
-    disk.resize(512 * MIB);
-    assert_eq!(cluster.assert_replicas_equal().await, 96);
-    assert!(cluster.node(3).ended().is_none(), "the node ended");
+    assert_eq!(scenario.explain_and_enlarge().await, 96);
 }
 
 #[tokio::test(flavor = "multi_thread")]
