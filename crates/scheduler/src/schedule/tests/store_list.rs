@@ -23,6 +23,18 @@ fn store_down_time_accumulates_across_scheduler_terms() {
 }
 
 #[test]
+fn silent_store_is_not_replaced_while_scheduling_is_paused() {
+    let mut model = Model::balanced(4);
+    model.change(Change::Paused(true)).unwrap();
+    model.down.insert(4);
+    model.run(900);
+    assert_eq!(model.moves(), 0);
+    model.change(Change::Paused(false)).unwrap();
+    model.run(120);
+    assert_eq!(model.count(PeerRole::Voter), [12, 12, 12, 0]);
+}
+
+#[test]
 fn an_outage_of_the_whole_cluster_starts_no_repair() {
     let mut model = Model::balanced(4);
     model.down.insert(4);
