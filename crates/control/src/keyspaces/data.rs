@@ -52,9 +52,10 @@ pub(super) struct Data<'a> {
 }
 
 impl Data<'_> {
-    /// Returns whether a keyspace holds a raw value or any transactional record. A deleted version
-    /// counts, because it stays readable at its timestamp until GC removes it. Raw keys have no
-    /// versions, so nobody can read a raw value that is deleted or has expired.
+    /// Returns whether a keyspace holds a raw value, a lock or a version. A deleted version counts,
+    /// because it stays readable at its timestamp until GC removes it. Raw keys have no versions,
+    /// so nobody can read a raw value that is deleted or has expired. Rollback records do not
+    /// count: a client whose prewrite is refused writes them even into a deleted keyspace.
     pub(super) async fn exists(&self, id: u32) -> Result<bool, CallError> {
         let mut next = Bytes::new();
         while let Some(part) = self.part_from(id, &next).await? {

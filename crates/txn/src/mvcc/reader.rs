@@ -17,6 +17,8 @@ use crate::timestamp::Timestamp;
 /// The number of consecutive `Lock` write records that a read steps over before it jumps to the
 /// last put or deletion.
 const LOCK_RUN_MAX: usize = 8;
+/// The number of rollback records that [`Reader::holds_data`] steps over.
+const SKIPPED_ROLLBACKS_MAX: usize = 100_000;
 
 /// The engine keys in `[start, end)`.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -348,10 +350,29 @@ impl<'a> Reader<'a> {
 
     /// Returns whether a span holds any record.
     pub(crate) fn holds_records(&self, span: &Span) -> Result<bool> {
+        self.holds_more_than_rollbacks(span, 0)
+    }
+
+    /// Like [`Reader::holds_records`], but ignores rollback records, which hide no value. To bound
+    /// the scan, a span with more than [`SKIPPED_ROLLBACKS_MAX`] of them counts as holding data.
+    pub(crate) fn holds_data(&self, span: &Span) -> Result<bool> {
+        self.holds_more_than_rollbacks(span, SKIPPED_ROLLBACKS_MAX)
+    }
+
+    /// Returns whether a span holds anything besides at most `rollbacks` rollback records.
+    fn holds_more_than_rollbacks(&self, span: &Span, mut rollbacks: usize) -> Result<bool> {
         let mut found = false;
         for family in self.api.families() {
             if !found {
-                self.scan(family, span, Direction::Forward, |_, _| {
+                self.scan(family, span, Direction::Forward, |_, stored| {
+                    if rollbacks > 0
+                        && family == self.api.writes()
+                        && Write::decode(stored)
+                            .is_some_and(|write| write.kind == WriteKind::Rollback)
+                    {
+                        rollbacks -= 1;
+                        return Ok(Continue(()));
+                    }
                     found = true;
                     Ok(Break(()))
                 })?;

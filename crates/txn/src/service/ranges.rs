@@ -188,11 +188,10 @@ impl TxnService {
                     reader.batch(),
                     reader.span(&request.start_key, &request.end_key),
                 );
-                let holds_records = reader.holds_records(&span)?;
-                if holds_records && !request.notify_only {
+                if !request.notify_only && reader.holds_records(&span)? {
                     batch.delete_span(&span);
                 }
-                Ok((batch, request.notify_only && !holds_records))
+                Ok((batch, request.notify_only && !reader.holds_data(&span)?))
             },
         );
         let (batch, strata_is_empty) = computed.await?;

@@ -142,6 +142,23 @@ async fn commit(nodes: &[TestNode], key: &Bytes, op: Op) {
     assert_eq!(error.await, None);
 }
 
+/// Writes a rollback record for a transactional key.
+async fn roll_back(nodes: &[TestNode], key: &Bytes) {
+    let start_version = timestamp(&nodes[0]).await;
+    let error = until(async || {
+        let (mut tikv, context) = leader(nodes, key).await;
+        let request = BatchRollbackRequest {
+            context,
+            start_version,
+            keys: vec![key.clone()],
+        };
+        let response = tikv.kv_batch_rollback(request).await;
+        let response = response.map_err(|status| status.to_string())?.into_inner();
+        (response.region_error).map_or(Ok(response.error), |error| Err(error.message))
+    });
+    assert_eq!(error.await, None);
+}
+
 /// Returns whether a raw key has a value, or a transactional key has a lock.
 async fn exists(nodes: &[TestNode], key: Bytes) -> bool {
     until(async || {
@@ -250,9 +267,18 @@ async fn new_keyspace_takes_no_id_that_holds_deleted_versions() {
     let deleted = key(b'x', 2, b"deleted");
     commit(&nodes, &deleted, Op::Put).await;
     commit(&nodes, &deleted, Op::Del).await;
-    for action in [Action::Disable, Action::Delete, Action::Create] {
+    for action in [Action::Disable, Action::Delete] {
         change(&nodes[1], action, "new", Some(2)).await.unwrap();
     }
+    // An application that is still running rolls back its refused prewrites. The rollback records
+    // must neither block the restore nor hide a version that follows them.
+    for id in [1, 2] {
+        roll_back(&nodes, &key(b'x', id, b"a")).await;
+    }
+    let refusal = change(&nodes[1], Action::Create, "other", Some(1)).await;
+    assert!(refusal.unwrap_err().contains("holds data"));
+    let restored = change(&nodes[1], Action::Create, "new", Some(2)).await;
+    assert_eq!(restored.unwrap().state(), KeyspaceState::Enabled);
     for node in nodes {
         node.stop().await;
     }
