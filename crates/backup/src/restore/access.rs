@@ -20,6 +20,24 @@ pub struct Added {
     pub grants: u64,
 }
 
+/// Checks that the target would accept the creations among `requests`. Only a node can tell,
+/// because a scan does not show the deleted versions that make it refuse an ID.
+pub(super) async fn check_creations(
+    cluster: &Cluster,
+    requests: &[ChangeKeyspaceRequest],
+) -> Result<()> {
+    for request in requests {
+        if request.action() == Action::Create {
+            let check = ChangeKeyspaceRequest {
+                action: Action::CheckCreate.into(),
+                ..request.clone()
+            };
+            cluster.raw.admin().change_keyspace(check).await?;
+        }
+    }
+    Ok(())
+}
+
 pub(super) async fn change_keyspaces(
     cluster: &Cluster,
     requests: &[ChangeKeyspaceRequest],
@@ -31,7 +49,7 @@ pub(super) async fn change_keyspaces(
         let state = match request.action() {
             Action::Enable => "enabled while its data is restored",
             Action::Disable => "disabled, as in the archive",
-            Action::Create | Action::Delete | Action::Reserve => continue,
+            Action::Create | Action::CheckCreate | Action::Delete | Action::Reserve => continue,
         };
         progress.warn(&format!("keyspace {:?} is now {state}", request.name));
     }

@@ -201,7 +201,9 @@ async fn check(
     if with_users {
         plan::users(header, policy)?;
     }
-    Ok((check_data(cluster, header, scope).await?, keyspaces))
+    let is_resumed = check_data(cluster, header, scope).await?;
+    access::check_creations(cluster, &keyspaces.before).await?;
+    Ok((is_resumed, keyspaces))
 }
 
 /// Returns true if the target has this archive's restore marker. Otherwise checks that the target

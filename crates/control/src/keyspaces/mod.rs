@@ -190,7 +190,7 @@ impl Work<'_> {
         }
         let Some(keyspace) = find_keyspace(policy, &self.name) else {
             return match self.action {
-                Action::Create => self.create(policy).await,
+                Action::Create | Action::CheckCreate => self.create(policy).await,
                 _ => Err(not_found(&self.name)),
             };
         };
@@ -204,10 +204,13 @@ impl Work<'_> {
         self.response.keyspace = Some(keyspace.clone());
         let found = Some(keyspace.state());
         match self.action {
-            Action::Create if keyspace.state() == KeyspaceState::Archived => Err(
-                CallError::Invalid(format!("keyspace {:?} is being deleted", self.name)),
-            ),
-            Action::Create => Ok(()),
+            Action::Create | Action::CheckCreate if keyspace.state() == KeyspaceState::Archived => {
+                Err(CallError::Invalid(format!(
+                    "keyspace {:?} is being deleted",
+                    self.name
+                )))
+            }
+            Action::Create | Action::CheckCreate => Ok(()),
             Action::Disable => self.put(id, found, KeyspaceState::Disabled).await.map(drop),
             Action::Enable => self.put(id, found, KeyspaceState::Enabled).await.map(drop),
             Action::Delete => self.delete(keyspace).await,
@@ -265,6 +268,9 @@ impl Work<'_> {
                  that GC has yet to remove",
                 self.name
             )));
+        }
+        if self.action == Action::CheckCreate {
+            return Ok(());
         }
         self.split(id).await?;
         self.put(id, found, KeyspaceState::Enabled).await.map(drop)

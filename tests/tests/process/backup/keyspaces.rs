@@ -110,6 +110,26 @@ async fn restore_recreates_keyspaces_and_adds_users_only_on_request() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn restore_changes_nothing_if_a_keyspace_id_holds_deleted_versions() {
+    let source = one_node().await;
+    let original = source.client().await;
+    fill_keyspace(&original, "first").await;
+    fill_keyspace(&original, "second").await;
+    let archive = archive_of(&source, &[]);
+
+    let target = one_node().await;
+    let copy = target.client().await;
+    let txn = transactions(&copy, ApiVersion::V2AllKeyspaces);
+    let key: &[u8] = b"x\0\0\x02k";
+    commit(&txn, key, "deleted").await;
+    eventually("a deletion", || txn.run(async |txn| txn.delete(key).await)).await;
+    let refused = run(&target, &["backup", "restore", "-"], &archive);
+    assert!(!refused.stderr.contains("incomplete"), "{refused:?}");
+    assert_fails(refused, "cannot take ID 2");
+    assert!(keyspaces(&copy).await.is_empty());
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn backup_omits_a_new_keyspace_and_fails_for_a_deleted_one() {
     let cluster = one_node().await;
     let client = cluster.client().await;
