@@ -31,20 +31,20 @@ const PUSH_POLL: Duration = Duration::from_millis(500);
 pub(super) struct Pushes {
     /// Proposed to region 1, whatever the outcome.
     proposed: u64,
-    /// Sent to all stores, whether or not they have confirmed it.
-    sent: u64,
+    /// Confirmed by all stores.
+    confirmed: u64,
 }
 
-/// Sends a version of the policy to all stores once it has committed, unless a call has done so.
-/// The call that proposes a version cannot guarantee that: it may time out or be cancelled before
-/// the commit. The task ends with the leader's term at the latest.
+/// Sends a version of the policy to all stores after it has committed, unless they have all
+/// confirmed it. The call that proposes a version may time out or be cancelled before it sends it.
+/// The task sends at most once, and ends with the leader's term at the latest.
 async fn push_once_committed(host: Arc<dyn Host>, leader: Weak<Leader>, version: u64) {
     loop {
         host.sleep(PUSH_POLL).await;
         let Some(leader) = leader.upgrade() else {
             return;
         };
-        if leader.pushes.lock().sent >= version || !leader.is_in_current_term() {
+        if leader.pushes.lock().confirmed >= version || !leader.is_in_current_term() {
             return;
         }
         let policy = leader.read_access(host.now() + SYNC_TIME).await;
@@ -190,9 +190,11 @@ impl Leader {
         };
         let states = stream::iter(store_ids).map(sync);
         let states: Vec<StoreAccess> = states.buffered(CONCURRENT_SYNCS).collect().await;
-        let version = decisions.access.as_ref().map_or(0, |policy| policy.version);
-        let mut pushes = self.pushes.lock();
-        pushes.sent = pushes.sent.max(version);
+        if states.iter().all(|store| store.error.is_empty()) {
+            let version = decisions.access.as_ref().map_or(0, |policy| policy.version);
+            let mut pushes = self.pushes.lock();
+            pushes.confirmed = pushes.confirmed.max(version);
+        }
         states
     }
 }
