@@ -57,7 +57,7 @@ async fn security_guide_isolates_two_applications_without_downtime() {
     assert!(has_own && !keys.contains("other"), "{keys}");
 
     for (message, user) in [
-        ("access policy changed", "admin"),
+        ("enable access control", "admin"),
         ("refused a call", "billing"),
     ] {
         eventually_sync("a log line that names the user", || {
