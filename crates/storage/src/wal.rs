@@ -159,13 +159,16 @@ pub(crate) fn intact_bytes(log: &[u8]) -> usize {
 }
 
 /// Returns the offset of the first corrupt record in a log that may still be growing. A record that
-/// extends beyond the last nonzero byte may be incomplete, and does not count.
+/// extends beyond the last nonzero byte may be incomplete. It counts only if its checksum shows
+/// that a bit of its length has flipped.
 pub(crate) fn first_corrupt_record(log: &[u8]) -> Option<usize> {
     let last = log.iter().rposition(|byte| *byte != 0)?;
     let at = intact_bytes(log);
-    let header = log.get(at..at + HEADER_BYTES)?;
+    let (header, rest) = log[at..].split_at_checked(HEADER_BYTES)?;
     let length = usize::from(u16::from_le_bytes([header[4], header[5]]));
-    (at + HEADER_BYTES + length <= last + 1).then_some(at)
+    let mut other_payloads = (0..u16::BITS).filter_map(|bit| rest.get(..length ^ (1 << bit)));
+    let is_complete = at + HEADER_BYTES + length <= last + 1;
+    (is_complete || other_payloads.any(|payload| checksum_matches(header, payload))).then_some(at)
 }
 
 pub(crate) fn checksum_matches(header: &[u8], payload: &[u8]) -> bool {
@@ -275,6 +278,15 @@ mod tests {
         }
         log[120] ^= 1;
         assert_eq!(first_corrupt_record(&log), Some(107));
+    }
+
+    #[test]
+    fn record_with_a_flipped_bit_in_its_length_is_corrupt() {
+        for bit in 0..16 {
+            let mut log = [whole_record(b"first"), whole_record(b"second")].concat();
+            log[4 + bit / 8] ^= 1 << (bit % 8);
+            assert_eq!(first_corrupt_record(&log), Some(0), "bit {bit}");
+        }
     }
 
     #[test]
