@@ -58,7 +58,8 @@ impl ShrinkSearch {
             .filter(|(_, measured)| *measured >= small_bytes);
         let mut shrunk = Vec::new();
         for (region, measured) in large.by_ref().take(REGIONS_MAX) {
-            if estimate(&region.start_key, &region.end_key)? < measured - measured / LOST_PART {
+            let bytes = estimate(&region.start_key, &region.end_key)?;
+            if bytes < small_bytes.max(measured - measured / LOST_PART) {
                 shrunk.push(region.id);
             }
         }
@@ -125,19 +126,25 @@ mod tests {
     #[test]
     fn large_led_region_is_found_once_after_the_engine_drops_its_data() {
         let kv = MemEngine::new(EngineKind::Kv);
-        let (shrinks, stays, follows, is_small) = (2, 3, 4, 5);
+        let (becomes_small, stays, follows, is_small, halves) = (2, 3, 4, 5, 6);
         let regions = vec![
-            region(shrinks, 1, BYTES),
+            region(becomes_small, 1, BYTES),
             region(stays, 1, BYTES),
             region(follows, 9, BYTES),
             region(is_small, 1, BYTES - 1),
+            region(halves, 1, 4 * BYTES),
         ];
         let (regions, mut search) = (LocalRegions::new(1, regions), ShrinkSearch::default());
         let mut three_rounds = || [(); 3].map(|()| search.round(&kv, &regions, BYTES).unwrap());
         resize(&kv, 2..6, BYTES);
+        resize(&kv, [halves], 4 * BYTES);
         assert!(three_rounds().iter().all(Vec::is_empty));
-        resize(&kv, [shrinks, follows, is_small], BYTES / 2);
-        assert_eq!(three_rounds(), [vec![], vec![shrinks], vec![]]);
+        resize(&kv, [becomes_small, follows, is_small], BYTES - 50);
+        resize(&kv, [halves], 2 * BYTES);
+        assert_eq!(
+            three_rounds(),
+            [vec![], vec![becomes_small, halves], vec![]]
+        );
     }
 
     #[test]
