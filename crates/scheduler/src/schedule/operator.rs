@@ -286,7 +286,9 @@ impl Operator {
             && *demote == Some(region.leader)
             && !self.has_sent_step
             && promote.iter().any(is_fit)
-            && region.voters().all(|voter| view.is_healthy(region, voter))
+            && (region.voters().chain(promote.iter().copied()))
+                .all(|store| view.is_healthy(region, store))
+            && Some(region.voters().count()) >= view.wanted_voters(region)
             && !successor(view, region).is_some_and(|to| is_fit(&to))
         {
             let promote = std::mem::take(promote);
