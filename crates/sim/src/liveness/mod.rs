@@ -104,7 +104,7 @@ impl Cluster {
             self.run_for(PROBE_PAUSE);
         }
         self.run_for(strict_from - self.now());
-        let mut returns = 0;
+        let (mut returns, mut latest) = (0, self.last_indexes());
         loop {
             let age = self.now() - began;
             let late = |problem| format!("after {:.1} s, {problem}", age.as_secs_f64());
@@ -115,7 +115,9 @@ impl Cluster {
                     return Err(late(problem));
                 }
             }
-            let written = self.last_indexes();
+            // Judge the followers by the previous round's writes. They may learn that this round's
+            // last entry is committed only with the next append.
+            let written = std::mem::replace(&mut latest, self.last_indexes());
             self.run_for(PROBE_PAUSE);
             if self.now() + PROBE_TIME < began + EXPLANATION_MAX {
                 continue;
@@ -214,9 +216,8 @@ impl Cluster {
     }
 
     /// Checks that each region has as many up-to-date voters as the usable stores allow. A voter is
-    /// up to date if its log contains its region's index in `written`, and it has applied those of
-    /// the entries that it knows to be committed. An idle leader may announce the last commit later.
-    /// The voter may lack later entries, which GC or log compaction has written.
+    /// up to date if it has applied its region's index in `written`. It may lack later entries,
+    /// which a later probe, GC or log compaction has written.
     fn check_redundancy(
         &self,
         fault: Option<Injected>,
@@ -235,11 +236,9 @@ impl Cluster {
             // Count a replica on a slow disk as up to date, because it cannot catch up while writes
             // continue.
             let is_current = |store: u64| {
-                let peer = self.store(store).entry(id).map(|peer| peer.view.numbers());
+                let peer = self.store(store).entry(id);
                 victim == Some((store, LastingKind::SlowDisk))
-                    || peer.is_some_and(|peer| {
-                        peer.last >= index && peer.applied >= index.min(peer.committed)
-                    })
+                    || peer.is_some_and(|peer| peer.view.numbers().applied >= index)
             };
             let voters = (leader.region.peers.iter()).filter(|peer| peer.role() == PeerRole::Voter);
             let stores = voters.map(|peer| peer.store_id);
