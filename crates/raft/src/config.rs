@@ -1,8 +1,9 @@
 //! Settings of one replica.
 //!
-//! The election timeout is configured twice: in ticks, which drive elections and heartbeats, and as
-//! a duration on the driver's clock, which governs leases and how long a replica withholds its
-//! vote. Ticks may be late or dropped, so a lease that was counted in ticks could last too long.
+//! The election timeout is configured twice. The value in ticks drives elections and heartbeats.
+//! The duration on the driver's clock determines how long a lease lasts and how long a replica
+//! withholds its vote. Leases cannot be counted in ticks, because late or dropped ticks would make
+//! them last too long.
 
 use std::time::Duration;
 
@@ -45,21 +46,23 @@ pub struct Config {
     /// Maximum bytes of committed entries per Ready. At least one entry is always returned.
     /// Default: no limit.
     pub max_committed_bytes_per_ready: u64,
-    /// Whether a leader steps down if it has not heard from a quorum for `election_ticks`, and
-    /// followers withhold their votes while the leader is alive. Required for leases. Default true.
+    /// Whether a leader steps down if it has not heard from a quorum for `election_ticks`. This
+    /// setting also makes followers withhold their votes while the leader is alive. Required for
+    /// leases. Default true.
     pub check_quorum: bool,
     /// Whether a replica runs a pre-vote before it increments its term. Default true.
     pub pre_vote: bool,
     /// Whether to piggyback the commit index on the next append or heartbeat instead of sending a
-    /// separate message. Followers then apply entries up to `heartbeat_ticks` later. If a
-    /// follower's log is known to match, it still gets the commit index immediately in three cases:
+    /// separate message. Followers then apply entries up to `heartbeat_ticks` later. In three
+    /// cases, the commit index is still sent immediately to a follower whose log is known to match:
     /// during a membership change, during a leader transfer, and while the follower has a pending
     /// read. Default false.
     pub lazy_commit: bool,
-    /// Whether a replica syncs its commit index before it applies a committed change or tells
-    /// followers that the change is committed. Here, a "change" is a membership change or an entry
-    /// from [`RawNode::propose_change`](crate::RawNode::propose_change). Enable this if the driver
-    /// may lose an applied change in a crash and replay it from the log. Default false.
+    /// Whether a committed change waits until the commit index is synced. Until that sync, the
+    /// replica neither applies the change nor reports it to followers as committed. Here, a
+    /// "change" is a membership change or an entry from
+    /// [`RawNode::propose_change`](crate::RawNode::propose_change). Enable this if the driver may
+    /// lose an applied change in a crash and replay it from the log. Default false.
     pub sync_changes: bool,
     /// Whether to refrain from voting and campaigning for one `election_timeout` after starting.
     /// This protects a leader's lease: the replica may have acknowledged a heartbeat just before it
@@ -122,8 +125,8 @@ impl Config {
         }
     }
 
-    /// Returns the duration of a leader's lease, measured from when it sent the heartbeat round
-    /// that a quorum acknowledged.
+    /// Returns the duration of a leader's lease. The lease starts at the send time of the latest
+    /// heartbeat round that a quorum has acknowledged.
     pub fn lease(&self) -> Duration {
         let percent = 100u32.saturating_sub(self.max_clock_drift_percent);
         self.election_timeout * percent / 100

@@ -1,7 +1,7 @@
 //! Errors that a raw node returns.
 //!
-//! An error leaves the node unchanged, with one exception: a message that is refused because of its
-//! contents may already have raised the replica's term, and may count as contact with a leader. The
+//! An error leaves the node unchanged, with one exception. If a message is refused because of its
+//! contents, it may already have raised the replica's term or counted as contact with a leader. The
 //! driver can count refused messages, but does not have to handle them otherwise.
 
 use std::time::Duration;
@@ -31,8 +31,8 @@ pub enum Error {
     /// The change is not valid for the current membership.
     #[error("membership change refused: {0}")]
     ConfChange(#[from] ConfChangeError),
-    /// A leader that has not committed an entry of its own term does not know the commit
-    /// index (Raft paper, section 8). Try again later.
+    /// The leader has not committed an entry of its own term yet, so its commit index may be stale
+    /// (Raft paper, section 8). Retry later.
     #[error("no entry of term {term} is committed yet")]
     ReadNotReady {
         /// The leader's term.
@@ -108,8 +108,8 @@ pub enum ConfChangeError {
     #[error("the membership is unknown")]
     UnknownMembership,
     /// The driver tried to apply a change that a newly received snapshot already includes, so there
-    /// is nothing to do. Changes after the snapshot never get this error, because the driver
-    /// reports a snapshot as applied before it applies later entries.
+    /// is nothing to do. A change that follows the snapshot in the log never causes this error,
+    /// because the driver reports a snapshot as applied before it applies later entries.
     #[error("a snapshot has replaced the log")]
     CoveredBySnapshot,
     /// The entry's data cannot be decoded.

@@ -13,12 +13,17 @@
 //!          apply             quorum: majority and joint quorum decisions
 //! ```
 //!
-//! Guarantees (Raft paper, figure 3): there is at most one leader per term; a leader never
-//! overwrites its own entries; logs that share an entry share all preceding entries; every later
-//! leader has all committed entries; replicas apply the same entries in the same order. In
-//! addition, a replica applies an entry only once it is committed and locally synced; a lease
-//! starts when the heartbeats that a quorum acknowledged were sent; and the period for which a
-//! replica withholds its vote is measured by the clock, not in ticks.
+//! Guarantees (Raft paper, figure 3):
+//! * There is at most one leader per term.
+//! * A leader never overwrites its own entries.
+//! * Logs that share an entry share all preceding entries.
+//! * A committed entry is in the log of every later leader.
+//! * Replicas apply the same entries in the same order.
+//!
+//! Additional guarantees:
+//! * A replica applies an entry only once it is committed and locally synced.
+//! * A lease starts when the leader sends a heartbeat round, not when a quorum acknowledges it.
+//! * The period for which a replica withholds its vote is measured by the clock, not in ticks.
 //!
 //! In comments, "the paper" is Ongaro and Ousterhout, "In Search of an Understandable Consensus
 //! Algorithm (Extended Version)", and "the thesis" is Ongaro, "Consensus: Bridging Theory and

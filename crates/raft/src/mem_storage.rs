@@ -1,8 +1,8 @@
 //! An in-memory storage for tests and examples.
 //!
 //! Clones share their state, like handles to one disk, so a test can keep one clone and give
-//! another to the node. A simulated crash loses whatever was never appended. Of the compacted
-//! entries, only the ID of the last one is kept, as the truncation point.
+//! another to the node. After a simulated crash, the log holds only the entries that were passed to
+//! `append`. Compaction keeps only the ID of the last compacted entry, as the truncation point.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 

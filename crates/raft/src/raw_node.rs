@@ -71,12 +71,13 @@ impl<S: Storage> RawNode<S> {
         self.has_ready()
     }
 
-    /// Returns how many upcoming ticks would only advance counters, if no other input arrives.
+    /// Returns how many of the next ticks would do nothing but advance the timers, provided that no
+    /// other input arrives.
     pub fn idle_ticks(&self) -> usize {
         self.replica.idle_ticks()
     }
 
-    /// Advances the counters by `ticks` ticks, with the same effect as that many calls of `tick`.
+    /// Advances the timers by `ticks` ticks, with the same effect as that many calls of `tick`.
     ///
     /// # Panics
     /// If `ticks` exceeds [`RawNode::idle_ticks`].
@@ -144,10 +145,12 @@ impl<S: Storage> RawNode<S> {
         })
     }
 
-    /// Appends a command that changes which data the group holds, such as a region split. It is
-    /// treated like a membership change: only one may be pending, its commit index is sent to
-    /// followers immediately, and [`Config::sync_changes`](crate::Config::sync_changes) applies to
-    /// it. `context` marks the entry as a change.
+    /// Appends a command that changes which data the group holds, such as a region split. `context`
+    /// marks the entry as a change.
+    ///
+    /// The command is treated like a membership change. Only one change may be pending, and
+    /// followers are told immediately when it commits.
+    /// [`Config::sync_changes`](crate::Config::sync_changes) also applies to it.
     ///
     /// # Errors
     /// `NotLeader`, `ProposalDropped`, `ConfChangePending`.
@@ -302,10 +305,11 @@ impl<S: Storage> RawNode<S> {
     }
 
     /// Takes the messages that can be sent now. While the term or vote is unsynced, messages that
-    /// depend on it are moved to `held`, for two reasons. A sole voter could otherwise crash, lose
-    /// its term, and lead that term again with different entries. Also, a heartbeat response
-    /// extends the leader's lease, and a restarted follower honours that lease only if it had
-    /// synced the term ([`Config::quiet_after_start`]).
+    /// depend on it are moved to `held`. There are two reasons:
+    /// * A sole voter could otherwise send entries, lose its term in a crash, and then lead the
+    ///   same term again with different entries.
+    /// * A heartbeat response extends the leader's lease. After a restart, the follower honours
+    ///   that lease only if it had synced the term ([`Config::quiet_after_start`]).
     fn take_sendable_messages(&mut self, held: &mut Vec<Message>) -> Vec<Message> {
         let messages = take_if_nonempty(&mut self.replica.messages);
         if !self.replica.log.has_unsynced_term_or_vote() {
@@ -351,8 +355,8 @@ impl<S: Storage> RawNode<S> {
         light
     }
 
-    /// Reports that `ready` is written and readable from the storage, but not synced. The vectors
-    /// in `ready`, drained or not, are reused for the next Ready.
+    /// Reports that `ready` is written and readable from the storage, but not synced. The next
+    /// Ready reuses the allocations of the vectors in `ready`, which need not be empty.
     ///
     /// # Panics
     /// If `ready` is not the latest one, or was advanced before.
@@ -410,15 +414,19 @@ impl<S: Storage> RawNode<S> {
     /// the leader changes or a message is lost, there is no result, and the caller must retry.
     ///
     /// # Errors
-    /// `NotLeader` without a known leader, `ReadNotReady`, `TooManyReads`.
+    /// `NotLeader` if no leader is known, `ReadNotReady`, `TooManyReads`.
     pub fn read_index(&mut self, context: Bytes) -> Result<(), Error> {
         self.replica.read_index(context)
     }
 
     /// Returns the time on the driver's clock until which this leader may serve reads locally.
-    /// Returns `None` if this replica is not the leader, or if `check_quorum` or `leases` is off. A
-    /// leader also has no lease until it has applied an entry of its term and a quorum has
-    /// acknowledged a heartbeat round, nor after it has told a transferee to campaign in this term.
+    ///
+    /// Returns `None` in any of these cases:
+    /// * This replica is not the leader.
+    /// * `check_quorum` or `leases` is off.
+    /// * The leader has not applied an entry of its term yet.
+    /// * No heartbeat round has been acknowledged by a quorum yet.
+    /// * The leader has told a transferee to campaign in this term.
     pub fn lease_until(&self) -> Option<Duration> {
         self.replica.lease_until()
     }

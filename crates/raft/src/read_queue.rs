@@ -1,9 +1,9 @@
 //! Linearizable reads that are waiting for a quorum to confirm the leadership.
 //!
 //! A read records the commit index when it arrives. All reads since the previous Ready share one
-//! new heartbeat round. A quorum's acknowledgement of that round, or of a later one, proves that no
-//! newer leader had committed anything when the read arrived. The recorded commit index can then be
-//! returned as the read index (Raft thesis, 6.4).
+//! new heartbeat round. The leader then waits for a quorum to acknowledge that round or a later
+//! one. This proves that no newer leader had committed anything when the read arrived, so the
+//! recorded commit index can be returned as the read index (Raft thesis, 6.4).
 //!
 //! Invariants: round numbers never decrease along the queue, and reads without a round are at its
 //! end.

@@ -38,8 +38,8 @@ pub struct Ready {
     /// Messages to send only after this Ready and all earlier ones are synced: vote requests,
     /// votes, and responses to appends and snapshots.
     pub persisted_messages: Vec<Message>,
-    /// Whether the write must be synced. False if there is nothing to write, or only a new commit
-    /// index that is safe to lose.
+    /// Whether the write must be synced. False if there is nothing to write. Also false if the
+    /// write holds only a new commit index, unless a change is waiting for that index to be synced.
     pub must_sync: bool,
 }
 

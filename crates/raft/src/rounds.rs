@@ -1,9 +1,10 @@
 //! A leader's heartbeat rounds and their send times.
 //!
 //! Rounds are numbered from 1 within a term, and followers echo the number. The lease starts at the
-//! send time of the latest round that a quorum has acknowledged. Starting it when the responses
-//! arrive would be unsafe: a follower withholds its vote for a fixed period from when it receives
-//! the heartbeat, which may be right after the round was sent.
+//! send time of the latest round that a quorum has acknowledged. A follower withholds its vote for
+//! a fixed period after it receives the heartbeat, and that period may begin right after the round
+//! was sent. A lease that started only when the responses arrive could outlast that period, which
+//! would be unsafe.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -27,7 +28,8 @@ impl Rounds {
         self.current
     }
 
-    /// Starts a round that is sent at `now` or later, and returns its number.
+    /// Starts a round and returns its number. `now` is recorded as the send time, although the
+    /// heartbeats may leave later.
     pub fn begin(&mut self, now: Duration) -> u64 {
         if let Some(&(round, at)) = self.sent.back() {
             assert!(

@@ -27,7 +27,7 @@ pub struct Status {
     pub applied: Index,
     /// Highest index known to be synced in this replica's own log.
     pub persisted: Index,
-    /// First index of the log; the one before it is the truncation point.
+    /// First index of the log. The truncation point is at `first_index - 1`.
     pub first_index: Index,
     /// Last index of the log, synced or not.
     pub last_index: Index,

@@ -26,15 +26,15 @@ pub trait Storage {
     fn initial_state(&self) -> Result<RaftState, StorageError>;
 
     /// Returns a prefix of the entries in `[low, high)` that fits in `max_bytes`, as counted by
-    /// [`entry_bytes`](crate::entry_bytes). It may return fewer than would fit, but at least one
-    /// unless the range is empty. Fails with `Compacted` if `low < first_index`, and with
-    /// `Unavailable` if `high > last_index + 1`.
+    /// [`entry_bytes`](crate::entry_bytes). The result may have fewer entries than would fit, but
+    /// it must have at least one if the range is not empty. Fails with `Compacted` if
+    /// `low < first_index`, and with `Unavailable` if `high > last_index + 1`.
     fn entries(&self, low: Index, high: Index, max_bytes: u64) -> Result<Vec<Entry>, StorageError>;
 
     /// Returns whether `entries` can read from `low` without waiting for the disk. If not, the
-    /// storage starts a background fetch for the peer `reader`, large enough to serve about `calls`
-    /// calls of `entries`. The driver reports its completion with
-    /// [`RawNode::on_entries_fetched`](crate::RawNode::on_entries_fetched).
+    /// storage starts a background fetch on behalf of the peer `reader`. The fetch should read
+    /// enough for `entries` to be called about `calls` times. The driver reports the end of the
+    /// fetch with [`RawNode::on_entries_fetched`](crate::RawNode::on_entries_fetched).
     fn prefetch(&self, reader: PeerId, low: Index, calls: usize) -> bool {
         let _ = (reader, low, calls);
         true

@@ -117,8 +117,8 @@ pub fn count_within(entries: &[Entry], max_bytes: u64) -> usize {
     entries.len()
 }
 
-/// Returns an upper bound on the total size of `entries`, which is much cheaper than the exact
-/// size.
+/// Returns an upper bound on the total size of `entries`. The bound is much cheaper to compute than
+/// the exact size.
 #[inline]
 fn entries_bytes_bound(entries: &[Entry]) -> u64 {
     let own = |entry: &Entry| ENTRY_OVERHEAD_MAX + entry.data.len() + entry.context.len();

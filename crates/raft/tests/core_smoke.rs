@@ -1,5 +1,5 @@
-//! Smoke tests of an in-memory group that runs until it is idle after each input. They show the
-//! simplest use of the API, and check that its parts work together.
+//! Smoke tests of an in-memory group. After each input, the group runs until it is idle. The tests
+//! show the simplest use of the API, and check that its parts work together.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;

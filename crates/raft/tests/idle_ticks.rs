@@ -1,7 +1,7 @@
 //! Tests that idle ticks can be skipped in bulk.
 //!
 //! Two replicas have the same seed and the same inputs. One receives every tick, and the other
-//! skips the ticks that it reports as idle. They must never differ.
+//! skips the ticks that it reports as idle. Both replicas must always behave identically.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -86,8 +86,8 @@ fn responses(sent: &[Message]) -> Vec<Message> {
     sent.iter().filter_map(response).collect()
 }
 
-/// Ticks both replicas, with messages in between. Returns the number of skipped ticks and the final
-/// role.
+/// Ticks both replicas, and delivers messages to them between ticks. Returns the number of skipped
+/// ticks and the final role.
 fn run(
     voters: &[u64],
     pre_vote: bool,
@@ -98,7 +98,7 @@ fn run(
     let mut skipping = Node::new(voters, pre_vote, seed);
     let (mut waiting, mut skipped) = (0, 0);
     for round in 0..400 {
-        // Skip ticks as a driver would: a tick that was reported as idle stays idle until a message
+        // Skip ticks as a driver would. The driver can rely on `idle_ticks` until the next message
         // arrives.
         let expected = every.tick();
         if waiting < skipping.raft.idle_ticks() {

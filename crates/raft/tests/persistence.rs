@@ -188,7 +188,8 @@ fn membership_change_waits_for_its_commit_index_to_be_synced() {
     assert!(waits.committed_entries.is_empty());
     let saved = waits.hard_state.expect("the commit index is written");
     assert!(waits.must_sync && saved.commit == following);
-    // Another entry is sent in the meantime, without revealing that the change is committed.
+    // The leader sends another entry before the sync. That append must not reveal that the change
+    // is committed.
     let last = node
         .propose(Bytes::new(), Bytes::from_static(b"y"))
         .unwrap();
@@ -304,8 +305,9 @@ fn heartbeat_responses_do_not_wait_for_unsynced_entries() {
 }
 
 /// The term must be on disk before the first heartbeat response is sent. That response grants the
-/// leader a lease. After a crash, the replica honours the lease by withholding its vote, but only
-/// if its saved hard state differs from the bootstrap state.
+/// leader a lease. After a crash, the replica must honour the lease by withholding its vote. It
+/// does so only if its saved hard state differs from the bootstrap state. Syncing the new term
+/// guarantees that difference.
 #[test]
 fn first_heartbeat_response_waits_for_the_term_to_be_synced() {
     let (mut node, storage) = node(&[1, 2, 3], &[]);
@@ -320,10 +322,11 @@ fn first_heartbeat_response_waits_for_the_term_to_be_synced() {
     assert_eq!(types(&ready.persisted_messages), response);
 }
 
-/// Vote responses carry the commit index. A membership takes effect when it is applied, so a
-/// replica that missed the commit of the last change still requests votes from the removed voters.
-/// The removed voters can no longer become leader, but they reject the candidate if their logs are
-/// longer. The candidate can then make progress only by learning the commit index from them.
+/// Vote responses carry the commit index. A membership takes effect only when it is applied. If a
+/// candidate does not know that the last change is committed, it still requests votes from the
+/// voters that the change removed. Those voters can no longer become leader, but they reject the
+/// candidate if their logs are longer. The candidate can then make progress only by learning the
+/// commit index from their responses.
 #[test]
 fn candidate_learns_the_commit_index_from_vote_responses() {
     let (mut node, storage) = node(&[1, 2, 3], &[]);

@@ -1,15 +1,15 @@
-//! The log of one replica: the stored entries, the unstable tail, and the index that each stage has
-//! reached.
+//! The log of one replica: the stored entries, the unstable tail, and the indexes up to which
+//! entries are persisted, committed and applied.
 //!
 //! ```text
 //! truncation point .. first .. applied .. applying .. committed .. last
 //!                                   persisted: synced in this replica's own log, <= last
 //! ```
 //!
-//! Entries are appended at the end and passed to the driver for writing (`take_write`). After
-//! `stable`, they are read from the storage, and they count as persisted once the driver reports
-//! their Ready as synced. Entries that are committed and persisted are passed to the driver to be
-//! applied.
+//! Entries are appended at the end and passed to the driver for writing (`take_write`). Once the
+//! driver has written them (`stable`), they are read from the storage. They count as persisted once
+//! the driver reports their Ready as synced. Entries that are committed and persisted are passed to
+//! the driver to be applied.
 //!
 //! Invariants (`check_invariants`)
 //! * `applied <= applying <= committed <= last` and `persisted <= last`;
@@ -17,9 +17,9 @@
 //!   before that snapshot is synced;
 //! * `first - 1 <= committed`; `committed` never decreases, and committed entries never change.
 //!
-//! If the log is truncated while a write is in flight, the entries of that write count as persisted
-//! only up to the log's new end. Entries that are then appended after that point are written by a
-//! later Ready, even if they have the same index and term as the removed entries.
+//! If the log is truncated while a write is in flight, that write does not make the removed entries
+//! count as persisted. Entries that are appended in their place must be written by a later Ready,
+//! even if they have the same index and term as the removed entries.
 
 mod synced_commit;
 mod unstable;
@@ -66,17 +66,18 @@ pub(crate) struct RaftLog<S> {
     synced_commit: Option<SyncedCommit>,
 }
 
-/// Returns whether the entry is a "change": either a membership change, or a command that changes
-/// the range of data that the group holds, such as a split. The latter is marked by a non-empty
+/// Returns whether the entry is a "change". A change is either a membership change or a command
+/// that alters the group's range of data, such as a split. Such a command is marked by a non-empty
 /// context ([`RawNode::propose_change`](crate::RawNode::propose_change)).
 pub(crate) fn is_change(entry: &Entry) -> bool {
     entry.entry_type != EntryType::EntryNormal as i32 || !entry.context.is_empty()
 }
 
 impl<S: Storage> RaftLog<S> {
-    /// Opens the log in `storage`. All its entries count as persisted, and those up to `applied` as
-    /// applied. The caller has checked that `first - 1 <= applied <= committed <= last`. For
-    /// `sync_changes`, see [`Config`](crate::Config::sync_changes).
+    /// Opens the log in `storage`. All its entries count as persisted, and the entries up to
+    /// `applied` count as applied. The caller has checked that
+    /// `first - 1 <= applied <= committed <= last`. For `sync_changes`, see
+    /// [`Config`](crate::Config::sync_changes).
     pub fn new(
         storage: S,
         committed: Index,
@@ -156,7 +157,8 @@ impl<S: Storage> RaftLog<S> {
         self.unstable.snapshot().is_some()
     }
 
-    /// Returns whether a snapshot from a leader has yet to be reported as applied.
+    /// Returns whether this replica has received a snapshot that the driver has not yet reported as
+    /// applied.
     pub fn awaits_snapshot(&self) -> bool {
         self.applied < self.restored
     }
@@ -190,8 +192,8 @@ impl<S: Storage> RaftLog<S> {
         last >= self.last()
     }
 
-    /// Returns the longest prefix of the entries in `[low, high)` that fits in `max_bytes`, but at
-    /// least one entry unless the range is empty.
+    /// Returns the longest prefix of the entries in `[low, high)` that fits in `max_bytes`. The
+    /// first entry is returned even if it exceeds that limit.
     pub fn entries(
         &self,
         low: Index,
@@ -247,9 +249,9 @@ impl<S: Storage> RaftLog<S> {
         self.unstable.push(entry);
     }
 
-    /// Appends a leader's entries after `prev`, and returns the index of the last one. Matching
-    /// entries are kept, and the log is truncated at the first conflict (section 5.3). The caller
-    /// has checked that the indexes are consecutive.
+    /// Appends a leader's entries after `prev`, and returns the index of the last of them. Local
+    /// entries that match the leader's are kept, and the log is truncated at the first conflict
+    /// (section 5.3). The caller has checked that the indexes are consecutive.
     pub fn append_from_leader(
         &mut self,
         prev: EntryId,
@@ -345,9 +347,10 @@ impl<S: Storage> RaftLog<S> {
         self.has_snapshot() || !self.unstable.entries().is_empty()
     }
 
-    /// Returns the entries that Ready `number` must write, and records that this write, including
-    /// any snapshot, is in flight. The caller must call `stable` before it calls this function
-    /// again. `new_term_or_vote` is set if the Ready also contains a new term or vote.
+    /// Returns the entries that Ready `number` must write. Also records that the write of those
+    /// entries, and of any pending snapshot, is in flight. The caller must call `stable` before it
+    /// calls this function again. `new_term_or_vote` is set if the Ready also contains a new term
+    /// or vote.
     pub fn take_write(&mut self, number: u64, new_term_or_vote: bool) -> Vec<Entry> {
         let entries = self.unstable.copy_entries();
         let snapshot = self.unstable.snapshot_id().map(|id| id.index);
@@ -404,9 +407,9 @@ impl<S: Storage> RaftLog<S> {
         }
     }
 
-    /// Called when this leader's commit index has advanced from `before`. If the newly committed
-    /// entries include a change (see `is_change`), followers are not sent the new commit index
-    /// until the leader has synced it.
+    /// Delays telling followers that a change (see `is_change`) is committed. A leader calls this
+    /// when its commit index has advanced from `before`. If the newly committed entries include a
+    /// change, followers are not sent the new commit index until the leader has synced it.
     pub fn withhold_changes(&mut self, before: Index) {
         if self.synced_commit.is_none() {
             return;
@@ -418,7 +421,7 @@ impl<S: Storage> RaftLog<S> {
     }
 
     /// Returns the index of the last change (see `is_change`) in `[low, high)`. If the range cannot
-    /// be read, assumes that its last entry is a change.
+    /// be read, returns `high - 1`, as if the last entry were a change.
     fn last_change(&self, mut low: Index, high: Index) -> Option<Index> {
         let mut last = None;
         while low < high {
@@ -432,7 +435,8 @@ impl<S: Storage> RaftLog<S> {
         last
     }
 
-    /// Returns whether a committed change is not applied yet. Unreadable entries count as changes.
+    /// Returns whether any committed change has yet to be applied. An entry that cannot be read
+    /// counts as a change.
     pub fn has_unapplied_change(&self) -> bool {
         self.last_change(self.applied + 1, self.committed + 1)
             .is_some()

@@ -1,11 +1,13 @@
-//! Delays a committed change, such as a membership change or a split, until a commit index that
-//! covers it is synced.
+//! Delays a committed change, such as a membership change or a split, until the replica has synced
+//! a commit index that covers the change.
 //!
-//! A driver may lose an applied change in a crash and replay it from the log. Until the replay, the
-//! replica must know from its own hard state that the change is committed, or it would act on the
-//! old membership ([`Config::sync_changes`](crate::Config::sync_changes)).
+//! A driver may lose an applied change in a crash and replay it from the log. After the restart,
+//! the replica's own hard state must show that the change is committed. Otherwise the replica would
+//! act on the old membership until the replay
+//! ([`Config::sync_changes`](crate::Config::sync_changes)).
 //!
-//! * Apply: stops at the first committed change that no synced commit index covers.
+//! * Apply: the replica stops before a committed change if the synced commit index does not cover
+//!   it yet.
 //! * Send: until the sync, a leader keeps sending followers the commit index from before the
 //!   change.
 //! * Sync: the next Ready contains the hard state and must be synced. One sync serves all waiting
@@ -26,9 +28,9 @@ pub(super) struct SyncedCommit {
     unsynced: VecDeque<(u64, Index)>,
     /// Index of the change that is waiting to be applied, or 0.
     waiting: Index,
-    /// Set on a leader while a commit is hidden from followers. The first index is the last change
-    /// that followers must not yet see as committed. The second is the older commit index to send
-    /// them instead.
+    /// Set on a leader that hides the commit of a change from its followers. The first index is
+    /// that of the last hidden change. The second is the older commit index that the leader sends
+    /// to followers in the meantime.
     withheld: Option<(Index, Index)>,
 }
 
@@ -75,8 +77,8 @@ impl SyncedCommit {
         }
     }
 
-    /// Returns whether another sync is needed: a change is waiting, and no synced or in-flight
-    /// commit index covers it.
+    /// Returns whether another sync is needed. That is the case if a waiting change is covered
+    /// neither by the synced commit index nor by a commit index whose write is in flight.
     pub fn needs_sync(&self) -> bool {
         let written = self.unsynced.back().map_or(0, |(_, commit)| *commit);
         let covered = written.max(self.synced);

@@ -133,7 +133,7 @@ fn entries_truncated_during_their_write_do_not_count_as_persisted() {
     log.append_from_leader(id(1, 1), run(2, &[2])).unwrap();
     write(&storage, &mut log, 2);
     // Append the original entries again. Write 2 has overwritten them on disk, so they count as
-    // persisted only after the next write, number 3, is synced.
+    // persisted only once write 3 is synced.
     log.append_from_leader(id(1, 1), run(2, &[1, 1])).unwrap();
     write(&storage, &mut log, 3);
     assert!(!log.on_persist(2));

@@ -146,8 +146,8 @@ impl Unstable {
         copy
     }
 
-    /// Keeps the allocation of `used` for `copy_entries` to reuse, unless a spare buffer already
-    /// exists or `used` is too large.
+    /// Keeps the allocation of `used` for `copy_entries` to reuse. Does nothing if a spare buffer
+    /// already exists or `used` is too large.
     #[inline]
     pub fn recycle(&mut self, used: &mut Vec<Entry>) {
         if self.spare.capacity() == 0 && used.capacity() <= KEPT_CAPACITY {

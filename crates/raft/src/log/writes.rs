@@ -64,8 +64,8 @@ impl Writes {
             .copied()
     }
 
-    /// Records that the log was truncated after `index`. When the writes in flight are synced,
-    /// entries after `index` then do not count as persisted.
+    /// Records that the log was truncated after `index`, so that the writes in flight cannot
+    /// advance the persisted index beyond `index`.
     pub fn truncate_after(&mut self, index: Index) {
         for record in &mut self.records {
             record.last = record.last.map(|last| last.min(index));

@@ -1,13 +1,13 @@
 //! A leader's replication state for one follower.
 //!
-//! * Probe: the point where the logs match is unknown. The leader sends one append, and sends the
-//!   next after an append response or heartbeat response.
+//! * Probe: the point where the logs match is unknown. The leader sends one append, and then waits
+//!   for an append response or heartbeat response before it sends another.
 //! * Replicate: appends are pipelined, up to the size of the in-flight window.
 //! * Snapshot: the follower needs compacted entries. No append is sent until the snapshot has
 //!   arrived or failed.
 //!
-//! A rejection moves the follower from Replicate to Probe, and an acknowledgement from Probe to
-//! Replicate. From either state, the follower moves to Snapshot if the entries that it needs are
+//! A rejection moves the follower from Replicate to Probe. An acknowledgement moves it from Probe
+//! to Replicate. From either state, the follower moves to Snapshot if the entries that it needs are
 //! compacted.
 //!
 //! Invariant: `matched < next`. `matched` never decreases during the leader's term, unless the peer
@@ -34,8 +34,8 @@ pub enum ProgressState {
 /// A leader's view of one follower.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Progress {
-    /// Highest index up to which the follower's log is known to be synced and to match the
-    /// leader's.
+    /// Highest index that the follower is known to have synced. Up to this index, its log matches
+    /// the leader's.
     pub matched: Index,
     /// Index of the next entry to send. Always greater than `matched`.
     pub next: Index,
@@ -60,9 +60,9 @@ pub struct Progress {
     /// Whether to send an append even without new entries, because the follower is lagging and may
     /// have missed the previous append.
     pub resend: bool,
-    /// Used to detect lost appends in Replicate: the last index that had been sent when the
-    /// follower's latest heartbeat response arrived. If it is still unacknowledged at the next
-    /// heartbeat response, the leader sends another append.
+    /// The last index that the leader had sent when the follower's latest heartbeat response
+    /// arrived. It is used to detect lost appends in Replicate. If this index is still
+    /// unacknowledged at the next heartbeat response, the leader sends another append.
     pub sent_before_heartbeat: Index,
     /// Highest heartbeat round in the leader's term that the follower has acknowledged.
     pub acked_round: u64,
@@ -109,7 +109,7 @@ impl Progress {
         self.inflights.clear();
     }
 
-    /// Switches to Probe, starting after the snapshot if one was sent.
+    /// Switches to Probe. Probing starts after `matched`, or after the snapshot if one was sent.
     pub fn become_probe(&mut self) {
         let from_snapshot = match self.state {
             ProgressState::Snapshot => self.pending_snapshot,
@@ -160,8 +160,9 @@ impl Progress {
         advanced
     }
 
-    /// Handles the rejection of an append whose previous index was `rejected`. The follower
-    /// suggests continuing after `hint`. Returns false if the rejection is stale.
+    /// Handles a rejected append. `rejected` is the index just before that append's entries, and
+    /// the follower suggests continuing after index `hint`. Returns false if the rejection is
+    /// stale.
     pub fn maybe_decrease(&mut self, rejected: Index, hint: Index) -> bool {
         if rejected <= self.matched {
             // Ignore the rejection, because a matched entry stays matched for the whole term. A
@@ -170,8 +171,8 @@ impl Progress {
             return false;
         }
         match self.state {
-            // Ignore the hint. The caller switches to Probe, which starts after `matched`; that is
-            // safe, and the hint would rarely be a better starting point.
+            // Ignore the hint. The caller switches to Probe and resumes after `matched`. That is
+            // always safe, and the hint would rarely be a better starting point.
             ProgressState::Replicate => rejected < self.next,
             ProgressState::Probe => {
                 if self.next - 1 != rejected {
@@ -196,8 +197,8 @@ impl Progress {
         }
     }
 
-    /// Records a sent append with its commit index and its last entry, which is `None` for an empty
-    /// append.
+    /// Records that an append was sent with the commit index `commit`. `last` is the index of its
+    /// last entry, or `None` if the append was empty.
     #[inline]
     pub fn on_sent(&mut self, last: Option<Index>, commit: Index) {
         self.resend = false;

@@ -1,12 +1,12 @@
-//! Two sets of voters that must both agree while one replaces the other.
+//! Joint quorums: while one set of voters replaces another, decisions need a majority of each set.
 
 use super::{Majority, VoteResult};
 use crate::types::PeerId;
 
-/// A membership and, during a joint change, the one that it replaces.
+/// The voters of a group. During a joint change, this includes both the new and the old voters.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Joint {
-    /// The new voters, or the only voters outside a joint change.
+    /// The new voters during a joint change. At other times, all voters.
     pub incoming: Majority,
     /// The old voters. Empty outside a joint change.
     pub outgoing: Majority,
@@ -34,8 +34,8 @@ impl Joint {
             .chain(leaving.filter(|&id| !self.incoming.contains(id)))
     }
 
-    /// Returns the highest number, such as a match index, that majorities of both the incoming and
-    /// the outgoing voters have reached. See [`Majority::agreed`].
+    /// Returns the highest number, such as a match index, that has been reached by a majority of
+    /// the incoming voters and by a majority of the outgoing voters. See [`Majority::agreed`].
     #[inline]
     pub fn agreed(&self, number_of: impl Fn(PeerId) -> u64) -> u64 {
         self.incoming

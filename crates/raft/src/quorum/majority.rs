@@ -56,8 +56,8 @@ impl Majority {
     }
 
     /// Returns the highest number, such as a match index, that a quorum has reached. `number_of`
-    /// returns each voter's number. An empty set returns `u64::MAX`, so that an empty set of
-    /// outgoing voters does not affect a joint quorum.
+    /// returns each voter's number. If the set is empty, the result is `u64::MAX`, so that an empty
+    /// set of outgoing voters does not affect a joint quorum.
     #[inline]
     pub fn agreed(&self, number_of: impl Fn(PeerId) -> u64) -> u64 {
         if self.voters.is_empty() {

@@ -3,11 +3,12 @@
 //! * Timeout: a follower campaigns if it hears from no leader for a random number of ticks.
 //! * Pre-vote: it first checks whether it could win, without incrementing its term, so that a
 //!   partitioned replica does not disrupt the group when it returns (thesis, 9.6).
-//! * Vote: it increments its term, votes for itself and requests votes. A quorum makes it the
-//!   leader (section 5.2). A voter requires a log at least as up-to-date as its own (5.4.1).
+//! * Vote: it increments its term, votes for itself and requests votes. It becomes leader if a
+//!   quorum votes for it (section 5.2). A voter grants its vote only if the candidate's log is at
+//!   least as up-to-date as its own (5.4.1).
 //!
-//! Leases depend on the following two rules, whose periods are therefore measured by the clock and
-//! not in ticks:
+//! Leases depend on the following two rules. The periods in these rules are therefore measured by
+//! the clock, not in ticks:
 //! * For one election timeout after a message from a leader, a replica neither votes nor campaigns,
 //!   unless that leader requested the election (`CAMPAIGN_TRANSFER`).
 //! * For one election timeout after it starts, a replica neither votes nor campaigns, not even for
@@ -15,10 +16,10 @@
 //!
 //! Each vote response carries the responder's commit index, and the term of the entry at that
 //! index. (`log::synced_commit` may substitute an older commit index.) This is needed because a
-//! membership takes effect only when it is applied. A candidate that does not know that a change is
-//! committed may still request votes from the voters that the change removed. If their logs are
-//! longer, they reject the candidate. Their responses are then the candidate's only way to learn
-//! that the change is committed.
+//! membership takes effect only when it is applied. Suppose that a change is committed, but a
+//! candidate does not know that yet. The candidate may then request votes from the voters that the
+//! change removed, and they reject it if their logs are longer. Their responses are the candidate's
+//! only way to learn that the change is committed.
 //!
 //! A vote request implies the candidate's vote for itself, so it waits for a sync like any other
 //! vote. An election thus takes two syncs in sequence, which on a slow disk may exceed the election
@@ -38,8 +39,8 @@ use crate::quorum::VoteResult;
 use crate::storage::Storage;
 use crate::types::{EntryId, NO_PEER, Role, Term};
 
-/// Limit on how much a slow vote sync, or a late vote response, may extend the election timeout.
-/// The limit is this number times `election_ticks_max`.
+/// A slow vote sync or a late vote response extends the election timeout by at most this number
+/// times `election_ticks_max`.
 const SLOW_DISK_TIMEOUTS: usize = 16;
 
 impl<S: Storage> Replica<S> {
@@ -58,8 +59,8 @@ impl<S: Storage> Replica<S> {
         }
     }
 
-    /// Returns whether this replica's vote, for itself or another, is still unsynced. No vote
-    /// request can be sent until it is synced.
+    /// Returns whether this replica is waiting for the sync of a vote that it cast for itself or
+    /// for another candidate. No vote request can be sent until that vote is synced.
     pub(super) fn awaits_vote_sync(&self) -> bool {
         self.leader.is_none() && self.log.has_unsynced_term_or_vote()
     }
@@ -70,7 +71,8 @@ impl<S: Storage> Replica<S> {
         self.election_timeout + disks + self.late_ticks
     }
 
-    /// Returns the limit in ticks on each slow-disk extension of the election timeout.
+    /// Returns the maximum number of ticks that a slow vote sync or a late vote response may each
+    /// add to the election timeout.
     fn extra_ticks_max(&self) -> usize {
         SLOW_DISK_TIMEOUTS * self.config.election_ticks_max
     }
@@ -128,10 +130,12 @@ impl<S: Storage> Replica<S> {
     }
 
     /// Returns whether this replica could become leader: it is a voter, no snapshot is pending, and
-    /// all committed membership changes are applied. The last condition stops an outdated
-    /// membership from electing a second leader. It is sufficient, because an append that carries a
-    /// change also carries a commit index that covers the previous change. A candidate's log
-    /// therefore contains at most one change that the candidate has not applied.
+    /// all committed membership changes are applied.
+    ///
+    /// The last condition stops an outdated membership from electing a second leader. The condition
+    /// is sufficient, because a candidate's log then contains at most one unapplied change. The
+    /// reason is that an append that carries a change also reports the previous change as
+    /// committed.
     pub(super) fn is_promotable(&self) -> bool {
         self.tracker.is_voter(self.id)
             && self.term < u64::MAX
@@ -203,8 +207,8 @@ impl<S: Storage> Replica<S> {
         if transfer || !self.config.check_quorum {
             return false;
         }
-        // A leader ignores vote requests for later terms. That does not block elections, because a
-        // leader that has lost its quorum steps down by itself.
+        // A leader ignores vote requests for later terms. This cannot prevent a necessary election,
+        // because a leader that has lost its quorum steps down by itself.
         let leads = self.is_leader() && message.term > self.term;
         leads || self.no_campaign_until().is_some()
     }
@@ -222,8 +226,8 @@ impl<S: Storage> Replica<S> {
         let is_up_to_date = self.log.is_up_to_date(last);
         if !is_up_to_date && self.role != Role::Candidate {
             // This replica's log is newer than the candidate's, so this replica should campaign
-            // soon. Remove the part of the election timeout that was added for late vote responses,
-            // because their cause may have been a paused process rather than a slow disk.
+            // soon. Stop extending the election timeout for late vote responses. Those responses
+            // may have been delayed by a paused process rather than by a slow disk.
             self.late_ticks = 0;
         }
         let granted = free && is_up_to_date;
@@ -267,7 +271,8 @@ impl<S: Storage> Replica<S> {
             Role::Candidate => !pre_vote,
             Role::Follower | Role::Leader => false,
         };
-        // A granted pre-vote carries the requested term. Ignore grants for earlier campaigns.
+        // A granted pre-vote carries the term that the candidate asked for, which is its own term
+        // plus one. Use that term to recognize and ignore grants for earlier campaigns.
         let term = if pre_vote && !message.reject {
             message.term.checked_sub(1)
         } else {
@@ -284,8 +289,9 @@ impl<S: Storage> Replica<S> {
         }
     }
 
-    /// Adopts the commit index in a vote response if the local log has an entry with the same index
-    /// and term. In that case, both logs are identical up to that entry (section 5.3).
+    /// Adopts the commit index from a vote response, if the local entry at that index has the term
+    /// that the response names. In that case, both logs are identical up to that entry (section
+    /// 5.3).
     fn learn_commit(&mut self, message: &Message) {
         let id = EntryId {
             term: message.log_term,

@@ -1,9 +1,9 @@
 //! Heartbeats, which stop followers from campaigning and confirm the leadership.
 //!
 //! The leader sends a round of heartbeats to all members every `heartbeat_ticks`, and when reads
-//! are pending. Responses echo the round number. The latest round that a quorum has acknowledged
-//! confirms pending reads, and the lease starts at the time when that round was sent. A heartbeat
-//! also carries the commit index, capped at the follower's match index.
+//! are pending. Responses echo the round number. Once a quorum has acknowledged a round, the reads
+//! that waited for it are confirmed, and the lease is renewed from the time when the round was
+//! sent. A heartbeat also carries the commit index, capped at the follower's match index.
 //!
 //! Every `election_ticks`, the leader checks whether it has heard from a quorum, and steps down if
 //! it has not (thesis, 6.2).
@@ -101,10 +101,10 @@ impl<S: Storage> Replica<S> {
         match progress.state {
             ProgressState::Probe => progress.paused = false,
             ProgressState::Replicate => {
-                // If entries that were sent before the previous heartbeat response are still
-                // unacknowledged, they may be lost, so send another append to learn the follower's
-                // match index. Newer entries get one more heartbeat interval, because their
-                // acknowledgement may be waiting for the follower's disk.
+                // Entries may be lost if they were sent before the previous heartbeat response and
+                // are still unacknowledged. In that case, send another append to learn the
+                // follower's match index. Entries that were sent later get one more heartbeat
+                // interval, because the follower may still be syncing them.
                 if progress.inflights.is_full() {
                     progress.inflights.free_first();
                 }

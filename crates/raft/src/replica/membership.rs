@@ -40,8 +40,8 @@ impl<S: Storage> Replica<S> {
         Ok(index)
     }
 
-    /// Appends a command, such as a split, that is serialized with membership changes: at most one
-    /// such command or membership change may be pending at a time.
+    /// Appends a command, such as a split, that is treated like a membership change. At most one
+    /// change of either kind may be pending at a time.
     pub fn propose_change(&mut self, entry: Entry) -> Result<Index, Error> {
         self.check_change()?;
         let index = self.append_proposal(entry)?;
@@ -107,7 +107,7 @@ impl<S: Storage> Replica<S> {
             self.become_follower(self.term, None);
             return Ok(state);
         }
-        // With fewer voters a quorum may have reached a higher index.
+        // If voters were removed, the smaller quorum may already have replicated more entries.
         self.maybe_commit();
         self.on_round_acknowledged();
         if self.transferee.is_some_and(|id| !self.tracker.is_voter(id)) {

@@ -39,8 +39,8 @@ use crate::storage::Storage;
 use crate::tracker::Tracker;
 use crate::types::{Index, NO_PEER, PeerId, ReadState, Role, SoftState, Term, entry_bytes};
 
-/// Context of a vote request that a leader triggered with `MsgTimeoutNow`. That leader has released
-/// its lease, so voters need not withhold their votes.
+/// Context that marks a vote request as part of a leader transfer. The leader released its lease
+/// when it sent `MsgTimeoutNow`, so voters need not withhold their votes.
 pub const CAMPAIGN_TRANSFER: &[u8] = b"CampaignTransfer";
 
 /// State of one replica.
@@ -76,9 +76,8 @@ pub(crate) struct Replica<S> {
     /// Term and start time of this replica's last two campaigns, latest first. They are used to
     /// measure the latency of late vote responses.
     campaigns: [(Term, Duration); 2],
-    /// The seed of the election timeouts, and the position in its random stream. These are stored
-    /// instead of the generator itself, which would add 320 bytes to every replica and is rarely
-    /// needed.
+    /// The seed of the election timeouts, and the position in its random stream. The generator
+    /// itself is not stored, because it is rarely needed and would add 320 bytes to every replica.
     seed: u64,
     random_position: u64,
 
@@ -86,8 +85,8 @@ pub(crate) struct Replica<S> {
     term_start: Index,
     /// Index that must be applied before another change can be proposed.
     pending_conf_index: Index,
-    /// Total size of the proposals that this leader has accepted in its term, and that no Ready has
-    /// returned as committed yet.
+    /// Total size of this leader's uncommitted proposals. A proposal counts from when the leader
+    /// accepts it until a Ready returns it as committed.
     uncommitted_bytes: u64,
     rounds: Rounds,
     /// Start of the lease: the send time of the latest heartbeat round that a quorum has
@@ -97,7 +96,8 @@ pub(crate) struct Replica<S> {
     transferee: Option<PeerId>,
     /// Ticks since the transferee was chosen.
     transfer_elapsed: usize,
-    /// Whether a transferee was told to campaign in this term, which ends the lease.
+    /// Whether this leader has told a transferee to campaign in this term. If so, it has no lease
+    /// for the rest of the term.
     timeout_now_sent: bool,
     /// Number of vote requests that were ignored because a leader may hold a lease.
     votes_withheld: u64,
@@ -131,8 +131,8 @@ impl<S: Storage> Replica<S> {
                 "term {term}, term of the last entry {last_term}"
             )));
         }
-        // The planted fault skips the quiet period, forgetting any lease granted before the
-        // restart.
+        // The planted fault skips the quiet period, so the replica may vote during a lease that it
+        // acknowledged before the restart.
         let quiet = if config.quiet_after_start && !planted!(LeaseForgottenAfterRestart) {
             config.election_timeout
         } else {
@@ -229,7 +229,7 @@ impl<S: Storage> Replica<S> {
         }
     }
 
-    /// Returns how many upcoming ticks would only advance counters.
+    /// Returns how many of the next ticks would do nothing but advance the timers.
     pub fn idle_ticks(&self) -> usize {
         let before = |due: usize, elapsed: usize| due.saturating_sub(elapsed.saturating_add(1));
         match self.role {
@@ -243,7 +243,7 @@ impl<S: Storage> Replica<S> {
         }
     }
 
-    /// Advances the counters by this many idle ticks.
+    /// Advances the timers by `ticks` idle ticks.
     pub fn skip_ticks(&mut self, ticks: usize) {
         self.election_elapsed += ticks;
         if self.is_leader() {
@@ -260,7 +260,7 @@ impl<S: Storage> Replica<S> {
         self.random_position = random.get_word_pos() as u64;
     }
 
-    /// Clears the state of the current role, and also the vote if the term is new.
+    /// Clears the state of the current role. If `term` is new, also adopts it and clears the vote.
     fn reset(&mut self, term: Term) {
         if term != self.term {
             assert!(term > self.term, "term {} -> {term}", self.term);
@@ -355,8 +355,8 @@ impl<S: Storage> Replica<S> {
         }
     }
 
-    /// Appends a proposal if it fits within the limit on uncommitted bytes. Empty entries are
-    /// always accepted, and so is a proposal of any size if nothing is uncommitted.
+    /// Appends a proposal if it fits within the limit on uncommitted bytes. The limit does not
+    /// apply if the entry is empty, or if no other proposal is uncommitted.
     fn append_proposal(&mut self, entry: Entry) -> Result<Index, Error> {
         let entry = self.assign_term_and_index(entry);
         let total = self.uncommitted_bytes.saturating_add(entry_bytes(&entry));
@@ -463,7 +463,7 @@ impl<S: Storage> Replica<S> {
     }
 
     /// Returns the end of this leader's lease on the driver's clock, or `None` if it has no lease.
-    /// Until then, local reads are linearizable.
+    /// Local reads are linearizable until the lease ends.
     pub fn lease_until(&self) -> Option<Duration> {
         let valid = self.is_leader()
             && self.config.check_quorum

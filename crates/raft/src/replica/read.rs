@@ -1,9 +1,9 @@
 //! Linearizable reads that bypass the log (ReadIndex; thesis, 6.4).
 //!
 //! * Request: the leader records its commit index. A follower forwards the request.
-//! * Confirm: a later heartbeat round that a quorum acknowledges proves that no newer leader had
-//!   committed anything when the request arrived. One round serves all requests since the last
-//!   Ready.
+//! * Confirm: the leader sends a heartbeat round and waits for a quorum to acknowledge it. This
+//!   proves that no newer leader had committed anything when the request arrived. One round serves
+//!   all requests since the last Ready.
 //! * Respond: the index is returned as a local read state, or sent to the follower that asked.
 //!
 //! A leader that has committed nothing in its term does not know the commit index yet, and refuses
@@ -40,8 +40,8 @@ impl<S: Storage> Replica<S> {
 
     fn enqueue_read(&mut self, from: Option<PeerId>, context: Bytes) -> Result<(), Error> {
         let index = self.log.committed();
-        // The commit index is stale until an entry of this term commits. The planted fault ignores
-        // that.
+        // The commit index may be stale until an entry of this term commits. The planted fault
+        // accepts the read anyway.
         if index < self.term_start && !planted!(ReadIndexBeforeOwnTerm) {
             return Err(Error::ReadNotReady { term: self.term });
         }

@@ -2,11 +2,13 @@
 //!
 //! * Propose: the entry is appended to the leader's log (`Replica::propose`). Nothing is sent yet.
 //! * Ready: `send_appends` sends each follower the entries from its next index, in messages of
-//!   limited size that also carry the commit index. If there are no entries to send, a new commit
-//!   index goes in an empty append or, with `lazy_commit`, in the next append or heartbeat.
-//! * Response: an acknowledgement advances `matched` and possibly the commit index, but only to an
-//!   entry of the leader's term (section 5.4.2, figure 8). A rejection gives the index and term at
-//!   which the logs may match, so that one round trip skips a whole term.
+//!   limited size that also carry the commit index. If there are no entries to send, the leader
+//!   sends a new commit index in an empty append. With `lazy_commit`, it waits for the next append
+//!   or heartbeat instead.
+//! * Response: an acknowledgement advances `matched`, and may advance the commit index. The new
+//!   commit index must be at an entry of the leader's term (section 5.4.2, figure 8). A rejection
+//!   gives the index and term at which the logs may match, so that one round trip skips a whole
+//!   term.
 
 use strata_planted::planted;
 use strata_proto::eraftpb::{Message, MessageType};
@@ -114,8 +116,8 @@ impl<S: Storage> Replica<S> {
         }
     }
 
-    /// Pauses replication to a follower until its next heartbeat response. Called when the entries
-    /// or the snapshot that it needs cannot be read at the moment.
+    /// Pauses replication to a follower until its next heartbeat response. Called when the leader
+    /// cannot currently read the entries or the snapshot that the follower needs.
     pub(super) fn retry_after_heartbeat(&mut self, to: PeerId) {
         if let Some(progress) = self.tracker.progress_mut(to) {
             progress.become_probe();
@@ -186,8 +188,8 @@ impl<S: Storage> Replica<S> {
 
     fn on_append_rejected(&mut self, message: &Message) {
         let hint = if message.log_term > 0 {
-            // Skip the leader's entries whose term is higher than that of the follower's hinted
-            // entry, because they cannot match.
+            // The hint names one of the follower's entries. Skip the leader's entries that have a
+            // higher term than that entry, because they cannot match.
             self.log
                 .find_conflict_by_term(message.reject_hint, message.log_term)
                 .0
@@ -263,8 +265,8 @@ impl<S: Storage> Replica<S> {
             self.role,
             self.term_start
         );
-        // Scan for newly committed changes only if there can be any: a leader's log has no change
-        // after `pending_conf_index`.
+        // Scan the newly committed entries for changes only if they may contain one. A leader's log
+        // has no change after `pending_conf_index`.
         if moved && self.pending_conf_index > before {
             self.log.withhold_changes(before);
         }

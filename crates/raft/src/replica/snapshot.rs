@@ -1,11 +1,13 @@
-//! Snapshots for followers that need entries that the leader has compacted (section 7).
+//! Sends and restores snapshots. A follower needs a snapshot when the leader has compacted the
+//! entries that the follower lacks (section 7).
 //!
 //! * Send: the leader requests a snapshot from its storage. If it is still being generated, the
 //!   leader retries after the follower's next heartbeat response. While a snapshot is in flight,
 //!   that follower gets no appends.
 //! * Report: the driver reports the outcome of the transfer, and the leader probes again.
-//! * Restore: the follower replaces its log and membership, unless it has already committed past
-//!   the snapshot or its log contains the snapshot's last entry.
+//! * Restore: the follower replaces its log and membership with the snapshot's. It skips this step
+//!   if it has already committed the snapshot's index, or if its log contains the snapshot's last
+//!   entry.
 
 use strata_planted::planted;
 use strata_proto::eraftpb::{Message, MessageType};

@@ -67,7 +67,7 @@ impl<S: Storage> Replica<S> {
         }
     }
 
-    /// Refuses messages that no correct replica would send, without comparing them with the local
+    /// Refuses messages that no correct replica would send. These checks do not depend on the local
     /// log or term.
     fn check_message(&self, message: &Message) -> Result<MessageType, Error> {
         let Ok(msg_type) = MessageType::try_from(message.msg_type) else {
@@ -220,9 +220,9 @@ impl<S: Storage> Replica<S> {
     /// leader's messages and vote requests get such a response.
     fn respond_to_lower_term(&mut self, message: &Message, msg_type: MessageType) {
         let response = match msg_type {
-            // The old leader steps down when it sees the higher term in this response. With
-            // pre-vote, this is the only way for a replica whose term is higher than the leader's
-            // to rejoin the group.
+            // The old leader steps down when it sees the higher term in this response. A replica
+            // whose term is higher than the leader's needs this to rejoin the group, because
+            // pre-vote requests do not raise the leader's term.
             MessageType::MsgAppend | MessageType::MsgHeartbeat | MessageType::MsgSnapshot => {
                 MessageType::MsgAppendResponse
             }
@@ -241,7 +241,8 @@ impl<S: Storage> Replica<S> {
         match self.role {
             Role::Follower => {
                 self.leader = Some(message.from);
-                // There is a leader, so delays from the last election no longer extend the timeout.
+                // A leader is known, so stop extending the election timeout by the delays that were
+                // measured in the last election.
                 (self.vote_sync_ticks, self.late_ticks) = (0, 0);
             }
             Role::PreCandidate | Role::Candidate => {

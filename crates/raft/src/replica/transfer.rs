@@ -3,17 +3,17 @@
 //! 1. The leader records the transferee and refuses proposals during the transfer. A follower that
 //!    receives a transfer request forwards it to the leader.
 //! 2. The transferee catches up on the log.
-//! 3. `MsgTimeoutNow` tells the transferee to campaign immediately, without a pre-vote. It is
-//!    repeated with each heartbeat, because the transferee may have to apply a membership change
-//!    first. From then on, the leader has no lease in this term, because followers vote for the
-//!    transferee even if they have just heard from the leader.
+//! 3. `MsgTimeoutNow` tells the transferee to campaign immediately, without a pre-vote. The message
+//!    is repeated with each heartbeat, because the transferee may have to apply a membership change
+//!    first. After sending it, the leader has no lease for the rest of the term, because followers
+//!    vote for the transferee even if they have just heard from the leader.
 //! 4. The transferee's higher term deposes the leader. If that does not happen within an election
 //!    timeout, the leader abandons the transfer. It stays leader, but has no lease, so it confirms
 //!    reads with heartbeat rounds.
 //!
 //! Limitation: the old leader's final commit index is sent after `MsgTimeoutNow`. By then the
-//! transferee has a new term and drops that message, so its commit index advances only when its own
-//! first entry commits.
+//! transferee has a new term, and drops the message with that index. The transferee's commit index
+//! therefore advances only when the first entry of its own term commits.
 
 use strata_planted::planted;
 use strata_proto::eraftpb::{Message, MessageType};

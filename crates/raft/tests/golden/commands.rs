@@ -106,7 +106,7 @@ fn ids(list: &str) -> Vec<u64> {
         .collect()
 }
 
-/// Returns the node named in `args`, or else all running nodes.
+/// Returns the node that `args` names. If `args` is empty, returns all running nodes.
 fn named(world: &World, args: &[&str]) -> Vec<PeerId> {
     match args.first() {
         Some(word) => vec![id(word)],
@@ -285,7 +285,8 @@ fn conf_change(args: &[&str]) -> ConfChangeV2 {
     change
 }
 
-/// Returns whether `message` matches every word of the filter: `N>M` or a message type.
+/// Returns whether `message` matches every word of the filter. A word is either `N>M`, for a
+/// message from node N to node M, or a message type.
 fn matches_filter(message: &Message, filter: &[&str]) -> bool {
     filter.iter().all(|word| match word.split_once('>') {
         Some((from, to)) => message.from == id(from) && message.to == id(to),

@@ -7,8 +7,8 @@
 //! * `render` prints messages, entries and state in a compact notation.
 //!
 //! Each block's output is compared with the file. With `STRATA_REWRITE=1`, the file is rewritten
-//! instead, and its diff must be reviewed line by line. After each command of every script, `world`
-//! checks that no term has two leaders and that all nodes applied the same entry at each index.
+//! instead, and its diff must be reviewed line by line. After each command, `world` checks that no
+//! term has two leaders, and that all nodes applied the same entry at each index.
 
 #[path = "../support/mod.rs"]
 mod support;
@@ -26,8 +26,8 @@ use world::World;
 
 /// Runs all scripts of one subject and compares or rewrites their output.
 fn run_directory(subject: &str) {
-    // Read the variable at run time instead of at compile time, because several checkouts may share
-    // one target directory, and therefore this binary.
+    // Read the variable at run time instead of at compile time. Several checkouts may share one
+    // target directory, so this binary may have been built in another checkout.
     let package = std::env::var_os("CARGO_MANIFEST_DIR").expect("run by cargo");
     let dir = Path::new(&package).join("testdata").join(subject);
     let listing = std::fs::read_dir(&dir).expect("the script directory exists");
@@ -40,7 +40,7 @@ fn run_directory(subject: &str) {
     let mut wrong = Vec::new();
     for path in paths {
         let text = std::fs::read_to_string(&path).expect("the script can be read");
-        // Identifies the script if one of its commands panics.
+        // Print the path, so that the output shows which script was running if a command panics.
         println!("script {}", path.display());
         let fresh = run_script(&text, &path);
         if fresh == text {
@@ -59,7 +59,8 @@ fn run_directory(subject: &str) {
     assert!(wrong.is_empty(), "output differs:\n{}", wrong.join("\n"));
 }
 
-/// Runs a script and returns its text with the actual output.
+/// Runs a script. Returns the script's text, with the expected output replaced by the actual
+/// output.
 fn run_script(text: &str, path: &Path) -> String {
     let mut script = Script::parse(text);
     assert!(

@@ -1,8 +1,11 @@
 //! The compact notation of scripts.
 //!
 //! An entry is printed as `index@term:data`. The data is `-` for a new leader's empty entry, and a
-//! list of peers for a membership change: `4@2:(+4 ~5 -2)` adds voter 4 and learner 5 and removes
-//! 2. A message is `from>to Kind term=T` plus its relevant fields. `x>` marks a lost message.
+//! list of peers for a membership change. For example, `4@2:(+4 ~5 -2)` adds voter 4, adds learner
+//! 5, and removes peer 2.
+//!
+//! A message is printed as `from>to Kind term=T`, followed by its relevant fields. For a lost
+//! message, the arrow is `x>`.
 
 use strata_proto::eraftpb::{ConfChangeType, ConfChangeV2, ConfState, Entry, Message, MessageType};
 use strata_raft::{Progress, ProgressState, Role, Status, conf_change_of};

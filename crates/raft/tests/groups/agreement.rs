@@ -28,7 +28,8 @@ fn rpc_byte_count_shows_each_command_is_sent_once() {
     let sent = scenario.group.counters.bytes - before;
     let expected = 3 * 10 * 5_000;
     assert!(sent <= expected + 50_000, "{sent} bytes for {expected}");
-    // Both followers need a copy, so fewer bytes would mean that the counter is broken.
+    // Each command is sent to both followers, so a lower count would mean that the byte counter is
+    // broken.
     assert!(sent >= 2 * 10 * 5_000, "{sent} bytes were counted");
     scenario.end();
 }
@@ -192,7 +193,8 @@ fn leader_backs_up_quickly_over_conflicting_logs() {
     rest.iter().for_each(|id| scenario.connect(*id));
     (0..50).for_each(|_| _ = scenario.one(3, true));
 
-    // Two of those three, including their leader, accept more commands that are never committed.
+    // Disconnect one follower of those three. The remaining two servers accept more commands that
+    // are never committed.
     let second = scenario.check_one_leader();
     let other = *rest
         .iter()
@@ -214,8 +216,8 @@ fn leader_backs_up_quickly_over_conflicting_logs() {
     scenario.end();
 }
 
-/// Commits one command on `expected` servers, two of which have 50 conflicting entries, and checks
-/// the RPC count. Backtracking one entry at a time would take 100 calls.
+/// Commits one command on `expected` servers, and checks the number of RPCs. Two of the servers
+/// have 50 conflicting entries each, so backtracking one entry at a time would take 100 calls.
 fn back_up(scenario: &mut Scenario, expected: usize) {
     let before = scenario.group.counters.busy_calls;
     scenario.one(expected, true);

@@ -1,12 +1,12 @@
 //! Checks the rules against the history of a run.
 //!
 //! The harness reports each event: a role change, a write, a commit, an applied entry, a sent
-//! message or a completed read. [`History`] compares it with all earlier events on all servers, and
-//! records violations. Five of the rules are the safety properties in figure 3 of the Raft paper,
-//! and the others follow from the architecture.
+//! message or a completed read. [`History`] compares the event with all earlier events on all
+//! servers, and records violations. Five of the rules are the safety properties in figure 3 of the
+//! Raft paper. The remaining rules follow from StrataKV's architecture.
 //!
 //! The checkers inspect the disks instead of trusting the servers. A commit is valid only if a
-//! quorum of disks has synced the entry, and a vote only if it is on the voter's disk.
+//! quorum of disks has synced the entry. A vote is valid only if it is on the voter's disk.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -42,14 +42,16 @@ pub struct History {
     leader_log: BTreeMap<Term, Index>,
     /// The committed entries. Index `i` is at position `i - 1`.
     committed: Vec<Committed>,
-    /// For each index, the digest of the entry and the digest of the resulting state machine, both
-    /// taken from the first server that applied the entry. Index `i` is at position `i - 1`.
+    /// Two digests for each index: one of the entry, and one of the state machine after the entry.
+    /// Both come from the first server that applied the entry. Index `i` is at position `i - 1`.
     applied: Vec<(u64, u64)>,
     /// The index at which each command was applied.
     command_indexes: BTreeMap<CommandId, Index>,
-    /// Highest index that a leader has applied, and therefore acknowledged.
+    /// Highest index that a leader has applied. Entries up to this index count as acknowledged to
+    /// clients.
     pub acknowledged: Index,
-    /// The membership after each change, keyed by the change's index. `None` if it was refused.
+    /// The membership after each change, keyed by the change's index. The value is `None` if the
+    /// change was refused.
     conf_states: BTreeMap<Index, Option<ConfState>>,
     conf_changes: u64,
     starts: u64,
@@ -452,7 +454,8 @@ impl History {
         }
     }
 
-    /// Checks a read that returned `index`. `floor` was the commit index when it was requested.
+    /// Checks a read that returned `index`. `floor` is the group's commit index at the time when
+    /// the read was requested.
     pub fn on_read(&mut self, id: PeerId, floor: Index, index: Index) {
         self.reads += 1;
         if index < floor {
@@ -462,7 +465,8 @@ impl History {
         }
     }
 
-    /// Checks the leaders that currently hold a lease, each given with its applied index.
+    /// Checks the leaders that currently hold a lease. `holders` lists the ID and applied index of
+    /// each such leader.
     pub fn on_leases(&mut self, holders: &[(PeerId, Index)]) {
         self.leased_steps += u64::from(!holders.is_empty());
         if holders.len() > 1 {
@@ -480,7 +484,8 @@ impl History {
     }
 }
 
-/// Returns whether `holders` include a majority of the voters, and of any outgoing voters.
+/// Returns whether `holders` include a majority of the voters. In a joint membership, they must
+/// also include a majority of the outgoing voters.
 pub fn is_quorum(conf: &ConfState, holders: &[PeerId]) -> bool {
     let majority = |voters: &[PeerId]| {
         let count = voters

@@ -49,7 +49,8 @@ fn figure_8_pause(scenario: &mut Scenario) {
     scenario.sleep_ms(pause);
 }
 
-/// Figure 8 with disconnected leaders, over a network that drops, delays and reorders messages.
+/// Like the Figure 8 test above, but leaders are disconnected instead of crashed, and the network
+/// drops, delays and reorders messages.
 #[test]
 fn commits_survive_figure_8_on_an_unreliable_network() {
     let mut scenario = Scenario::begin("(2C): Figure 8 (unreliable)", 5, Baseline::seconds(44.5));

@@ -24,8 +24,8 @@ fn initial_election_produces_one_stable_leader() {
     scenario.end();
 }
 
-/// A disconnected leader is replaced. There is no leader without a quorum, and one is elected when
-/// the quorum returns.
+/// A disconnected leader is replaced. No leader is elected while a quorum is missing, and elections
+/// succeed again once the quorum is restored.
 #[test]
 fn election_after_network_failure_replaces_the_leader() {
     let mut scenario = Scenario::begin(
@@ -55,7 +55,8 @@ fn election_after_network_failure_replaces_the_leader() {
     scenario.end();
 }
 
-/// Three random servers out of seven are disconnected, ten times. The rest always elect a leader.
+/// In each of ten rounds, up to three random servers out of seven are disconnected. The remaining
+/// servers always elect a leader.
 #[test]
 fn multiple_elections_each_produce_one_leader() {
     let mut scenario = Scenario::begin("(2A): multiple elections", 7, Baseline::seconds(7.4));

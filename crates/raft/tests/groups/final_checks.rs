@@ -1,6 +1,7 @@
 //! Checks at the end of a run, shared by the scenarios and the random schedules.
 //!
-//! `checkers` verifies every step of a run. These functions compare the servers' final state.
+//! `checkers` verifies every step of a run. The functions in this module check only the servers'
+//! final state.
 
 use std::collections::BTreeMap;
 
@@ -72,7 +73,8 @@ pub fn check_replicas_equal(group: &Group, members: &[PeerId]) -> Result<(), Vio
     Ok(())
 }
 
-/// Checks that any two logs are identical up to the last index at which their terms agree.
+/// Checks every pair of logs: they must be identical up to the last index at which both have the
+/// same term.
 pub fn check_logs_match(group: &Group) -> Result<(), Violation> {
     for (id, disk) in &group.disks {
         for (other_id, other) in group.disks.range(id + 1..) {

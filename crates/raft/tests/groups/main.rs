@@ -1,6 +1,6 @@
-//! Raft groups in simulated time: scenarios ported from MIT 6.824 labs 2A to 2D, random schedules
-//! that are checked for the safety properties of the Raft paper, and planted faults that show that
-//! the checkers can fail.
+//! Tests of Raft groups in simulated time. There are three kinds of tests. Scenarios are ported
+//! from MIT 6.824 labs 2A to 2D. Random schedules check the safety properties of the Raft paper.
+//! Planted faults show that the checkers can detect a bug.
 //!
 //! * `harness`: virtual time, network, disks and servers, with the test API of 6.824.
 //! * `rules`, `checkers`: invariants that are checked at every step.

@@ -35,8 +35,8 @@ fn basic_persistence_keeps_commits_across_restarts() {
     scenario.end();
 }
 
-/// Two majorities that share only one server commit commands in turn, and servers restart in
-/// between.
+/// Commands are committed first by one majority and then by another, which shares only one server
+/// with the first. Servers restart in between.
 #[test]
 fn persistence_keeps_commits_when_more_servers_restart() {
     let mut scenario = Scenario::begin("(2C): more persistence", 5, Baseline::seconds(19.3));
@@ -64,7 +64,8 @@ fn persistence_keeps_commits_when_more_servers_restart() {
     scenario.end();
 }
 
-/// Both servers that committed a command crash. One restarts and must still have the command.
+/// A command is committed on only two servers, and both crash. One of them restarts, and must still
+/// have the command.
 #[test]
 fn commit_survives_when_partitioned_leader_and_one_follower_crash() {
     let title = "(2C): partitioned leader and one follower crash, leader restarts";

@@ -1,7 +1,7 @@
 //! Tests that the harness can fail: each planted fault causes the corresponding violation.
 //!
-//! A group with the fault runs a schedule with successive seeds until a checker reports a
-//! violation. `safety_properties` shows that the same schedules pass without a fault.
+//! Each test injects a fault and runs a schedule with one seed after another, until a checker
+//! reports a violation. `safety_properties` shows that the same schedules pass without a fault.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -17,7 +17,8 @@ use crate::schedule::Schedule;
 /// Maximum number of seeds to try. The test fails if none of them reveals the fault.
 const SEEDS: u64 = 100;
 
-/// Runs schedules with `fault` until one breaks a rule, which must be one of `rules`.
+/// Runs `schedule` with `fault` and successive seeds until a rule is violated. Asserts that the
+/// violated rule is one of `rules`.
 fn expect(fault: Fault, schedule: Schedule, rules: &[Rule]) {
     let broken = (0..SEEDS).find_map(|seed| {
         let schedule = Schedule {
@@ -67,8 +68,8 @@ fn planted_fault_lost_synced_entries_are_detected() {
     expect(Fault::LoseSyncedEntries, Schedule::CRASHES, &lost);
 }
 
-/// Messages are dropped, or their entries, commit index or last log position are altered in
-/// transit.
+/// The checkers detect a network that drops all messages. They also detect messages whose entries,
+/// commit index or last log position were altered in transit.
 #[test]
 fn planted_fault_altered_messages_are_detected() {
     expect(
@@ -89,7 +90,7 @@ fn planted_fault_altered_messages_are_detected() {
     expect(Fault::SilentNetwork, Schedule::NETWORK, &[Rule::Liveness]);
 }
 
-/// Snapshots arrive empty, or logs are never compacted.
+/// The checkers detect snapshots that arrive empty, and logs that are never compacted.
 #[test]
 fn planted_fault_empty_snapshots_and_unbounded_logs_are_detected() {
     expect(
@@ -100,7 +101,8 @@ fn planted_fault_empty_snapshots_and_unbounded_logs_are_detected() {
     expect(Fault::NeverCompact, Schedule::SNAPSHOTS, &[Rule::LogLimit]);
 }
 
-/// Leaders serve reads without confirmation, or rely on leases under excessive clock drift.
+/// The checkers detect a leader that serves reads without confirming its leadership. They also
+/// detect a lease that excessive clock drift has made unsafe.
 #[test]
 fn planted_fault_stale_reads_are_detected() {
     expect(
@@ -117,8 +119,8 @@ fn planted_fault_stale_reads_are_detected() {
     );
 }
 
-/// A service acknowledges a command as soon as it is proposed. Its leader is disconnected, so the
-/// command is lost.
+/// The checkers detect a service that acknowledges a command as soon as it is proposed. Here the
+/// leader is disconnected, so the acknowledged command is lost.
 #[test]
 fn planted_fault_acknowledgement_before_commit_is_detected() {
     let mut group = Group::new(Options::new(3, 1));

@@ -1,4 +1,5 @@
-//! Runs one random schedule: several seconds of faults, followed by healing and agreement.
+//! Runs one random schedule. It injects faults for several seconds, then heals them and checks that
+//! the servers agree.
 //!
 //! * Faults: after each short pause, a weighted random action is taken: a proposal, or a fault that
 //!   the `Schedule` enables. The seed also determines the group's size and delays.
@@ -42,9 +43,10 @@ pub fn run_schedule(schedule: &Schedule, seed: u64) -> Result<Coverage, Violatio
     Ok(run.group.history.coverage())
 }
 
-/// Runs the worst case for a lease: the leader's clock is slow, the other clocks are fast, and the
-/// leader is isolated while the others elect a new one and commit. Returns whether the leader held
-/// a lease when it was isolated, or the first violation.
+/// Runs the worst case for a lease. The leader's clock is slow, and the followers' clocks are fast.
+/// The leader is then isolated, while the followers elect a new leader and commit entries. Returns
+/// whether the old leader held a lease when it was isolated. Fails with the first violation, if
+/// any.
 pub fn isolate_slow_leader(slow_ppm: u64, fast_ppm: u64, seed: u64) -> Result<bool, Violation> {
     let mut group = Group::new(Options::new(3, seed));
     for server in group.servers.values_mut() {
@@ -247,7 +249,8 @@ impl<'a> Run<'a> {
             self.group.transfer(from, to);
         } else {
             let local = self.group.servers[&to].clock.read(self.group.now);
-            // The campaign is refused while a lease may be valid.
+            // Ignore the result, because the replica refuses to campaign while a leader's lease may
+            // be valid.
             self.group.with_node(to, |node| _ = node.campaign(local));
         }
     }
@@ -298,8 +301,8 @@ impl<'a> Run<'a> {
         _ = self.group.propose_conf_change(leader, change);
     }
 
-    /// Returns one random membership change. `voters` is the number of remaining voters, and is
-    /// decremented if the change removes or demotes one.
+    /// Returns one random membership change. `voters` is the number of remaining voters. It is
+    /// decremented if the change removes or demotes a voter.
     fn any_change(&mut self, conf: &ConfState, voters: &mut usize) -> ConfChangeSingle {
         let fresh = self.group.ids().len() as PeerId + 1;
         let member = *conf.voters.choose(&mut self.group.rng).unwrap_or(&1);
@@ -351,9 +354,9 @@ impl<'a> Run<'a> {
             {
                 return self.final_checks();
             }
-            // Keep proposing, and wait until the lowest index proposed so far is applied. That
-            // index is reached even if a deposed leader loses the proposal, because a later entry
-            // then takes the same index.
+            // Keep proposing, and wait until the lowest index proposed so far is applied. Even if
+            // that proposal is lost with a deposed leader, a later entry takes its index, so the
+            // wait still ends.
             let newer = self.propose_at_newest_leader();
             proposed = proposed.min(newer).or(proposed).or(newer);
         }

@@ -23,8 +23,8 @@ pub enum Rule {
     PromiseSynced,
     /// A running server's term and commit index never decrease.
     Monotonic,
-    /// A committed entry is synced on a quorum, and a leader commits by counting replicas only for
-    /// entries of its own term (5.4.2).
+    /// A committed entry is synced on a quorum. A leader may count replicas to commit an entry only
+    /// if the entry is from the leader's own term (5.4.2).
     CommitQuorum,
     /// Entries are applied in order, exactly once, and only if they are synced and committed.
     ApplyOrder,
@@ -76,7 +76,8 @@ pub struct View {
     pub commit: Index,
 }
 
-/// Event counts of a run, which let a test assert that it exercised what it claims to.
+/// Event counts of a run. A test uses them to assert that the events it is meant to cover really
+/// happened.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Coverage {
     /// Leaders elected.
@@ -91,7 +92,7 @@ pub struct Coverage {
     pub conf_changes: u64,
     /// Reads completed.
     pub reads: u64,
-    /// Steps at which some leader held a lease.
+    /// Number of simulation steps during which a leader held a lease.
     pub leased_steps: u64,
 }
 

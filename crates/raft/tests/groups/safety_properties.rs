@@ -1,6 +1,6 @@
-//! Thousands of seeded random schedules with drops, duplicates, reordering, partitions, crashes
-//! that lose unsynced writes, pauses, membership changes, leader transfers, snapshots, and reads
-//! under clock drift.
+//! Runs thousands of seeded random schedules. The schedules drop, duplicate and reorder messages,
+//! partition the network, pause servers, and crash them with the loss of unsynced writes. They also
+//! include membership changes, leader transfers, snapshots, and reads under clock drift.
 //!
 //! Every step is checked for the five safety properties of the Raft paper and the other rules in
 //! `checkers`. At the end of a schedule, all faults are healed, and all members must agree on a new

@@ -1,4 +1,4 @@
-//! The actions that a random schedule can take, and the combinations that are tested.
+//! The actions that a random schedule can take, and the predefined schedules that the tests run.
 
 use std::time::Duration;
 

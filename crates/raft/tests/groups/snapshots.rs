@@ -1,8 +1,8 @@
 //! Snapshots and log compaction. Ported from MIT 6.824, lab 2D. Every server takes a snapshot and
 //! compacts its log once per ten entries.
 //!
-//! These scenarios must not use more RPCs per committed command than the more efficient of two
-//! published runs of the original tests.
+//! Each scenario limits its RPCs per committed command. The limit is the lower value from two
+//! published runs of the original test.
 
 use crate::harness::options::SNAPSHOT_INTERVAL;
 use crate::harness::scenario::{Baseline, Scenario};
@@ -15,8 +15,9 @@ enum Victim {
     Crashes,
 }
 
-/// Runs thirty rounds. In each, one server fails (the leader in every third round), the others
-/// commit about one snapshot interval of commands, and the server returns and must catch up.
+/// Runs thirty rounds. In each round, one server fails as `victim_does` specifies; in every third
+/// round, that server is the leader. The remaining servers commit about one snapshot interval of
+/// commands. The failed server then returns and must catch up.
 fn run_snapshot_rounds(
     title: &'static str,
     victim_does: Victim,
@@ -118,8 +119,8 @@ fn crashed_server_installs_snapshots_on_an_unreliable_network() {
 #[test]
 fn snapshots_survive_a_crash_and_restart_of_all_servers() {
     let title = "(2D): crash and restart all servers";
-    // Two runs were published, with 255 calls for 59 commands and 268 for 58. Use the stricter
-    // limit.
+    // Two runs were published: one took 255 calls for 59 commands, and the other took 268 calls for
+    // 58 commands. Use the first as the limit, because it is stricter.
     let mut scenario = Scenario::begin_with_snapshots(title, 3, Baseline::limited(19.5, 255, 59));
     scenario.one(3, true);
     for _ in 0..5 {

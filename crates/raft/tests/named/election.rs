@@ -44,7 +44,7 @@ fn leader_tracks_its_own_progress() {
 
 #[test]
 fn leader_election_needs_a_majority_of_votes() {
-    // `true` is a working node, and `false` a peer that never responds.
+    // In each case, `true` stands for a working node, and `false` for a node that never responds.
     let cases: [(&[bool], Role); 5] = [
         (&[true, true, true], Role::Leader),
         (&[true, true, false], Role::Leader),
@@ -120,9 +120,11 @@ fn leadership_cycles_with_pre_vote_and_quorum_check() {
     cycle(Network::with_production_config(3));
 }
 
-/// Node 1 won term 1 and replicated an entry only to node 2. Node 3 won term 2 with the votes of 4
-/// and 5, and wrote an entry that it never replicated. Any of 1, 2 and 3 could now win term 3, and
-/// the winner overwrites the conflicting entries.
+/// Tests that a new leader overwrites conflicting entries, even if they have a higher term than the
+/// entries that replace them.
+///
+/// Node 1 won term 1 and replicated an entry only to node 2. Node 3 won term 2 with the votes of
+/// nodes 4 and 5, and wrote an entry that it never replicated. Node 1, 2 or 3 could now win term 3.
 fn overwrite_newer_logs(pre_vote: bool) {
     let voters = [1, 2, 3, 4, 5];
     let mut net = Network::with(vec![
@@ -144,7 +146,8 @@ fn overwrite_newer_logs(pre_vote: bool) {
             );
         }
     }
-    // Nodes 3, 4 and 5 are already in term 2, so node 1 loses, but learns that term.
+    // Node 1 campaigns for term 2. It loses, because nodes 3, 4 and 5 are already in that term and
+    // reject it.
     net.campaign(1);
     assert_eq!((net.role(1), net.nodes[&1].term()), (Role::Follower, 2));
     net.campaign(1);

@@ -4,7 +4,7 @@
 //! * `network`: a test network that delivers messages immediately.
 //! * `election`, `votes`, `replication`, `snapshot`, `membership`, `transfer`, `raw_node`: TinyKV's
 //!   tests, by subject.
-//! * `paper`: one test per rule of the paper.
+//! * `paper`: one test for each rule in section 5 of the Raft paper.
 //! * `regressions`: bugs that other implementations had.
 //! * `lazy_commit`: commit indexes that are piggybacked on the next append or heartbeat.
 //! * `hostile`: malformed messages never cause a panic.

@@ -104,8 +104,8 @@ fn pending_entry_commits_after_remove_node_shrinks_the_quorum() {
     let at = node.propose_change(change(RemoveNode, 2)).unwrap();
     assert!(node.applied.is_empty());
     node.propose("hello").unwrap();
-    // Node 2 acknowledges its own removal, which commits it. From then on node 1 alone is the
-    // quorum, so the following command commits too.
+    // Node 2 acknowledges the entry that removes it, so that entry commits. From then on, node 1
+    // alone is a quorum, so the "hello" command commits too.
     node.step(append_response(2, 1, 1, at));
     let applied: Vec<_> = node.applied.iter().map(|e| e.index).collect();
     assert_eq!(applied, [1, 2, 3]);
@@ -135,7 +135,7 @@ fn new_leader_refuses_changes_until_earlier_ones_are_applied() {
     lone.propose_change(change(AddNode, 4)).unwrap();
     lone.sent();
     // After restarting, node 1 still has an uncommitted change in its log. It is re-elected, and
-    // must refuse another change until that one is applied.
+    // must refuse a second change until the first is applied.
     net.heal();
     net.node(1).restart();
     net.ignore(MessageType::MsgAppend);

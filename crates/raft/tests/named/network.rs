@@ -1,8 +1,8 @@
 //! An in-process network of nodes that delivers messages immediately.
 //!
 //! `deliver` forwards messages in FIFO order until none are in flight. Links can be cut, and
-//! message types can be dropped. All nodes share one clock, which advances only with ticks and
-//! `pass`, so a test controls whether a lease has expired.
+//! message types can be dropped. All nodes share one clock, which advances only when a test ticks a
+//! node or calls `pass`. A test therefore controls whether a lease has expired.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -158,7 +158,8 @@ impl Network {
         index
     }
 
-    /// Advances the clock by one tick, but ticks only node `id`. A leader then sends heartbeats.
+    /// Advances the shared clock by one tick, but ticks only node `id`. If that node is the leader,
+    /// it sends heartbeats.
     pub fn beat(&mut self, id: PeerId) {
         self.pass(TICK);
         let node = self.node(id);

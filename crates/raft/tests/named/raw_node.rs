@@ -28,8 +28,9 @@ fn raw_node_commits_a_proposed_command_and_conf_change() {
             learners_next: next.to_vec(),
             auto_leave,
         };
-    // Each case has three parts: a change that is proposed on the single node 1, the resulting
-    // membership, and the membership after exiting the joint membership, if the change entered one.
+    // Each case has three parts. The first is a change that node 1, the only member, proposes. The
+    // second is the resulting membership. If that membership is joint, the third is the membership
+    // after the group has exited it.
     let cases: [(ConfChangeV2, ConfState, Option<ConfState>); 7] = [
         (
             change(AddNode, 2),

@@ -46,7 +46,7 @@ fn conf_state_is_restored_from_a_snapshot() {
     );
 }
 
-/// A new leader discards the follower progress from its earlier term.
+/// A re-elected leader does not reuse the follower progress that it tracked in an earlier term.
 #[test]
 fn new_leader_resets_next_index() {
     let mut net = Network::of(3);
@@ -143,8 +143,8 @@ fn probe_below_first_index_leads_to_snapshot_without_panic() {
         let kinds: Vec<_> = node.sent().iter().map(|m| m.msg_type()).collect();
         assert_eq!(kinds, [MessageType::MsgSnapshot], "hint {hint}");
     }
-    // The term at the truncation point is still known, so a follower whose log ends there needs no
-    // snapshot.
+    // The term at the truncation point is still known. If a follower's log ends exactly at that
+    // point, the follower needs no snapshot.
     let mut node = Node::at(1, &[1, 2, 3], 1, 0, &[1, 1, 1, 1, 1, 1], 5);
     node.settle();
     node.compact_at_applied();
@@ -276,8 +276,8 @@ fn empty_snapshot_is_ignored() {
     }
 }
 
-/// Starting with `lastIndex < appliedIndex`, or with a commit index beyond the log, returns an
-/// error instead of panicking.
+/// If the applied index or the commit index is beyond the end of the log, starting the node returns
+/// an error instead of panicking.
 #[test]
 fn starting_from_an_inconsistent_state_returns_an_error() {
     let beyond = Node::at(1, &[1], 1, 0, &[1, 1], 2).disk;
@@ -351,7 +351,8 @@ fn fully_compacted_log_remembers_its_last_index_and_term() {
     assert_eq!((request.index, request.log_term), (2, 3));
 }
 
-/// A leader applies no entry before its own disk has synced it, because a crash could lose it.
+/// A leader applies an entry only after syncing it to its own disk, because a crash could otherwise
+/// lose an applied entry.
 #[test]
 fn leader_applies_only_locally_synced_entries() {
     let disk = Disk::with_voters(&[1, 2, 3]);

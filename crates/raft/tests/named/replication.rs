@@ -8,7 +8,8 @@ use crate::support::node::{Node, append, append_response, message};
 
 #[test]
 fn log_replication_delivers_proposals_to_all_nodes() {
-    // Propose on the first leader and, in the second case, also on its successor.
+    // The first case proposes only on the first leader. The second case then elects another leader
+    // and proposes there too.
     for (then, commit) in [(None, 2), (Some((2, "somedata2")), 4)] {
         let mut net = Network::of(3);
         net.campaign(1);
@@ -221,8 +222,9 @@ fn proposal_to_follower_is_refused_and_names_the_leader() {
 
 #[test]
 fn handle_msg_append_updates_log_and_commit_index() {
-    // Each case is an append, the follower's resulting last and commit index, and whether it
-    // rejects the append. The follower's log, as index@term, is 1@1 2@2.
+    // Each case describes an append (previous entry, entries, commit index) and its outcome on the
+    // follower (last index, commit index, whether it is rejected). The follower's log, as
+    // index@term, is 1@1 2@2.
     type Case = (
         (Index, Term),
         &'static [(Index, Term)],
@@ -233,7 +235,7 @@ fn handle_msg_append_updates_log_and_commit_index() {
         // The previous entry does not match, or is missing.
         ((2, 3), &[], 3, (2, 0, true)),
         ((3, 3), &[], 3, (2, 0, true)),
-        // Conflicting entries are replaced, all others kept.
+        // Conflicting entries are replaced, and all other entries are kept.
         ((1, 1), &[], 1, (2, 1, false)),
         ((0, 0), &[(1, 2)], 1, (1, 1, false)),
         ((2, 2), &[(3, 2), (4, 2)], 3, (4, 3, false)),
@@ -247,8 +249,8 @@ fn handle_msg_append_updates_log_and_commit_index() {
     ];
     for (before, entries, leader_commit, (last, commit, refused)) in cases {
         let mut node = Node::at(1, &[1, 2], 2, 0, &[1, 2], 0);
-        // Raise the message's term to the term of the previous entry if needed, because a message
-        // that refers to an entry from a later term than its own is refused as malformed.
+        // The message's term must be at least the term of the previous entry. Otherwise the
+        // follower would refuse the message as malformed.
         node.step(append(
             2,
             1,

@@ -84,7 +84,8 @@ fn restore_ignores_a_snapshot_that_the_log_covers() {
     );
     let responses = node.sent_of(MessageType::MsgAppendResponse);
     assert_eq!(responses.iter().map(|m| m.index).collect::<Vec<_>>(), [1]);
-    // A later snapshot whose last entry is in the log only advances the commit index.
+    // If the log already contains the snapshot's last entry, the snapshot only advances the commit
+    // index.
     node.step(snapshot_message(2, 1, 1, snapshot(2, 1, &[1, 2])));
     assert_eq!(
         (node.installed.len(), node.commit(), node.last_index()),
@@ -159,7 +160,8 @@ fn restore_from_snapshot_with_overlapping_peers_replaces_the_voters() {
     node.step(snapshot_message(2, 3, 2, snapshot(11, 1, &[2, 3, 4])));
     assert_eq!(node.voters(), [2, 3, 4]);
     node.sent();
-    // The node uses the new membership: it asks only members for votes, and ignores other votes.
+    // The node uses the new membership: it asks only members for votes, and ignores votes from
+    // non-members.
     node.campaign();
     let asked: Vec<PeerId> = node.sent().iter().map(|m| m.to).collect();
     assert_eq!(asked, [2, 4]);
@@ -213,15 +215,16 @@ fn replication_continues_after_a_restored_snapshot() {
         12,
     ));
     assert_eq!((node.log(), node.commit()), (vec![(12, 2)], 12));
-    // A leader can also continue from a snapshot, and commits entry 12 once the follower has it.
+    // A leader whose log starts with a snapshot can also replicate. It commits entry 12 once the
+    // follower has that entry.
     let mut leader = Node::new(config(1), Disk::with_snapshot(snapshot(11, 1, &[1, 2])));
     leader.lead();
     leader.step(append_response(2, 1, leader.term(), 12));
     assert_eq!(leader.commit(), 12);
 }
 
-/// A recently added node may receive a snapshot that predates its addition. A later entry adds the
-/// node, and until then it cannot campaign.
+/// A recently added node may receive a snapshot that was taken before the node was added. The node
+/// cannot campaign until it applies the later entry that adds it.
 #[test]
 fn node_missing_from_its_snapshot_cannot_campaign() {
     let mut node = Node::of(4, &[]);

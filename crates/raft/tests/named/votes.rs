@@ -8,7 +8,8 @@ use strata_raft::{Config, Error, Index, PeerId, Role, Term};
 use crate::network::Network;
 use crate::support::node::{ELECTION_TICKS, ELECTION_TIMEOUT, Node, config, disk_at, message};
 
-/// Returns node 1 of three in each role, all in term 1.
+/// Returns one instance of node 1 for each role. Each instance is in term 1 and belongs to a group
+/// of three.
 fn in_each_role() -> Vec<(Role, Node)> {
     let fresh = || Node::at(1, &[1, 2, 3], 1, 0, &[], 0);
     let follower = fresh();
@@ -292,9 +293,9 @@ fn recv_msg_beat_from_a_peer_is_refused() {
 }
 
 /// Late vote responses normally extend the next election timeout, because they suggest a slow disk.
-/// They can also result from a paused process. If a vote request shows that another candidate has a
-/// shorter log, this replica must return to the normal timeout, because the group may need this
-/// replica as its leader.
+/// However, a paused process can also cause them. The replica must therefore return to the normal
+/// timeout when it receives a vote request from a candidate with a shorter log. In that situation,
+/// the group may need this replica as its leader.
 #[test]
 fn replica_with_the_longest_log_campaigns_soon_after_a_pause() {
     let disk = disk_at(&[1, 2, 3], 1, 0, &[1, 1], 0);

@@ -2,8 +2,8 @@
 //!
 //! * Write: a batch is immediately visible to the server, and is queued as unsynced.
 //! * Sync: the batches up to a sequence number are applied to the synced image, in order.
-//! * Crash: the disk reverts to the synced image plus a prefix of the unsynced batches, which the
-//!   operating system may have flushed by itself.
+//! * Crash: the disk reverts to the synced image, plus a prefix of the unsynced batches. The prefix
+//!   stands for writes that the operating system flushed on its own.
 //!
 //! Invariants
 //! * A batch is atomic, so the log, hard state and checkpoint are always consistent.
@@ -17,11 +17,12 @@ use std::rc::Rc;
 use strata_proto::eraftpb::{ConfState, Entry, HardState, Snapshot, SnapshotMetadata};
 use strata_raft::{EntryId, Index, PeerId, RaftState, Storage, StorageError, Term};
 
-/// The last compacted entry in the initial members' logs. Its index is above 0 so that a server
-/// that joins later needs a snapshot, from which it learns the membership.
+/// The truncation point that the logs of the initial members start with. Its index is above 0, so a
+/// server that joins later needs a snapshot. That snapshot gives the server the membership.
 pub const BOOTSTRAP: EntryId = EntryId { term: 5, index: 5 };
 
-/// The service's state at one applied index, as it is written to disk and sent to others.
+/// The service's state at one applied index, in the form that is written to disk and sent in
+/// snapshots.
 #[derive(Clone, Debug, Default)]
 pub struct Checkpoint {
     /// The last entry that was applied to this state.
@@ -138,9 +139,9 @@ struct State {
 pub struct Disk(Rc<RefCell<State>>);
 
 impl Disk {
-    /// Creates a bootstrapped disk if `conf_state` has voters, or else an empty disk for a server
-    /// that joins later. Only every `snapshot_every`th snapshot request succeeds, and the others
-    /// return "temporarily unavailable".
+    /// Creates a disk. If `conf_state` has voters, the disk is bootstrapped. Otherwise it is empty,
+    /// for a server that joins later. One in every `snapshot_every` snapshot requests succeeds, and
+    /// the rest return "temporarily unavailable".
     pub fn new(conf_state: ConfState, snapshot_every: u64) -> Self {
         let mut image = Image::default();
         if !conf_state.voters.is_empty() {
@@ -200,8 +201,8 @@ impl Disk {
         state.current = state.synced.clone();
     }
 
-    /// Modifies the synced image directly. Used by planted faults, and at startup to raise the
-    /// commit index to the service's applied index.
+    /// Modifies the synced image directly. Planted faults use this to damage the disk. A starting
+    /// server also uses it to raise the commit index to the service's applied index.
     pub fn tamper(&self, change: impl FnOnce(&mut Image)) {
         let state = &mut *self.0.borrow_mut();
         assert!(state.unsynced.is_empty(), "the disk has unsynced writes");

@@ -1,4 +1,4 @@
-//! Deliberate bugs that verify that the checkers detect them.
+//! Deliberate bugs, which tests inject to verify that the checkers work.
 //!
 //! Each fault breaks a server, a disk or a message, but never the core or a checker. A run with a
 //! fault must end with the corresponding violation.
@@ -26,7 +26,8 @@ pub enum Fault {
     ClaimLongLog,
     /// An append's entries are corrupted in transit.
     ChangeEntries,
-    /// Any server that considers itself the leader serves reads without confirming that it is.
+    /// A server that considers itself the leader serves reads without confirming its leadership
+    /// with a quorum.
     ReadWithoutQuorum,
     /// Snapshots are taken, but the log is never compacted.
     NeverCompact,

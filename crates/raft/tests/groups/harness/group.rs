@@ -4,7 +4,8 @@
 //! (`pump`). A proposal does not produce a Ready immediately, so all proposals between two events
 //! share one Ready, as they would on a busy store.
 //!
-//! `pump` executes Readys, syncs and applies. `checkers` verifies the invariants.
+//! The `pump` module executes Readys, syncs writes and applies entries. The `checkers` module
+//! verifies the invariants.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -34,7 +35,7 @@ pub enum Event {
     Synced(u64),
     /// The service applies its pending entries.
     Apply,
-    /// A request to this peer failed. The flag is set if it was a snapshot.
+    /// A request to this peer failed. The flag is set if the request carried a snapshot.
     Failed(PeerId, bool),
     /// The snapshot to this peer has arrived.
     SnapshotDelivered(PeerId),
@@ -44,8 +45,8 @@ pub enum Event {
 #[derive(Debug)]
 struct Scheduled {
     server: PeerId,
-    /// The server's incarnation when the event was scheduled. `None` if the event is delivered even
-    /// after a restart, as messages are.
+    /// The server's incarnation when the event was scheduled. `None` for an event that is delivered
+    /// even if the server has restarted since then, such as a message.
     incarnation: Option<u64>,
     event: Event,
 }
@@ -120,7 +121,8 @@ impl Group {
     /// starts with an empty membership.
     pub fn add_server(&mut self, id: PeerId, conf_state: ConfState) {
         let disk = Disk::new(conf_state, self.options.snapshot_every);
-        // Favour the extreme drifts, where leases are most likely to fail.
+        // Prefer the slowest and fastest clock rates, because they are the most likely to break a
+        // lease.
         let drift = self.options.drift_ppm;
         let rate_ppm = match self.rng.random_range(0..3) {
             0 => 1_000_000 - drift,
@@ -343,8 +345,8 @@ impl Group {
 
     fn report_failure(&mut self, message: &Message, after: Duration) {
         let snapshot = message.msg_type() == MessageType::MsgSnapshot;
-        // A failed snapshot is always reported to its sender. Other failures are reported only with
-        // `reports_failures`.
+        // A failed snapshot is always reported to its sender. Other failures are reported only if
+        // `reports_failures` is set.
         if !self.options.reports_failures && !snapshot {
             return;
         }
@@ -393,7 +395,8 @@ impl Group {
         })
     }
 
-    /// Calls the replica of a running server, then reports its state to the checkers.
+    /// Runs `call` on the replica of a running server, then reports the server's state to the
+    /// checkers.
     pub fn with_node(&mut self, id: PeerId, call: impl FnOnce(&mut RawNode<Disk>)) {
         if let Some(process) = self.process_mut(id) {
             call(&mut process.node);
@@ -402,9 +405,9 @@ impl Group {
         }
     }
 
-    /// Reports a server's current state to the checkers. A follower's commit index is reported only
-    /// if `written` is set, because until the Ready is written, that index may cover entries that
-    /// are not on its disk.
+    /// Reports a server's current state to the checkers. `written` says whether the server's Ready
+    /// has been written. Until then, a follower's new commit index is not reported, because it may
+    /// cover entries that are not on the follower's disk yet.
     pub fn observe(&mut self, id: PeerId, written: bool) {
         let server = self.servers.get_mut(&id).expect("the server exists");
         let Some(process) = server.process.as_mut() else {
@@ -447,7 +450,8 @@ impl Group {
         }
     }
 
-    /// Schedules an event. If `own` is set, a crash of the server discards the event.
+    /// Schedules an event. If `own` is set, the event belongs to the server's current incarnation,
+    /// and is discarded if the server crashes.
     pub fn schedule(&mut self, after: Duration, server: PeerId, own: bool, event: Event) {
         let incarnation = own.then(|| self.servers[&server].incarnation);
         self.event_number += 1;

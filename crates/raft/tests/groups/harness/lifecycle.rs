@@ -1,9 +1,10 @@
 //! Starts and crashes of servers.
 //!
-//! * Start: the service is restored from its checkpoint, and the replica from the disk. The commit
-//!   index is raised to the service's applied index.
+//! * Start: the service is restored from its checkpoint, and the replica is restored from the disk.
+//!   The commit index is raised to the service's applied index.
 //! * Crash: memory is lost, and a random prefix of the unsynced writes survives. The service
-//!   reverts to its checkpoint or, with `service_may_survive`, sometimes keeps its latest state.
+//!   reverts to its checkpoint. With `service_may_survive`, it sometimes keeps its latest state
+//!   instead.
 
 use std::collections::BTreeMap;
 

@@ -1,8 +1,9 @@
 //! Simulates a Raft group's servers, network, disks and time on one thread, from a seed.
 //!
 //! [`group::Group`] is the simulation: it steps the replicas, executes their Readys and reports
-//! every event to the checkers. [`scenario::Scenario`] wraps it in the test API of MIT 6.824 (start, crash,
-//! disconnect, wait for a leader, agree on a command), which the scenarios use.
+//! every event to the checkers. [`scenario::Scenario`] wraps the group in the test API of MIT
+//! 6.824, which the scenarios use. That API can start, crash and disconnect servers, wait for a
+//! leader, and wait for agreement on a command.
 //!
 //! The same seed produces the same run: all randomness comes from one generator, and events are
 //! ordered by time and then by sequence number.

@@ -1,9 +1,10 @@
 //! The simulated network, which decides when messages arrive and counts them.
 //!
-//! The faults are those of the 6.824 network. A server can be disconnected, and links can be cut in
-//! one direction. The unreliable mode drops 10 % of requests and responses, and delays requests by
-//! up to 26 ms. Long reordering delays responses by up to 2.2 s. With long delays, the sender
-//! learns of a failed call only after up to 7 s.
+//! The faults are modelled on the network of MIT 6.824:
+//! * A server can be disconnected, and a link can be cut in one direction.
+//! * `unreliable` drops 10 % of requests and responses, and delays requests by up to 26 ms.
+//! * `long_reordering` delays responses by up to 2.2 s.
+//! * `long_delays` makes a sender wait for up to 7 s to learn that its call failed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -29,12 +30,13 @@ pub struct Network {
     pub unreliable: bool,
     /// Delays two out of three responses by 200 ms to 2.2 s.
     pub long_reordering: bool,
-    /// Reports a lost request to its sender after up to 7 s instead of 100 ms.
+    /// Delays the report of a lost request to its sender by up to 7 s. Otherwise the delay is at
+    /// most 100 ms.
     pub long_delays: bool,
     /// Percent of messages that arrive twice.
     pub duplicate_percent: u32,
-    /// Minimum and maximum latency without faults, in microseconds. If they differ, messages can be
-    /// reordered.
+    /// Minimum and maximum latency without faults, in microseconds. If the two values differ,
+    /// messages can be reordered.
     pub latency_us: (u64, u64),
 }
 
@@ -112,8 +114,8 @@ pub struct Counters {
     /// Number of requests: appends, votes, pre-votes, snapshots, heartbeats, read indexes and
     /// leader transfers. Responses are not counted.
     pub calls: u64,
-    /// The subset of `calls` that was caused by commands and by real elections. It excludes
-    /// pre-votes, heartbeats, and appends that only replicate or commit a new leader's empty entry.
+    /// The number of `calls` that commands and real elections caused. Pre-votes and heartbeats are
+    /// not counted, nor are appends that only replicate or commit a new leader's empty entry.
     pub busy_calls: u64,
     /// `busy_calls` by message type.
     pub busy_by_kind: BTreeMap<i32, u64>,
@@ -121,7 +123,7 @@ pub struct Counters {
     pub bytes: u64,
 }
 
-/// The sender's state that is needed to classify a message.
+/// Information from the sender's log that determines whether a message counts in `busy_calls`.
 #[derive(Clone, Copy, Debug)]
 pub struct SendContext {
     /// Whether the entry at the message's commit index is a leader's empty entry.
@@ -139,8 +141,8 @@ impl Counters {
         let idle = match message.msg_type() {
             MessageType::MsgRequestPreVote => true,
             // Heartbeats count as idle, because they are sent on a timer regardless of proposals.
-            // Reads would trigger extra heartbeats, but no scenario that limits RPCs performs
-            // reads.
+            // Reads would trigger extra heartbeats, but the scenarios with an RPC limit do not
+            // perform reads.
             MessageType::MsgHeartbeat => true,
             MessageType::MsgAppend if message.entries.is_empty() => context.commit_is_no_op,
             MessageType::MsgAppend => message.entries.iter().all(|entry| entry.data.is_empty()),

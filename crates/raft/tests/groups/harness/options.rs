@@ -22,8 +22,8 @@ pub struct Options {
     pub voters: Vec<PeerId>,
     /// The service takes a snapshot and compacts the log once per this many entries.
     pub snapshot_interval: Option<Index>,
-    /// Number of entries that compaction retains below a snapshot's index, for slightly lagging
-    /// followers.
+    /// Number of entries that compaction retains below a snapshot's index, so that a slightly
+    /// lagging follower can catch up from the log.
     pub kept_entries: Index,
     /// Only every n-th snapshot request succeeds. The others fail as if the snapshot were still
     /// being generated.
@@ -36,8 +36,8 @@ pub struct Options {
     pub drift_ppm: u64,
     /// Whether the sender is notified of a lost request, as it would be if a real connection broke.
     pub reports_failures: bool,
-    /// Whether the service's latest applied state may survive a crash, instead of only its last
-    /// checkpoint.
+    /// Whether the service's latest applied state may survive a crash. If not, the service always
+    /// restarts from its last checkpoint.
     pub service_may_survive: bool,
     /// Maximum bytes of entries per append. Small values exercise the in-flight window.
     pub bytes_per_message: u64,
@@ -48,7 +48,8 @@ pub struct Options {
 }
 
 impl Options {
-    /// Returns a healthy group of `servers` with IDs from 1, 1 ms of latency and 1 ms per sync.
+    /// Returns the settings of a healthy group with `servers` servers, whose IDs start at 1. A
+    /// message and a sync each take 1 ms.
     pub fn new(servers: u64, seed: u64) -> Self {
         Self {
             seed,

@@ -94,7 +94,8 @@ impl Group {
         let leading = (status.role == Role::Leader).then_some(status.term);
         let disk = &self.disks[&id];
         match &install {
-            // The snapshot discards the old log, so the entries follow it directly.
+            // The snapshot discards the old log, so check the entries against an empty log that
+            // starts at the snapshot.
             Some(checkpoint) if !ready.entries.is_empty() => {
                 let base = super::disk::Image {
                     truncated: checkpoint.at,
@@ -264,7 +265,7 @@ impl Group {
     }
 
     /// Takes a checkpoint and compacts the log once per snapshot interval. A membership change also
-    /// triggers a checkpoint, because a new member needs a snapshot that includes it.
+    /// triggers a checkpoint, because a new member needs a snapshot that includes the change.
     fn maybe_compact(&mut self, id: PeerId, entry: &Entry) {
         let Some(interval) = self.options.snapshot_interval else {
             return;
@@ -279,8 +280,9 @@ impl Group {
         let Some(process) = server.process.as_mut() else {
             return;
         };
-        // Report the applied index before compacting. Otherwise the log would be compacted past the
-        // replica's applied index, which the replica would mistake for a newly installed snapshot.
+        // Report the applied index before compacting. Otherwise the truncation point would be ahead
+        // of the replica's applied index, and the replica would assume that a snapshot had just
+        // been installed.
         process.node.advance_apply_to(entry.index);
         let checkpoint = Rc::new(process.service.checkpoint());
         let truncated = server.disk.current(|log| {

@@ -1,8 +1,10 @@
 //! The test API of MIT 6.824, on top of a simulated group.
 //!
-//! A scenario starts with `begin`, injects faults and states how many servers must agree.
-//! [`Scenario::end`] then runs the shared checkers. Each scenario has a baseline from published runs of
-//! the original test: a minimum duration and, in some cases, a limit on RPCs per committed command.
+//! A scenario starts with `begin`. It then injects faults, and proposes commands that a given
+//! number of servers must apply. Finally, [`Scenario::end`] runs the shared checkers.
+//!
+//! Each scenario has a baseline, which is taken from published runs of the original test. The
+//! baseline sets a minimum duration, and may also limit the RPCs per committed command.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -19,17 +21,18 @@ use crate::final_checks::{
 };
 use crate::rules::Violation;
 
-/// The upper bound on an election in 6.824, which the scenarios use as their unit of waiting.
+/// The longest time that an election may take in MIT 6.824. The scenarios wait in multiples of this
+/// time.
 pub const RAFT_ELECTION_TIMEOUT: Duration = Duration::from_millis(1_000);
 /// Maximum log size in the snapshot scenarios, as in 6.824.
 const LOG_BYTES_MAX: usize = 2_000;
-/// Maximum log length in the snapshot scenarios: one snapshot interval, a burst of up to 15
-/// commands, and empty entries.
+/// Maximum log length in the snapshot scenarios. It allows for one snapshot interval, plus a burst
+/// of up to 15 commands, plus the empty entries of new leaders.
 const LOG_ENTRIES_MAX: usize = 3 * SNAPSHOT_INTERVAL as usize;
 /// Timeout for agreeing on one command, and for all servers to converge. It is three times the
-/// timeout in MIT 6.824, to allow for the unreliable Figure 8 scenario. There, most responses are
-/// up to two seconds late, and pre-vote doubles an election's round trips, so few elections
-/// succeed.
+/// timeout in MIT 6.824, because few elections succeed in the unreliable Figure 8 scenario. In that
+/// scenario, most responses are up to two seconds late, and pre-vote doubles the round trips that
+/// an election needs.
 const AGREEMENT_TIMEOUT: Duration = Duration::from_secs(30);
 /// Polling interval of a waiting client.
 const POLL: Duration = Duration::from_millis(20);
@@ -37,10 +40,11 @@ const POLL: Duration = Duration::from_millis(20);
 /// Limits for a scenario, taken from published runs of the original MIT 6.824 test.
 #[derive(Clone, Copy, Debug)]
 pub struct Baseline {
-    /// Minimum duration of the scenario in seconds. If results of two runs of the original test
-    /// were published, this is the duration of the longer run.
+    /// Minimum duration of the scenario in seconds. If two runs of the original test were
+    /// published, the longer duration is used.
     pub seconds: f64,
-    /// Limit on RPCs per command, as the (calls, commands) of the most efficient published run.
+    /// Limit on RPCs per command, as a ratio `(calls, commands)`. The numbers come from the most
+    /// efficient published run.
     pub limit: Option<(u64, u64)>,
 }
 
@@ -267,8 +271,8 @@ impl Scenario {
 
     fn propose_anywhere(&mut self, padding: usize) -> Option<(Index, CommandId)> {
         let connected: Vec<PeerId> = self.connected.iter().copied().collect();
-        // Try the server with the highest term first. A reconnected old leader does not know yet
-        // that it was replaced, and would accept the command and lose it.
+        // Try the server with the highest term first. An old leader that has just reconnected does
+        // not know yet that it was replaced. It would accept the command, which would then be lost.
         let mut order: Vec<(Term, PeerId)> = connected
             .into_iter()
             .filter_map(|id| Some((self.group.process(id)?.view.term, id)))
@@ -280,8 +284,9 @@ impl Scenario {
             .find_map(|(_, id)| self.group.propose(id, padding).ok())
     }
 
-    /// Waits until at least `expected` servers have applied `index`, and returns the command there.
-    /// Returns `None` if a server has moved past `term`, because the command may be lost.
+    /// Waits until at least `expected` servers have applied `index`, and returns the command at
+    /// that index. Returns `None` if any server's term exceeds `term`, because the command may then
+    /// be lost.
     pub fn wait(&mut self, index: Index, expected: usize, term: Option<Term>) -> Option<CommandId> {
         let mut pause = Duration::from_millis(10);
         for _ in 0..30 {
@@ -439,8 +444,8 @@ impl Scenario {
         }
     }
 
-    /// Waits for the servers to converge, then checks that each has every acknowledged command
-    /// exactly once.
+    /// Waits for the servers to converge, then checks that each server has applied every
+    /// acknowledged command exactly once.
     fn check_agreement(&mut self) {
         let deadline = self.group.now + AGREEMENT_TIMEOUT;
         while !self.is_settled() {
@@ -481,8 +486,8 @@ impl Scenario {
         let leader = processes
             .iter()
             .find(|process| process.view.role == Role::Leader);
-        // Also require the leader to have applied its whole log, because the digests are equal even
-        // if nothing was ever committed.
+        // Equal digests are not enough, because they are also equal if nothing was ever committed.
+        // The leader must also have applied its whole log.
         digests.len() == 1
             && leader.is_none_or(|process| {
                 process.node.storage().current(|log| log.last_index())

@@ -47,7 +47,7 @@ pub fn command_id(entry: &Entry) -> Option<CommandId> {
     (entry.data.len() >= 8).then(|| (&entry.data[..8]).get_u64())
 }
 
-/// FNV-1a over `data`, started from `seed`.
+/// Returns the FNV-1a hash of `data`, with `seed` mixed into the initial state.
 pub fn digest(seed: u64, data: &[u8]) -> u64 {
     data.iter()
         .fold(seed ^ 0xcbf2_9ce4_8422_2325, |hash, byte| {
@@ -59,7 +59,8 @@ pub fn digest(seed: u64, data: &[u8]) -> u64 {
 pub fn entry_digest(entry: &Entry) -> u64 {
     let kind = digest(entry.entry_type as u64, &entry.term.to_be_bytes());
     let place = digest(kind, &entry.index.to_be_bytes());
-    // A prefix is enough: a command starts with its ID, and its padding is constant.
+    // Hashing the first 64 bytes is enough, because a command starts with its unique ID and the
+    // rest is constant padding.
     digest(place, &entry.data[..entry.data.len().min(64)])
 }
 

@@ -1,9 +1,10 @@
 //! Tests that no malformed message makes a node panic, roll back its state or stop working.
 //!
 //! The messages consist of boundary values, and are sent to a node in each role. This module lists
-//! them in tables, and `random` generates them at random. A peer that sends plausible but false
-//! messages can of course corrupt the group, but a message must never crash a node or make its own
-//! state inconsistent.
+//! such messages in tables, and the `random` module generates more of them.
+//!
+//! A peer that sends plausible but false messages can still corrupt the group. However, no message
+//! may crash the receiving node or make that node's own state inconsistent.
 
 mod random;
 
@@ -18,7 +19,8 @@ use crate::support::node::{
     Node, append, append_response, change, changes, config, disk_at, message, vote_response,
 };
 
-/// Returns node 1 of {1, 2, 3} in each role and state that handles messages differently.
+/// Returns several instances of node 1 of the group {1, 2, 3}: one for each role and state that
+/// affects how messages are handled.
 fn nodes() -> Vec<(&'static str, Node)> {
     let with_log = || {
         let mut node = Node::at(1, &[1, 2, 3], 3, 0, &[1, 2, 3, 3], 2);

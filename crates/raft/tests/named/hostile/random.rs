@@ -1,6 +1,7 @@
 //! Sends random messages with boundary values to a node in each role.
 //!
-//! The generator has a fixed seed. A failing list of messages is shrunk to a minimal one.
+//! The generator has a fixed seed. If a list of messages fails the test, proptest shrinks it to a
+//! minimal failing list.
 
 use proptest::prelude::*;
 use proptest::test_runner::{Config as Cases, RngSeed, TestRunner, contextualize_config};
@@ -40,8 +41,8 @@ fn any_entry() -> impl Strategy<Value = Entry> {
     })
 }
 
-/// Generates lists of entries. Half of the lists have consecutive indexes, which message validation
-/// requires.
+/// Generates lists of entries. Half of the lists have consecutive indexes, so that they can pass
+/// message validation.
 fn any_entries() -> impl Strategy<Value = Vec<Entry>> {
     let list = proptest::collection::vec(any_entry(), 0..4);
     (list, any::<bool>(), edge(), edge()).prop_map(|(mut list, joined, first, term)| {
@@ -95,7 +96,8 @@ fn any_message() -> impl Strategy<Value = Message> {
             (term, log_term, index, commit, reject_hint, other),
             (msg_type, from, entries, snapshot, reject, transfer),
         )| {
-            // Usually pick a term close to the node's, because other terms are refused early.
+            // Usually pick a term close to the node's own. A message with any other term would be
+            // refused early.
             let term = if other < 4 { term.min(6) } else { term };
             Message {
                 msg_type,
@@ -120,7 +122,8 @@ fn any_message() -> impl Strategy<Value = Message> {
     )
 }
 
-/// Sends random messages to the node with this name. A failing list is shrunk.
+/// Sends random messages to the node that `nodes` lists under `name`. A list of messages that fails
+/// the test is shrunk.
 fn random_messages_against(name: &str) {
     let cases = Cases {
         cases: 300,
@@ -128,7 +131,7 @@ fn random_messages_against(name: &str) {
         failure_persistence: None,
         ..Cases::default()
     };
-    // Applies `PROPTEST_CASES` and `PROPTEST_RNG_SEED`.
+    // `contextualize_config` lets `PROPTEST_CASES` and `PROPTEST_RNG_SEED` override these settings.
     let mut runner = TestRunner::new(contextualize_config(cases));
     let lists = proptest::collection::vec(any_message(), 1..40);
     let outcome = runner.run(&lists, |messages| {

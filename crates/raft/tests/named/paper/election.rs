@@ -190,7 +190,8 @@ fn follower_votes_once_per_term() {
     }
 }
 
-/// Section 5.2: a candidate yields to the leader of its term or of a higher one.
+/// Section 5.2: a candidate becomes a follower when it receives an append from a leader of the same
+/// or a higher term.
 #[test]
 fn candidate_fallback_to_follower_is_triggered_by_an_append() {
     for term in [1, 2] {
@@ -315,11 +316,11 @@ fn vote_request_carries_the_last_log_position() {
     }
 }
 
-/// Section 5.4.1: no vote for a candidate whose log is behind the voter's.
+/// Section 5.4.1: a voter rejects a candidate whose log is less up-to-date than its own.
 #[test]
 fn voter_rejects_a_candidate_with_an_older_log() {
-    // Each case is the voter's log, the candidate's last term and index, and whether it is
-    // rejected.
+    // Each case lists the terms in the voter's log, the term and index of the candidate's last
+    // entry, and whether the voter rejects the candidate.
     let cases: [(&[Term], Term, Index, bool); 9] = [
         // With the same last term, the longer log wins.
         (&[1], 1, 1, false),
@@ -335,8 +336,8 @@ fn voter_rejects_a_candidate_with_an_older_log() {
         (&[2, 1], 1, 1, true),
     ];
     for (terms, log_term, index, refused) in cases {
-        // Sort the terms, because they may never decrease in a log. The original test's log with
-        // terms 2, 1 becomes 1, 2 here.
+        // Sort the terms, because terms never decrease along a valid log. This affects only the
+        // case with terms `[2, 1]`, which comes from the original test.
         let mut terms = terms.to_vec();
         terms.sort_unstable();
         let mut node = Node::at(1, &[1, 2], 2, 0, &terms, 0);

@@ -156,8 +156,8 @@ fn follower_applies_each_committed_entry_in_order() {
 /// Section 5.3: a follower rejects an append if it lacks the previous entry, and returns a hint.
 #[test]
 fn follower_checks_msg_append_against_its_log() {
-    // Each case is an append's previous entry and the expected response: index, reject, hint, hint
-    // term. The follower's log, as index@term, is 1@1 2@2.
+    // Each case is the (index, term) of the entry that precedes an append, and the expected
+    // response as (index, reject, hint, hint term). The follower's log, as index@term, is 1@1 2@2.
     let cases = [
         ((0, 0), (1, false, 0, 0)),
         ((1, 1), (1, false, 0, 0)),
@@ -192,8 +192,9 @@ fn follower_checks_msg_append_against_its_log() {
 #[test]
 fn follower_replaces_conflicting_entries_on_append() {
     type Ids = &'static [(Index, Term)];
-    // Each case is the previous entry, the entries sent, the resulting log and the entries written.
-    // The initial log, as index@term, is 1@1 2@2.
+    // Each case lists the entry that precedes an append, the entries in the append, the follower's
+    // resulting log, and the entries that the follower writes. The follower's initial log, as
+    // index@term, is 1@1 2@2.
     let cases: [((Index, Term), Ids, Ids, Ids); 4] = [
         ((2, 2), &[(3, 3)], &[(1, 1), (2, 2), (3, 3)], &[(3, 3)]),
         (
