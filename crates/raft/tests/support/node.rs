@@ -24,7 +24,8 @@ pub const TICK: Duration = Duration::from_millis(50);
 pub const ELECTION_TICKS: usize = 10;
 /// The minimum election timeout as a duration.
 pub const ELECTION_TIMEOUT: Duration = Duration::from_millis(50 * ELECTION_TICKS as u64);
-/// The time at the start of each test. It is not 0, so that "never" and "at the start" differ.
+/// The time at the start of each test. It is not 0, so that an event at the start of a test can be
+/// distinguished from one that never happened.
 pub const START: Duration = Duration::from_secs(100);
 
 /// Returns settings for basic Raft as in the paper: no pre-vote, quorum check or quiet period.
@@ -361,7 +362,8 @@ pub fn message(kind: MessageType, from: PeerId, to: PeerId, term: Term) -> Messa
     }
 }
 
-/// Returns an append of `entries`, given as `(index, term)`, after the entry `(index, log_term)`.
+/// Returns an append message that carries `entries`, each given as `(index, term)`. The entry that
+/// precedes them is `(index, log_term)`.
 pub fn append(
     from: PeerId,
     to: PeerId,
