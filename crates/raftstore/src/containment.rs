@@ -11,7 +11,8 @@ pub enum Containment {
     /// Other stores serve the regions. This store's peers still vote and replicate, but neither
     /// campaign nor serve follower reads.
     Withdrawn,
-    /// Some region needs this store, so it serves what it can read.
+    /// At least one region cannot do without this store, so the store keeps serving the data that
+    /// it can still read.
     Serving,
 }
 

@@ -143,7 +143,7 @@ pub enum Error {
     #[error("this node's data is damaged: {0}")]
     Damaged(String),
     /// Like `Damaged`, but no other replica is expected to take over, so the client does not retry.
-    /// `strata-client` recognises it by the beginning of its text.
+    /// `strata-client` recognises this error by the beginning of its message.
     #[error("this node's data is damaged: {0}; see `strata why`")]
     Unreadable(String),
     /// The deadline passed before the request was proposed or read.
@@ -152,10 +152,10 @@ pub enum Error {
     /// The sender cancelled the request before it was proposed or read.
     #[error("the request was cancelled")]
     Cancelled,
-    /// The write was proposed, but this store cannot tell whether it will take effect, because the
-    /// peer lost leadership, the store is stopping, or the deadline passed. The write may still be
-    /// executed later. Sent as NotLeader if another peer is the leader, and as a retryable error
-    /// otherwise.
+    /// The write was proposed, but this store cannot tell whether it will take effect. It may still
+    /// be executed later. This happens if the peer lost leadership, the store is stopping, or the
+    /// deadline passed. The client receives NotLeader if another peer is the leader, and a
+    /// retryable error otherwise.
     #[error("region {region_id}: the outcome of the write is not known")]
     Undetermined {
         /// The requested region.
@@ -217,7 +217,7 @@ pub enum InvalidRequest {
         /// The maximum TTL.
         limit_seconds: u64,
     },
-    /// A write without any command, or a command without a body.
+    /// A write has no commands, or one of its commands has no body.
     #[error("the request contains no command")]
     NoCommand,
     /// A scheduler command was sent to a region other than region 1, or a client command was sent
@@ -379,8 +379,8 @@ pub enum PeerChangeError {
         /// The peer in the request.
         peer_id: u64,
     },
-    /// A request has several changes that all affect only learners. Such changes must be made one
-    /// at a time.
+    /// The request has several changes, and none of them affects a voter. Changes to learners alone
+    /// must be made one at a time.
     #[error("changes that affect only learners must be made one at a time")]
     OnlyLearners,
     /// No voter would be left.

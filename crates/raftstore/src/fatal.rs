@@ -29,7 +29,8 @@ impl ReadError {
         }
     }
 
-    /// Returns whether the error is only a cache miss in a read that must not wait for the disk.
+    /// Returns whether the read failed only because it was restricted to cached data, and the data
+    /// was not cached.
     pub(crate) fn is_cache_miss(&self) -> bool {
         *self == strata_storage::EngineError::NotCached.into()
     }
@@ -67,7 +68,8 @@ pub enum ApplyError {
         /// Index of the entry.
         index: u64,
     },
-    /// An entry absorbs the source of a merge, but this store has no frozen replica of that source.
+    /// An `Absorb` entry cannot be applied, because this store has no frozen replica of the merge
+    /// source.
     #[error("region {region_id}: cannot absorb region {source_id}, which is not frozen here")]
     SourceMissing {
         /// The region.

@@ -8,11 +8,13 @@
 //!
 //! * Together, a store's oversized logs may use half of the free space above `store.reserve-space`,
 //!   up to [`HELD_LOG_BYTES_MAX`].
-//! * This space is allocated first come, first served. A follower needs the whole log after its
-//!   snapshot, so if all logs had equal shares, they could all reach their limits at once, and no
-//!   follower would recover. The log that has been retained longest may use all of the space, the
-//!   next log whatever is left, and so on. When space runs short, the newest log is compacted
-//!   first. Age is measured by the leader's wall clock, so all stores agree on the order.
+//! * This space is allocated first come, first served. The log that has been retained longest may
+//!   use all of it, the next log whatever is left, and so on. When space runs short, the newest log
+//!   is therefore compacted first. Age is measured by the leader's wall clock, so all stores agree
+//!   on the order.
+//!
+//! Equal shares would not work, because a follower needs the whole log after its snapshot. All logs
+//! could reach their limits at once, and then no follower would recover.
 //!
 //! See `peer::compact_log` for when a log is retained and when it is compacted.
 
@@ -24,9 +26,10 @@ use parking_lot::Mutex;
 
 /// Maximum total size of the logs that a store retains for recovering followers.
 pub const HELD_LOG_BYTES_MAX: u64 = 4 << 30;
-/// Together, the retained logs may use the free space above the reserve divided by this number.
+/// The free space above the reserve is divided by this number to obtain the total size that the
+/// retained logs may use.
 const FREE_SPACE_PARTS: u64 = 2;
-/// A log is no longer tracked if `capacity_for` has not been called for it for this long.
+/// A log is no longer tracked once this much time has passed since its last `capacity_for` call.
 const FORGOTTEN_AFTER: Duration = Duration::from_secs(10);
 
 /// Divides a store's disk space among the Raft logs that are retained for followers recovering from
@@ -75,10 +78,10 @@ impl HeldLogs {
         self.allowed.store(allowed, Ordering::Relaxed);
     }
 
-    /// Returns the size up to which a region's log may grow on this store. If the log already
-    /// exceeds `ordinary` bytes, it is also tracked, and its size is deducted from the limits of
-    /// newer logs. The tracking ends if this function is not called for the log for
-    /// `FORGOTTEN_AFTER`.
+    /// Returns the size up to which a region's log may grow on this store. A log that already
+    /// exceeds `ordinary` bytes is also tracked, so that its size is deducted from the limits of
+    /// newer logs. The log stays tracked until `FORGOTTEN_AFTER` has passed without another call
+    /// for it.
     pub(crate) fn capacity_for(&self, now: Duration, log: LongLog, ordinary: u64) -> u64 {
         let mut logs = self.logs.lock();
         logs.retain(|_, log| now < log.asked_at + FORGOTTEN_AFTER);
@@ -145,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn log_stops_counting_after_ten_seconds_without_an_update() {
+    fn log_is_no_longer_tracked_after_ten_seconds_without_an_update() {
         let held = HeldLogs::new(1_000);
         ask(&held, 1, 7, 10, 900);
         assert_eq!(ask(&held, 10, 8, 20, 50), 100);

@@ -1,10 +1,10 @@
 //! Runs many Raft regions on one store: routing, peers, apply and reads.
 //!
 //! Main paths:
-//! * Write: the [`Gate`] validates the request, the region's [`Shard`] proposes it (small writes
-//!   queued for one region share an entry), the log writer syncs the entry, and a quorum
-//!   acknowledges it. An apply shard then writes one batch to the data engine and responds to the
-//!   client.
+//! * Write: the [`Gate`] validates the request, and the region's [`Shard`] proposes it. Small
+//!   writes that are queued for one region share an entry. The log writer syncs the entry, and a
+//!   quorum acknowledges it. An apply shard then writes one batch to the data engine and responds
+//!   to the client.
 //! * Read: under the leader's lease, a read is served from an engine snapshot outside the shard.
 //!   Otherwise the shard requests a read index, and the read is served once that index is applied.
 //! * Startup: the [`StoreFsm`] loads and checks every region, and passes its peer to a shard.
@@ -12,10 +12,10 @@
 //! Layers, from the bottom up. A module imports only from the modules before it:
 //! 1. Basics: `error`, `containment`, `level`, `time`, `throttle`, `system`, `fatal`, `held_logs`,
 //!    `options`, `local_regions` and `snapshot_transfer`.
-//! 2. What the components exchange and record: `request`, `metrics` and `message`.
+//! 2. Messages and measurements that the components share: `request`, `metrics` and `message`.
 //! 3. State machines: `apply`, `peer` and `shard`.
-//! 4. Operations that span them: `region` and `admin`. Their steps are methods of the state
-//!    machines, which call them from their event dispatch.
+//! 4. Operations that involve several state machines: `region` and `admin`. Each step of an
+//!    operation is a method of one state machine, which calls the method when it handles an event.
 //! 5. The whole store: `gate`, `worker`, `store` and `runtime`.
 //!
 //! Invariants:

@@ -1,4 +1,5 @@
-//! Which stores are running. Sleeping regions rely on this instead of heartbeats (`peer::sleep`).
+//! Tracks which stores are running. Sleeping regions use this information instead of heartbeats
+//! (`peer::sleep`).
 //!
 //! There are two thresholds. After an election timeout without pulses, a store is *late*, and only
 //! the regions that are in use wake up. After a few seconds without pulses, the store is no longer
@@ -8,8 +9,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-/// What a store has learned from the pulses of the other stores. Each process has a boot number,
-/// which is never 0.
+/// What a store has learned from the pulses of the other stores. A *boot number* identifies one run
+/// of a store's process, and is never 0.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Liveness {
     /// This store's boot number, or 0 until the cluster level allows regions to sleep.

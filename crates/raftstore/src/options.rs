@@ -5,8 +5,9 @@ use std::time::Duration;
 use crate::held_logs::HELD_LOG_BYTES_MAX;
 use crate::level::ClusterLevel;
 
-/// Upper bound on the wait before a peer asks the scheduler whether it is still a member. The wait
-/// is short because a stale peer occupies disk space, and may block a new peer in its range.
+/// Maximum time that a peer without a leader waits before it asks the scheduler whether it is still
+/// a member. The time is short because a stale peer occupies disk space, and may block the creation
+/// of a new peer in its range.
 const STALE_TIME_MAX: Duration = Duration::from_secs(30);
 
 /// Settings of a store. Sizes are in bytes, and each tick lasts `tick_interval`.
@@ -47,12 +48,12 @@ pub struct StoreOptions {
     pub max_key_bytes: usize,
     /// Maximum size of an entry.
     pub max_entry_bytes: usize,
-    /// Maximum size of an entry that combines several small writes.
+    /// Maximum size of an entry into which several small writes are combined.
     pub shared_entry_bytes: usize,
     /// Maximum number of commands that share an entry.
     pub shared_entry_commands: usize,
-    /// Maximum number of appends and compare-and-swaps that share an entry. They can cost far more
-    /// than their size suggests, because they write or return a whole value.
+    /// Maximum number of appends and compare-and-swaps that share an entry. These commands can cost
+    /// far more than their size suggests, because they write or return a whole value.
     pub shared_entry_rewrites: usize,
     /// Size at which an apply batch accepts no more entries. The size includes the values in the
     /// batch's responses.
@@ -69,8 +70,8 @@ pub struct StoreOptions {
     pub max_message_bytes: u64,
     /// Maximum number of append messages in flight to one follower.
     pub max_inflight_messages: usize,
-    /// Maximum size of the entries that a shard applies inline. Larger batches go to an apply
-    /// shard's thread. With 0, every batch that contains data goes there.
+    /// Maximum size of the entries that a Raft shard applies on its own task. Larger batches go to
+    /// an apply shard's thread. If this is 0, every batch that contains data goes to that thread.
     pub inline_apply_bytes: usize,
     /// Capacity of a shard's inbox. Each request or message counts as one unit, plus one for every
     /// 4 KiB of payload.
@@ -79,15 +80,17 @@ pub struct StoreOptions {
     pub log_credits: usize,
     /// Maximum number of batches that a shard may have outstanding at one apply shard.
     pub apply_credits: usize,
-    /// Maximum number of messages for unknown regions that a shard may have outstanding at the
-    /// store FSM. The same value also limits the number of messages that the FSM holds back until
-    /// their range is free, and the number of peers that wait for their first snapshot.
+    /// A limit on each of these three numbers:
+    ///
+    /// * Messages for unknown regions that one shard has outstanding at the store FSM.
+    /// * Messages that the store FSM holds back until their range is free.
+    /// * Peers that wait for their first snapshot.
     pub max_pending_messages: usize,
     /// How long a peer goes without hearing from a leader before it checks whether it is still a
     /// member.
     pub peer_stale_time: Duration,
-    /// Maximum number of requests in each of a region's wait queues: for a leader, for a read
-    /// index, and for being proposed.
+    /// Maximum number of requests in each of a region's wait queues. A region has one queue each
+    /// for requests that wait for a leader, for a read index, and to be proposed.
     pub max_parked_requests: usize,
     /// Maximum total size of a region's writes that wait to be proposed. An empty queue accepts a
     /// write of any size.
@@ -102,17 +105,18 @@ pub struct StoreOptions {
     pub report_interval: Duration,
     /// How often the store looks for expired and deleted data, and frees its space.
     pub expiry_interval: Duration,
-    /// Maximum time between flushes of a data engine that has no WAL, while compacted log entries
-    /// wait to be deleted. They can be deleted only after a flush.
+    /// Maximum time between flushes of the data engine while compacted log entries wait to be
+    /// deleted. Applies if the engine has no WAL, because the entries can then be deleted only
+    /// after a flush.
     pub flush_interval: Duration,
     /// If the data engine has no WAL and the Raft logs grow by this many bytes, the engine is
     /// flushed even before `flush_interval` has passed.
     pub flush_log_bytes: u64,
     /// How often a leader checks whether its log should be compacted.
     pub log_gc_tick_interval: Duration,
-    /// Number of entries above which a log is compacted even if an unresponsive follower still
-    /// needs some of them. For a responsive but lagging follower, the log can grow to twice this
-    /// limit.
+    /// Once a log has more than this many entries, it is compacted even if an unresponsive follower
+    /// still needs some of them. For a responsive but lagging follower, the log can grow to twice
+    /// this limit.
     pub log_gc_count_limit: u64,
     /// Like `log_gc_count_limit`, but for the log's encoded size.
     pub log_gc_size_limit: u64,
@@ -122,7 +126,7 @@ pub struct StoreOptions {
     /// While a log is within its limits, it is compacted only if at least this many entries can be
     /// removed.
     pub log_gc_threshold: u64,
-    /// How long a snapshot transfer may take before it is treated as failed.
+    /// How long a snapshot transfer may go without progress before it is treated as failed.
     pub snapshot_send_timeout: Duration,
     /// How long a generated snapshot remains available for sending, and how long a received
     /// snapshot may wait to be installed.

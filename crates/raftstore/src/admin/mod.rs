@@ -2,9 +2,9 @@
 //! dispatches to them at every step:
 //!
 //! 1. The gate validates a request (`check_admin_form`), which then waits in the `queue`.
-//! 2. The leader turns it into a command (`prepare_admin`), and proposes that in an entry of its
-//!    own (`propose_admin`). Commands that the leader initiates itself, such as log compactions,
-//!    skip step 1.
+//! 2. The leader turns the request into a command (`prepare_admin`), and proposes the command as a
+//!    separate entry (`propose_admin`). Commands that the leader initiates itself, such as log
+//!    compactions, skip step 1.
 //! 3. Every replica applies the entry (`apply_admin`).
 //! 4. The shard handles the resulting change (`on_region_change`, `on_applied_without_peer`).
 //!
@@ -70,7 +70,8 @@ impl AdminCommand {
         admin
     }
 
-    /// Returns `None` if this version does not know the command in this kind of entry.
+    /// Decodes an admin command. Returns `None` if this release does not know the command, or if
+    /// the command is in the wrong kind of entry (normal or conf change).
     fn decode(admin: AdminRequest, is_conf_change: bool) -> Option<Self> {
         Some(match (admin.cmd_type(), is_conf_change) {
             (AdminCmdType::CompactLog, false) => Self::CompactLog(admin.compact_log?),
@@ -109,8 +110,8 @@ pub(crate) fn check_admin_form(
 }
 
 impl<E: Engine> Peer<E> {
-    /// Returns the command for a request, if it is valid for the region as it is now, or `None`
-    /// if the request must wait.
+    /// Validates a request against the region's current state, and returns the command to propose.
+    /// Returns `None` if the request must wait.
     fn prepare_admin(
         &self,
         context: &StepContext<'_>,
@@ -140,8 +141,9 @@ impl<E: Engine> Peer<E> {
             } => {
                 let mut split = split::region::prepare_split(&self.region, keys, ids.clone())
                     .map_err(|cause| InvalidRequest::Split { region_id, cause })?;
-                // Set the field only if all stores support merges. Older versions would ignore it,
-                // so their region records would differ from those of the other replicas.
+                // Set `strata_keep_until_ms` only if all stores support merges. Older releases
+                // would ignore the field, so their region records would differ from those of other
+                // replicas.
                 if context.options.cluster_level.get() >= crate::level::MERGE_LEVEL {
                     split.strata_keep_until_ms = *keep_until_ms;
                 }
@@ -151,9 +153,11 @@ impl<E: Engine> Peer<E> {
         }))
     }
 
-    /// Proposes a command and returns its index. Returns `None` if leadership is being transferred
-    /// or was just lost, if there are too many uncommitted bytes, or if the command changes the
-    /// epoch while an earlier such change is unapplied.
+    /// Proposes a command and returns its index. Returns `None` in these cases:
+    ///
+    /// * Leadership is being transferred or was just lost.
+    /// * There are too many uncommitted bytes.
+    /// * The command changes the epoch, and an earlier epoch change is not applied yet.
     fn propose_admin(&mut self, context: &StepContext<'_>, admin: &AdminCommand) -> Option<u64> {
         let command = EntryCommand {
             leader_clock_ms: self.view.region_time_ms(context.now),
@@ -179,8 +183,9 @@ impl<E: Engine> Peer<E> {
                 }
             }
             AdminCommand::Split(_) => {
-                // The entry's context makes the Raft core treat it like a conf change, and so sync
-                // its commit index (rule `commit-before-change`).
+                // A non-empty entry context makes the Raft core treat the entry like a conf change.
+                // The core therefore syncs a commit index that covers the entry before it is
+                // applied (rule `commit-before-change`).
                 index = self.raft.propose_change("split".into(), data).ok()?;
                 metrics.split_proposals.increment();
                 self.admin.hold_writes(index);

@@ -4,10 +4,10 @@
 //! been applied and the region has left any joint membership. If that takes longer than
 //! `park_time`, the request is refused.
 //!
-//! Invariant: commands that the leader initiates itself neither wait behind that request nor
-//! replace it in the queue. There are two reasons. The request may itself be waiting for the
-//! leader's command that exits a joint membership. Also, the log must be compacted however long a
-//! change takes.
+//! Invariant: commands that the leader initiates itself bypass the queue, so they neither wait for
+//! the queued request nor replace it. There are two reasons. First, the queued request may be
+//! waiting for the leader's command that exits a joint membership. Second, log compaction must
+//! continue even while a change takes a long time.
 
 use strata_planted::planted;
 use strata_storage::Engine;
@@ -57,7 +57,8 @@ impl<E: Engine> Peer<E> {
         }
     }
 
-    /// Proposes leaving a joint membership, the next step of a merge, or the waiting request.
+    /// Proposes whichever of these is due: the exit from a joint membership, the next step of a
+    /// merge, and the waiting request.
     pub(crate) fn propose_queued_admin(&mut self, context: &mut StepContext<'_>) {
         if !self.leads() {
             return;

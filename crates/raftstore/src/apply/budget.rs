@@ -1,11 +1,17 @@
 //! Limits on a batch of applied entries.
 //!
 //! * A batch accepts no more entries once its writes and responses reach `batch_bytes`.
-//! * A quick batch is one that a Raft shard applies inline, on its own task, which must not block.
-//!   Such a batch also ends before the first entry that may be expensive despite being small: a
-//!   one-byte append rewrites a whole value, a compare-and-swap reads a value, a range deletion
-//!   looks up its keys, the first session command loads the region's session table, and a conf
-//!   change or admin command may change the region.
+//! * A *quick batch* is one that a Raft shard applies on its own task, which must not block. A
+//!   quick batch therefore also ends before the first entry that may be expensive despite being
+//!   small.
+//!
+//! These small entries may be expensive:
+//!
+//! * An append, which rewrites the whole value even if it adds one byte.
+//! * A compare-and-swap, which reads a value.
+//! * A range deletion, which looks up its keys.
+//! * A session command, which may have to load the region's session table.
+//! * A conf change or admin command, which may change the region.
 
 use strata_proto::eraftpb::{Entry, EntryType};
 use strata_proto::stratapb::data_command::Body;
@@ -51,7 +57,7 @@ impl BatchBudget {
     }
 }
 
-/// Returns whether a command is a blind write, which writes its own data without reading.
+/// Returns whether a command is a blind write: one that can be applied without reading any data.
 fn writes_only(command: &DataCommand) -> bool {
     let blind = match &command.body {
         Some(Body::Write(_) | Body::Load(_)) => true,

@@ -39,9 +39,9 @@ pub(crate) struct CommandContext<'a, E> {
     pub clock_ms: u64,
     /// Index of the entry.
     pub index: u64,
-    /// Whether a command that needs a value from a damaged file may simply fail, instead of halting
-    /// the replica. True only if the region has no other replica, and the entry is certainly not
-    /// being replayed after a restart.
+    /// What happens if a command needs a value from a damaged file: if true, only that command
+    /// fails, and if false, the replica halts. True only if the region has no other replica, and
+    /// the entry is known not to be a replay after a restart.
     pub may_skip: bool,
 }
 
@@ -58,9 +58,9 @@ pub(crate) fn execute<E: Engine>(
     position: u32,
     command: &DataCommand,
 ) -> Result<CommandOutcome, ApplyError> {
-    // A command without a body was written by a newer version, whose replicas execute it. This
-    // replica must stop: refusing the command, as version 0.1.0 did, would make the replicas
-    // diverge.
+    // A command has no decoded body if a newer release wrote a kind of command that this release
+    // does not know. Newer replicas execute the command, so refusing it (as release 0.1.0 does)
+    // would make the replicas diverge. This replica must stop instead.
     if command.body.is_none() {
         return Err(ApplyError::UnknownEntry {
             region_id: context.region.id,

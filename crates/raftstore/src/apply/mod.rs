@@ -1,9 +1,9 @@
 //! Applies committed entries to the data engine.
 //!
-//! 1. A Raft shard sends entries that are committed and synced to this store's Raft engine, in
-//!    order for each region, along with the proposals that wait for them.
-//! 2. The apply shard executes the entries of all its regions into one write batch, and adds each
-//!    region's apply state. Commands read through an overlay of the batch.
+//! 1. A Raft shard sends entries that are committed and synced to this store's Raft engine. Each
+//!    region's entries arrive in log order, along with the proposals that wait for them.
+//! 2. The apply shard executes the entries of all its regions, and collects their writes and each
+//!    region's apply state in one write batch. Commands read through an overlay of the batch.
 //! 3. The driver writes the batch. The write is synced only if it begins a snapshot install or
 //!    destroys a peer, because everything else is replayed from the log after a crash. The driver
 //!    then delivers the replies, serves the reads that waited for the region clock to advance, and
@@ -11,13 +11,13 @@
 //!    are applied next.
 //!
 //! Invariants:
-//! * Data and the apply state that covers it are written in the same batch.
+//! * An entry's data and the apply state that marks it as applied are written in the same batch.
 //! * The result depends only on the log, not on this store's clock, role or clients. Replicas that
 //!   have applied the same entries hold the same bytes.
 //! * A region's entries arrive without gaps. A gap stops the process.
-//! * A batch ends after the entry that fills it. The batch's size is the amount of data that the
-//!   entries write, not the size of the entries, because an Append command rewrites the whole
-//!   value. Batch boundaries only limit memory use and do not affect results.
+//! * A batch ends after the entry that fills it. What counts is the amount of data that the entries
+//!   write, not their own size, because a small Append command rewrites the whole value. Batch
+//!   boundaries only limit memory use and do not affect results.
 //! * A refused command changes nothing and does not affect the commands after it.
 //! * If an entry needs a damaged file, its changes are undone and the replica halts before that
 //!   entry. Skipping the entry would make the replica diverge, because the other replicas execute
@@ -110,8 +110,7 @@ impl ApplyShard {
         self.peers.insert(peer.region.id, peer);
     }
 
-    /// Sets the merge status of a newly added region. The caller passes the status that is stored
-    /// on disk.
+    /// Sets the merge status of a newly added region to the status that the caller read from disk.
     pub fn set_merge(&mut self, region_id: u64, status: MergeStatus) {
         if let Some(peer) = self.peers.get_mut(&region_id) {
             peer.set_merge(status);
@@ -426,14 +425,14 @@ impl<E: Engine> ApplyBatch<'_, E> {
             self.refuse(take(waiting), &Error::EpochNotMatch { region_id, current });
             return Ok(());
         }
-        // If no request waits for the entry, the entry may be a replay after a restart. A client
-        // may then already have been told the entry's outcome, so no command may be skipped.
+        // An entry that no request waits for may be a replay after a restart. A client may have
+        // received its outcome before the restart, so none of its commands may be skipped.
         let may_skip = peer.region.peers.len() == 1 && !waiting.is_empty();
         let outcomes = self.execute_all(peer, entry.index, &command.commands, may_skip)?;
         if may_skip && (outcomes.iter()).any(|one| matches!(one, CommandOutcome::Unreadable(_))) {
-            // A command was skipped because its data is unreadable. Sync the batch so that the
-            // entry is never replayed, because a replay never skips commands and so could not
-            // produce the same outcome.
+            // A command was skipped because its data is unreadable. A replay never skips commands,
+            // so it could not reproduce this outcome. Sync the batch so that the entry is never
+            // replayed.
             self.output.durability = Durability::Synced;
         }
         self.response_bytes += outcomes.iter().map(CommandOutcome::bytes).sum::<usize>();

@@ -5,9 +5,9 @@
 //! checks those first, then the engine. The index is updated only when a command reads, so blind
 //! writes, which are the common case, do not pay for it.
 //!
-//! Commands that read may write far more bytes than their entry contains: a one-byte append
-//! rewrites the whole value. A large value is therefore dropped from the batch when a later change
-//! replaces it, so many appends to one key leave a single value.
+//! A small entry can write many bytes: a one-byte append rewrites the whole value. To limit the
+//! batch's size, a large value is dropped from the batch when a later change replaces it. Many
+//! appends to one key therefore leave a single value in the batch.
 
 use std::collections::BTreeMap;
 use std::ops::{Bound, ControlFlow};
@@ -18,8 +18,8 @@ use strata_storage::{Cf, Change, Direction, EngineError, ReadView, Visitor, Writ
 
 use crate::system::{SystemView, SystemViewError, SystemWrites, system_bounds};
 
-/// Minimum size at which an overwritten value is dropped from the batch. A dropped value is
-/// replaced by a deletion of its key, so dropping a smaller value would save little.
+/// An overwritten value is dropped from the batch only if it has at least this many bytes. Dropping
+/// a smaller value would save little, because a deletion of its key takes its place in the batch.
 const SUPERSEDED_BYTES_MIN: usize = 4 << 10;
 
 /// The latest pending change to a key: its position in the batch, and the value (`None` for a
@@ -43,9 +43,8 @@ pub(crate) struct Overlay {
     ranges: Vec<RangeChange>,
     /// Number of changes before the current entry.
     entry_start: usize,
-    /// Positions of the values that earlier entries wrote and the current entry has overwritten.
-    /// These values are dropped only when the current entry ends, because they are needed again if
-    /// it is undone.
+    /// Batch positions of values from earlier entries that the current entry has overwritten. These
+    /// values are not dropped until the current entry ends, because undoing the entry needs them.
     superseded: Vec<usize>,
 }
 
@@ -65,7 +64,7 @@ impl Overlay {
         self.entry_start = self.batch.len();
     }
 
-    /// Keeps the changes of the current entry.
+    /// Ends the current entry, and keeps its changes.
     pub(crate) fn end_entry(&mut self) {
         for position in self.superseded.drain(..) {
             self.batch.supersede(position);

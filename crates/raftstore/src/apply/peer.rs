@@ -44,9 +44,9 @@ impl ApplyPeer {
         (self.merge.as_ref()).is_some_and(|merge| merge.frozen.is_some())
     }
 
-    /// Advances the region clock to an entry's time. The clock of a frozen merge source does not
-    /// advance. If it did, a replica could drop values as expired although they are still live in
-    /// the merged region.
+    /// Advances the region clock to an entry's time, unless the region is a frozen merge source. If
+    /// a frozen source's clock advanced, a replica could drop values as expired although they are
+    /// still live in the merged region.
     pub(crate) fn advance_clock(&mut self, leader_clock_ms: u64) {
         if !self.is_frozen() || planted!(ClockRunsWhileFrozen) {
             self.state.region_clock_ms = self.state.region_clock_ms.max(leader_clock_ms);

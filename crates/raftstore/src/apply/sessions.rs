@@ -9,14 +9,15 @@
 //! * Ownership: with access control, a session belongs to the client user who opened it. Any other
 //!   caller is told that the session is unknown.
 //! * Size limit: a region retains at most a few megabytes of responses. Above that limit, sessions
-//!   with responses are evicted in expiry order. A client that retries an operation of an evicted
-//!   session is told that the outcome is unknown.
+//!   with responses are evicted in expiry order. If a client retries an operation after its session
+//!   was evicted, it is told that the outcome is unknown.
 //! * Splits: each new region receives a copy of the table, because a client sends its retry to
 //!   whichever region holds the key at that time.
 //! * Merges: the merged region starts without sessions.
 //! * Expiry: a session expires after being idle for its TTL, as measured by the region clock. If a
-//!   region has too many sessions, opening another evicts those closest to expiry. The command that
-//!   opens a session carries both limits, so all replicas enforce the same ones.
+//!   region has too many sessions, opening another evicts the sessions closest to expiry. The
+//!   command that opens a session carries the TTL and the maximum number of sessions, so all
+//!   replicas enforce the same limits.
 //!
 //! Session records are stored in the data engine. A record is written in the same batch as its
 //! operation's data, and is included in snapshots.
@@ -198,10 +199,11 @@ impl SessionTable {
 
     /// Decides whether to execute a session operation, or to respond without executing it.
     ///
-    /// An operation that repeats the last sequence number is normally a retry. But if the retained
-    /// response is a compare-and-swap result and `is_compare_and_swap` is false, the client has
-    /// reused the number for another operation, which is refused. Treating that operation as a
-    /// retry would rewrite the session's record, which may hold a large value.
+    /// An operation that repeats the last sequence number is normally a retry. It cannot be a retry
+    /// if the retained response is a compare-and-swap result and `is_compare_and_swap` is false. In
+    /// that case the client has reused the number for a different operation, so the operation is
+    /// refused. Treating it as a retry would rewrite the session's record, which may hold a large
+    /// value.
     ///
     /// # Errors
     /// The engine failed or holds corrupt records.
@@ -318,9 +320,9 @@ impl SessionTable {
             .collect()
     }
 
-    /// Deletes all sessions. The empty table is marked as loaded. Otherwise the next session
-    /// command would load it from the engine, and would miss the deletion, which is still in the
-    /// pending batch.
+    /// Deletes all sessions, and marks the empty table as loaded. Without that mark, the next
+    /// session command would reload the old sessions from the engine, because their deletion is
+    /// still in the pending batch.
     pub(crate) fn clear(&mut self, region_id: u64, overlay: &mut Overlay) {
         let (start, end) = keys::session_range(region_id);
         overlay.batch_mut().delete_range(Cf::Raft, start, end);
@@ -349,8 +351,8 @@ impl SessionTable {
 }
 
 impl Sessions {
-    /// Loads a region's table from the engine. The overlay cannot contain any of the region's
-    /// sessions yet, because only a loaded table writes them.
+    /// Loads a region's table from the engine. There is no need to read the overlay, because no
+    /// session record of the region is written before its table is loaded.
     fn load<E: Engine>(kv: &E, region_id: u64) -> Result<Self, ApplyError> {
         let mut sessions = Sessions::default();
         let (start, end) = keys::session_range(region_id);

@@ -113,9 +113,11 @@ fn check_write(
 }
 
 /// Returns whether the commands restore exactly one pair whose value is within the entry size
-/// limit. The entry for such a request is allowed to exceed the limit. Appends can grow a value
-/// right up to the limit, so restoring that value together with its key takes a larger entry. The
-/// entry can still be replicated, because messages may be twice as large as the limit.
+/// limit. The entry for such a request is allowed to exceed the limit.
+///
+/// This exception is needed because appends can grow a value right up to the limit. An entry that
+/// restores this value also contains the key, and so exceeds the limit. The entry can still be
+/// replicated, because messages may be twice as large as the limit.
 fn is_single_load(options: &StoreOptions, commands: &[DataCommand]) -> bool {
     let [
         DataCommand {
@@ -207,9 +209,10 @@ fn check_ttl(seconds: u64) -> Result<(), InvalidRequest> {
 }
 
 /// Validates the key of a write. The empty key is refused until the cluster level guarantees that
-/// all stores can apply such writes. Reads of the empty key are always allowed. Clients send such
-/// reads to test whether a peer leads the first region, and would mistake a validation error for a
-/// successful test.
+/// all stores can apply such writes.
+///
+/// Reads of the empty key are always allowed. Clients use such a read to test whether a peer leads
+/// the first region, and would take a validation error to mean that it does.
 fn check_key(options: &StoreOptions, space: RawSpace, key: &Bytes) -> Result<(), InvalidRequest> {
     if key.is_empty() && options.cluster_level.get() < EMPTY_KEY_LEVEL {
         return Err(InvalidRequest::EmptyKey);

@@ -1,8 +1,9 @@
 //! The entry point for client requests. It validates them, serves reads under the leader's lease,
 //! and routes the rest to the region's shard.
 //!
-//! * Validation checks the store, then the form and limits, and then the region, leader, peer,
-//!   term, epoch and keys against the peer's published view.
+//! * Validation first checks the store ID, and that the request is well-formed and within the
+//!   limits. It then checks the region, leader, peer, term, epoch and keys against the peer's
+//!   published view.
 //! * A lease read requires a leader that holds a lease and has applied every entry that it knows to
 //!   be committed. The gate takes an engine snapshot, checks that the peer's leadership and range
 //!   did not change meanwhile, and serves the read. The calling thread also runs Raft, so it serves
@@ -12,8 +13,8 @@
 //!
 //! All threads share the gate, and it changes no state.
 //!
-//! Invariant: the engine is read only after the lease has been validated against a time taken after
-//! the request arrived.
+//! Invariant: a lease read accesses the engine only after checking the lease. The time used for
+//! that check is read from the clock after the request has arrived.
 
 mod form;
 
@@ -113,7 +114,8 @@ impl<E: Engine> Gate<E> {
     }
 
     /// Validates a request and decides where it is served. `now` must be read after the request
-    /// arrived. Dropping the token cancels the request if it has not been proposed or served yet.
+    /// arrived. Dropping the returned token cancels the request, unless it has already been
+    /// proposed or served.
     pub fn admit(
         &self,
         now: Now,
@@ -172,8 +174,9 @@ impl<E: Engine> Gate<E> {
             leader: entry.leader(),
         };
         let route = match check_address(self.store_id, header, body, &facts) {
-            // A quiet leader sends no periodic heartbeats, and only the shard can tell whether it
-            // is still running. So pass the request to the shard instead of redirecting the client.
+            // This peer's leader is quiet, which means that it sends no periodic heartbeats. Only
+            // the shard can tell whether that leader is still running, so pass the request to the
+            // shard instead of redirecting the client.
             Err(Error::NotLeader { .. }) if entry.view.has_quiet_leader() => Route::NoLeader,
             route => route?,
         };
@@ -254,8 +257,8 @@ impl<E: Engine> Gate<E> {
             return Ok(LeaseRead::ToShard);
         }
         entry.view.note_lease_use();
-        // A follower may have applied and served committed entries that this peer has not applied
-        // yet. The shard makes the read wait for them.
+        // If this leader has unapplied committed entries, a follower may already have served their
+        // data. The shard then delays the read until those entries are applied.
         if !entry.view.is_applied_to_commit() {
             return Ok(LeaseRead::ToShard);
         }
@@ -344,9 +347,9 @@ impl<E: Engine> Gate<E> {
         }
     }
 
-    /// Serves a single-key get without taking an engine snapshot. The snapshot is needed only to
-    /// read the value and the region clock consistently, so it can be omitted if the key is absent
-    /// or never expires. Returns `None` if the normal path is required.
+    /// Serves a single-key get without taking an engine snapshot. A snapshot is needed only to read
+    /// the value and the region clock consistently. The clock is irrelevant if the key is absent or
+    /// never expires. Returns `None` if the read must use a snapshot after all.
     fn get_plain(
         &self,
         region: &Region,

@@ -38,7 +38,8 @@ pub struct LocalRegion {
     pub shard: usize,
     /// Published state of the peer.
     pub view: Arc<PeerView>,
-    /// The regions that the last split created, as they were at that time.
+    /// The regions that were created by this region's last split, as they were right after the
+    /// split.
     pub split_off: Arc<[Region]>,
 }
 
@@ -84,8 +85,8 @@ pub fn is_joint(region: &Region) -> bool {
 pub struct LocalRegions {
     /// Version of this copy, which is incremented by every change.
     pub generation: u64,
-    /// Peers that were created by a message, by region ID. They have no range until their first
-    /// snapshot.
+    /// Peers that were created in response to a Raft message, by region ID. They have no range
+    /// until they receive their first snapshot.
     pub creating: OrdMap<u64, Peer>,
     // These maps are persistent data structures: a copy shares its unchanged parts with the
     // original, so a change stays cheap even with 50,000 regions.
@@ -142,8 +143,8 @@ impl LocalRegions {
             changed.push(entry.region.clone());
             next.insert(entry);
         }
-        // Check only after inserting all entries, because the old version of a split region
-        // overlaps its new parts.
+        // Check for overlaps only after inserting all entries. Until a split region is replaced,
+        // its old range overlaps the new regions.
         for region in changed.iter().filter(|one| one.id != SYSTEM_REGION_ID) {
             if let Some(other) = next.overlapping(region).next() {
                 panic!("two regions share keys: {region:?} and {other:?}");
@@ -215,8 +216,8 @@ impl LocalRegions {
         self.by_start.len()
     }
 
-    /// Returns a stamp that changes whenever the regions, or their terms, leaders or lagging
-    /// replicas, change.
+    /// Returns a stamp that changes when the regions change, and when a region's term, leader or
+    /// list of lagging replicas changes.
     pub fn leaders_stamp(&self) -> RegionsStamp {
         RegionsStamp(self.generation, self.changes.leaders.load(Ordering::SeqCst))
     }

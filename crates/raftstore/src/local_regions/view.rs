@@ -1,14 +1,14 @@
 //! The state that a peer publishes to other threads.
 //!
 //! Invariants:
-//! * `PeerView::generation` changes before any message is sent that may let another peer accept
-//!   writes (a new term or a leader transfer), and whenever the leader or region changes. If a
-//!   reader sees the same generation before and after taking an engine snapshot, the state that it
-//!   checked was still valid for that snapshot.
+//! * `PeerView::generation` changes whenever the leader or region changes. It also changes before
+//!   the peer sends any message that may let another peer accept writes (a new term or a leader
+//!   transfer). If a reader sees the same generation before and after taking an engine snapshot,
+//!   the state that it checked was still valid for that snapshot.
 //! * The lease in a view is valid only for the term and leader that were published with the same
 //!   generation.
-//! * `PeerView::range_version` changes before another peer may serve a key that has left the
-//!   region. If the version is unchanged between validating a request and taking the engine
+//! * When a key leaves the region, `PeerView::range_version` changes before another peer may serve
+//!   that key. If the version is unchanged between validating a request and taking the engine
 //!   snapshot, all keys that are read belong to the region.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -54,9 +54,8 @@ pub struct PeerView {
     truncated: AtomicU64,
     truncated_term: AtomicU64,
     clock_ms: AtomicU64,
-    /// The largest amount, in milliseconds, by which the region clock has been ahead of the
-    /// monotonic clock so far. `region_time_ms` adds this amount to the monotonic clock to
-    /// extrapolate the region clock.
+    /// The largest lead of the region clock over the monotonic clock so far, in milliseconds.
+    /// `region_time_ms` adds this lead to the monotonic clock to extrapolate the region clock.
     clock_lead_ms: AtomicU64,
     log_bytes: AtomicU64,
     size_bytes: AtomicU64,
@@ -91,11 +90,11 @@ pub struct LaggingPeer {
 /// Describes a log that a leader retains beyond the normal limits.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LogHold {
-    /// Maximum log size that every store with a replica can hold, or `None` if no follower needs
-    /// the log.
+    /// The smallest log size limit among the stores of the region's replicas, or `None` if no
+    /// follower needs the log.
     pub capacity_bytes: Option<u64>,
     /// The followers that are recovering from a snapshot and need the log. Empty if the log has
-    /// exceeded `capacity_bytes`, because it is then no longer retained.
+    /// exceeded `capacity_bytes`, because the leader then stops retaining the log for them.
     pub held_for: Vec<HeldFor>,
 }
 
@@ -230,7 +229,8 @@ impl PeerView {
 
     /// Records that a read has used the lease, so that the leader renews the lease.
     pub(crate) fn note_lease_use(&self) {
-        // Most reads only load the flag, so that threads do not contend for its cache line.
+        // Write the flag only if it is not set yet, so that threads do not contend for its cache
+        // line.
         if !self.is_lease_used.load(Ordering::Relaxed) {
             self.is_lease_used.store(true, Ordering::Relaxed);
         }
@@ -286,7 +286,7 @@ impl PeerView {
         }
     }
 
-    /// Returns the followers for which the log is retained, if this peer is the leader.
+    /// If this peer is the leader, returns the followers for which it retains the log.
     pub fn log_hold(&self) -> LogHold {
         self.log_hold.lock().clone()
     }
@@ -295,8 +295,8 @@ impl PeerView {
         *self.log_hold.lock() = hold;
     }
 
-    /// Returns the lagging replicas as of the last report to the scheduler, if this peer is the
-    /// leader.
+    /// If this peer is the leader, returns the replicas that were lagging when it last reported to
+    /// the scheduler.
     pub fn lagging(&self) -> Vec<LaggingPeer> {
         self.lagging.lock().clone()
     }

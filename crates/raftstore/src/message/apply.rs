@@ -1,7 +1,7 @@
 //! Tasks from a shard to an apply shard, and their results.
 //!
-//! * [`ApplyTask`]s are executed in order for each region. A task contains entries with the
-//!   proposals that wait for them ([`Waiting`]), or a change to the region as a whole.
+//! * An [`ApplyTask`] contains either entries and the proposals that wait for them ([`Waiting`]),
+//!   or a change to the region as a whole. Each region's tasks are executed in order.
 //! * An [`ApplyOutput`] contains a batch to write and the effects that follow the write, including
 //!   each region's progress ([`Applied`]).
 
@@ -84,7 +84,7 @@ pub struct EntriesTask {
     pub region_id: u64,
     /// Consecutive committed entries that are synced to the Raft engine.
     pub entries: Vec<Entry>,
-    /// This store's proposals up to the index of the last entry, in ascending order.
+    /// This store's proposals whose index is at most that of the last entry, in ascending order.
     pub proposals: Vec<Proposal>,
     /// When the entries were passed to the apply shard, by the driver's clock.
     pub committed: Duration,
@@ -112,7 +112,7 @@ pub enum Waiting {
         reply: Option<Reply>,
         /// When the sender stops waiting.
         deadline: Duration,
-        /// When the write passed each stage up to its proposal.
+        /// The times at which the write passed each stage, up to and including its proposal.
         times: WriteTimes,
     },
     /// A request to the system region. The next command of the entry belongs to it.
@@ -156,7 +156,7 @@ impl Waiting {
         out.extend(reply.map(|reply| (reply, Err(error))));
     }
 
-    /// Takes the reply if the request's deadline has passed.
+    /// If the request's deadline has passed, removes and returns its `Reply`.
     pub(crate) fn take_late(&mut self, now: Duration) -> Option<Reply> {
         match self {
             Waiting::Write {
@@ -191,8 +191,8 @@ pub enum RegionChange {
         /// The region without the removed peer.
         region: Arc<Region>,
     },
-    /// Applying the next entry requires reading a damaged file, which the string describes. No more
-    /// entries are applied until a snapshot is installed.
+    /// The replica has halted, because its next entry needs a damaged file. The string describes
+    /// the damage. No more entries are applied until a snapshot is installed.
     Halted(String),
     /// The batch of [`ApplyTask::BeginInstall`] has been synced.
     InstallBegun,
@@ -221,7 +221,7 @@ impl RegionChange {
 pub struct SplitApplied {
     /// The region with its new range.
     pub region: Arc<Region>,
-    /// The new regions with this store's peers, in key order.
+    /// The new regions in key order, each with its peer on this store.
     pub created: Vec<(Arc<Region>, Peer)>,
 }
 

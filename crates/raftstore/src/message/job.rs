@@ -2,11 +2,11 @@
 //!
 //! The region worker generates and installs snapshots and clears region data. The log GC worker
 //! deletes compacted entries and confirms merges. Both work in discrete steps
-//! ([`RegionWorker`](crate::RegionWorker), [`LogGcWorker`](crate::LogGcWorker)): the runtime gives
-//! each a thread, and the simulator runs their steps with delays in between.
+//! ([`RegionWorker`](crate::RegionWorker), [`LogGcWorker`](crate::LogGcWorker)). The runtime gives
+//! each worker a thread, whereas the simulator runs their steps with delays in between.
 //!
-//! Invariant: a shard has at most one outstanding job of each kind per region, so the number of
-//! regions bounds both queues.
+//! Invariant: a shard has at most one outstanding job of each kind per region. The length of each
+//! worker's queue is therefore bounded by the number of regions.
 
 use strata_proto::metapb::Region;
 use strata_proto::stratapb::{MergeAttempt, SnapshotMeta};
@@ -48,23 +48,25 @@ pub enum RegionJob {
         /// Term of the snapshot.
         term: u64,
     },
-    /// Clears a destroyed peer's data, except for ranges that live regions cover when the job runs,
-    /// and then deletes the peer's sessions and apply state. Before this job, the tombstone must
-    /// have been synced and the region's Raft state deleted (rule `tombstone-before-log`).
+    /// Clears a destroyed peer's data, and then deletes its sessions and apply state. Any range
+    /// that belongs to a live region when the job runs is not cleared. Before this job, the
+    /// tombstone must have been synced and the region's Raft state deleted (rule
+    /// `tombstone-before-log`).
     Clear {
         /// The region as it was before the peer was destroyed.
         region: Region,
     },
-    /// Deletes compacted entries from the Raft engine, up to `to_index` but not beyond the
-    /// truncated index that is durable in the data engine (rule `truncate-before-delete`).
+    /// Deletes compacted entries from the Raft engine, up to `to_index`. If the truncated index
+    /// that is durable in the data engine is lower, the deletion stops there (rule
+    /// `truncate-before-delete`).
     GcLog {
         /// The region.
         region_id: u64,
         /// The truncated index according to the shard.
         to_index: u64,
     },
-    /// Checks that the source of a merge is frozen and that the target has applied `Expect` for
-    /// that source, and makes both states durable (rule `frozen-before-confirm`).
+    /// Checks that the source of a merge is frozen, and that the target has applied `Expect` for
+    /// it. Then makes the state of both regions durable (rule `frozen-before-confirm`).
     ConfirmMerge {
         /// The merge.
         attempt: MergeAttempt,
@@ -150,7 +152,7 @@ pub enum JobDone {
     MergeChecked {
         /// The merge.
         attempt: MergeAttempt,
-        /// Whether the check has passed, and its result is durable.
+        /// Whether the check has passed, and the state of both regions is durable.
         is_confirmed: bool,
     },
 }

@@ -33,8 +33,8 @@ pub enum ShardEvent {
     NeedsClockEntry(Box<ReadTask>),
     /// A tick interval has passed. Missed ticks are dropped by the driver.
     Tick,
-    /// Response to [`ShardAction::WriteLog`]: this batch and all earlier ones have been written,
-    /// and synced if they required it.
+    /// Response to [`ShardAction::WriteLog`]: this batch and all earlier batches have been written.
+    /// Any of them that required a sync has also been synced.
     LogPersisted {
         /// Number of the batch.
         number: u64,
@@ -43,8 +43,9 @@ pub enum ShardEvent {
     Applied {
         /// The apply shard.
         apply_shard: usize,
-        /// Number of the shard's outstanding apply batches that this event completes. Batches
-        /// complete oldest first, so 0 means that the oldest batch has been only partly applied.
+        /// How many of the shard's outstanding apply batches have completed with this event.
+        /// Batches complete oldest first. 0 means that the oldest batch has been only partly
+        /// applied.
         batches: usize,
         /// Progress of the regions of this shard.
         regions: Vec<Applied>,
@@ -67,8 +68,8 @@ pub enum ShardEvent {
         /// The store.
         store_id: u64,
     },
-    /// Allows the store to take part in Raft (true) or stops it from doing so (false), depending on
-    /// whether its cluster has admitted it.
+    /// Whether the cluster has admitted this store. The store takes part in Raft only while it is
+    /// admitted.
     Admitted(bool),
     /// The set of running stores has changed.
     Liveness(Box<Liveness>),
@@ -85,8 +86,8 @@ pub enum ShardEvent {
     ReportAll,
     /// Response to [`ShardAction::Job`].
     JobDone(JobDone),
-    /// Periodic progress of a snapshot in flight, sent between [`ShardAction::SendSnapshot`] and
-    /// its response.
+    /// Periodic progress report for a snapshot transfer. It arrives after
+    /// [`ShardAction::SendSnapshot`] and before that action's response.
     SnapshotProgress {
         /// The region.
         region_id: u64,
@@ -126,9 +127,9 @@ pub enum ShardEvent {
         region_id: u64,
     },
     /// Drops a peer that is waiting for its first snapshot, because another region's snapshot is
-    /// about to cover the peer's range. A later split of that other region creates the peer again.
-    /// The response is [`StoreRequest::Withdrawn`]. There is no response if the peer cannot be
-    /// dropped.
+    /// about to cover the peer's range. The peer is created again when that other region applies
+    /// its split. The response is [`StoreRequest::Withdrawn`]. There is no response if the peer
+    /// cannot be dropped.
     Withdraw {
         /// The region.
         region_id: u64,
@@ -153,8 +154,8 @@ pub struct StoreResponse {
     pub event: ShardEvent,
 }
 
-/// An action that a shard requests from its driver. Actions must be executed in order, except that
-/// [`ShardAction::Apply`] may be postponed until after the other actions from the same
+/// An action that a shard requests from its driver. Actions must be executed in order. As an
+/// exception, the driver may execute [`ShardAction::Apply`] after the other actions from the same
 /// `Shard::flush`.
 #[derive(Debug)]
 pub enum ShardAction {
@@ -165,8 +166,8 @@ pub enum ShardAction {
         /// The messages, in order.
         messages: Vec<RaftMessage>,
     },
-    /// Writes a batch to the Raft engine, in order, and then sends the messages that wait for it.
-    /// Response: [`ShardEvent::LogPersisted`].
+    /// Writes a batch to the Raft engine, after all earlier batches. Then sends the batch's
+    /// `after_sync` messages. Response: [`ShardEvent::LogPersisted`].
     WriteLog(LogBatch),
     /// Passes tasks to an apply shard, in order. All entries must be committed and synced to this
     /// store's Raft engine. Response: [`ShardEvent::Applied`].
@@ -235,11 +236,13 @@ pub fn apply_shard_of(region_id: u64, apply_shards: usize) -> usize {
 
 /// Maps a region ID to a shard by multiplicative hashing.
 ///
-/// A plain modulo could map all regions to one shard, because their IDs are often evenly spaced: a
-/// split allocates the IDs of a region and its peers together, and each store initially leads every
-/// n-th region. The fractional parts of the multiples of an irrational number are evenly
-/// distributed for any stride (Knuth, volume 3, 6.4). The multiplier is the square root of 2,
-/// because the usual golden ratio spreads a stride of 3 poorly.
+/// A plain modulo could map all regions to one shard, because their IDs are often evenly spaced.
+/// For example, a split allocates the IDs of a region and its peers together, and each store
+/// initially leads every n-th region.
+///
+/// Multiplying by an irrational number avoids this: the fractional parts of the products are evenly
+/// distributed for any spacing of the IDs (Knuth, volume 3, 6.4). The multiplier is the square root
+/// of 2, because the usual golden ratio distributes poorly if the IDs are 3 apart.
 fn spread(region_id: u64, shards: usize) -> usize {
     /// The fractional part of the square root of 2, times 2^64.
     const STEP: u64 = 0x6a09_e667_f3bc_c908;

@@ -1,4 +1,5 @@
-//! The messages of a split: a region's size, the request to the driver, and the new peers.
+//! The messages that a split involves: a region's measured size, the split request that a shard
+//! sends to its driver, and the peers to create.
 
 use std::fmt;
 use std::sync::Arc;

@@ -10,17 +10,17 @@ use strata_proto::raft_serverpb::RaftMessage;
 /// A request that concerns more than one region.
 #[derive(Clone, Debug)]
 pub enum StoreRequest {
-    /// Reserves the range of a snapshot that has arrived for a peer, unless it overlaps another
-    /// live region or reservation. Response: `ShardEvent::Reserved`. A granted reservation lasts
-    /// until the region's `EndReservation` or `Destroyed`.
+    /// Reserves the range of a snapshot that has arrived for a peer, unless the range overlaps
+    /// another live region or reservation. Response: `ShardEvent::Reserved`. A granted reservation
+    /// lasts until the shard sends `EndReservation` or `Destroyed` for the region.
     Reserve {
         /// The region as described by the snapshot.
         region: Region,
         /// The Raft message that contains the snapshot. It is returned in the response.
         message: Box<RaftMessage>,
     },
-    /// Ends a region's reservation, either because an earlier `SetRegion` has added the range to
-    /// `LocalRegions` or because the snapshot was not used. There is no response.
+    /// Ends a region's reservation. Either an earlier `SetRegion` has added the range to
+    /// `LocalRegions`, or the snapshot was not used. There is no response.
     EndReservation {
         /// The region.
         region_id: u64,

@@ -1,9 +1,12 @@
 //! A histogram of durations, built from plain atomics.
 //!
 //! The bucket bounds are powers of two from 16 microseconds to about 8 seconds. That is precise
-//! enough to distinguish a context switch from a sync, and a duration's bucket follows from its bit
-//! length. Durations are whole microseconds, so the sums of a write's stages add up exactly to its
-//! total. The `prometheus` crate's histogram cannot guarantee that, because it sums floats.
+//! enough to distinguish a context switch from a disk sync. It also means that a duration's bucket
+//! can be computed from its bit length.
+//!
+//! Durations are whole microseconds, so the sums for the stages of a write add up exactly to the
+//! sum for the whole write. The `prometheus` crate's histogram cannot guarantee that, because it
+//! sums floats.
 //!
 //! A snapshot taken during concurrent recording may include a duration in a bucket but not in the
 //! sum, or vice versa. The count is computed from the buckets, so it always matches them.
@@ -137,7 +140,8 @@ mod tests {
         assert_eq!(found.count, THREADS * TIMES);
         let below = THREADS * TIMES * (TIMES - 1) / 2;
         assert_eq!(found.sum_us, below + TIMES * (1 + 2 + 3));
-        // The first thread records 17 values from 0 to 16, and each later thread records one fewer.
+        // The first bucket holds the values 0 to 16. The first thread records all 17 of them, and
+        // each later thread records one fewer.
         assert_eq!(found.buckets[0], (16, 17 + 16 + 15 + 14));
     }
 }

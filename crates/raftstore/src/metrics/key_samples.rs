@@ -30,8 +30,8 @@ pub struct KeySample {
     pub key: Bytes,
     /// Whether the key was written rather than read.
     pub is_write: bool,
-    /// Whether this is the first key of its request. Counting only the samples with this flag
-    /// estimates the number of requests rather than keys.
+    /// Whether this is the first key of its request. To estimate the number of requests rather than
+    /// keys, count only the samples with this flag.
     pub is_first: bool,
 }
 
@@ -43,7 +43,7 @@ pub struct KeySamples {
 }
 
 impl KeySamples {
-    /// Counts the keys that a request reads or writes in a region, and samples some.
+    /// Counts the keys that a request reads or writes in a region, and samples some of them.
     pub(crate) fn note(&self, region: &Region, body: &RequestBody) {
         let count = match body {
             RequestBody::Read(command) => read_keys(command),
@@ -80,7 +80,8 @@ impl KeySamples {
         }
     }
 
-    /// Counts the keys of a transactional request, which the gate does not see, and samples some.
+    /// Counts the keys of a transactional request, and samples some of them. The gate cannot do
+    /// this, because it does not see these keys.
     pub fn note_transactional(&self, region: &Region, request_keys: &[Bytes], is_write: bool) {
         let first = self
             .keys

@@ -70,7 +70,7 @@ impl LastTicks {
         self.0.lock().insert(shard, at);
     }
 
-    /// Returns the time of the last tick on the shard that has gone longest without a tick.
+    /// Returns the oldest of the shards' last tick times.
     pub fn oldest(&self) -> Option<Duration> {
         self.0.lock().values().min().copied()
     }

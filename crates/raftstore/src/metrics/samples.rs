@@ -1,5 +1,5 @@
-//! Samples of individual calls, for diagnosing slow calls in one region. The histograms cannot do
-//! that, because they aggregate all regions.
+//! Samples of individual calls, for diagnosing slow calls in one region. The histograms are not
+//! suitable for this, because they aggregate all regions.
 //!
 //! One call in [`SAMPLED_EVERY`] is sampled, as is every call that takes [`SLOW`] or longer. The
 //! oldest samples are dropped first.
@@ -34,8 +34,8 @@ impl<T> Default for Samples<T> {
 }
 
 impl<T: Copy> Samples<T> {
-    /// Counts `count` finished calls, of which the longest took `slowest`. If a sample is due,
-    /// calls `sample`, which should return the region ID and the sample of the slowest call.
+    /// Counts `count` finished calls. `slowest` is the duration of the slowest of them. If a sample
+    /// is due, this function calls `sample`, which should return that call's region ID and sample.
     pub fn note(&self, count: u64, slowest: Duration, sample: impl FnOnce() -> (u64, T)) {
         let before = self.calls.fetch_add(count, Ordering::Relaxed);
         let is_due = (before + count) / SAMPLED_EVERY > before / SAMPLED_EVERY;

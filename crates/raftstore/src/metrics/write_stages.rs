@@ -1,19 +1,19 @@
 //! Latency of writes: a histogram for each stage on the leader.
 //!
-//! Each stage ends where the next one begins:
+//! Each stage ends where the next one begins. "Flush" below means `Shard::flush`.
 //!
 //! | stage | ends when |
 //! |---|---|
 //! | `inbox` | the shard dequeues the request (the stage starts at the gate) |
-//! | `propose` | the flush that proposes and sends the entry starts |
-//! | `commit` | the flush that finds the entry committed and locally synced starts |
+//! | `propose` | the shard starts the flush that proposes and sends the entry |
+//! | `commit` | the shard starts the flush that finds the entry committed and locally synced |
 //! | `apply_queue` | the apply shard starts the entry's batch |
 //! | `apply_write` | the batch has been executed and written to the data engine |
 //! | `reply` | the batch's responses have been delivered |
 //!
 //! `total` is the time from the start of `inbox` to the end of `reply`. All stages are recorded
 //! together when the response is delivered, so their counts are equal and their sums add up to
-//! `total`. A write that is refused, or whose client has stopped waiting, is not recorded.
+//! `total`. A write is not recorded if it is refused, or if its client has stopped waiting.
 //!
 //! Two more stages measure the log on both leaders and followers. `log_queue` is recorded once for
 //! each synced batch. `log_write` is recorded once for each write to the Raft engine, which
@@ -24,11 +24,12 @@
 //! | `log_queue` | the shard submits the batch | the log writer dequeues it |
 //! | `log_write` | the log writer starts gathering batches | they are written and synced |
 //!
-//! "Flush" means `Shard::flush`. A flush is timestamped when it begins, so the time that it takes
-//! counts towards the following stage.
+//! A flush is timestamped when it begins, so the time that it takes counts towards the following
+//! stage.
 //!
-//! The state machines never read a clock, and use the timestamps of their events instead. For the
-//! stages that end between two events, the runtime reads the clock once per batch.
+//! The state machines never read a clock, and use the timestamps of their events instead. Some
+//! stages end at a moment when no event occurs. To time those stages, the runtime reads the clock
+//! once per batch.
 
 use std::time::Duration;
 
@@ -78,7 +79,7 @@ pub struct WriteTimes {
 /// An executed write whose client is still waiting.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct ExecutedWrite {
-    /// When the write passed each stage up to its proposal.
+    /// The times at which the write passed each stage, up to and including its proposal.
     pub times: WriteTimes,
     /// When the write's entry was passed to the apply shard, by the driver's clock.
     pub committed: Duration,

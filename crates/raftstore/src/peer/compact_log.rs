@@ -9,15 +9,17 @@
 //!
 //! Policy:
 //! * Entries that every member has are removed once there are at least `log_gc_threshold` of them.
-//!   A leader whose log starts at an installed snapshot does not wait for the threshold, because
-//!   its followers may still hold the long log that was retained while it was recovering.
-//! * Once the log exceeds its entry or size limit, members that have been unresponsive for two
-//!   election timeouts are ignored. For a responsive but lagging follower, the log can grow to
-//!   twice the limits.
-//! * For a follower that recovers from a snapshot, the log after the snapshot is retained while the
-//!   snapshot is generated, sent and installed, and until the follower has caught up. If any part
-//!   were missing, the follower would immediately need another snapshot. This log may therefore
-//!   exceed the limits, provided that every store with a replica has space for it:
+//!   The threshold does not apply if the leader's log starts at an installed snapshot. Such a
+//!   leader has itself recovered from a snapshot, and its followers may still hold the long log
+//!   that was retained for that recovery.
+//! * Once the log exceeds its entry or size limit, the leader stops keeping entries for members
+//!   that have been unresponsive for two election timeouts. For a responsive but lagging follower,
+//!   the log can grow to twice the limits.
+//! * A follower that recovers from a snapshot needs all entries after that snapshot. If any were
+//!   missing, it would immediately need another snapshot. The leader therefore retains these
+//!   entries from the time when it starts generating the snapshot until the follower has caught up.
+//!   Such a log may exceed the normal limits, provided that every store with a replica has space
+//!   for it:
 //!   - On each store, all such logs together may use half of the free space above
 //!     `store.reserve-space`, up to [`HELD_LOG_BYTES_MAX`](crate::HELD_LOG_BYTES_MAX) (4 GiB). The
 //!     log that has been retained longest has priority (`held_logs`).
@@ -25,10 +27,10 @@
 //!     reports no limit runs an older version, which may fail to start if it has many log files.
 //!     For such a store, the log is capped at four times `log_gc_size_limit`.
 //!   - The log may have at most [`HELD_ENTRIES_MAX`] entries.
-//!   - A log that exceeds these limits is no longer retained at all, because a partial log would be
-//!     useless. The other rules then apply again.
-//!   - No log is retained for a snapshot or follower that has made no progress for a minute, or for
-//!     a snapshot that no follower needs any more (`recovery`).
+//!   - If the log exceeds these limits, no entries are retained for the recovery, because a partial
+//!     log would be useless. The first two rules of the policy then decide alone.
+//!   - Retention also ends if the snapshot or the follower has made no progress for a minute, or if
+//!     no follower needs the snapshot any more (`recovery`).
 //!
 //! Invariant: on every replica, the truncated index never exceeds the applied index. A CompactLog
 //! that does not advance the truncated index has no effect.
@@ -72,14 +74,14 @@ pub(crate) struct LogFacts {
     pub followers: Vec<FollowerLog>,
     /// Lowest index of any snapshot that is being generated or sent.
     pub snapshot: Option<u64>,
-    /// Maximum log size that every store with a replica can hold while the log is retained for
-    /// snapshots.
+    /// How large the log may grow while it is retained for snapshots. This is the smallest limit
+    /// among the stores of the region's replicas.
     pub capacity: u64,
 }
 
 impl LogFacts {
-    /// Returns the index up to which the log must be compacted so that it fits within its limits
-    /// multiplied by `times`, assuming that all entries have the same size.
+    /// Returns the index up to which the log must be compacted to fit within its limits. Both
+    /// limits are first multiplied by `times`. Assumes that all entries have the same size.
     fn horizon(&self, limits: &LogLimits, times: u64) -> u64 {
         let count = self.last.saturating_sub(self.truncated).max(1);
         let average = (self.bytes / count).max(1);
@@ -134,8 +136,9 @@ pub(crate) fn compact_to(limits: &LogLimits, facts: &LogFacts) -> Option<u64> {
     {
         target = target.min(facts.recovers_from().unwrap_or(u64::MAX));
     }
-    // Within the limits, require at least two entries. A compaction adds an entry of its own, so
-    // with a threshold of one, each compaction would trigger the next.
+    // While the log is within its limits, compact only if at least two entries can be removed. A
+    // compaction adds an entry of its own, so with a threshold of one, each compaction would
+    // trigger the next.
     let worth = match over || facts.starts_at_snapshot {
         true => 1,
         false => limits.threshold.max(2),
@@ -180,8 +183,8 @@ impl<E: Engine> Peer<E> {
         );
         if facts.recovers_from().is_some_and(|from| from < index) {
             // This compaction removes entries that a recovering follower needs. Reset the time at
-            // which retention started, so that this region has the lowest priority for disk space
-            // (`held_logs`).
+            // which retention started. Older retained logs have priority for disk space
+            // (`held_logs`), so this region then has the lowest priority.
             self.snapshots.since_ms = Some(context.now.wall_ms);
         }
         Some(CompactLogRequest {
@@ -197,7 +200,8 @@ impl<E: Engine> Peer<E> {
         let storage = self.raft.storage();
         let sends = &self.snapshots;
         let recovery_of = |id: &u64| sends.recoveries.get(id).filter(|r| !r.is_stalled(now));
-        // A follower whose next entry is compacted needs a snapshot, and has no use for the rest of the log.
+        // A follower whose next entry has been compacted needs a snapshot first, so it does not
+        // count as catching up from the log.
         let truncated = storage.truncated().index;
         let status = self.raft.status();
         let followers = status

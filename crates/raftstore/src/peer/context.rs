@@ -65,7 +65,7 @@ pub(crate) struct Outbox {
     pub log_sync: bool,
     /// Messages, by store, that are sent after `log` is synced.
     pub after_sync: BTreeMap<u64, Vec<RaftMessage>>,
-    /// Region ID and number of each Ready in `log` that must be synced.
+    /// The Readys whose records in `log` must be synced, as pairs of region ID and Ready number.
     pub logged: Vec<(u64, u64)>,
     pub apply: Vec<ApplyTask>,
     pub jobs: Vec<RegionJob>,

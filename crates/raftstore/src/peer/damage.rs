@@ -1,7 +1,7 @@
 //! A peer on a store whose data engine is damaged.
 //!
 //! * A peer of a withdrawn store ([`Containment`]) does not campaign and serves no follower reads.
-//!   While it is still the leader, it serves what it can read.
+//!   If the peer is still the leader, it keeps serving the data that it can read.
 //! * A peer *halts* when an entry needs a damaged file, because skipping the entry would make the
 //!   replicas diverge. It applies and serves nothing until it installs a snapshot or restarts. It
 //!   may still campaign, because it may be the only replica with a complete log. If elected, it
@@ -61,7 +61,8 @@ impl<E: Engine> Peer<E> {
         }
     }
 
-    /// Returns an error if damage prevents this peer from serving a correctly addressed request.
+    /// Returns an error if damage prevents this peer from serving a request. The request must
+    /// already have passed `check_address`.
     pub(crate) fn refusal_for_damage(&self, body: &RequestBody) -> Option<Error> {
         match self.leads() {
             true if matches!(body, RequestBody::TransferLeader { .. }) => None,
@@ -77,8 +78,8 @@ impl<E: Engine> Peer<E> {
         }
     }
 
-    /// If this peer is halted, fails the requests that wait for an entry to be applied, and offers
-    /// the leadership to each other voter in turn.
+    /// Runs on every tick of a halted peer. Fails the requests that wait for an entry to be
+    /// applied. A halted leader also tries to transfer its leadership to each other voter in turn.
     pub(crate) fn tick_halted(&mut self, context: &mut StepContext<'_>) {
         let (now, leads) = (context.now.monotonic, self.leads());
         let Some(halt) = &mut self.halt else {

@@ -94,8 +94,8 @@ impl<E: Engine> Peer<E> {
         self.parked.push_back(pending);
     }
 
-    /// Handles one tick: elections and heartbeats first, then expired requests and periodic work. Returns
-    /// whether there may be a Ready or something to propose.
+    /// Handles one tick: elections and heartbeats first, then expired requests and periodic work.
+    /// Returns whether the peer may have a Ready or something to propose.
     pub(crate) fn on_tick(&mut self, context: &mut StepContext<'_>, admitted: bool) -> bool {
         if admitted && !self.is_installing() {
             self.tick_raft(context);

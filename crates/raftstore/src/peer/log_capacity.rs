@@ -1,11 +1,11 @@
-//! Uses heartbeats to agree on the maximum size of a log that is retained for followers recovering
-//! from a snapshot.
+//! Negotiates how large a log may grow while it is retained for followers that recover from a
+//! snapshot. The negotiation uses heartbeats and their responses.
 //!
 //! 1. While a leader retains its log for a follower, its heartbeats ask how large the log may grow.
 //! 2. Each follower's store computes its limit (`held_logs`) and returns it in the heartbeat
 //!    response. Older versions return no limit.
 //! 3. The smallest limit applies, including the limit of the leader's own store.
-//! 4. The leader publishes the followers for which it retains the log in its `PeerView`.
+//! 4. In its `PeerView`, the leader publishes the followers for which it retains the log.
 //!
 //! See also: `held_logs` (a store's limits), `recovery` (recovering followers) and `compact_log`
 //! (the policy).
@@ -20,13 +20,13 @@ use crate::peer::Peer;
 use crate::peer::context::StepContext;
 use crate::peer::state::log_gc::LogCapacity;
 
-/// The log size limit that is assumed for a store that does not report its own, as a multiple of
-/// `log_gc_size_limit`.
+/// If a store reports no log size limit, its limit is assumed to be `log_gc_size_limit` times this
+/// number.
 const FALLBACK_LIMIT_FACTOR: u64 = 4;
 
 impl<E: Engine> Peer<E> {
-    /// Returns the maximum log size that every store with a replica can hold while the log is
-    /// retained for snapshots.
+    /// Returns how large the log may grow while it is retained for snapshots. This is the smallest
+    /// limit among this store and the stores of the responsive followers.
     pub(crate) fn log_capacity(&self, context: &StepContext<'_>) -> u64 {
         let Some(since_ms) = self.snapshots.since_ms else {
             return 0;
@@ -57,7 +57,7 @@ impl<E: Engine> Peer<E> {
 
     /// Handles the log size negotiation in an incoming message. A leader records that it has heard
     /// from the follower, along with any limit that the follower reported. A follower computes its
-    /// limit if the message is a heartbeat that requests the limit.
+    /// own limit when a heartbeat asks for it.
     pub(crate) fn note_log_capacity(
         &mut self,
         context: &StepContext<'_>,
@@ -111,8 +111,8 @@ impl<E: Engine> Peer<E> {
             let recovery = self.snapshots.recoveries.get(id);
             let since_index = match recovery.filter(|recovery| !recovery.is_stalled(now)) {
                 Some(recovery) => recovery.needs_from(),
-                // The snapshot that is being generated is for followers whose next entry has been
-                // compacted.
+                // This follower has no active recovery. If its next entry has been compacted, it
+                // will need the log after the snapshot that is being generated.
                 None => generating.filter(|_| progress.matched < facts.truncated)?,
             };
             let peer = find_peer(&self.region, *id).filter(|peer| peer.id != self.peer.id)?;

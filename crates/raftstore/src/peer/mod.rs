@@ -4,9 +4,9 @@
 //! leader, queued writes, proposals, reads and a leader transfer.
 //!
 //! This file defines the peer, using the types in `state/`. Each operation has its own file of
-//! [`Peer`] methods: `peer/` contains the operations of a single replica, and `region/` and
-//! `admin/` those that change the region. In all of them, a flush means `Shard::flush`, which runs
-//! after each batch of events and is unrelated to engine flushes.
+//! [`Peer`] methods. `peer/` contains the operations of a single replica, and `region/` and
+//! `admin/` contain the operations that change the region. In all these files, a flush means
+//! `Shard::flush`, which runs after each batch of events and is unrelated to engine flushes.
 //!
 //! Invariants:
 //! * Every request is in exactly one queue, or its reply is in the outbox.
@@ -74,8 +74,9 @@ pub struct Peer<E: Engine> {
     /// Whether the peer has handled an event since the last `Shard::flush`.
     pub(crate) touched: bool,
     pub(crate) region: Arc<Region>,
-    /// The regions that the last split created, as they were at that time. If a client still sends
-    /// this peer a key of one of those regions, the error lists the regions.
+    /// The regions that were created by this region's last split, as they were right after the
+    /// split. They are listed in the `EpochNotMatch` error that a client with an outdated epoch
+    /// receives.
     pub(crate) split_off: Arc<[Region]>,
     pub(crate) peer: metapb::Peer,
     pub(crate) raft: RawNode<PeerStorage<E>>,
@@ -86,7 +87,7 @@ pub struct Peer<E: Engine> {
     pub(crate) leader: u64,
     pub(crate) committed: u64,
     pub(crate) apply_state: RaftApplyState,
-    /// Encoded size of the entries above the applied index, up to `applying_index`.
+    /// Encoded size of the entries that have been passed to the apply shard but not applied yet.
     pub(crate) apply_backlog_bytes: usize,
     /// Index of the last entry that was passed to the apply shard.
     pub(crate) applying_index: u64,
@@ -102,7 +103,7 @@ pub struct Peer<E: Engine> {
     pub(crate) unsynced: VecDeque<UnsyncedReady>,
     /// Writes that are not proposed yet.
     pub(crate) writes: WriteQueue,
-    /// Writes that are proposed and not applied, and their recent rate.
+    /// Tracks the writes that are proposed but not applied yet, and the recent write throughput.
     pub(crate) window: WriteWindow,
     /// Proposals made since the last Ready. Their terms are unknown until their entries appear in
     /// the next Ready.
@@ -120,7 +121,8 @@ pub struct Peer<E: Engine> {
     pub(crate) admin: AdminQueue,
     /// The merge state. Set while the region is a target that expects a source, or a frozen source.
     pub(crate) merge: Option<Box<Merging>>,
-    /// For a peer that waits for its first snapshot: the range in the message that created it.
+    /// If this peer is waiting for its first snapshot, the key range that was given in the Raft
+    /// message that created the peer.
     pub(crate) expected_range: Option<Box<(Bytes, Bytes)>>,
     /// Store IDs of peers that are not in the region's peer list, so that this peer can still send
     /// them messages.
@@ -139,8 +141,9 @@ pub struct Peer<E: Engine> {
     /// Start of the current wait for a leader: the time when this peer last heard from a leader, or
     /// last asked whether it is still a member.
     pub(crate) leader_contact_at: Option<Duration>,
-    /// Total length of the earlier waits for a leader. When it reaches `peer_stale_time`, this peer
-    /// asks the other members whether it is still a member, and resets the total.
+    /// Total length of the completed waits since this peer last heard from a leader. When the total
+    /// reaches `peer_stale_time`, the peer asks the other members whether it is still a member, and
+    /// resets the total.
     pub(crate) leaderless_for: Duration,
     /// Whether the shard will start destroying this peer in its next flush.
     pub(crate) destroy_scheduled: bool,
@@ -181,8 +184,8 @@ impl<E: Engine> Peer<E> {
         let apply_state = *storage.apply_state();
         let hard_state = *storage.hard_state();
         // A replica with the bootstrap state, or with no state, has never voted or acknowledged a
-        // leader. No lease can depend on this replica, so it does not have to wait for an election
-        // timeout after startup before it votes or campaigns.
+        // leader. No lease can therefore depend on it, and it may vote or campaign right after
+        // startup, without waiting for an election timeout.
         let never_led = hard_state.term == BOOTSTRAP_TERM && hard_state.vote == 0;
         let fresh = never_led || hard_state == HardState::default();
         let install = storage
@@ -292,8 +295,7 @@ impl<E: Engine> Peer<E> {
         find_peer(&self.region, self.leader)
     }
 
-    /// Adds to the metrics the amount by which the Raft core's counters have grown since the last
-    /// call.
+    /// Updates the metrics with the growth of the Raft core's counters since the last call.
     pub(crate) fn note_counts(&mut self, metrics: &StoreMetrics) {
         let counts = self.raft.counts();
         let before = std::mem::replace(&mut self.counted, counts);
@@ -338,7 +340,7 @@ impl<E: Engine> Peer<E> {
 }
 
 /// Removes and fails the requests that were cancelled, have passed their deadline, or have waited
-/// for `park_time`. Those that waited for `park_time` receive `error`.
+/// for `park_time`. A request that has waited for `park_time` fails with `error`.
 pub(crate) fn refuse_expired(
     queue: &mut VecDeque<PendingRequest>,
     context: &mut StepContext<'_>,

@@ -1,5 +1,5 @@
-//! Applies a membership change. A replica that is itself removed writes its tombstone instead of
-//! the changed region, and ignores later entries.
+//! Applies a membership change. If the change removes this replica, the replica writes its
+//! tombstone instead of the changed region, and ignores later entries.
 
 use std::sync::Arc;
 

@@ -1,18 +1,18 @@
 //! Membership changes of a region.
 //!
 //! 1. The gate validates the request. It then waits in the admin queue (`admin::queue`).
-//! 2. The leader computes the resulting region (`region`), and refuses a change that is invalid or
-//!    would make the region unavailable. Otherwise it proposes a conf change entry, whose context
-//!    is the admin command with the epoch and clock.
+//! 2. The leader computes the resulting region (`region`). It refuses a change that is invalid or
+//!    would make the region unavailable. Otherwise it proposes a conf change entry. The entry's
+//!    context holds the admin command, the epoch and the leader's time.
 //! 3. Every replica checks the epoch's `conf_ver` and `version`, and computes the same region
 //!    (`apply`). The RegionLocalState is added to the write batch, which is not synced (rule
 //!    `commit-before-change`). A removed replica writes its tombstone instead.
 //! 4. The Raft core receives the new membership, and only then the applied index. The store FSM
 //!    updates `LocalRegions`, and the scheduler receives a report. A removed peer is destroyed
 //!    (`destroy`).
-//! 5. Once a joint membership is applied and no other change is pending, the leader proposes the
-//!    conf change that exits the joint membership, and retries on every tick. A new or restarted
-//!    leader does the same.
+//! 5. If the change has entered a joint membership, the leader proposes a second conf change to
+//!    exit it, once no other change is pending. The leader retries this proposal on every tick. A
+//!    new or restarted leader also proposes the exit if it finds the region in a joint membership.
 //!
 //! Invariants:
 //! * A region has at most one unapplied change.
@@ -20,8 +20,8 @@
 //! * A leader does not remove itself in one step. A joint change may demote it to a learner: it
 //!   stays leader until the region leaves the joint membership, and then steps down.
 //!
-//! A new member always needs a snapshot, even if the log has never been compacted, because the log
-//! starts at the bootstrap index and no entry contains the initial membership.
+//! A new member always needs a snapshot, even if the log has never been compacted. The reason is
+//! that the log starts at the bootstrap index, and no entry contains the initial membership.
 //!
 //! See `strata-raft` for quorums and how they change.
 

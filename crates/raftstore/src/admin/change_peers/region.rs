@@ -1,11 +1,12 @@
 //! Computes the region after a membership change. The proposing leader and every replica use the
 //! same pure function.
 //!
-//! A single change takes one step. Multiple changes enter a joint membership: a new voter becomes
-//! an `IncomingVoter`, a demoted voter becomes a `DemotingVoter`, and entries need both majorities
-//! until the region leaves the joint membership. `conf_ver` increases by the number of changes.
-//! When the region leaves the joint membership, `conf_ver` increases again, by the number of peers
-//! whose role changes, as in TiKV.
+//! A single change takes one step. Multiple changes enter a joint membership, in which a new voter
+//! is an `IncomingVoter` and a demoted voter is a `DemotingVoter`. Until the region leaves the
+//! joint membership, entries need a majority of both the old and the new voters.
+//!
+//! As in TiKV, `conf_ver` increases by the number of changes. When the region leaves the joint
+//! membership, `conf_ver` increases again, by the number of peers whose role changes.
 //!
 //! Invariants:
 //! * The roles determine the membership, so a replica that starts from the stored region has the
@@ -64,9 +65,9 @@ pub(crate) fn change_region(
         apply_change(&mut next, change, joint)?;
     }
     if joint && !is_joint(&next) {
-        // Refuse a joint change that affects only learners. The region records a joint membership
-        // only in its voters' roles, so it would not show that the Raft core has entered a joint
-        // membership.
+        // Refuse a joint change that affects only learners. The Raft core would enter a joint
+        // membership, but the region could not record that, because only the roles of its voters
+        // mark a membership as joint.
         return Err(PeerChangeError::OnlyLearners);
     }
     let votes = |peer: &Peer| matches!(peer.role(), PeerRole::Voter | PeerRole::IncomingVoter);

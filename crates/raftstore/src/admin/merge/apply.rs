@@ -19,7 +19,7 @@ use crate::message::apply::{MergeApplied, RegionChange};
 use crate::request::RegionResponse;
 
 impl<E: Engine> ApplyBatch<'_, E> {
-    /// Applies a step of a merge. The inner error means that the step was refused.
+    /// Applies a step of a merge. Returns `Ok(Err(_))` if the step is refused.
     pub(crate) fn apply_merge(
         &mut self,
         peer: &mut ApplyPeer,
@@ -97,9 +97,9 @@ impl<E: Engine> ApplyBatch<'_, E> {
             peer.state.region_clock_ms = peer.state.region_clock_ms.max(command.source_clock_ms);
         }
         if !planted!(SessionsSurviveMerge) {
-            // Delete the target's sessions. A split copies each session to both regions, so the
-            // target's copy is outdated if the session has since been used in the source. The
-            // source's sessions are deleted when the source is destroyed.
+            // Delete the target's sessions, because they may be outdated. A split copies each
+            // session to both regions, and a client's later writes may have updated only the
+            // source's copy. The source's sessions are deleted when the source is destroyed.
             peer.sessions.clear(peer.region.id, &mut self.overlay);
         }
         Ok(())

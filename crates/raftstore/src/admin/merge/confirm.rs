@@ -1,5 +1,5 @@
-//! Confirmations, by which every replica of a frozen source agrees to the seal (rule
-//! `frozen-before-confirm`).
+//! Before the frozen source of a merge is sealed, each of its replicas must confirm that it is
+//! ready (rule `frozen-before-confirm`).
 //!
 //! 1. A frozen peer, which no longer serves reads, passes a job to the log GC worker.
 //! 2. The worker checks in the data engine that the source is frozen and that the target expects
@@ -8,7 +8,7 @@
 //! 3. From then on, a follower confirms the merge attempt by including it in its heartbeat
 //!    responses.
 //!
-//! A confirmation stays true until the source thaws, which ends the attempt.
+//! A confirmation stays valid until the source thaws, which ends the attempt.
 
 use bytes::Bytes;
 use prost::Message as _;
@@ -23,7 +23,7 @@ use crate::peer::Peer;
 use crate::peer::context::StepContext;
 
 /// A replica's confirmation of a merge attempt, sent in the `extra_ctx` of a heartbeat response.
-/// `LogCapacity` is encoded in the same bytes, and uses the lower protobuf tags.
+/// The same `extra_ctx` also carries `LogCapacity`, which uses the protobuf tags below 3.
 #[derive(Clone, Copy, PartialEq, prost::Message)]
 struct Confirmation {
     #[prost(message, optional, tag = "3")]
@@ -42,8 +42,8 @@ pub(crate) fn may_confirm(kv: &impl ReadView, attempt: &MergeAttempt) -> Result<
 }
 
 impl<E: Engine> Peer<E> {
-    /// If this peer is frozen and has not confirmed the merge attempt yet, asks the log GC worker
-    /// to check that it may confirm.
+    /// Asks the log GC worker to check whether this peer may confirm the merge attempt. Does
+    /// nothing unless the peer is frozen and has not confirmed yet.
     pub(super) fn maybe_confirm(&mut self, context: &mut StepContext<'_>) {
         if let Some(merge) = &mut self.merge
             && let Some(attempt) = merge.status.frozen

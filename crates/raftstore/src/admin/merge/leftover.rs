@@ -1,11 +1,13 @@
-//! Removes a source replica that is left over after a merge. This happens if the target's replica
-//! has been removed from the store. It also happens if the target's replica catches up from a
-//! snapshot that no longer covers the source's range, because the merged region has split again.
+//! Removes a source replica that is left over after a merge. A replica is left over in two cases:
 //!
-//! A region supersedes the source if it has a higher version and contains the source's last key.
-//! Any such region proves that the merge has happened. The scheduler looks for such a region in its
-//! directory when the leftover peer asks. The store FSM checks whether a message that it holds back
-//! comes from such a region.
+//! * The target's replica has been removed from the store.
+//! * The merged region has split again, and the target's replica then catches up from a snapshot
+//!   that no longer covers the source's range.
+//!
+//! A region *supersedes* the source if it has a higher version and contains the source's last key.
+//! Any such region proves that the merge has happened. The scheduler searches its directory for
+//! such a region when the leftover peer asks whether it was absorbed. The store FSM also checks
+//! whether a held-back Raft message comes from such a region.
 
 use strata_planted::planted;
 use strata_proto::metapb::{Peer as PeerMeta, Region};
@@ -62,8 +64,8 @@ pub(crate) fn superseded_by(
 }
 
 impl<E: Engine> Peer<E> {
-    /// Destroys this peer because its region was absorbed, unless the target on this store is
-    /// responsible for that (rule `source-goes-with-target`).
+    /// Handles the notice that this peer's region was absorbed. Destroys the peer, unless the
+    /// target on this store will remove it as part of the merge (rule `source-goes-with-target`).
     pub(crate) fn on_merged_away(&mut self, context: &mut StepContext<'_>) {
         if let Some(attempt) = self.merge_status().frozen {
             // Read from the data engine, because the target peer's in-memory state may be ahead of

@@ -2,29 +2,31 @@
 //! their voters on the same stores and have no learners, so no data moves. The target keeps serving
 //! throughout.
 //!
-//! The source's epoch and the target's version identify an attempt. Each step is an entry that the
-//! Raft core treats like a conf change. The leader validates the step against its store's replica
-//! of the other region (`propose`). Every replica checks the step again against the state that its
-//! own log has produced (`apply`).
+//! A merge *attempt* is identified by the source's epoch and the target's version. Each step of an
+//! attempt is a log entry, which the Raft core treats like a conf change. The leader validates the
+//! step against its store's replica of the other region (`propose`). When a replica applies the
+//! step, it checks the step again, against its own region's state (`apply`).
 //!
-//! | step | log | effect |
+//! | step | applied by | effect on that region |
 //! |---|---|---|
 //! | `Expect` | target | refuses splits and membership changes |
-//! | `Freeze` | source | stops serving, stops its clock, and refuses all but the next two steps |
-//! | `Seal` | source | the point of no return, once every replica has confirmed (`confirm`) |
+//! | `Freeze` | source | stops serving, stops its clock, and accepts only `Seal` or `Thaw` |
+//! | `Seal` | source | can no longer thaw; proposed once every replica has confirmed (`confirm`) |
 //! | `Thaw` | source | unless sealed, raises `conf_ver`, which ends the attempt permanently |
-//! | `Absorb` | target | takes over the range of the sealed source, and writes its tombstone |
+//! | `Absorb` | target | takes over the sealed source's range, and writes the source's tombstone |
 //! | `Release` | target | stops expecting a source that has ended the attempt |
 //!
-//! The scheduler requests all steps but `Seal`, possibly late or twice. The source's leader
-//! proposes `Seal` once all replicas have confirmed. It proposes `Thaw` if the confirmations do not
-//! arrive in time. A newly elected leader does not wait for them. The target's leader proposes
-//! `Absorb` when the source on its store is sealed. A store that misses `Absorb` receives a
-//! snapshot of the target instead, or finds out that the source is gone (`leftover`).
+//! The scheduler requests every step except `Seal`. Its requests may arrive late or twice. The
+//! source's leader proposes `Seal` once all replicas have confirmed, or `Thaw` if the confirmations
+//! do not arrive in time. A newly elected leader proposes `Thaw` without waiting for confirmations.
+//! The target's leader proposes `Absorb` when the source on its store is sealed. A store that
+//! misses `Absorb` receives a snapshot of the target instead, or finds out that the source is gone
+//! (`leftover`).
 //!
 //! Invariants:
-//! * If the source is sealed, each of its replicas is durably frozen or destroyed, and the target
-//!   on the same store durably expects it or has absorbed it (rule `frozen-before-confirm`).
+//! * If the source is sealed, each of its replicas is durably frozen or destroyed. On each of their
+//!   stores, the target durably expects the source or has absorbed it (rule
+//!   `frozen-before-confirm`).
 //! * While a store's target can still apply `Absorb`, the store keeps the source. The source's
 //!   tombstone is in the batch that widens the target (rule `source-goes-with-target`). So `Absorb`
 //!   never waits for another region, not even in a replay.

@@ -15,8 +15,8 @@ use crate::peer::context::StepContext;
 use crate::peer::state::merge::Merging;
 use crate::shard::Shard;
 
-/// How long a frozen source waits for confirmations. The actual wait is at least two election
-/// timeouts.
+/// How long a frozen source waits for confirmations. If two election timeouts are longer than this,
+/// it waits for two election timeouts instead.
 const FREEZE_TIME: Duration = Duration::from_secs(1);
 /// Maximum interval at which a frozen peer asks the scheduler whether its region was absorbed.
 const ASK_INTERVAL: Duration = Duration::from_secs(5);
@@ -74,7 +74,8 @@ impl<E: Engine> Peer<E> {
         }
     }
 
-    /// Passes this peer's region to the store FSM, with the source that it has absorbed, if any.
+    /// Passes this peer's region to the store FSM. `absorbed` is the ID of the merge source, if the
+    /// region has just absorbed one.
     pub(crate) fn announce_region(&mut self, context: &mut StepContext<'_>, absorbed: Option<u64>) {
         let (region, peer) = (self.region.clone(), self.peer);
         context.out.store.push(match absorbed {
@@ -141,8 +142,8 @@ impl<E: Engine> Peer<E> {
 }
 
 impl<E: Engine> Shard<E> {
-    /// Handles a merge step whose peer is already being destroyed, because the step was applied
-    /// just before the peer's tombstone was written.
+    /// Handles an applied merge step for a peer that is already being destroyed. This happens if
+    /// the step was applied just before the peer's tombstone was written.
     pub(crate) fn on_merge_of_destroyed(&mut self, step: MergeApplied) {
         let (region, Some(source_id)) = (step.region, step.absorbed) else {
             return;

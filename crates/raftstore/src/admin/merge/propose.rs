@@ -1,4 +1,5 @@
-//! The leader's side of a merge: validates requested steps, and proposes its own.
+//! The leader's side of a merge. The leader validates the steps that the scheduler requests, and
+//! also proposes some steps on its own initiative.
 
 use strata_planted::planted;
 use strata_proto::metapb::Region;
@@ -75,8 +76,9 @@ impl<E: Engine> Peer<E> {
         let is_current = is_allowed(step, &attempt, &self.region, &self.merge_status());
         require(is_current, "the step does not fit the region's state")?;
         if step == Step::Freeze && self.lagging_stores().next().is_some() {
-            // `Freeze` waits for lagging followers, and blocks writes while it waits. So refuse it
-            // unless every lagging follower's store responds, and the follower can catch up.
+            // `Freeze` waits for lagging followers, and writes are blocked while it waits. A
+            // follower cannot catch up if its store does not respond, so refuse `Freeze` in that
+            // case.
             let are_running = (self.lagging_stores()).all(|id| context.liveness.is_on_time(id));
             require(are_running, "a lagging follower's store does not respond")?;
             return Ok(None);
@@ -121,8 +123,8 @@ impl<E: Engine> Peer<E> {
     }
 
     /// Returns the stores of the followers that lack committed entries. `Freeze` waits for these
-    /// followers, because a frozen region generates no snapshots. A follower that needed a snapshot
-    /// could then not help to commit `Thaw`.
+    /// followers to catch up, because a frozen region generates no snapshots. A follower that
+    /// needed a snapshot after the freeze could not help to commit `Thaw`.
     fn lagging_stores(&self) -> impl Iterator<Item = u64> {
         let commit = self.raft.status().hard_state.commit;
         let lagging = (self.raft.followers()).filter(move |(_, one)| one.matched < commit);
@@ -138,8 +140,8 @@ impl<E: Engine> Peer<E> {
             .map_err(|_| refused(self.region.id, "the other region's record is unreadable"))
     }
 
-    /// Proposes the next step if this leader can decide it. Proposing fails while an earlier step
-    /// is unapplied, and the next tick retries.
+    /// Proposes `Seal`, `Thaw` or `Absorb` if one is due. These steps need no request from the
+    /// scheduler. Proposing fails while an earlier step is unapplied, and the next tick retries.
     pub(in crate::admin) fn propose_merge_step(&mut self, context: &StepContext<'_>) {
         let Some(merge) = &mut self.merge else {
             return;

@@ -32,7 +32,7 @@ use crate::request::RegionResponse;
 const COPIED_SESSIONS_MAX: usize = 16 * 4096;
 
 impl<E: Engine> ApplyBatch<'_, E> {
-    /// Applies a split. The inner error means that the split was refused.
+    /// Applies a split. Returns `Ok(Err(_))` if the split is refused.
     pub(crate) fn apply_split(
         &mut self,
         peer: &mut ApplyPeer,
@@ -86,9 +86,9 @@ impl<E: Engine> ApplyBatch<'_, E> {
             .transpose()
             .map_err(ReadError::from)?;
         if let Some(found) = found {
-            // The only record that the new region can already have is a tombstone. That happens if,
-            // before the old region arrived on this store, one message created the new region's
-            // peer and a later message destroyed it.
+            // If the new region already has a record, that record must be a tombstone. This happens
+            // if a Raft message created the new region's peer, and a later message destroyed that
+            // peer, both before the old region arrived on this store.
             assert_eq!(
                 found.state(),
                 PeerState::Tombstone,

@@ -7,8 +7,8 @@
 //!
 //! If the region is too large, the result contains split keys, and the leader requests a split from
 //! the driver, which allocates the new IDs from region 1. If the region has not been split within
-//! [`SPLIT_TIME`], it is measured again. If the search for split keys was abandoned, the region is
-//! also measured again after a delay.
+//! [`SPLIT_TIME`], the leader measures it again. The leader also repeats the measurement, after a
+//! delay, if the region worker abandoned the search for split keys.
 
 use std::time::Duration;
 
@@ -22,7 +22,8 @@ use crate::options::StoreOptions;
 use crate::peer::Peer;
 use crate::peer::context::StepContext;
 
-/// A region is measured again once the bytes written reach its size limit divided by this number.
+/// A region is measured again once the bytes written since its last measurement reach
+/// `region_split_bytes / PARTS`.
 const PARTS: u64 = 16;
 /// How long a requested split may take.
 const SPLIT_TIME: Duration = Duration::from_secs(10);

@@ -11,17 +11,17 @@
 //! 3. Every replica checks the epoch's `conf_ver` and `version`, and writes the records of all
 //!    resulting regions in one batch (`apply`), which is not synced (rule
 //!    `commit-before-change`).
-//! 4. The old region's peer adopts and publishes its smaller range, so that it stops serving the
-//!    split-off keys before a new region can write them (`old`). The store FSM then adds all parts
-//!    to `LocalRegions` in one change, and tells the shards to create the new peers (`new`).
-//! 5. The new peer on the old leader's store campaigns immediately, and the others after an
-//!    election timeout.
+//! 4. The old region's peer adopts and publishes its smaller range (`old`). It therefore stops
+//!    serving the split-off keys before a new region can write them. The store FSM then adds all
+//!    parts to `LocalRegions` in one change, and tells the shards to create the new peers (`new`).
+//! 5. The new peer on the old leader's store campaigns immediately. The new peers on other stores
+//!    wait for an election timeout first.
 //! 6. The old leader reports all parts together, so that the scheduler never sees a gap.
 //!
 //! Invariants:
-//! * While a region covers a range, through its record or a snapshot that it is about to install,
-//!   no other peer is created in that range (`region::create`, `snapshot::reservation`). So a new
-//!   region has no peer on this store before the split is applied.
+//! * A store creates no peer in a range that another region covers, either through its record or
+//!   through a snapshot that it is about to install (`region::create`, `snapshot::reservation`). So
+//!   a new region has no peer on this store before the split is applied.
 //! * A snapshot is installed only after all earlier entries are applied. Otherwise one of those
 //!   entries might be a split, and the installation might clear the range of a region that the
 //!   split has created (`snapshot::install`).

@@ -37,8 +37,8 @@ impl<E: Engine> Peer<E> {
         });
         if leads {
             self.report_if_leader(context);
-            // The new regions have no leader yet. Have the scheduler send clients to this store,
-            // which is about to lead them.
+            // The new regions have no leader yet, but this store is about to lead them. Report it
+            // as their leader, so that the scheduler sends clients here.
             let reports = split
                 .created
                 .iter()

@@ -1,9 +1,9 @@
 //! Computes the regions after a split. The proposing leader and every replica use the same pure
 //! function.
 //!
-//! The part that starts at the last split key keeps the region's ID and peers, because that is
-//! where new keys go if they are written in ascending order. All other parts are new regions, each
-//! with a new peer on every store of the old region.
+//! The rightmost part keeps the region's ID and peers, because keys that are written in ascending
+//! order go to that part. All other parts are new regions, each with a new peer on every store of
+//! the old region.
 //!
 //! Invariants:
 //! * The parts cover exactly the region's range, and do not overlap.

@@ -1,10 +1,10 @@
 //! Measures a region, and finds split keys if it is too large.
 //!
-//! Sizes are engine estimates, which require no data reads but include deleted data until it is
-//! compacted. A region that looks too large is therefore measured again, counting only the key
-//! ranges that still hold data ([`live_spans`]). That second measurement determines whether and
-//! where the region is split. A region without any live key is reported with size 0, so that it can
-//! be merged without waiting for a compaction.
+//! Sizes are engine estimates. An estimate requires no data reads, but includes deleted data that
+//! has not been compacted yet. A region that looks too large is therefore measured again, counting
+//! only the key ranges that still hold data ([`live_spans`]). That second measurement determines
+//! whether and where the region is split. A region without any live key is reported with size 0, so
+//! that it can be merged without waiting for a compaction.
 //!
 //! Split keys are memcomparable-encoded where possible, because transactional clients decode region
 //! boundaries. If two adjacent raw keys share their first eight bytes, no encoded key lies between
@@ -21,8 +21,8 @@ use crate::message::split::Measured;
 /// Target size of each part of a split, as a percentage of the region size limit. It is below the
 /// limit, so that the parts do not need another split soon.
 const PART_PERCENT: u64 = 75;
-/// No part is smaller than the target size divided by this number. A tiny region would only be
-/// merged again.
+/// The smallest allowed part is the target size divided by this number. A smaller region would only
+/// be merged again.
 const SMALLEST_PART: u64 = 4;
 /// Number of key spans that are measured for each part. More spans make the parts more even.
 const SPANS_PER_PART: u64 = 16;
@@ -54,7 +54,7 @@ pub(crate) fn measure<E: Engine>(
     Ok(measured)
 }
 
-/// Returns the number of parts for a region that is larger than `bytes_max`.
+/// Returns how many parts to split a region into, given that it is larger than `bytes_max`.
 fn parts(bytes: u64, bytes_max: u64) -> u64 {
     let part = (bytes_max * PART_PERCENT / 100).max(1);
     bytes.div_ceil(part).clamp(2, MAX_SPLIT_KEYS as u64 + 1)
@@ -86,7 +86,7 @@ fn find_split_keys(spans: &[LiveSpan], bytes_max: u64) -> Vec<Bytes> {
     split_keys
 }
 
-/// Returns whether a range certainly has no live key.
+/// Returns true only if the range is known to have no live key.
 fn is_empty<E: Engine>(kv: &E, start: &[u8], end: &[u8]) -> bool {
     let first = |cf| kv.nearest_key(cf, (start, end), Direction::Forward, DELETED_MAX);
     (Cf::DATA.into_iter()).all(|cf| matches!(first(cf), Ok(None)))

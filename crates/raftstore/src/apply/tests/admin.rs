@@ -15,7 +15,7 @@ const COMMANDS: [AdminCmdType; 3] = [
     AdminCmdType::ChangePeerV2,
 ];
 
-/// Applies a valid command with the given epoch to a region whose epoch is (1, 3).
+/// Applies a valid command with the given epoch to a region with `conf_ver` 1 and `version` 3.
 fn apply_admin(
     cmd_type: AdminCmdType,
     (conf_ver, version): (u64, u64),

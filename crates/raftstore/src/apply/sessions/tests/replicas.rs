@@ -1,5 +1,5 @@
-//! The session table is the same on every replica after restarts and snapshots, and corruption is
-//! detected.
+//! Tests that the session table is the same on every replica after restarts and snapshots, and that
+//! a corrupt session record is detected.
 
 use super::*;
 
