@@ -2,14 +2,15 @@
 //!
 //! * Tasks: each Raft shard is a task on the network runtime (see `shard_task`).
 //! * Threads: there is one log writer per Raft shard, one thread per apply shard, and several
-//!   reader pools. A write passes from the caller to the shard, the log writer and back to the
-//!   shard, whose task applies small batches and replies. A lease read stays on the caller's thread
-//!   if it is small and needs no disk access.
+//!   reader pools. A write passes from the caller to the shard, then to the log writer, and back to
+//!   the shard. If the batch is small, the shard's task then applies it and sends the replies. A
+//!   lease read stays on the caller's thread if it is small and needs no disk access.
 //! * Queues: a shard's inbox is bounded for external input, which is refused or dropped when the
 //!   inbox is full. Queues between threads need no bound, because each shard limits how many
 //!   batches it has outstanding. Sending therefore never blocks.
-//! * Time: each event is timestamped after it is received. Leases rely on this: a follower's
-//!   promise not to vote must not start before the leader sent the message that caused it.
+//! * Time: each event is timestamped after it is received. Leases rely on this. A leader's message
+//!   makes a follower withhold its vote for a period, and that period must not start before the
+//!   leader sent the message.
 //! * Failure: a failed write, a broken invariant or a panic in any thread or task stops the process
 //!   with a one-line message (rule `failed-write-ends-the-process`).
 //!
@@ -64,9 +65,9 @@ pub trait Transport: Send + Sync + 'static {
     /// messages are dropped and counted. Raft resends lost messages.
     fn send(&self, to_store_id: u64, messages: Vec<RaftMessage>);
 
-    /// Queues a snapshot for a store. `message` contains its metadata, and the snapshot manager has
-    /// its files. Never blocks. The transport must call [`StoreApi::report_snapshot`] exactly once
-    /// for it, even if the queue is full or the files are gone.
+    /// Queues a snapshot for a store. `message` contains the snapshot's metadata, and the snapshot
+    /// manager has the files. Never blocks. The transport must call [`StoreApi::report_snapshot`]
+    /// exactly once per snapshot, even if the queue is full or the files are gone.
     fn send_snapshot(&self, to_store_id: u64, message: RaftMessage);
 }
 
@@ -76,9 +77,9 @@ pub trait ReportSink: Send + Sync + 'static {
     /// `report_interval`. Never blocks.
     fn report(&self, reports: Vec<pdpb::RegionHeartbeatRequest>);
 
-    /// Requests a [`RequestBody::Split`](crate::RequestBody::Split), with newly allocated IDs, for
-    /// a region that this store leads and that has grown too large. The request is repeated if no
-    /// split follows. Never blocks.
+    /// Reports that a region led by this store has grown too large. The sink should allocate new
+    /// IDs and submit a [`RequestBody::Split`](crate::RequestBody::Split). The call is repeated if
+    /// no split follows. Never blocks.
     fn request_split(&self, split: SplitProposal);
 }
 
@@ -139,9 +140,10 @@ pub struct Dependencies {
     /// The store's logger.
     pub logger: Logger,
     /// The network runtime, which runs the Raft shards as tasks and provides their timers. It must
-    /// outlive the store. Do not call [`Store::shutdown`] on the runtime's last free thread,
-    /// because it waits for the shards. The same applies to [`Store::start`], which waits for them
-    /// if it fails.
+    /// outlive the store.
+    ///
+    /// Do not call [`Store::shutdown`] or [`Store::start`] on the runtime's last free thread.
+    /// Shutdown blocks until the shards have stopped, and so does a start that fails.
     pub runtime: Handle,
 }
 
@@ -191,9 +193,9 @@ impl Store {
 
 /// The interface of a running store, independent of its engine type.
 pub trait StoreApi: Send + Sync {
-    /// Executes a request. `reply` is called exactly once, on any thread, possibly on this thread
-    /// before the call returns. It must not block. Dropping the token cancels the request if it has
-    /// not been proposed yet.
+    /// Executes a request. `reply` must not block. It is called exactly once, on any thread,
+    /// possibly on this thread before `execute` returns. Dropping the token cancels the request if
+    /// it has not been proposed yet.
     fn execute(&self, request: Request, reply: ReplyFn) -> RequestToken;
 
     /// Runs a job on the reader pool for the given class.
@@ -212,8 +214,8 @@ pub trait StoreApi: Send + Sync {
     fn wall_ms(&self) -> u64;
 
     /// Delivers Raft messages from the network. Never blocks: messages are dropped if the inbox is
-    /// full. A snapshot message may be delivered only once its files have been fully received. If
-    /// it is dropped, the leader resends it.
+    /// full. A snapshot message may be delivered only once its files have been fully received. If a
+    /// snapshot message is dropped, the leader resends it.
     fn deliver(&self, messages: Vec<RaftMessage>);
 
     /// Reports to all peers that messages to a store could not be delivered.
@@ -254,8 +256,8 @@ pub trait StoreApi: Send + Sync {
     /// Immediately reports every region that this store leads, in one batch per shard.
     fn report_all_regions(&self);
 
-    /// Admits the store to its cluster, or bars it. Until it is admitted, the store drops all
-    /// incoming and outgoing Raft messages, and its peers do not tick.
+    /// Sets whether the store is admitted to its cluster. While the store is not admitted, it drops
+    /// all incoming and outgoing Raft messages, and its peers do not tick.
     fn set_admitted(&self, admitted: bool);
 
     /// Tells this store which stores are running. Its sleeping regions rely on that information.
@@ -296,10 +298,12 @@ pub trait StoreApi: Send + Sync {
     /// Returns how far each engine's flushes and compactions lag behind its writes.
     fn pressure(&self) -> Engines<EnginePressure>;
 
-    /// Sets the wall clock of the majority of stores, as an offset from this store's monotonic
-    /// clock, or `None` if it is unknown. If the store's own wall clock is more than
-    /// [`WALL_AHEAD_MAX`](crate::WALL_AHEAD_MAX) ahead, the store uses the majority's clock
-    /// instead, because values would otherwise expire early and irreversibly.
+    /// Sets the wall clock time that a majority of stores agrees on, as an offset from this store's
+    /// monotonic clock. `None` means that this time is unknown.
+    ///
+    /// If the store's own wall clock is more than [`WALL_AHEAD_MAX`](crate::WALL_AHEAD_MAX) ahead,
+    /// the store uses the majority's clock instead. Otherwise values would expire early, which is
+    /// irreversible.
     fn set_majority_clock(&self, offset: Option<WallOffset>);
 
     /// Returns the store's metrics.

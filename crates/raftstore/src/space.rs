@@ -1,9 +1,9 @@
 //! What a store knows about the disk space in its cluster, and which writes and snapshots it
 //! refuses as a result.
 //!
-//! A store is *short* of space when its free space is below the reserve, and *paused* when it is
-//! below a lower threshold, the floor. The space between the two thresholds lets the store keep
-//! replicating until its replicas have moved, and lets it commit deletions.
+//! A store is *short* of space when its free space is below the reserve. It is *paused* when its
+//! free space is below a lower threshold, the floor. The space between the two thresholds lets the
+//! store keep replicating until its replicas have moved, and lets it commit deletions.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -32,9 +32,12 @@ pub struct Shortages {
 }
 
 impl Shortages {
-    /// Returns the error for a write that needs space, if the region cannot commit the write
-    /// without a store that is short of space. If such writes were accepted, that store would
-    /// eventually pause, and the region could then not commit deletions either.
+    /// Returns the error with which the region refuses writes that need space, or `None` if it
+    /// accepts them.
+    ///
+    /// Such writes are refused if committing them depends on a store that is short of space.
+    /// Otherwise that store would eventually pause, and the region could then not even commit
+    /// deletions.
     pub(crate) fn refusal(&self, own_id: u64, region: &Region) -> Option<Error> {
         let is_short = |id: u64| match id == own_id {
             true => self.own.is_some(),
@@ -135,8 +138,8 @@ impl SnapshotBudget {
 }
 
 impl SnapshotGrant {
-    /// Marks the snapshot as complete. Its space stays reserved until the next measurement of the
-    /// free space, which accounts for its files.
+    /// Marks the snapshot as complete. Its space stays reserved until the free space is next
+    /// measured, because only that measurement includes all the snapshot's files.
     pub fn complete(self) {
         let mut budget = self.budget.0.lock();
         budget.arrived = budget.arrived.saturating_add(self.bytes);
@@ -171,7 +174,8 @@ mod tests {
         }
     }
 
-    /// Returns the store that store 1's `DiskFull` error names, or `None` if the write is accepted.
+    /// Checks a write on store 1. Returns the store that the `DiskFull` error names, or `None` if
+    /// the write is accepted.
     fn blamed(roles: &[PeerRole], short: &[u64], with_space: &[u64]) -> Option<u64> {
         let own = DiskShortage {
             free_bytes: 1,

@@ -1,9 +1,9 @@
 //! Queues writes, proposes them and responds to them.
 //!
-//! 1. Writes that arrive before a flush accumulate in the region's queue. A write is refused
-//!    immediately if the queue is full, if the disks lack space for it (`space`), or if
-//!    it would wait too long for earlier writes (`write_window`, `throttle`). It stays queued for
-//!    at most `park_time` or `max_write_wait`, whichever is longer.
+//! 1. Writes that arrive before the next `Shard::flush` accumulate in the region's queue. A write
+//!    is refused immediately if the queue is full, if the disks lack space for it (`space`), or if
+//!    it would wait too long for earlier writes (`write_window`, `throttle`). A write stays queued
+//!    for at most `park_time` or `max_write_wait`, whichever is longer.
 //! 2. Small writes are proposed together in one entry, which carries the leader's time and the
 //!    region's epoch. Writes that were cancelled or have passed their deadline are refused before
 //!    they enter the log.
@@ -51,8 +51,8 @@ const CLOCK_INTERVAL: Duration = Duration::from_secs(1);
 /// because the estimate may be wrong.
 const WAIT_ALWAYS_ACCEPTED: Duration = Duration::from_millis(500);
 
-/// Proposed [`Changes`](crate::Changes) never time out, because their sender holds latches until it
-/// knows the outcome.
+/// The deadline of a proposed [`Changes`](crate::Changes) request. Such a request never times out,
+/// because its sender must hold its latches until it knows the outcome.
 const NO_DEADLINE: Duration = Duration::MAX;
 
 impl<E: Engine> Peer<E> {
@@ -90,8 +90,8 @@ impl<E: Engine> Peer<E> {
         if is_throttled {
             wait = wait.max(context.throttle.wait(now));
         }
-        // The write may wait for at most half of the time until its deadline. The other half is for
-        // executing the write, and for the case that the wait was underestimated.
+        // The write may wait for at most half of the time until its deadline. The other half leaves
+        // time to execute the write, and a margin in case the wait was underestimated.
         let left = pending.request.header.deadline.saturating_sub(now) / 2;
         let max_wait = context
             .options
@@ -231,10 +231,12 @@ impl<E: Engine> Peer<E> {
         }
     }
 
-    /// Handles a read that found a value that has expired by the leader's time but not by the
-    /// region clock. The read waits for a clock entry, which advances the region clock. At most one
-    /// such entry is proposed per second. If it is too soon for another entry, the read is served
-    /// using the current region clock.
+    /// Handles a read that found an expired value, where the value has expired by the leader's time
+    /// but not yet by the region clock.
+    ///
+    /// The read waits for a clock entry, which advances the region clock. At most one such entry is
+    /// proposed per second. If it is too soon for another entry, the read is served using the
+    /// current region clock.
     pub(crate) fn on_needs_clock_entry(
         &mut self,
         context: &mut StepContext<'_>,
@@ -318,9 +320,9 @@ impl<E: Engine> Peer<E> {
         }
         let leads = self.leads();
         for proposal in &mut self.proposals {
-            // A proposal from an earlier term may have been overwritten, and an idle region may
-            // never apply another entry at the proposal's index. So fail such a proposal now if it
-            // has no deadline, because it could otherwise wait forever.
+            // A proposal from an earlier term may have been overwritten. If the region is idle, no
+            // entry may ever be applied at the proposal's index, so a write without a deadline
+            // could wait forever. Fail such writes immediately.
             let is_of_past_term = leads && proposal.id.term < self.term;
             for waiting in &mut proposal.waiting {
                 let ends = is_of_past_term
@@ -340,10 +342,11 @@ impl<E: Engine> Peer<E> {
         }
     }
 
-    /// Fails earlier proposals at or after the index of `id` with `Undetermined`, because this
-    /// leader's log has different entries at those indexes. The proposals may still be executed:
-    /// until an entry of this term is committed, a replica with the old entries can win an election
-    /// and commit them.
+    /// Fails the earlier proposals whose index is `id.index` or higher, because this leader's log
+    /// has different entries at those indexes.
+    ///
+    /// The error is `Undetermined`, because the proposals may still be executed. Until an entry of
+    /// this term is committed, a replica with the old entries can win an election and commit them.
     pub(crate) fn drop_overwritten(&mut self, context: &mut StepContext<'_>, id: EntryId) {
         while self
             .proposals

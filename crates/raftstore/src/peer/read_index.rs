@@ -1,7 +1,8 @@
 //! Linearizable reads that could not be served directly under the leader's lease.
 //!
-//! 1. If the leader has acquired a lease in the meantime, the read waits until the current commit
-//!    index is applied locally, because followers may already have served those entries.
+//! 1. If the leader has acquired a lease since the read arrived, the read only waits until the
+//!    current commit index is applied locally. This wait is needed because followers may already
+//!    have served reads that include the committed entries.
 //! 2. Otherwise all waiting reads share one read index round. A leader confirms its leadership with
 //!    a quorum, and a follower asks its leader.
 //! 3. A Ready delivers the round's read index.
@@ -110,8 +111,8 @@ impl<E: Engine> Peer<E> {
     }
 
     /// Revalidates the reads that have no read index yet, after the region's range has changed.
-    /// They are refused if a snapshot is being installed. Reads that already have a read index are
-    /// validated later, when they are served.
+    /// These reads are refused if a snapshot is being installed. Reads that already have a read
+    /// index are validated later, when they are served.
     pub(crate) fn recheck_reads(&mut self, context: &mut StepContext<'_>) {
         for pending in self.reads.take_unconfirmed() {
             self.on_request(context, pending);
@@ -152,8 +153,8 @@ impl<E: Engine> Peer<E> {
         };
         refuse_expired(&mut self.reads.asking, context, now, park_time, &error);
         for round in &mut self.reads.rounds {
-            // These reads are already in a round, so `park_time` does not apply, only their own
-            // deadline.
+            // These reads are already in a round, so they expire only at their own deadline, and
+            // not after `park_time`.
             refuse_expired(&mut round.reads, context, now, Duration::MAX / 2, &error);
         }
         self.reads.rounds.retain(|round| !round.reads.is_empty());
@@ -191,8 +192,8 @@ impl<E: Engine> Peer<E> {
         let body = match pending.request.body {
             RequestBody::Read(command) => ReadBody::Raw(command),
             RequestBody::SystemRead => ReadBody::System,
-            // Use term 0 if this peer is no longer the leader, so that the read is refused. The
-            // Ready that confirmed the round may also have ended its leadership.
+            // The Ready that confirmed the round may also have ended this peer's leadership. In
+            // that case, use term 0, so that the read is refused.
             RequestBody::Snapshot => ReadBody::Snapshot {
                 term: if self.leads() { self.term } else { 0 },
             },

@@ -14,9 +14,9 @@
 //!
 //! Invariants:
 //! * An entry is applied only if it is committed and locally synced (rule `apply-after-sync`).
-//! * Nothing waits for the sync of a commit index alone, because it is safe to lose. The exception
-//!   is a commit index that covers a region change (rule `commit-before-change`, enforced by
-//!   the Raft core).
+//! * A write that only advances the commit index is safe to lose, so nothing waits for its sync.
+//!   The exception is a commit index that covers a region change (rule `commit-before-change`,
+//!   enforced by the Raft core).
 //! * Committed entries stay in memory up to a size limit. Above the limit, only `applicable_index`
 //!   advances, and the entries are read back from the log once apply has caught up.
 
@@ -49,8 +49,8 @@ impl<E: Engine> Peer<E> {
         if is_wake_up(&envelope) {
             return self.on_wake_up(context, false);
         }
-        // An envelope without a Raft message asks whether its sender is still a member. Removed
-        // senders were handled above, so no response is needed.
+        // An envelope without a Raft message asks whether its sender is still a member. A removed
+        // sender was already handled above, and a sender that is still a member needs no response.
         let Some(message) = envelope.message.take() else {
             return;
         };
@@ -115,9 +115,12 @@ impl<E: Engine> Peer<E> {
         self.note_counts(context.metrics);
     }
 
-    /// Returns whether a message is for this peer and its sender has not been removed from the
-    /// region. Also schedules this peer's destruction if the message is addressed to a newer peer
-    /// on this store, or reports that this peer was removed or that its region was merged away.
+    /// Returns whether a message is for this peer and comes from a sender that has not been removed
+    /// from the region.
+    ///
+    /// Also schedules this peer's destruction in three cases: the message is addressed to a newer
+    /// peer on this store, it says that this peer was removed, or it says that the region was
+    /// merged away.
     fn is_for_this_peer(&mut self, context: &mut StepContext<'_>, envelope: &RaftMessage) -> bool {
         let Some(to) = envelope
             .to_peer
@@ -200,7 +203,8 @@ impl<E: Engine> Peer<E> {
         old_leader != self.leader || (old_term != self.term && self.leader != 0)
     }
 
-    /// Adds entries and hard state to the shard's log batch, with the messages that wait for its sync.
+    /// Adds the Ready's entries and hard state to the shard's log batch. Also queues the messages
+    /// that may be sent only after the batch is synced.
     fn write_log(&mut self, context: &mut StepContext<'_>, ready: &mut Ready) {
         let mut messages = std::mem::take(&mut ready.persisted_messages);
         if ready.has_write() {
@@ -243,8 +247,8 @@ impl<E: Engine> Peer<E> {
         self.unsynced.push_back(ready);
     }
 
-    /// Handles the sync of all Readys up to `number`. The Readys that follow also count as synced,
-    /// until one of them requires a sync of its own.
+    /// Handles the sync of all Readys up to `number`. Later Readys also count as synced, up to but
+    /// excluding the first Ready that requires its own sync.
     pub(crate) fn on_persisted(&mut self, context: &mut StepContext<'_>, number: u64) {
         let mut last_synced = None;
         while let Some(front) = self.unsynced.front()
@@ -357,7 +361,8 @@ impl<E: Engine> Peer<E> {
         {
             let range = (self.applying_index + 1, self.applicable_index + 1);
             let storage = self.raft.storage();
-            // Fetch no more than the backlog can hold, or the rest would be dropped and read again.
+            // Fetch only as many bytes as fit in the backlog. Any excess entries would be dropped
+            // and would have to be read again.
             let available = context.options.max_apply_backlog_bytes - self.apply_backlog_bytes;
             if !storage.request_fetch(self.peer.id, range.0, available as u64) {
                 return;
@@ -371,7 +376,8 @@ impl<E: Engine> Peer<E> {
         }
     }
 
-    /// Handles entries that were read from the log for a follower or for [`Peer::resume_apply`].
+    /// Handles entries that were read from the log, either to be sent to a follower or to be
+    /// applied by [`Peer::resume_apply`].
     pub(crate) fn on_log_fetched(&mut self, context: &mut StepContext<'_>, log: FetchedLog) {
         let fetch = log.fetch;
         if fetch.peer_id != self.peer.id {
@@ -386,7 +392,8 @@ impl<E: Engine> Peer<E> {
         self.resume_apply(context);
     }
 
-    /// Returns whether some entries may be applied but have not been passed to the apply shard yet.
+    /// Returns whether some entries are ready to be applied but have not been passed to the apply
+    /// shard yet.
     pub(crate) fn has_deferred(&self) -> bool {
         self.applicable_index > self.applying_index
     }
@@ -443,8 +450,9 @@ impl<E: Engine> Peer<E> {
         self.serve_reads_up_to_applied(context);
     }
 
-    /// Assigns each proposal since the last Ready the term of its entry. The term is read from the
-    /// Ready's entries, because `self.term` has not been updated from this Ready yet.
+    /// Records the term of each proposal that was made since the last Ready. The term is read from
+    /// the proposal's entry in `ready`, because `self.term` has not been updated from this Ready
+    /// yet.
     fn assign_proposal_terms(&mut self, context: &mut StepContext<'_>, ready: &Ready) {
         for fresh in std::mem::take(&mut self.fresh) {
             let entry = ready

@@ -1,9 +1,9 @@
 //! Region heartbeats: a leader's reports to the scheduler.
 //!
 //! A leader reports when it is elected, when the region changes, and when the scheduler requests
-//! all reports. Every `report_interval`, and before it falls asleep, it reports again if the
-//! region's size or pending peers have changed. While region sleep is not enabled, it repeats
-//! unchanged reports too.
+//! all reports. It also checks for changes every `report_interval` and before it falls asleep, and
+//! reports if the region's size or pending peers have changed. While region sleep is not enabled,
+//! the periodic report is sent even if nothing has changed.
 //!
 //! Peers that are unresponsive or far behind are reported as pending. Replica moves wait for
 //! pending peers, so a leader also reports as soon as such a peer has caught up.
@@ -45,8 +45,8 @@ impl<E: Engine> Peer<E> {
         });
     }
 
-    /// Tells the scheduler that this peer has no leader. If the peer has been removed, the scheduler
-    /// responds with a tombstone message.
+    /// Tells the scheduler that this peer has no leader. If the peer has been removed, the
+    /// scheduler responds with a tombstone message.
     pub(crate) fn report_no_leader(&self, context: &mut StepContext<'_>, since: Duration) {
         self.ask_scheduler(context, self.term, since);
     }
@@ -78,8 +78,8 @@ impl<E: Engine> Peer<E> {
         self.leads() && self.raft.soft_state().role == Role::Leader
     }
 
-    /// Returns whether a peer that was reported as pending is responsive, and so may catch up at
-    /// any time.
+    /// Returns whether any peer that was reported as pending is responding. Such a peer may catch
+    /// up at any time.
     fn awaits_catch_up(&self, now: Duration, options: &StoreOptions) -> bool {
         self.reported_pending
             .iter()
@@ -123,8 +123,8 @@ impl<E: Engine> Peer<E> {
         }
     }
 
-    /// Publishes this leader's lagging followers, and reports the region unless the last report to
-    /// the scheduler is still accurate.
+    /// Publishes the list of lagging followers in this leader's view. Also reports the region to
+    /// the scheduler, unless the last report is still accurate.
     pub(crate) fn report_changes(&mut self, context: &mut StepContext<'_>) {
         if !self.tracks_followers() {
             return;

@@ -5,15 +5,17 @@
 //!   its election timer for as long as that process sends pulses ([`Liveness`]).
 //! * A leader that sends quiet messages ticks its Raft core only while replication is stalled, for
 //!   example because a response has been outstanding for a whole tick. So even a busy region has no
-//!   periodic heartbeats. The leader sends a round of heartbeats only to announce the last commit
-//!   index, to renew a lease that reads use, or on request.
+//!   periodic heartbeats. The leader sends a round of heartbeats only when it must announce the
+//!   last commit index, when it must renew a lease that reads are using, or when asked to.
 //! * A follower *doubts* its leader after a vote request, a client's request or a gap in the
 //!   pulses. It then requests a heartbeat, and runs its election timer until the heartbeat arrives.
-//! * A peer that has no pending work, but lacks a leader or a majority, ticks only during a limited
-//!   period, its *turn*. The shard limits how many peers have a turn at once (`shard::tick`).
+//! * A peer may lack a leader or a majority while it has no pending work. Such a peer ticks only
+//!   during a limited period, its *turn*. The shard limits how many peers have a turn at once
+//!   (`shard::tick`).
 //!
-//! To Raft, sleep only delays ticks, so it does not affect safety. Leases come from a region's own
-//! heartbeats, never from pulses, and a leader sleeps only after its lease has ended.
+//! From Raft's point of view, sleep only delays ticks, so it does not affect safety. Leases come
+//! from a region's own heartbeats, never from pulses, and a leader sleeps only after its lease has
+//! ended.
 //!
 //! Invariant: a peer stays awake as long as it has any timer or request that [`Peer::on_tick`] must
 //! handle.
@@ -58,8 +60,9 @@ pub(crate) enum Need {
     Nothing,
 }
 
-/// Returns a wake-up message. A leader that receives it sends a heartbeat, and a follower doubts
-/// its leader. A sender ID of 0 means that a client is waiting for the region.
+/// Returns a wake-up message. A leader that receives a wake-up sends a heartbeat. A follower that
+/// receives one starts to doubt its leader. A sender ID of 0 means that a client is waiting for the
+/// region.
 pub(crate) fn wake_up(region_id: u64, from: metapb::Peer, to: metapb::Peer) -> RaftMessage {
     RaftMessage {
         region_id,
@@ -141,8 +144,8 @@ impl<E: Engine> Peer<E> {
         if std::mem::take(&mut self.sleep.needs_check) {
             self.check_contact(context);
         }
-        // Repeat an unanswered heartbeat request, because a learner cannot fall back on
-        // campaigning.
+        // If the leader has not responded to the heartbeat request, send the request again. A voter
+        // would eventually campaign, but a learner cannot.
         let is_overdue = |since| since + length <= now;
         if self.sleep.follower.doubted_at.is_some_and(is_overdue)
             && let Some(leader) = self.known_leader().filter(|_| self.has_quiet_leader())
@@ -208,8 +211,8 @@ impl<E: Engine> Peer<E> {
             .is_some_and(|at| at + silence <= context.now.monotonic)
     }
 
-    /// Returns whether the change in store liveness from `before` to `after` requires this peer to
-    /// check its contact with its leader or followers.
+    /// Returns whether this peer must check that it is still in contact with its leader or
+    /// followers, given that store liveness has changed from `before` to `after`.
     pub(crate) fn depends_on_change(
         &self,
         now: Duration,
@@ -227,7 +230,7 @@ impl<E: Engine> Peer<E> {
             || self.is_in_use(now) && self.sees_leader(before) && !self.sees_leader(after)
     }
 
-    /// Sends the wake-ups that are due to removed peers.
+    /// Sends a wake-up to each removed peer whose next wake-up is due.
     pub(crate) fn wake_removed(&mut self, context: &mut StepContext<'_>) {
         let now = context.now.monotonic;
         let mut removed = std::mem::take(&mut self.sleep.removed);
@@ -264,8 +267,9 @@ impl<E: Engine> Peer<E> {
         {
             return Need::Turn;
         }
-        // Stay awake while a follower on a failed store still counts as responsive. The leader must
-        // report that follower to the scheduler as pending before it sleeps.
+        // A follower still counts as responsive for a short time after its store fails. Stay awake
+        // during that time, because the leader must report the follower to the scheduler as pending
+        // before it sleeps.
         let is_failing = |peer: &metapb::Peer| {
             !context.liveness.is_alive(peer.store_id)
                 && self.log_gc.is_live(peer.id, now, context.options)
@@ -279,9 +283,11 @@ impl<E: Engine> Peer<E> {
         }
     }
 
-    /// Returns whether this leader may stop its periodic heartbeats. They must continue during a
-    /// membership change, because the leader might leave the region without its followers noticing.
-    /// They also continue during a merge, and in region 1, which needs its lease.
+    /// Returns whether this leader may stop its periodic heartbeats.
+    ///
+    /// Heartbeats must continue during a membership change, because the leader might leave the
+    /// region without its followers noticing. They also continue during a merge. Region 1 never
+    /// stops them, because it needs its lease.
     fn is_settled(&self, context: &StepContext<'_>) -> bool {
         context.liveness.own_boot != 0
             && self.region.id != SYSTEM_REGION_ID
@@ -316,7 +322,8 @@ impl<E: Engine> Peer<E> {
         }
     }
 
-    /// Returns whether a message may have been lost, or this leader may have to step down.
+    /// Returns whether replication is stalled, which means that a message may have been lost or
+    /// that this leader may have to step down.
     fn is_stalled(&self, context: &StepContext<'_>) -> bool {
         let quiet = &self.sleep.leader;
         let asked_before = (context.now.monotonic).saturating_sub(context.options.tick_interval);
@@ -350,8 +357,9 @@ impl<E: Engine> Peer<E> {
         self.log_gc.next_at = Some(now);
     }
 
-    /// Treats each follower as if it had just responded, provided that its store is alive and the
-    /// leader is not waiting for a response from it.
+    /// Updates the last contact time of each idle follower, as if it had just responded. This
+    /// applies only if the follower's store is alive and the leader expects no response from the
+    /// follower.
     pub(crate) fn refresh_contacts(&mut self, context: &StepContext<'_>) {
         let quiet = &self.sleep.leader;
         if !quiet.is_on {
@@ -383,8 +391,8 @@ impl<E: Engine> Peer<E> {
         voters.clone().filter(is_reached).count() * 2 > voters.count()
     }
 
-    /// Returns the boot number to put into an outgoing message to mark it as quiet, or 0 if the
-    /// message is not quiet.
+    /// Returns the boot number that marks an outgoing message as quiet, or 0 if the message is not
+    /// quiet.
     pub(crate) fn quiet_boot(&mut self, context: &StepContext<'_>, kind: MessageType) -> u64 {
         if !self.sleep.leader.is_on || !is_from_leader(kind) {
             return 0;
@@ -440,7 +448,8 @@ impl<E: Engine> Peer<E> {
         self.leader_is_alive(liveness) && !self.sleep.follower.process.is_some_and(is_late)
     }
 
-    /// Returns whether this follower's region has had a recent write, or somebody is waiting for it.
+    /// Returns whether this follower's region has had a recent write, or the follower doubts its
+    /// leader, which suggests that a client or a candidate is waiting for the region.
     pub(crate) fn is_in_use(&self, now: Duration) -> bool {
         let watch = &self.sleep.follower;
         watch.doubted_at.is_some() || watch.written_at.is_some_and(|at| now < at + IN_USE_TIME)
@@ -476,7 +485,7 @@ impl<E: Engine> Peer<E> {
         }
     }
 
-    /// Sends a [`wake_up`], if the cluster level allows that.
+    /// Sends a [`wake_up`] if the cluster level supports wake-ups.
     pub(crate) fn send_wake_up(&self, context: &mut StepContext<'_>, to: metapb::Peer) {
         let mut message = wake_up(self.region.id, self.peer, to);
         message.region_epoch = self.region.region_epoch;
@@ -486,9 +495,12 @@ impl<E: Engine> Peer<E> {
             .send_to(to.store_id, is_known.then_some(message));
     }
 
-    /// Handles a client's request on a peer that is not the leader. The client may have come here
-    /// because it could not reach the leader, so a follower checks on a leader that has been
-    /// silent. Returns false if the known leader's process has stopped.
+    /// Handles a client's request on a peer that is not the leader. The client may have turned to
+    /// this peer because it could not reach the leader. So if the leader has been silent, the
+    /// follower starts to doubt it.
+    ///
+    /// Returns false if the follower doubts its leader and the leader's process seems to have
+    /// stopped.
     pub(crate) fn vouches_for_leader(&mut self, context: &mut StepContext<'_>) -> bool {
         let (now, timeout) = (context.now.monotonic, context.options.election_timeout());
         let is_silent = self.has_quiet_leader()

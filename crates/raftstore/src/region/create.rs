@@ -2,29 +2,30 @@
 //!
 //! 1. A shard receives a message for an unknown region, and passes it to the store FSM. The number
 //!    of such outstanding messages is limited.
-//! 2. If the region has a tombstone, the message must have a later epoch and be for a newer peer. A
-//!    sender that is not among the tombstone's members is told that it was removed. Only a vote
-//!    request or a leader's first heartbeat creates a peer. Any other message is dropped, because
-//!    it must be for a peer that used to exist on this store and has lost its data.
+//! 2. If the region has a tombstone on this store, the message must have a later epoch than the
+//!    tombstone and be for a newer peer. A sender that is not among the tombstone's members is told
+//!    that it was removed. Only a vote request or a leader's first heartbeat creates a peer. Any
+//!    other message is dropped, because its recipient must be a peer that used to exist on this
+//!    store and has lost its data.
 //! 3. While a live region covers part of the message's range, the message is held back (rule
-//!    `covered-range-waits`). Such an overlap means that the covering region has not applied its
-//!    split yet, or that its peer does not know yet that it was removed or merged away. Held
-//!    messages are re-evaluated whenever a region changes its range or is removed. Their number and
-//!    holding time are limited.
+//!    `covered-range-waits`). Such an overlap has two possible causes. Either the covering region
+//!    has not applied its split yet, or its local peer has not learned yet that it was removed or
+//!    merged away. Held messages are re-evaluated whenever a region changes its range or is
+//!    removed. Their number and holding time are limited.
 //! 4. The shard opens the replica. The hard state and log are read from the Raft engine (rule
 //!    `vote-read-first`), so that an earlier vote is not forgotten. The peer then handles the
 //!    message. It can vote, but has no range, membership or data until its first snapshot.
 //!
-//! A peer may still be waiting for its first snapshot when another region receives a snapshot that
-//! covers the peer's range. That snapshot predates the split that created the peer's region. The
-//! waiting peer is then withdrawn (dropped): only its votes remain in the Raft engine, and applying
-//! the split creates it again.
+//! A new peer may still be waiting for its first snapshot when another region receives a snapshot
+//! that covers the new peer's range. That snapshot predates the split that created the new peer's
+//! region. The new peer is then withdrawn (dropped), and only its votes remain in the Raft engine.
+//! The peer is created again when the other region applies the split.
 //!
 //! Invariants:
 //! * A region is in at most one of these sets: `LocalRegions`, the peers being created, and the
 //!   peers being destroyed.
-//! * No peer waits for its first snapshot while its range is covered by a region in `LocalRegions`,
-//!   or by a snapshot that is about to be installed.
+//! * A peer that waits for its first snapshot never overlaps a region in `LocalRegions`, or another
+//!   region's snapshot that is about to be installed.
 //! * A held message has had no effect.
 
 use std::collections::{BTreeMap, VecDeque};
@@ -102,16 +103,18 @@ enum Decision {
     },
 }
 
-/// Reads a region's tombstone. A tombstone contains the region as the destroyed peer last knew it,
-/// and lists that peer among the members. Fails if the record is in a damaged file.
+/// Reads a region's tombstone, and fails if the record is in a damaged file. A tombstone contains
+/// the region as the destroyed peer last knew it, and lists that peer among the members.
 pub(crate) type TombstoneOf =
     Box<dyn Fn(u64) -> Result<Option<Region>, strata_storage::Error> + Send + Sync>;
 
-/// The part of the store FSM that tracks peers created by messages, and held messages.
+/// The part of the store FSM that creates peers from messages. It tracks the created peers and the
+/// messages that are held back.
 pub(crate) struct Creations {
     store_id: u64,
     raft_shards: usize,
-    /// Maximum number of held messages, and of peers that wait for their first snapshot.
+    /// Limits both the number of held messages and the number of peers that wait for their first
+    /// snapshot.
     limit: usize,
     tombstone_of: TombstoneOf,
     /// Created peers that are not in `LocalRegions` yet, by region ID.
@@ -343,7 +346,8 @@ fn may_create(message: &RaftMessage) -> bool {
 }
 
 impl<E: Engine> Shard<E> {
-    /// Passes a message for a region with no peer in this shard to the store FSM, or drops it.
+    /// Handles a message for a region that has no peer in this shard. The message is either passed
+    /// to the store FSM or dropped.
     pub(crate) fn on_unknown_region(&mut self, mut message: RaftMessage) {
         self.wake_orphan(&message);
         let busy = self.unknown_in_flight >= self.options.max_pending_messages;
@@ -364,9 +368,10 @@ impl<E: Engine> Shard<E> {
         self.out.store.push(StoreRequest::Unknown { message });
     }
 
-    /// Wakes a follower that has sent a response to a leader that no longer exists on this store.
-    /// Otherwise, the follower would sleep for as long as this store is alive, and would not find
-    /// out that it was removed or that its region was merged away.
+    /// Wakes the sender of `message` if it is a follower responding to a leader that no longer
+    /// exists on this store. Without the wake-up, the follower would sleep for as long as this
+    /// store is alive. It would not find out that it was removed or that its region was merged
+    /// away.
     fn wake_orphan(&mut self, message: &RaftMessage) {
         let is_response = matches!(
             message.message.as_ref().map(|inner| inner.msg_type()),
@@ -395,7 +400,8 @@ impl<E: Engine> Shard<E> {
     /// cover its range. Does nothing if the peer has unsynced writes.
     pub(crate) fn on_withdraw(&mut self, region_id: u64) {
         let can_withdraw = |peer: &Peer<E>| {
-            // The peer's votes must be synced before the region's next peer reads them.
+            // A peer that is created later for this region reads the votes from the Raft engine, so
+            // they must be synced first.
             !peer.is_initialized() && !peer.is_installing() && peer.unsynced.is_empty()
         };
         if !self

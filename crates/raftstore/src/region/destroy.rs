@@ -1,13 +1,17 @@
 //! Destroys a peer that was removed from its region.
 //!
-//! Destruction is scheduled when the apply shard has removed the peer and written its tombstone,
-//! when another member reports a later membership without the peer ([`Peer::on_tombstone`]), or
-//! when a message arrives for a newer peer on this store. A merge destroys its source in the same
-//! way. There are five steps:
+//! Destruction is scheduled in three cases:
 //!
-//! 1. Close: the shard sends the peer's pending messages. Those in a log batch are sent after its
-//!    sync, as usual. The peer is then removed from its shard. Reads in progress see that the data
-//!    epoch has changed and are refused, and requests fail with `RegionNotFound`.
+//! * The apply shard has removed the peer and written its tombstone.
+//! * Another member reports a later membership without the peer ([`Peer::on_tombstone`]).
+//! * A message arrives for a newer peer on this store.
+//!
+//! A merge destroys its source in the same way. Destruction takes five steps:
+//!
+//! 1. Close: the shard sends the peer's pending messages. As usual, messages that belong to a log
+//!    batch are sent after that batch is synced. The peer is then removed from its shard. Reads in
+//!    progress are refused because the data epoch has changed, and requests fail with
+//!    `RegionNotFound`.
 //! 2. Tombstone: after applying the region's earlier entries, the apply shard syncs the tombstone
 //!    to the data engine and drops the region. The apply state and sessions remain.
 //! 3. Log: the log and RaftLocalState are deleted, and the log writer syncs the deletion.
@@ -16,13 +20,14 @@
 //! 5. Finish: the store FSM removes the region from `LocalRegions`. The tombstone remains. Only now
 //!    may a newer peer of the region be created.
 //!
-//! At startup, a tombstone with an apply state means that a destruction was interrupted, so steps 3
-//! to 5 are repeated before any peer is loaded ([`finish_destroy`]). If there is no apply state,
-//! the destruction finished, and any RaftLocalState belongs to a newer peer that has voted.
+//! If startup finds both a tombstone and an apply state for a region, the destruction was
+//! interrupted. Steps 3 to 5 are then repeated before any peer is loaded ([`finish_destroy`]). If
+//! startup finds a tombstone but no apply state, the destruction finished. In that case, any
+//! RaftLocalState belongs to a newer peer that has voted.
 //!
 //! Invariants (rule `tombstone-before-log`):
-//! * The Raft state is deleted after the tombstone is synced, and the data after the Raft state.
-//!   Startup therefore never finds a live region without its log, or a member without its votes.
+//! * The tombstone is synced first, then the Raft state is deleted, and then the data. Startup
+//!   therefore never finds a live region without its log, or a member without its votes.
 //! * A tombstone records the peer's ID. IDs are never reused, so a delayed message cannot recreate
 //!   the peer.
 
@@ -168,8 +173,8 @@ impl<E: Engine> Shard<E> {
         }
     }
 
-    /// Handles a split that the apply shard applied before it wrote the peer's tombstone. The new
-    /// regions and their data are kept.
+    /// Handles a split of a region whose peer is being destroyed. The apply shard applied the split
+    /// before it wrote the peer's tombstone. The new regions and their data are kept.
     pub(crate) fn on_split_of_destroyed(&mut self, split: SplitApplied) {
         let region_id = split.region.id;
         let destroying = self.destroying.get_mut(&region_id);

@@ -1,20 +1,21 @@
 //! Stale peers, which have been removed from their region but do not know it yet.
 //!
-//! 1. A peer that has not heard from a leader for `peer_stale_time` asks all other members whether
-//!    it is still a member, and repeats the question at the same interval. It asks even if it still
-//!    has a leader on record, because a learner never campaigns and would remember its last leader
-//!    forever.
+//! 1. If a peer has not heard from a leader for `peer_stale_time`, it asks all other members
+//!    whether it is still a member. It repeats the question at the same interval. The peer asks
+//!    even if it still has a leader on record, because a learner never campaigns and so would
+//!    remember its last leader forever.
 //! 2. If the receiver of a message knows a later membership that excludes the sender, it responds
 //!    with a tombstone message. A store that has a tombstone for the region does the same
 //!    ([`create`](crate::region::create)).
-//! 3. The stale peer destroys itself if the tombstone message is addressed to it and has a later
-//!    membership than its own.
+//! 3. The stale peer destroys itself if the tombstone message is addressed to it, and the message's
+//!    `conf_ver` is higher than the peer's.
 //!
 //! Invariants:
 //! * Tombstone messages are sent only for removals that are committed and applied, so a current
-//!   member is never destroyed, no matter how old its state is. A peer that waits for its first
-//!   snapshot knows an epoch but no membership. It therefore never sends tombstone messages, and if
-//!   it is destroyed, its store sends none based on its tombstone record.
+//!   member is never destroyed, no matter how old its state is.
+//! * A peer that waits for its first snapshot knows an epoch but no membership, so it never sends
+//!   tombstone messages. If such a peer is destroyed, its store does not use the peer's tombstone
+//!   record to send tombstone messages either.
 //! * Messages from removed peers do not reach the Raft core, so they cannot disrupt elections.
 //!
 //! Asking the other members may not be enough, because they may all have left the region while the
@@ -83,8 +84,9 @@ impl<E: Engine> Peer<E> {
             if expects_reply(message) {
                 (context.out).send_to(from.store_id, tombstone_response(message, own));
             } else if message.message.is_some() {
-                // The removed peer is responding to a delayed message, which may have put it to
-                // sleep. Wake it, so that it finds out about its removal.
+                // The removed peer is responding to a delayed message from this peer. That message
+                // may have put the removed peer to sleep. Wake it, so that it finds out about its
+                // removal.
                 self.send_wake_up(context, from);
             }
         }
@@ -102,8 +104,8 @@ impl<E: Engine> Peer<E> {
         }
     }
 
-    /// Checks on every tick whether this peer may have been removed. If it has not heard from a
-    /// leader for a while, it asks the scheduler, and less often the other members.
+    /// Checks on every tick whether this peer may have been removed. If the peer has not heard from
+    /// a leader for a while, it asks the scheduler. It also asks the other members, but less often.
     pub(crate) fn tick_stale(&mut self, context: &mut StepContext<'_>) {
         let now = context.now.monotonic;
         if self.leads() {

@@ -7,12 +7,12 @@
 //! Invariants:
 //! * A snapshot includes every entry from earlier terms that will ever be committed, and every
 //!   acknowledged write.
-//! * Changes are proposed only in their snapshot's term, and applied only if the region's epoch
-//!   `version` is still that of the snapshot. Without these checks, another leader or another
-//!   region could have written the same keys in the meantime.
+//! * Changes are proposed only in the term in which their snapshot was taken. They are applied only
+//!   if the region's epoch `version` has not changed since the snapshot. Without these checks,
+//!   another leader or another region could have written the same keys in the meantime.
 //! * Proposed changes have no deadline. They receive a response when they are applied or refused.
-//!   If this peer loses leadership first, the error is returned only after the loss of leadership
-//!   is visible to other threads.
+//!   If this peer loses leadership before then, they fail, but only after other threads can see
+//!   that the peer no longer leads.
 
 use std::sync::Arc;
 

@@ -89,8 +89,8 @@ pub(crate) fn check_store(store_id: u64, header: &RequestHeader) -> Result<(), E
     }
 }
 
-/// Checks the epoch. Data requests may have a stale `conf_ver`, but admin requests may not. The
-/// error lists the current region and the regions that were split off.
+/// Checks the epoch. A stale `conf_ver` is accepted in data requests, but not in admin requests. On
+/// a mismatch, the error lists the current region and the regions that were split off.
 pub(crate) fn check_epoch(
     header: &RequestHeader,
     body: &RequestBody,
@@ -114,8 +114,9 @@ pub(crate) fn check_epoch(
     }
 }
 
-/// Checks that individual keys and the start of each scan are in the region. The end of a scan, and
-/// both bounds of a deleted or checksummed range, are clipped to the region instead.
+/// Checks that individual keys and the start of each scan are in the region. Other bounds are not
+/// checked, because they are clipped to the region later. These are the end of a scan, and both
+/// bounds of a deleted or checksummed range.
 fn check_keys(body: &RequestBody, region: &Region) -> Result<(), Error> {
     match body {
         RequestBody::Read(ReadCommand::Get { space, key } | ReadCommand::Ttl { space, key }) => {
@@ -139,8 +140,8 @@ fn check_keys(body: &RequestBody, region: &Region) -> Result<(), Error> {
             .iter()
             .try_for_each(|(start, _)| check_scan_start(region, *space, start, *reverse)),
         RequestBody::Read(ReadCommand::Dump { start, .. }) => {
-            // The bound is already encoded like a region boundary, so compare it unchanged, like an
-            // API v1 key.
+            // `start` is already encoded like a region boundary. Pass `RawV1`, because API v1 keys
+            // are compared without further encoding.
             check_in_region(region, RawSpace::RawV1, start)
         }
         RequestBody::Write(commands) => commands
@@ -174,8 +175,11 @@ fn check_command_keys(region: &Region, command: &DataCommand) -> Result<(), Erro
 }
 
 /// Checks that a scan starts inside the region. Otherwise the scan would silently skip the keys
-/// between its start and the region. Two edge cases are accepted because clients send them: a start
-/// equal to the region's end key, and an empty start if the region is unbounded on that side.
+/// between its start and the region.
+///
+/// Two edge cases are accepted because clients send them. One is a start equal to the region's end
+/// key. The other is an empty start, provided that the region is unbounded on the side where the
+/// scan begins.
 fn check_scan_start(
     region: &Region,
     space: RawSpace,

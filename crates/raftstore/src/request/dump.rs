@@ -1,8 +1,8 @@
 //! Reads raw pairs with their expiry times, for backups.
 //!
-//! Unlike a scan response, a page may be cut short anywhere, because it includes the key at which
-//! the range continues. Expired values are omitted but count towards a page's limits, so that the
-//! work per page stays bounded.
+//! Unlike a scan response, a page may end at any key, because the page tells the caller where to
+//! continue. Expired values are omitted but count towards a page's limits, so that the work per
+//! page stays bounded.
 
 use std::ops::ControlFlow::{Break, Continue};
 
@@ -14,7 +14,8 @@ use strata_storage::{Direction, ReadView, keys, raw_value, read_apply_state};
 use crate::fatal::ReadError;
 use crate::request::copies::Copies;
 
-/// Maximum size of the keys and values that a page covers, unless it has a single pair.
+/// Maximum total size of the keys and values that a page covers. A page with a single pair may
+/// exceed it.
 const PAGE_BYTES_MAX: usize = 1 << 20;
 /// Maximum number of pairs that a page covers.
 const PAGE_PAIRS_MAX: usize = 8192;

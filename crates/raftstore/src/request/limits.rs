@@ -12,8 +12,9 @@ use crate::options::StoreOptions;
 /// response. The limit is also enforced when a region is split. Changing the value requires a new
 /// cluster level (`level`), because replicas would otherwise diverge.
 pub(crate) const MAX_RESPONSES_BYTES: u64 = 4 << 20;
-/// Maximum number of bytes that [`attach_limits`] adds to a command's body: two fields, each with a
-/// tag byte and a varint, plus two bytes for each of the two enclosing length prefixes.
+/// Maximum number of bytes that [`attach_limits`] adds to a command's body. It adds up to two
+/// fields, each with a tag byte and a varint. In addition, each of the two enclosing length
+/// prefixes may grow by two bytes.
 const LIMITS_BYTES_MAX: usize = 2 * (1 + 10) + 2 * 2;
 /// Maximum number of bytes that `attach_limits` adds to a command's session.
 const SESSION_LIMITS_BYTES_MAX: usize = 1 + 10 + 2;
@@ -23,8 +24,9 @@ pub(crate) fn attach_limits(commands: &mut [DataCommand], options: &StoreOptions
     let bounds_responses = options.cluster_level.get() >= SPLIT_LEVEL;
     for command in commands {
         if let Some(operation) = &mut command.session {
-            // Always overwrite the client's value. Use 0 (no limit) while older versions may be
-            // running, because they ignore the field and would not evict the same sessions.
+            // Always overwrite the client's value. Use 0 (no limit) while some stores may run an
+            // older version. Those stores ignore the field, so with a limit they would not evict
+            // the same sessions as the other replicas.
             operation.max_answers_bytes = if bounds_responses {
                 MAX_RESPONSES_BYTES
             } else {

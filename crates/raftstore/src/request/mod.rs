@@ -46,8 +46,8 @@ pub struct RequestHeader {
     /// The epoch that the sender knows. Data requests compare only `version`. Not checked if
     /// `None`.
     pub epoch: Option<metapb::RegionEpoch>,
-    /// The term that the sender knows. The request is refused if this is more than one term old.
-    /// Not checked if 0.
+    /// The term that the sender knows. The request is refused if this term is more than one behind
+    /// the peer's term. Not checked if 0.
     pub term: u64,
     /// Whether any replica may serve a read, using ReadIndex.
     pub replica_read: bool,
@@ -61,8 +61,9 @@ pub struct RequestHeader {
 pub enum RequestBody {
     /// Reads raw data, linearizably.
     Read(ReadCommand),
-    /// Executes the commands in order, all in one entry, which other requests may share. Response:
-    /// [`RegionResponse::Written`] with one outcome per command.
+    /// Executes the commands in order, all in one log entry. The entry may also contain the
+    /// commands of other requests. Response: [`RegionResponse::Written`] with one outcome per
+    /// command.
     Write(Vec<DataCommand>),
     /// Takes a snapshot on the leader. Response: [`RegionResponse::Snapshot`].
     Snapshot,
@@ -77,8 +78,10 @@ pub enum RequestBody {
     },
     /// Changes the region's membership. A single change takes one step. Multiple changes use a
     /// joint membership, which the leader then exits automatically. The header's `conf_ver` and
-    /// `version` must both match. Response: [`RegionResponse::Region`] once the change is applied
-    /// or, for multiple changes, once the joint membership is entered.
+    /// `version` must both match.
+    ///
+    /// Response: [`RegionResponse::Region`]. For a single change, it is sent once the change is
+    /// applied. For multiple changes, it is sent once the joint membership is entered.
     ChangePeers {
         /// The changes. Each peer and each store may appear only once.
         changes: Vec<PeerChange>,
@@ -108,8 +111,8 @@ pub enum RequestBody {
     SystemWrite(Bytes),
 }
 
-/// A pattern for the requests that become admin commands. Matches on [`RequestBody`] use it to stay
-/// exhaustive without listing these requests.
+/// A pattern that matches the requests that become admin commands. With this pattern, a `match` on
+/// [`RequestBody`] can be exhaustive without listing each of these requests.
 macro_rules! admin_request {
     () => {
         RequestBody::ChangePeers { .. } | RequestBody::Split { .. } | RequestBody::Merge(_)
@@ -166,11 +169,11 @@ pub enum ReadCommand {
     Scan {
         /// The key space, which determines the column family and how keys are compared.
         space: RawSpace,
-        /// The inclusive lower bound or, for a reverse scan, the exclusive upper bound (empty if
-        /// unbounded).
+        /// Where the scan begins. For a forward scan, this is the inclusive lower bound. For a
+        /// reverse scan, it is the exclusive upper bound, or empty if unbounded.
         start: Bytes,
-        /// The exclusive upper bound (empty if unbounded) or, for a reverse scan, the inclusive
-        /// lower bound.
+        /// Where the scan ends. For a forward scan, this is the exclusive upper bound, or empty if
+        /// unbounded. For a reverse scan, it is the inclusive lower bound.
         end: Bytes,
         /// Maximum number of pairs in the response.
         limit: u32,
@@ -197,8 +200,9 @@ pub enum ReadCommand {
         /// If set, keys outside these ranges are skipped, and do not count towards the limit.
         within: Option<KeyRanges>,
     },
-    /// Computes the XOR of each pair's CRC-64/XZ, taken over the key and then the value. Expiry is
-    /// evaluated against the region clock. Response: [`RegionResponse::Checksum`].
+    /// Computes a CRC-64/XZ for each pair, over the key and then the value, and combines the
+    /// results with XOR. Expiry is evaluated against the region clock. Response:
+    /// [`RegionResponse::Checksum`].
     Checksum {
         /// The key space, which determines the column family and how keys are compared.
         space: RawSpace,
@@ -349,10 +353,11 @@ impl CommandOutcome {
 
 /// Delivers the result of one request, exactly once.
 ///
-/// The shards return replies with their results, and the driver calls [`Reply::deliver`]. Dropping
-/// a reply delivers [`Error::Stopping`], so that no client waits for a stopped store. Once the
-/// command is proposed, it may still be executed, so dropping the reply delivers
-/// [`Error::Undetermined`] instead.
+/// The shards return replies with their results, and the driver calls [`Reply::deliver`].
+///
+/// Dropping a reply delivers an error, so that no client waits for a stopped store. The error is
+/// [`Error::Stopping`] if the command has not been proposed. Otherwise it is
+/// [`Error::Undetermined`], because a proposed command may still be executed.
 pub struct Reply {
     deliver: Option<ReplyFn>,
     /// The region in whose log the command was proposed.
@@ -371,8 +376,8 @@ impl Reply {
         }
     }
 
-    /// Marks the command as proposed to a region's log: if the reply is dropped from now on, the outcome
-    /// is unknown.
+    /// Marks the command as proposed to a region's log. If the reply is dropped after this call, it
+    /// delivers `Undetermined`.
     pub(crate) fn proposed(mut self, region_id: u64) -> Self {
         self.proposed_to = Some(region_id);
         self

@@ -1,7 +1,8 @@
 //! Requests that have passed the gate.
 //!
-//! A [`PendingRequest`] carries the request and its reply to the region's shard. There a write becomes part
-//! of a proposal. A read becomes a [`ReadTask`] as soon as the applied state is recent enough.
+//! A [`PendingRequest`] carries the request and its reply to the region's shard. In the shard, a
+//! write becomes part of a proposal. A read becomes a [`ReadTask`] as soon as the applied state is
+//! recent enough.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -66,7 +67,7 @@ const POINT_KEYS_MAX: usize = 16;
 /// Classifies a read by its potential cost.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReadClass {
-    /// A few keys. The calling thread serves it if they are in memory.
+    /// A read of a few keys. The calling thread serves the read if the keys are in memory.
     Point,
     /// Many keys.
     Batch,

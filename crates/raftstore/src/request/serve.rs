@@ -4,10 +4,12 @@
 //! This module clips ranges to the region and omits expired values.
 //!
 //! A value has expired once the region clock, read from the same snapshot, has passed its expiry
-//! time. The region clock advances only through log entries. If only the leader's own time has
-//! passed the expiry time, the result is [`Served::ClockBehind`]: the leader proposes a clock
-//! entry, which advances the region clock, and the read is retried once that entry is applied. The
-//! region clock is read only for values that can expire.
+//! time. The region clock is read only for values that can expire.
+//!
+//! The region clock advances only through log entries, so it may lag behind the leader's time. If a
+//! value has expired by the leader's time but not by the region clock, the result is
+//! [`Served::ClockBehind`]. The leader then proposes an entry that advances the region clock, and
+//! the read is retried once that entry is applied.
 
 use std::cell::Cell;
 use std::ops::ControlFlow;
@@ -252,7 +254,8 @@ impl<V: ReadView> Reader<'_, V> {
         }
     }
 
-    /// Scans `[lower, upper)` until `left`, the number of pairs that are still wanted, is 0.
+    /// Scans `[lower, upper)`. `left` counts the pairs that are still wanted, and the scan stops
+    /// when it reaches 0.
     fn scan_part(
         &self,
         scan: &RawScan<'_>,
@@ -412,8 +415,8 @@ struct RawScan<'a> {
     key_only: bool,
 }
 
-/// Returns the engine key range of `[lower, upper)` clipped to a region, or `None` if that is
-/// empty. An empty `upper` is unbounded.
+/// Returns the engine key range of `[lower, upper)` clipped to a region, or `None` if the clipped
+/// range is empty. An empty `upper` is unbounded.
 pub(crate) fn clip(
     region: &Region,
     space: RawSpace,

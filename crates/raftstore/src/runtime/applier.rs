@@ -1,10 +1,10 @@
 //! Applies entries, on the shard's own task or on an apply thread.
 //!
-//! The shard's task applies small batches inline, which wakes no thread and gives the shard the
-//! result immediately. The task shares its thread with the network, so it must not compute for
-//! long, wait for the disk, or be stalled by RocksDB. A batch goes to the apply thread if it is
-//! large, if an entry requires a read, if the batch must be synced, or if the engine would stall
-//! the write.
+//! The shard's task applies small batches inline. This avoids waking a thread, and gives the shard
+//! the result immediately. However, the task shares its thread with network I/O, so it must not
+//! compute for long, wait for the disk, or be stalled by RocksDB. A batch therefore goes to the
+//! apply thread if it is large, if an entry requires a read, if the batch must be synced, or if the
+//! engine would stall the write.
 //!
 //! The apply thread takes batches in order, several at a time, and reports its progress to the
 //! shards.
@@ -61,8 +61,8 @@ pub(super) enum Inline {
     Left(ThreadWork),
 }
 
-/// An apply shard with everything needed to run it. The Raft shards' tasks share it with the apply
-/// thread.
+/// An apply shard with everything needed to run it. It is shared by the apply thread and the tasks
+/// of the Raft shards.
 pub(super) struct Applier<E: Engine> {
     pub shard: Mutex<ApplyShard>,
     /// Maximum size of an inline batch.
@@ -117,8 +117,8 @@ impl<E: Engine> Applier<E> {
         }
     }
 
-    /// Handles a written batch: delivers replies and reads, and returns the regions' progress and the
-    /// remaining tasks.
+    /// Finishes a batch that has been written: delivers its replies and passes its reads to the
+    /// readers. Returns the regions' progress and the remaining tasks.
     fn finish(&self, computed: Computed) -> (Vec<Applied>, Vec<ApplyTask>) {
         let Computed { begun, output } = computed;
         // Record stage times only if clients wait for writes in this batch, which is never the case
@@ -166,9 +166,9 @@ impl<E: Engine> ApplyThread<E> {
         }
     }
 
-    /// Applies tasks together with those that follow in the queue. Stops collecting at a batch that
-    /// is already executed (`ThreadWork::Write`), and returns that item for the caller to handle
-    /// next.
+    /// Applies `tasks` together with the tasks that follow them in the queue. If the queue contains
+    /// an already executed batch (`ThreadWork::Write`), collection stops there, and that item is
+    /// returned for the caller to handle next.
     fn gather(&self, shard: usize, mut tasks: Vec<ApplyTask>) -> Option<ApplyMail> {
         let mut batches = vec![0; self.inboxes.len()];
         batches[shard] = 1;
@@ -191,9 +191,11 @@ impl<E: Engine> ApplyThread<E> {
         other
     }
 
-    /// Applies and writes one batch after another until no task remains. `batches` says, for each
-    /// Raft shard, how many of its submitted batches are combined in `work`. Those batches are
-    /// reported as complete only after the last write.
+    /// Applies and writes engine batches until no task remains.
+    ///
+    /// `work` may combine several batches that the Raft shards submitted, and `batches[i]` is the
+    /// number that came from shard `i`. The submitted batches are reported as complete only after
+    /// the last write.
     fn apply_all(&self, mut work: ThreadWork, batches: &[usize]) {
         let none = vec![0; batches.len()];
         loop {

@@ -8,15 +8,15 @@ use nix::time::{ClockId, clock_gettime};
 
 use crate::time::{Now, WallOffset, trusted_wall_ms};
 
-/// Reads CLOCK_BOOTTIME, which is monotonic and keeps running while the machine is suspended, so
-/// that leases still expire.
+/// Reads CLOCK_BOOTTIME. This monotonic clock keeps running while the machine is suspended, so
+/// leases expire during a suspension too.
 pub(super) fn monotonic() -> Duration {
     let time = clock_gettime(ClockId::CLOCK_BOOTTIME).expect("every Linux has CLOCK_BOOTTIME");
     Duration::new(time.tv_sec() as u64, time.tv_nsec() as u32)
 }
 
-/// A store's monotonic and wall clocks. The wall clock is checked against that of the majority of
-/// stores. Clones share the majority's offset.
+/// A store's monotonic and wall clocks. The local wall clock is checked against the wall clock of
+/// the majority of stores, which is kept as an offset. All clones share that offset.
 #[derive(Clone, Debug)]
 pub(super) struct Clock {
     majority_offset: Arc<AtomicI64>,

@@ -1,9 +1,10 @@
 //! The inbox of a shard.
 //!
 //! The inbox is limited by weight: each item counts as one, plus one for every 4 KiB of payload.
-//! Requests, Raft messages and reads that wait for the region clock are refused while the total
-//! weight is at the `store.inbox-messages` limit. Responses from this store's own threads are not
-//! counted, because the shard already limits how much work it has outstanding.
+//! While the total weight is at the `store.inbox-messages` limit, the inbox refuses three kinds of
+//! items: requests, Raft messages, and reads that need the region clock to be advanced. Responses
+//! from this store's own threads are not counted, because the shard already limits how much work it
+//! has outstanding.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -15,7 +16,7 @@ use crate::error::Error;
 use crate::message::shard::ShardEvent;
 use crate::request::pending::{PendingRequest, ReadTask};
 
-/// Each time an item's payload grows by this many bytes, its weight in the inbox increases by one.
+/// Number of payload bytes that add one to an item's weight in the inbox.
 const WEIGHT_BYTES: usize = 4 << 10;
 
 /// An item in a shard's inbox.
@@ -26,8 +27,8 @@ pub(super) enum ShardMail {
     Request(Box<PendingRequest>),
     /// A read that needs the region clock to be advanced. Its weight is 1.
     NeedsClockEntry(Box<ReadTask>),
-    /// An event from one of this store's threads. It has no weight, because the work that the shard
-    /// has outstanding already bounds the number of such events.
+    /// An event from one of this store's threads. It has no weight, because the shard limits its
+    /// outstanding work, and that limit also bounds the number of such events.
     Event(ShardEvent),
     /// Stops the shard's task.
     Stop,

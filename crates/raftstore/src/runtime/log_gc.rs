@@ -2,12 +2,12 @@
 //! them.
 //!
 //! * If the data engine has a WAL, one sync covers all jobs that have arrived so far. Without a
-//!   WAL, only a flush makes it durable. The jobs then wait for the engine to flush on its own,
-//!   because flushing every few seconds would create many small tables under light load.
+//!   WAL, only a flush makes the data engine durable. The jobs then wait for the engine to flush on
+//!   its own, because flushing every few seconds would create many small tables under light load.
 //!   [`FlushLimits`] bounds this wait.
-//! * The engine is also flushed if the Raft logs grow by `FlushLimits::log_bytes` while no job is
-//!   waiting, for example because a follower is down. Otherwise a restart would have to replay all
-//!   those entries.
+//! * No jobs arrive while logs are not being compacted, for example because a follower is down. The
+//!   worker still flushes the engine whenever the Raft logs have grown by `FlushLimits::log_bytes`.
+//!   Otherwise a restart would have to replay all those entries.
 //! * After a deletion, the Raft engine returns unused space to the disk. It does so in small steps,
 //!   so that writers are not blocked for long.
 
@@ -87,9 +87,10 @@ pub(super) fn run_log_gc_worker<E: Engine>(
     }
 }
 
-/// Decides when to force a flush of the data engine, based on the elapsed time and the log growth
-/// since the engine was last known to be durable. If the engine flushes on its own, the worker
-/// notices only when that flush allows a waiting job to complete.
+/// Decides when to force a flush of the data engine. The decision depends on how much time has
+/// passed and how much the logs have grown since the engine was last known to be durable. If the
+/// engine flushes on its own, the worker notices that flush only if it allows a waiting job to
+/// complete.
 struct FlushPace<'a, E> {
     engines: &'a Engines<E>,
     since: Duration,
@@ -217,8 +218,8 @@ mod tests {
             responses,
             thread,
         };
-        // The worker measures log growth from its first measurement, so wait for that before the
-        // test writes anything.
+        // The worker uses its first measurement of the logs as the baseline for their growth. Wait
+        // for that measurement before the test writes anything.
         running.wait_until_logs_are_measured();
         running
     }
@@ -265,7 +266,8 @@ mod tests {
             }
         }
 
-        /// Writes entries that are deleted when the region's log is compacted.
+        /// Writes `mebibytes` MiB of entries to a region's log. Their indexes are low enough for
+        /// `compact` to cover them.
         fn fill_log(&self, region_id: u64, mebibytes: u64) {
             for index in 0..8 * mebibytes {
                 let mut batch = WriteBatch::new();
@@ -315,7 +317,7 @@ mod tests {
         assert_eq!(running.wait_for_responses(1, SHORT_WAIT), 0);
         running.fill_memtable();
         assert_eq!(running.wait_for_responses(2, TIMEOUT), 2);
-        // A later job waits again, and does not block shutdown.
+        // A job that arrives after the flush waits for the next flush, but does not block shutdown.
         running.compact(3);
         assert_eq!(running.wait_for_responses(1, SHORT_WAIT), 0);
         running.stop();
@@ -398,7 +400,7 @@ mod tests {
         running.stop();
     }
 
-    /// The space is reclaimed even though no further writes arrive to trigger it.
+    /// The space is reclaimed even though no further writes arrive to trigger reclamation.
     #[test]
     fn log_files_of_compacted_entries_are_reclaimed() {
         let running = run(NEVER);

@@ -1,4 +1,4 @@
-//! Queues into the runtime's threads and tasks.
+//! Mailboxes: the queues that carry items (mail) to the runtime's threads and tasks.
 //!
 //! Mail arrives in bursts, so the receiver takes all of it at once. With no mail, the receiver
 //! sleeps immediately, because spinning or yielding would take CPU time from threads that have
@@ -92,8 +92,8 @@ impl<T> MailSender<T> {
         })
     }
 
-    /// Sends a mail without waking the receiver, which sees it after the next mail or
-    /// [`MailSender::wake`].
+    /// Sends a mail without waking the receiver. The receiver sees the mail when it is next woken,
+    /// either by another mail or by [`MailSender::wake`].
     pub fn send_without_wake(&self, mail: T) -> Result<(), T> {
         let mut state = self.0.state.lock();
         if state.receiver_gone {
@@ -178,8 +178,8 @@ impl<T> MailReceiver<T> {
 
 impl<T> Drop for MailReceiver<T> {
     fn drop(&mut self) {
-        // Drop the mail outside the lock, because a dropped request responds to its client, which
-        // may send again.
+        // Drop the mail outside the lock. Dropping a request sends an error to its client, and the
+        // client may react by sending to this mailbox again.
         let left = self.0.change(|state| {
             state.receiver_gone = true;
             std::mem::take(&mut state.mails)

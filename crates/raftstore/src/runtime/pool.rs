@@ -2,9 +2,9 @@
 //!
 //! Most such jobs hit the page cache and take less time than a context switch. The pool therefore
 //! wakes only one thread at a time. Once that thread is running, it wakes another if jobs remain.
-//! As a result, a few threads handle all jobs while reads are fast, and the whole pool is soon in
-//! use when threads block on the disk. Threads are started on demand, and the thread that became
-//! idle last is woken first.
+//! As a result, a few threads handle all jobs while reads are fast. When threads block on the disk,
+//! the whole pool is soon in use. Threads are started on demand, and the thread that became idle
+//! last is woken first.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -66,7 +66,8 @@ impl<T: Send + 'static> Pool<T> {
         Ok(Pool(shared))
     }
 
-    /// Queues a job, or returns it if the queue is full. A stopped pool drops it.
+    /// Queues a job, or returns it if the queue is full. If the pool has stopped, the job is
+    /// dropped.
     pub fn push(&self, job: T) -> Result<(), T> {
         let mut state = self.0.state.lock();
         if state.queue.len() >= self.0.options.queue_max {

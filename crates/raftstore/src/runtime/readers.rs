@@ -1,7 +1,7 @@
-//! Threads that read from disk, so that the threads that run Raft never have to.
+//! Threads that read from disk on behalf of the threads that run Raft, which must not block.
 //!
-//! Each kind of read has its own pool: long scans cannot starve gets, and clients cannot starve replication
-//! or apply.
+//! Each kind of read has its own pool: long scans cannot starve gets, and clients cannot starve
+//! replication or apply.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
@@ -28,8 +28,8 @@ const READ_QUEUE_MAX: usize = 16 << 10;
 const POINT_THREADS: usize = 32;
 const PREFETCH_THREADS: usize = 16;
 const LOG_THREADS: usize = 4;
-/// Prefetching for a batch stops after this many bytes of values. More data could evict the blocks
-/// that were prefetched first from the cache.
+/// Prefetching for a batch stops after this many bytes of values. Reading more could evict the
+/// batch's earliest blocks from the cache.
 const PREFETCH_BYTES_MAX: usize = 8 << 20;
 
 /// A key that apply will read.
@@ -145,7 +145,8 @@ impl<E: Engine> Readers<E> {
         self.logs.push(fetch).expect("the fetch queue is unbounded");
     }
 
-    /// Loads the values that `tasks` will read into the block cache, in parallel, and waits for them.
+    /// Prefetches the values that `tasks` will read. The values are loaded into the block cache in
+    /// parallel, and the call waits until all loads have finished.
     pub fn prefetch(&self, tasks: &[ApplyTask]) {
         let keys = keys_to_read(tasks);
         if keys.len() < 2 {

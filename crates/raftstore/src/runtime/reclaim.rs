@@ -1,11 +1,16 @@
 //! The thread that frees the space of expired and deleted values. It runs one round every
 //! `expiry_interval`.
 //!
-//! A round finds expired and deleted data, and asks leaders to advance any region clock that is too
-//! far behind for that data to be removed. It then passes the region clocks to the engine, and runs
-//! compactions. An advanced clock takes effect in the next round. Finally, it tells leaders whose
-//! regions have become smaller. The decisions are made in [`expiry`](crate::store::expiry), in
-//! [`shrink`](crate::store::shrink) and in the engine.
+//! A round has these steps:
+//!
+//! 1. Find expired and deleted data.
+//! 2. If a region clock is too far behind for that data to be removed, ask the region's leader to
+//!    advance the clock. The advanced clock takes effect in the next round.
+//! 3. Pass the region clocks to the engine, and run compactions.
+//! 4. Notify the leaders whose regions have become smaller.
+//!
+//! The decisions are made in [`expiry`](crate::store::expiry), in [`shrink`](crate::store::shrink)
+//! and in the engine.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,8 +28,8 @@ use crate::metrics::StoreMetrics;
 use crate::store::expiry::ClockPublisher;
 use crate::store::shrink::ShrinkSearch;
 
-/// The search for garbage may take up to `expiry_interval` divided by this number, so that a store
-/// that starts with many tables does not overload the disk.
+/// Each round searches for garbage for at most `expiry_interval / SURVEY_PART`. The limit keeps the
+/// search from overloading the disk when a store starts with many tables.
 const SURVEY_PART: u32 = 10;
 /// A round starts no more compactions after this long, so that the next round can refresh the
 /// region clocks and garbage estimates.

@@ -1,7 +1,7 @@
 //! The region worker's thread, which steps the worker and logs its jobs.
 //!
-//! The start and end of every snapshot generation and install are logged, and its duration is added
-//! to the metrics. An install that must be retried is logged once per reason.
+//! The start and end of every snapshot generation and install are logged, and their durations are
+//! added to the metrics. An install that must be retried is logged once per reason.
 //!
 //! Snapshot generation is limited to `snapshot_bytes_per_second` ([`SnapshotPace`]), because at
 //! full speed it would take a CPU and much of the disk's bandwidth away from writes. Other jobs run
@@ -120,8 +120,8 @@ struct JobLog<'a> {
     logger: &'a Logger,
     /// The start time of each job that has not responded yet.
     started: BTreeMap<RunningJob, Duration>,
-    /// For snapshot generation (index 0) and installation (index 1): the time up to which that
-    /// activity has been added to the metrics.
+    /// The time up to which running jobs have been counted in the metrics. Index 0 is for snapshot
+    /// generation, and index 1 for installation.
     counted_until: [Duration; 2],
     /// The most recently logged reason for retrying an install.
     logged_wait: Option<(u64, SnapshotError)>,

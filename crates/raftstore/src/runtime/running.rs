@@ -61,8 +61,8 @@ pub(super) struct Running<E: SnapshotEngine> {
     logger: Logger,
     /// Dropping this sender stops the reclaim thread.
     reclaim_stop: Mutex<Option<Sender<()>>>,
-    /// The reclaim thread. It is joined last, because it may be waiting for a compaction that only
-    /// the engine's shutdown cancels.
+    /// The reclaim thread. It is joined last, because it may be waiting for a compaction, and that
+    /// compaction is cancelled only when the engine shuts down.
     reclaim_thread: Mutex<Option<JoinHandle<()>>>,
     /// Closes when the tasks of all shards have finished.
     shards_ended: Receiver<()>,
@@ -345,7 +345,7 @@ impl<E: SnapshotEngine> Running<E> {
     pub fn shutdown(&self) {
         self.stop();
         info!(self.logger, "the store has stopped");
-        // Sync the Raft engine first, because applied entries must be in the log.
+        // Sync the Raft engine first, because the data engine must never be ahead of the log.
         for engine in [&self.engines.raft, &self.engines.kv] {
             if let Err(failure) = engine.make_durable() {
                 error!(self.logger, "cannot sync an engine at shutdown"; "error" => %failure);

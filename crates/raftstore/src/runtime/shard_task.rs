@@ -7,15 +7,15 @@
 //! 4. It flushes the shard and executes its actions. Small batches are applied inline (see
 //!    `applier`), their results are passed back immediately, and the shard is flushed again.
 //!
-//! A shard is a task rather than a thread because a write passes through it twice on the leader and
-//! once on each follower, each time coming from the network and returning to it. Every switch to
-//! another thread needs a wakeup, and with three nodes on two CPUs, wakeups cost as much as the
-//! work itself.
+//! A shard is a task rather than a thread, to avoid switches between threads. A write passes
+//! through a shard twice on the leader and once on each follower. Each time, it comes from the
+//! network and returns to the network. Every switch to another thread needs a wakeup, and with
+//! three nodes on two CPUs, wakeups cost as much as the work itself.
 //!
-//! Because the task shares its thread with the network, nothing in it may block for long. Log
-//! writes, client reads, reads of old log entries and large apply batches run on other threads. The
-//! task itself reads only the terms of individual entries, newly committed entries that the cache
-//! has evicted, and the few records of a new peer.
+//! Because the task shares its thread with network I/O, it must never block for long. Log writes,
+//! client reads, reads of old log entries and large apply batches run on other threads. The task
+//! itself reads only three things from disk: the terms of individual entries, newly committed
+//! entries that are no longer cached, and the few records of a new peer.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -46,8 +46,8 @@ use crate::time::Ticker;
 /// Maximum number of inbox items that a shard handles before it calls `Shard::flush`.
 const DRAIN_MAILS: usize = 1024;
 
-/// A Raft shard's two ways to use an apply shard: directly for inline batches, and through the
-/// apply thread for all other batches.
+/// A Raft shard's access to one apply shard. Inline batches use the apply shard directly, and all
+/// other batches go through the apply thread.
 pub(super) struct ApplyLane<E: Engine> {
     pub applier: Arc<Applier<E>>,
     pub thread: Sender<ApplyMail>,

@@ -22,7 +22,7 @@ pub fn stop_process(logger: &Logger, why: &str) -> ! {
     std::process::abort()
 }
 
-/// Stops the process if the thread or task that holds it panics, because a panic means that an
+/// A guard that stops the process if its thread or task panics, because a panic means that an
 /// invariant was broken.
 pub(super) struct PanicGuard {
     pub logger: Logger,

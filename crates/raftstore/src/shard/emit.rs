@@ -2,9 +2,9 @@
 //! batches in flight.
 //!
 //! * Messages that need no sync are sent immediately. A store that is not admitted sends none.
-//! * The log records of all peers form one batch. It is emitted when one of its records must be
-//!   synced, or otherwise on a tick, and only if fewer than `log_credits` batches are in flight.
-//!   The [`LogQueue`] tracks those batches.
+//! * The log records of all peers form one batch. The batch is due as soon as one of its records
+//!   must be synced, and otherwise on the next tick. A due batch is emitted only if fewer than
+//!   `log_credits` batches are in flight. The [`LogQueue`] tracks those batches.
 //! * Apply tasks wait in their apply shard's [`ApplyQueue`]. They are emitted as one batch whenever
 //!   fewer than `apply_credits` batches are in flight.
 //! * Snapshots are sent with their files, or reported as failed if the store is not admitted.
@@ -28,8 +28,8 @@ use crate::time::Now;
 pub(crate) struct LogQueue {
     /// Sequence number of the last batch that was passed to the log writer.
     last_number: u64,
-    /// The sequence number of each batch in flight, with the region ID and number of each of its
-    /// Readys.
+    /// The batches in flight. Each item is a batch's sequence number and the batch's Readys, as
+    /// `(region ID, Ready number)` pairs.
     pub(crate) in_flight: VecDeque<(u64, Vec<(u64, u64)>)>,
 }
 
@@ -55,7 +55,7 @@ pub(crate) struct ApplyQueue {
 }
 
 impl<E: Engine> Shard<E> {
-    /// Sends the messages that need no sync of this store's log.
+    /// Sends the messages that do not have to wait for a sync of this store's log.
     pub(crate) fn emit_messages(&mut self, actions: &mut Vec<ShardAction>) {
         if let Some(most) = self.out.messages.values().map(Vec::len).max() {
             self.out.messages_expected = most;

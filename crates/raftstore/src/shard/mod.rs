@@ -2,9 +2,10 @@
 //!
 //! 1. [`Shard::handle`] takes one event and steps the peer that it is for. The driver passes in all
 //!    waiting events before it flushes.
-//! 2. [`Shard::flush`] lets each peer that handled an event propose its queued writes, and
-//!    processes its Readys. It returns [`ShardAction`]s, which the driver executes in order: first
-//!    the messages that need no sync, then one log batch with the records of all peers.
+//! 2. [`Shard::flush`] visits each peer that has handled an event. It proposes the peer's queued
+//!    writes and processes the peer's Readys. The flush returns [`ShardAction`]s, which the driver
+//!    executes in order: first the messages that need no sync, then one log batch with the records
+//!    of all peers.
 //! 3. The log writer and the apply shards respond with events. Messages that require a synced log,
 //!    such as votes and append responses, are sent by the log writer after its sync.
 //!
@@ -12,8 +13,7 @@
 //! * Each peer is owned by exactly one shard.
 //! * Ticks and heartbeats never wait for a write. When the log writer or an apply shard has the
 //!   maximum number of batches in flight (`emit`), work queues up in the shard, but messages are
-//!   still sent. Log entries that are needed for a lagging follower, or whose apply was deferred,
-//!   are read on other threads.
+//!   still sent. Other threads read the log entries for lagging followers and for deferred applies.
 //! * A message that depends on this store's log is sent only after the log batch is synced.
 //! * A peer's view is published before any message of the same flush is sent.
 //!
@@ -286,9 +286,10 @@ impl<E: Engine> Shard<E> {
         actions
     }
 
-    /// Returns whether the shard must be woken for a [`ShardEvent::LogPersisted`], because a flush
-    /// is due or the event would unblock work. If not, the event only advances the persisted index,
-    /// and can be delivered together with the next event. The result may change after every event.
+    /// Returns whether the shard must be woken for a [`ShardEvent::LogPersisted`]. That is the case
+    /// if a flush is due or the event would unblock work. Otherwise the event only advances the
+    /// persisted index, and can be delivered together with the next event. The result may change
+    /// after every event.
     pub fn waits_for_log(&self) -> bool {
         let mut readys = self.log.in_flight.iter().flat_map(|(_, readys)| readys);
         self.out.log_sync
@@ -337,8 +338,8 @@ impl<E: Engine> Shard<E> {
         self.step_with(now, region_id, (), action).is_ok()
     }
 
-    /// Like `step`, but passes a value to `action`. Returns the value if the region has no peer in
-    /// this shard.
+    /// Like `step`, but also passes the value `taken` to `action`. If the region has no peer in
+    /// this shard, hands `taken` back as the error.
     fn step_with<T>(
         &mut self,
         now: Now,

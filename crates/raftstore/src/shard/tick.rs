@@ -31,13 +31,13 @@ pub(crate) struct Ticks {
     pub awake: BTreeSet<u64>,
     /// The peers that wait for a turn, each at most once.
     queue: VecDeque<u64>,
-    /// Peers that wait for a turn, but lack a majority and so are unlikely to find a leader. They
-    /// go back to `queue` when a store fails or returns.
+    /// Peers that wait for a turn, but cannot reach a majority and so are unlikely to find a
+    /// leader. They go back to `queue` when a store fails or returns.
     stranded: VecDeque<u64>,
     /// The last region that the sweep has visited.
     swept: u64,
-    /// Number of visits that the sweep is due to make, multiplied by the number of ticks per sweep
-    /// so that fractions of a visit can accumulate.
+    /// The number of peers that the sweep is due to visit, as a fixed-point value so that fractions
+    /// of a visit can accumulate. One visit costs as many units as there are ticks in a sweep.
     sweep_credit: u128,
 }
 
@@ -58,8 +58,8 @@ impl<E: Engine> Shard<E> {
         let metrics = &self.metrics;
         metrics.last_ticks.note(self.index, now.monotonic);
         metrics.peer_ticks.add(self.ticks.awake.len() as u64);
-        // A changed commit index does not trigger a log write of its own. So on each tick, write
-        // any pending commit indexes, unless another log write is in flight.
+        // A changed commit index does not trigger a log write of its own. Instead, each tick writes
+        // the pending commit indexes, unless another log write is in flight.
         self.out.log_sync |= !self.out.log.is_empty() && self.log.in_flight.is_empty();
     }
 
@@ -162,7 +162,8 @@ impl<E: Engine> Shard<E> {
         }
     }
 
-    /// Wakes or queues the peers that depend on a store that has failed, restarted or returned.
+    /// Handles a store that has failed, restarted or returned. Each affected peer is woken or
+    /// queued for a turn.
     pub(super) fn on_liveness(&mut self, now: Now, mut liveness: Liveness) {
         if !self.options.sleep {
             liveness.own_boot = 0;

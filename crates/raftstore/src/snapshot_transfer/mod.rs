@@ -13,12 +13,12 @@
 //! * The offer is the Raft message, whose data is the snapshot's metadata. If the receiver already
 //!   has the whole snapshot, the stream finishes immediately.
 //! * At most [`WINDOW_CHUNKS`] chunks are in flight, which limits memory use on both sides.
-//! * The receiver may refuse any frame. It syncs the bytes that it has received, and then the
-//!   stream ends. The kind of refusal indicates whether a retry can succeed.
+//! * The receiver may refuse any frame. Before the stream ends, the receiver syncs the bytes that
+//!   it has received. The kind of refusal indicates whether a retry can succeed.
 //! * If the receiver has already applied the snapshot's entries, it responds with `done` instead of
 //!   a refusal, so that the leader stops offering the snapshot.
-//! * After a stream breaks or is refused, [`SendRetry`] allows a new stream that resumes the
-//!   transfer, until there has been no progress for too long.
+//! * After a stream breaks or is refused, [`SendRetry`] allows a new stream, which resumes the
+//!   transfer. Retries stop once there has been no progress for too long.
 //!
 //! Both sides are state machines: they take a frame and the time, and return a frame. They block
 //! only on the disk. Their host (the server or the simulator) must keep a stream's frames in order.

@@ -1,9 +1,8 @@
 //! Rate limit for snapshots: one token bucket for all of a store's outgoing transfers.
 //!
-//! A sender takes the tokens for its bytes before sending them, even if the bucket has too few, and
+//! Before sending, a sender takes the tokens for its bytes, even if the bucket has too few. It then
 //! waits until the deficit has been refilled. The next sender adds to the deficit, and so waits
-//! longer. Senders therefore share the rate in the order of their requests, regardless of their
-//! chunk sizes.
+//! longer. Requests are therefore served in arrival order, regardless of their sizes.
 
 use std::time::Duration;
 
@@ -16,7 +15,7 @@ pub struct RateLimit {
     /// The rate, or 0 for no limit.
     bytes_per_second: u64,
     /// The time at which the tokens taken so far will have been refilled. To limit bursts, `take`
-    /// first moves this time forward if it is more than [`BURST_TIME`] in the past.
+    /// treats this time as being at most [`BURST_TIME`] in the past.
     paid_until: Duration,
 }
 
@@ -87,7 +86,7 @@ mod tests {
         let now = Duration::from_secs(3600);
         assert_eq!(limit.take(now, 10 * MB), Duration::ZERO);
         assert_eq!(limit.take(now, MB), Duration::from_millis(10));
-        // Huge requests on a stopped clock do not overflow.
+        // Huge requests do not cause an overflow, even if no time passes between them.
         assert!(limit.take(now, u64::MAX) > Duration::from_secs(1));
         let _ = limit.take(now, u64::MAX);
     }

@@ -1,7 +1,7 @@
 //! The receiving side of one stream.
 //!
-//! 1. `Waiting`: the receiver waits for the offer, which must be a snapshot from the sending store
-//!    to this store, have valid metadata, and pass the caller's `check`.
+//! 1. `Waiting`: the receiver waits for the offer. The offer must be a snapshot message from the
+//!    sending store to this store. It must also have valid metadata and pass the caller's `check`.
 //! 2. `Receiving`: each chunk is verified and appended. All files are synced periodically.
 //! 3. `Over`: the snapshot is complete, or a frame was refused.
 //!
@@ -36,8 +36,8 @@ pub enum Received {
         /// Reply for the sender.
         reply: SnapshotReply,
     },
-    /// The stream ends without a snapshot. Send the reply and close the stream, and stop the
-    /// process if the error is fatal. If this store no longer needs the snapshot, the reply is
+    /// The stream ends without a snapshot. Send the reply and close the stream. If the error is
+    /// fatal, also stop the process. If this store no longer needs the snapshot, the reply is
     /// `Done` rather than a refusal.
     Refused {
         /// The reason for the refusal.
@@ -145,7 +145,8 @@ impl<F: FileStore> SnapshotReceiver<F> {
         }
     }
 
-    /// Returns the received and total size of the snapshot, or `None` unless it is being received.
+    /// Returns the snapshot's received bytes and total bytes, or `None` if no snapshot is being
+    /// received.
     #[must_use]
     pub fn progress(&self) -> Option<(u64, u64)> {
         match &self.phase {

@@ -21,9 +21,9 @@ use strata_storage::snapshot::{CHUNK_BYTES, FileStore, SnapshotError, SnapshotRe
 
 use super::{TransferOptions, WINDOW_CHUNKS};
 
-/// The slowest rate, in bytes per second, at which a receiver is assumed to verify its files. After
-/// the offer and after the end frame, the stall timeout is extended by the time that verification
-/// would take at this rate.
+/// The slowest rate, in bytes per second, at which a receiver is assumed to verify its files. While
+/// the sender waits for a response to the offer or to the end frame, the stall timeout is extended
+/// by the time that verification would take at this rate.
 const READ_BACK_BYTES_PER_SECOND: u64 = 64 << 20;
 
 /// Maximum length of a refusal's reason, in characters. Longer reasons are truncated.
@@ -78,8 +78,8 @@ enum Phase {
     Done,
 }
 
-/// The next frame to send. For a chunk, the sender already counts the bytes as sent, although they
-/// are not read from the file until `into_frame` is called.
+/// The next frame to send. If it is a chunk, its bytes are not read from the file until
+/// `into_frame` is called, but the sender already counts them as sent.
 #[derive(Debug)]
 pub struct NextFrame<F: FileStore>(Source<F>);
 
@@ -125,7 +125,8 @@ pub struct SnapshotSender<F: FileStore> {
     chunk_bytes: usize,
     stall_time: Duration,
     phase: Phase,
-    /// For each file, the bytes that have been sent or that the receiver already had.
+    /// For each file, the offset of the next byte to send. It starts after the bytes that the
+    /// receiver already had.
     sent: Vec<u64>,
     /// Total bytes that the receiver has acknowledged. Never decreases, and never exceeds the sum
     /// of `sent`.
@@ -193,9 +194,9 @@ impl<F: FileStore> SnapshotSender<F> {
         self.next_to_send().map(NextFrame::into_frame).transpose()
     }
 
-    /// Like [`SnapshotSender::next_frame`], but the caller reads the chunk with
-    /// [`NextFrame::into_frame`], and may read several concurrently. The frames must be sent in the
-    /// order in which they were returned.
+    /// Like [`SnapshotSender::next_frame`], but does not read the chunk. The caller reads it with
+    /// [`NextFrame::into_frame`], and may read several chunks concurrently. The frames must be sent
+    /// in the order in which they were returned.
     #[must_use]
     pub fn next_to_send(&mut self) -> Option<NextFrame<F>> {
         let frame = match self.phase {
@@ -281,7 +282,8 @@ impl<F: FileStore> SnapshotSender<F> {
         self.chunks_sent
     }
 
-    /// Handles the response to the offer. A receiver cannot have more bytes than the files contain.
+    /// Handles the response to the offer. Fails if the receiver claims to have more bytes than the
+    /// files contain.
     fn on_progress(&mut self, progress: &SnapshotProgress) -> Result<(), SendError> {
         self.check_id(progress.id)?;
         let files = &self.snapshot.meta().files;

@@ -1,10 +1,10 @@
 //! Limits the number of snapshots that are received concurrently, and allows one stream per region.
 //!
-//! After a sender's connection breaks, its next stream may arrive before the receiver notices that
-//! the previous stream is dead. A former leader may also still be sending. A later offer from the
-//! same store, or an offer with a higher term, therefore ends the earlier stream. The new offer is
-//! refused as busy until the earlier stream has released its files, and the sender retries after a
-//! short delay.
+//! A region's slot may be held by an obsolete stream. After a connection breaks, the sender's next
+//! stream may arrive before the receiver notices the break. A former leader may also still be
+//! sending. A later offer therefore ends the earlier stream if the offer comes from the same store
+//! or has a higher term. The new offer is refused as busy until the earlier stream has released its
+//! files, and the sender retries after a short delay.
 
 use std::collections::BTreeMap;
 

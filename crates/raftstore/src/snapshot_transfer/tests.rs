@@ -276,7 +276,7 @@ fn sender_never_exceeds_its_window() {
         }
     }
     assert!(sender.is_done());
-    // A file's short last chunk and the end frame can each add one frame to the window.
+    // Up to two extra frames may be in flight: a file's short last chunk, and the end frame.
     assert!(
         (WINDOW_CHUNKS..=WINDOW_CHUNKS + 2).contains(&most),
         "{most}"

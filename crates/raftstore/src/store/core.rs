@@ -2,8 +2,8 @@
 //!
 //! It runs the same gate, shards, apply shards and store FSM as the threaded runtime. Every queue
 //! between them is replaced by [`StoreEffect`]s. The driver may execute an effect, delay it, or
-//! lose it in a simulated crash. After executing an effect, it passes in the corresponding
-//! [`StoreEvent`]. [`events`](crate::store::events) describes each effect.
+//! lose it in a simulated crash. After executing an effect, the driver passes the corresponding
+//! [`StoreEvent`] to the store. [`events`](crate::store::events) describes each effect.
 
 use std::sync::Arc;
 
@@ -346,8 +346,9 @@ impl<E: SnapshotEngine> StoreCore<E> {
         self.apply_tasks(now, (shard, apply_shard), tasks, quick, effects);
     }
 
-    /// Executes tasks and collects their writes in a batch. If `quick` is set, executes only what a
-    /// Raft shard may apply inline, and `quick` is the size limit of the batch in bytes.
+    /// Executes tasks and collects their writes in a batch. If `quick` is set, only the work that a
+    /// Raft shard may apply inline is executed. The value of `quick` is then the size limit of the
+    /// batch, in bytes.
     fn apply_tasks(
         &mut self,
         now: Now,

@@ -47,8 +47,8 @@ pub enum StoreEvent {
     },
     /// A tick interval has passed.
     Tick,
-    /// Response to [`StoreEffect::WriteLog`]: the batch has been written, and synced if it required
-    /// that.
+    /// Response to [`StoreEffect::WriteLog`]: the batch has been written. If the batch required a
+    /// sync, it has also been synced.
     LogPersisted {
         /// The Raft shard.
         shard: usize,
@@ -57,9 +57,9 @@ pub enum StoreEvent {
     },
     /// Response to [`StoreEffect::Apply`]: the apply shard now executes the work.
     Apply(ApplyWork),
-    /// Like [`StoreEvent::Apply`], but models a Raft shard that applies inline: it stops before any
-    /// entry that may be slow to apply. The driver then tries [`DataWrite::write_at_once`] before a
-    /// normal write.
+    /// Like [`StoreEvent::Apply`], but models a Raft shard that applies inline. Execution stops
+    /// before the first entry that may be slow to apply. The driver then tries
+    /// [`DataWrite::write_at_once`], and falls back to a normal write.
     ApplyQuick(ApplyWork),
     /// Response to [`StoreEffect::WriteData`]: the batch has been written.
     DataWritten(DataWrite),
@@ -78,8 +78,8 @@ pub enum StoreEvent {
         /// The store.
         store_id: u64,
     },
-    /// Allows the store to take part in Raft (true) or stops it from doing so (false), depending on
-    /// whether its cluster has admitted it.
+    /// Whether the cluster has admitted this store. The store takes part in Raft only while it is
+    /// admitted.
     Admitted(bool),
     /// The set of running stores has changed.
     Liveness(Box<Liveness>),

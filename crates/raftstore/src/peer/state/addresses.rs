@@ -3,8 +3,8 @@
 //! The cache is needed in two cases. A peer that waits for its first snapshot has no peer list, and
 //! knows only the senders of its messages. A leader must still respond to a removed member.
 //!
-//! When the cache is full, the oldest address is evicted. The next message from that peer restores
-//! it.
+//! When the cache is full, the oldest address is evicted. An evicted address is cached again when
+//! its peer sends another message.
 
 use std::collections::VecDeque;
 

@@ -12,12 +12,13 @@ pub(crate) enum Phase {
     /// held back until then.
     Beginning {
         raft: WriteBatch,
-        /// The merge source that the snapshot has absorbed, if any. Its tombstone is in the data
-        /// engine batch.
+        /// ID of the merge source that the snapshot has absorbed, if any. The source's tombstone is
+        /// in the data engine batch.
         absorbed: Option<u64>,
         ready: UnsyncedReady,
     },
-    /// Waiting for this Ready's Raft batch, which empties the log, to be synced.
+    /// The Raft batch of Ready `number` empties the log. The install is waiting for that batch to
+    /// be synced.
     Emptying { number: u64 },
     /// The region worker is installing the data.
     Running,

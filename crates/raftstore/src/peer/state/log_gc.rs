@@ -1,4 +1,5 @@
-//! A peer's log compaction state (`compact_log`), and its followers' log size limits (`log_capacity`).
+//! A peer's log compaction state (`compact_log`), and the log size limits of its followers
+//! (`log_capacity`).
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -23,7 +24,8 @@ pub(crate) struct LogGc {
     pub requested_capacity: Option<u64>,
     /// Whether a deletion is in progress on the log GC worker.
     pub outstanding: bool,
-    /// The index up to which the log GC worker has deleted entries, or has been asked to.
+    /// The log GC worker has deleted the entries up to this index, or has been asked to delete
+    /// them.
     pub requested_to: u64,
     /// The index of the last snapshot that this process has installed, or 0.
     pub installed_index: u64,
@@ -39,8 +41,8 @@ pub(crate) struct LastContact {
 }
 
 impl LogGc {
-    /// Creates the state for a log that starts after `truncated`. Any earlier entries that a crash
-    /// left over are deleted by the next compaction.
+    /// Creates the state for a log that starts after `truncated`. A crash may have left earlier
+    /// entries on disk. The next compaction deletes them.
     pub(crate) fn new(truncated: u64) -> Self {
         LogGc {
             requested_to: truncated,
@@ -53,8 +55,8 @@ impl LogGc {
         !self.contacts.is_empty() || self.next_at.is_some()
     }
 
-    /// Records a message from another peer. For a heartbeat response, `response` contains the
-    /// reported limit.
+    /// Records a message from another peer. If the message is a heartbeat response, `response`
+    /// contains the log size limit that the peer reported.
     pub(crate) fn note_contact(
         &mut self,
         peer_id: u64,
@@ -85,12 +87,13 @@ impl LogGc {
     }
 }
 
-/// A request for or report of a log size limit, sent in `RaftMessage.extra_ctx` of heartbeats and
-/// their responses.
+/// A leader's request for a follower's log size limit, or the follower's report of that limit. It
+/// is sent in `RaftMessage.extra_ctx` of a heartbeat or a heartbeat response.
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
 pub(crate) struct LogCapacity {
     /// Set by a leader to request the limit. The value is the wall clock time at which the leader
-    /// started retaining the log, which gives older logs priority for disk space.
+    /// started retaining the log. Logs that have been retained for longer get priority for disk
+    /// space.
     #[prost(uint64, optional, tag = "1")]
     pub retained_since_ms: Option<u64>,
     /// Set by a follower to report the limit, in bytes.

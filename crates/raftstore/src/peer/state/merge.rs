@@ -6,7 +6,7 @@ use std::time::Duration;
 use strata_proto::metapb::Region;
 use strata_proto::stratapb::MergeStatus;
 
-/// The state of a frozen source, or of a target that expects one.
+/// The merge state of a frozen source, or of a target that expects to absorb a source.
 #[derive(Debug, Default)]
 pub(crate) struct Merging {
     pub status: MergeStatus,

@@ -1,4 +1,5 @@
-//! Reads that wait for a read index, or for it to be applied (`read_index`).
+//! Reads that are waiting to receive a read index, or waiting for that index to be applied
+//! (`read_index`).
 
 use std::collections::VecDeque;
 use std::time::Duration;

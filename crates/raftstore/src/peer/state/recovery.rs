@@ -6,8 +6,8 @@
 //!    compaction keeps the entries it needs.
 //!
 //! A new leader does not know which followers received a snapshot from the previous leader. It
-//! therefore assumes that each responsive follower that lags, but whose next entries are still in
-//! the log, is recovering. Such a recovery is called inherited.
+//! therefore assumes that a lagging follower is recovering if the follower responds and the entries
+//! that it needs next are still in the log. Such a recovery is called inherited.
 //!
 //! The log is retained for a recovering follower (`compact_log`) as long as the follower makes
 //! progress. After [`STALLED_AFTER`] without progress, compaction ignores the follower, no matter
@@ -91,8 +91,9 @@ impl Recovery {
         }
     }
 
-    /// Records that the follower's log matches up to `matched`. Once that reaches the snapshot's
-    /// index, the follower has the snapshot, even if the transport has not reported success yet.
+    /// Records that the follower's log matches up to `matched`. Once `matched` reaches the
+    /// snapshot's index, the follower has the snapshot, even if the transport has not reported
+    /// success yet.
     pub(crate) fn on_matched(&mut self, now: Duration, matched: u64) {
         if matched > self.matched {
             self.matched = matched;
@@ -109,8 +110,8 @@ impl Recovery {
         self.matched >= self.index
     }
 
-    /// Returns whether there has been no progress for [`STALLED_AFTER`], so that the log is no
-    /// longer retained.
+    /// Returns whether there has been no progress for [`STALLED_AFTER`]. The log is not retained
+    /// for a stalled recovery.
     pub(crate) fn is_stalled(&self, now: Duration) -> bool {
         now >= self.progressed_at + STALLED_AFTER
     }
@@ -120,7 +121,8 @@ impl Recovery {
         now >= self.since.max(self.progressed_at) + timeout
     }
 
-    /// Returns the index after which the follower needs the log.
+    /// Returns the index up to which the log can be truncated without removing entries that the
+    /// follower needs.
     pub(crate) fn needs_from(&self) -> u64 {
         self.index.max(self.matched)
     }

@@ -15,8 +15,8 @@ pub(crate) struct RegionSize {
     pub shrink_check_at: Duration,
     /// Whether a measurement is in progress on the region worker.
     pub is_measuring: bool,
-    /// The earliest time of the next measurement, set after a split was requested or the search for
-    /// split keys was abandoned.
+    /// The earliest time of the next measurement. It is set when a split is requested, or when the
+    /// search for split keys is abandoned.
     pub measures_again_at: Option<Duration>,
 }
 

@@ -22,8 +22,8 @@ pub(crate) struct Sleep {
 }
 
 /// A removed peer. It may have been asleep and missed its removal, so the remaining peers send it
-/// several wake-ups. If an outage loses all of them, the same outage interrupts the pulses, which
-/// also wakes the peer.
+/// several wake-ups. An outage could drop all of these wake-ups. But such an outage also interrupts
+/// the pulses, and a gap in the pulses wakes the peer too.
 #[derive(Debug)]
 pub(crate) struct Removed {
     pub peer: Peer,
@@ -68,8 +68,8 @@ pub(crate) struct Quiet {
     /// The heartbeat round that last told the followers to stop their election timers. Every
     /// reachable follower must acknowledge it.
     pub round: u64,
-    /// The commit index that this round announced, or 0 if a reachable follower's log did not reach
-    /// that index yet.
+    /// The commit index that was announced in `round`. It is 0 if some reachable follower did not
+    /// have all entries up to that index yet.
     pub announced: u64,
     /// The last index of the log at the previous tick, and when it last changed.
     pub last_index: u64,

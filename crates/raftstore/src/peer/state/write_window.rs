@@ -2,16 +2,16 @@
 //! delay writes.
 //!
 //! * A write is in flight from its proposal until its entry is applied locally.
-//! * The rate is the highest number of writes applied per second in any of the last few periods. It
-//!   excludes stalls of the disk or a follower, and the writes that piled up during a stall. The
-//!   rate counts as known only after a period with many writes in flight, because a lightly loaded
-//!   region does not show how fast it could be.
+//! * The rate is the highest number of writes applied per second in any of the last few periods.
+//!   The measurement excludes the time during which the disk or a follower stalled, and the writes
+//!   that piled up during a stall. The rate counts as known only after a period with many writes in
+//!   flight, because a lightly loaded region does not show how fast it could be.
 //! * The estimated wait is the number of writes ahead divided by the rate, plus the time since a
 //!   write was last applied. The second term assumes that a stall will continue for as long as it
 //!   has already lasted.
-//! * While the writes in flight would take more than [`INFLIGHT_TIME_MAX`] to apply, new writes
-//!   wait in the queue instead of being proposed. A queued write can still be refused safely,
-//!   whereas the outcome of a proposed write would be unknown.
+//! * If applying the writes in flight would take more than [`INFLIGHT_TIME_MAX`], new writes wait
+//!   in the queue instead of being proposed. A queued write can still be refused safely, whereas
+//!   the outcome of a proposed write would be unknown.
 //! * A write whose estimated wait is too long is refused on arrival, before it costs anything.
 //!
 //! The size limits (`max_uncommitted_bytes`, `max_queued_write_bytes`) are not enough, because they
@@ -29,8 +29,9 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-/// Number of pending writes that a region accepts no matter how slow it is. This usually exceeds
-/// the number of synchronous clients, and gives the region work to do when a stall ends.
+/// Number of pending writes that a region always accepts, no matter how slow the region is. This
+/// number usually exceeds the number of synchronous clients. It also ensures that the region has
+/// work to do when a stall ends.
 const INFLIGHT_WRITES_MIN: usize = 512;
 /// A region is lagging once its oldest write in flight is this old.
 const LAGS_AFTER: Duration = Duration::from_millis(125);
@@ -51,7 +52,8 @@ struct InflightEntry {
     proposed_at: Duration,
 }
 
-/// The writes of a region that are proposed and not applied, and their recent rates.
+/// Tracks a region's writes that are proposed but not applied, and the recent rates at which writes
+/// were applied.
 #[derive(Debug, Default)]
 pub(crate) struct WriteWindow {
     entries: VecDeque<InflightEntry>,
@@ -140,8 +142,8 @@ impl WriteWindow {
         );
         self.executed_at = now;
         if stalled && self.period.is_busy && now > self.period.begun {
-            // Include the stall in the measurement. A region that applies only a few times a second
-            // would otherwise have no rate.
+            // Include the stall in the measurement. Otherwise, no rate would ever be measured for a
+            // region that applies entries only a few times a second.
             self.period.executed += executed;
             self.end_period(now, is_busy);
         } else if had_gathered {
@@ -190,9 +192,10 @@ impl WriteWindow {
         self.wait(now, 0) > INFLIGHT_TIME_MAX
     }
 
-    /// Returns the best recent rate in writes per second, or `None` if it is unknown. If no busy
-    /// period has ended recently, the current period is used instead, provided that it is busy and
-    /// at least half over.
+    /// Returns the highest recent rate in writes per second, or `None` if the rate is unknown.
+    ///
+    /// The rate is known if a busy period has ended recently. Otherwise, the rate of the current
+    /// period is used, provided that this period is busy and at least half over.
     fn rate(&self, now: Duration) -> Option<f64> {
         let rates = self.rates.iter().flat_map(|rates| rates.iter());
         let known = rates.filter(|rate| now < rate.measured_at + RATE_KEPT);
@@ -235,9 +238,9 @@ mod tests {
         longest_in_flight: Duration,
     }
 
-    /// Simulates a region. In each millisecond, `offered` writes arrive, and `served` returns how
-    /// many writes are executed. Each write is its own entry, proposed as soon as the window
-    /// allows.
+    /// Simulates a region. In each millisecond, `offered` writes arrive. `served` maps each
+    /// millisecond to the number of writes that can be executed in it. Each write is its own entry,
+    /// proposed as soon as the window allows.
     fn run(offered: u64, served: impl Fn(u64) -> u64, seconds: u64) -> Run {
         run_as(|_| offered, served, seconds)
     }
@@ -308,8 +311,8 @@ mod tests {
         }
     }
 
-    /// Covers two cases: a disk that repeatedly stalls for most of a second and clears the backlog
-    /// in between, and a disk that is temporarily slow.
+    /// Covers two cases. In the first, the disk repeatedly stalls for most of a second, and clears
+    /// the backlog between stalls. In the second, the disk is temporarily slow.
     #[test]
     fn temporary_backlog_causes_no_refusals() {
         let pauses = |at| if at % 5000 >= 4200 { 0 } else { 15 };
@@ -320,7 +323,8 @@ mod tests {
         }
     }
 
-    /// A follower that was unavailable acknowledges all the entries that it missed at once.
+    /// A follower becomes available again, and acknowledges all its missed entries in a single
+    /// burst.
     #[test]
     fn backlog_cleared_after_a_stall_does_not_inflate_the_rate() {
         for pause in [200, 300, 350] {
@@ -357,8 +361,8 @@ mod tests {
         }
     }
 
-    /// A region that was lightly loaded has applied few writes per second. That must not be
-    /// mistaken for its capacity.
+    /// A lightly loaded region applies few writes per second. This low rate must not be mistaken
+    /// for the region's capacity.
     #[test]
     fn quiet_region_accepts_a_burst_during_a_disk_stall() {
         let offered = |at| {

@@ -3,11 +3,11 @@
 //!
 //! 1. The message arrives once all files have been received. The store FSM reserves the range, and
 //!    the message is stepped into the Raft core. If the core refuses it, the reservation ends.
-//! 2. The Ready with the snapshot is taken once the region has no pending log write and all entries
-//!    passed to the apply shard have been applied. This wait is needed because one of those entries
-//!    may be a split, and the snapshot must not clear the range of the new regions. From now on,
-//!    the peer's storage and region come from the snapshot. The data engine batch (state Applying,
-//!    apply state, copy of the Raft state) goes to the apply shard.
+//! 2. The peer takes the Ready with the snapshot once the region has no pending log write and the
+//!    apply shard has applied all entries that it was given. This wait is needed because one of
+//!    those entries may be a split, and the snapshot must not clear the range of the new regions.
+//!    From this point, the peer's storage and region come from the snapshot. The data engine batch
+//!    (state Applying, apply state, copy of the Raft state) goes to the apply shard.
 //! 3. Once that batch is synced, the Raft batch, which empties the log, goes to the log writer.
 //! 4. Once the Raft batch is synced, the follower responds to the leader, and the region worker
 //!    installs the data.
@@ -16,9 +16,9 @@
 //!
 //! Invariants:
 //! * Between steps 2 and 4, the peer takes no other Ready, so none of the region's entries or votes
-//!   is written between the two batches. An earlier commit index may still be written. That is
-//!   harmless, because it is below the snapshot's index: after a crash, startup still detects that
-//!   the Raft batch is missing, and writes that batch.
+//!   is written between the two batches. An earlier commit index may still be written, but that is
+//!   harmless. The commit index is below the snapshot's index, so after a crash, startup still
+//!   detects that the Raft batch is missing and writes it.
 //! * Until step 5, the peer appends entries and responds as a follower. It does not tick, campaign,
 //!   apply entries or serve reads.
 //! * The view's data epoch changes before the shard emits the data engine batch. That batch clears
@@ -170,17 +170,17 @@ impl<E: Engine> Peer<E> {
             .hard_state
             .unwrap_or(*self.raft.storage().hard_state());
         let own = Some(&*self.region).filter(|own| !own.peers.is_empty());
-        // Pass an empty list of live regions. No other region overlaps this one, so any part of its
-        // old range that the snapshot does not cover can safely be cleared.
+        // Pass an empty list of live regions, because no other region overlaps this one. If the
+        // snapshot does not cover part of this region's old range, that part can safely be cleared.
         let mut begun = begin_install(own, [], &meta, &hard_state)
             .unwrap_or_else(|error| panic!("region {region_id}: cannot start an install: {error}"));
         let region = Arc::new(meta.region.clone().unwrap_or_default());
         let source = self.take_absorbed_source(&region);
         if let Some(source) = &source {
             // Write the merge source's tombstone in the same batch (rule
-            // `source-goes-with-target`). It cannot be written earlier, because the Raft core might
-            // still refuse the snapshot and catch up from the log instead. Applying `Absorb` would
-            // then need the source.
+            // `source-goes-with-target`). The tombstone cannot be written earlier, because the Raft
+            // core might still have refused the snapshot. This peer would then catch up from the
+            // log, and would need the source to apply `Absorb`.
             write_region_state(&mut begun.kv, &tombstone_of_source(source));
         }
         let merge = MergeStatus {
@@ -196,8 +196,8 @@ impl<E: Engine> Peer<E> {
             &ready.entries,
             &mut raft,
         );
-        // The snapshot replaces the log, including the entries of all pending proposals and any
-        // entry that halted the peer.
+        // The snapshot replaces the log, including the entries of all pending proposals. If the
+        // peer is halted, the entry that it could not apply is replaced too.
         self.abandon_proposals(context);
         self.halt = None;
         self.view.set_installing(true);
@@ -279,7 +279,8 @@ impl<E: Engine> Peer<E> {
             must_sync: true,
             messages,
         });
-        // Add the region before ending the reservation, so that the range is never unprotected.
+        // Add the region to `LocalRegions` before ending the reservation, so that no other region
+        // can claim the range in between.
         self.announce_region(context, absorbed);
         context
             .out

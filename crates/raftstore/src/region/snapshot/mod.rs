@@ -1,7 +1,7 @@
 //! Snapshots: a follower that needs compacted entries receives the region's data instead.
 //!
-//! `send` is the leader's side, and `install` is the follower's. `reservation` keeps the range free
-//! until the snapshot is installed.
+//! `send` is the leader's side, and `install` is the follower's. `reservation` keeps other regions
+//! out of the snapshot's range until the snapshot is installed.
 
 pub(crate) mod install;
 pub(crate) mod reservation;

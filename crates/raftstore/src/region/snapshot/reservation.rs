@@ -1,18 +1,20 @@
 //! Reserves the ranges of snapshots that are about to be installed.
 //!
-//! Once all files of a snapshot have been received, its range is reserved before the Raft core sees
-//! it, because the core cannot abandon a snapshot that it has accepted. No other live region or
-//! earlier reservation may overlap the range.
+//! Once all files of a snapshot have been received, the snapshot's range is reserved. Only then is
+//! the snapshot passed to the Raft core, because the core cannot abandon a snapshot that it has
+//! accepted. No other live region or earlier reservation may overlap the range.
 //!
-//! A reservation normally ends with `EndReservation`, which the peer sends once `LocalRegions`
-//! covers the range, or if the snapshot was not used. `SetRegion` alone does not end a reservation,
-//! because a membership change may also send `SetRegion`, before the Raft core has seen the
-//! snapshot. A reservation also ends when the peer is destroyed, and when the region splits. In the
-//! latter case, the snapshot predates the split, and the Raft core will refuse it.
+//! A reservation normally ends with `EndReservation`. The peer sends this request once
+//! `LocalRegions` covers the range, or if the snapshot was not used. `SetRegion` alone does not end
+//! a reservation, because a membership change may send `SetRegion` before the Raft core has seen
+//! the snapshot.
+//!
+//! A reservation also ends when the peer is destroyed, and when the region splits. After a split,
+//! the reserved snapshot is outdated, and the Raft core will refuse it.
 //!
 //! Invariants:
-//! * No two reservations overlap. In `LocalRegions`, a reservation may overlap only its own region
-//!   and a merge source that its snapshot has absorbed.
+//! * No two reservations overlap. A reservation may overlap only two regions in `LocalRegions`: its
+//!   own region, and a merge source that the snapshot has absorbed.
 //! * A snapshot's files are kept for as long as its reservation lasts.
 
 use std::collections::BTreeMap;
@@ -85,8 +87,8 @@ impl<F: FileStore> Reservations<F> {
         self.by_region.remove(&region_id);
     }
 
-    /// Ends a region's reservation if it overlaps a part that was split off, which means that the
-    /// snapshot predates the split.
+    /// Ends a region's reservation if the reserved range overlaps `part`, a region that was split
+    /// off. Such an overlap means that the snapshot predates the split.
     pub(crate) fn release_before(&mut self, region_id: u64, part: &Region) {
         let reserved = self.by_region.get(&region_id);
         if reserved.is_some_and(|reserved| overlaps(reserved.region(), part)) {
@@ -113,7 +115,8 @@ fn obstacles<'a>(
     overlapping.filter(move |other| other.id != source_id || !supersedes(snapshot, other))
 }
 
-/// Checks against `LocalRegions` whether a peer on this store can use an offered snapshot.
+/// Checks whether a peer on this store can use an offered snapshot, given the regions in
+/// `LocalRegions`.
 ///
 /// # Errors
 /// `NoSuchRegion`, `Stale`, `StaleEpoch`, `Overlapping`, `BadMeta`.
@@ -146,8 +149,8 @@ pub(crate) fn check_offer(
 mod tests {
     use super::*;
 
-    /// At startup, a store finds its peer of a region by store ID. If a snapshot placed the peer on
-    /// another store, the store could not restart with that region.
+    /// At startup, a store finds its peer of a region by store ID. If an installed snapshot listed
+    /// that peer under another store's ID, the store could not load the region after a restart.
     #[test]
     fn snapshot_that_places_the_peer_on_another_store_is_refused() {
         let peer = |id, store_id| Peer {

@@ -6,11 +6,11 @@
 //!    exponentially.
 //! 3. The Raft core's next attempt finds the snapshot. The message and files are sent on a
 //!    dedicated stream.
-//! 4. The transport reports success or failure to the Raft core, which sends nothing else to that
-//!    follower until then. A transfer with no response or progress for `snapshot_send_timeout` is
-//!    treated as failed.
-//! 5. The follower receives the entries after the snapshot. They are retained until it has caught
-//!    up (`peer::state::recovery`, `peer::compact_log`).
+//! 4. The transport reports success or failure to the Raft core. Until that report arrives, the
+//!    core sends nothing else to the follower. A transfer with no response or progress for
+//!    `snapshot_send_timeout` is treated as failed.
+//! 5. The follower receives the entries after the snapshot. The leader retains these entries until
+//!    the follower has caught up (`peer::state::recovery`, `peer::compact_log`).
 //!
 //! The snapshot is reused for every follower that needs one, until the log is compacted beyond the
 //! snapshot's index or `snapshot_keep_time` elapses. After a failed transfer, the region worker
@@ -39,7 +39,7 @@ use crate::peer::state::snapshot_sends::{GeneratingSnapshot, SnapshotSends};
 const RETRY_BASE: Duration = Duration::from_millis(500);
 /// How long a new leader assumes that lagging followers are recovering from a snapshot.
 const INHERIT_TIME: Duration = Duration::from_secs(10);
-/// How often a leader publishes the followers for which it retains the log.
+/// How often a leader publishes the list of followers that it retains the log for.
 const PUBLISH_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum number of times that the retry delay is doubled.
 const RETRY_DOUBLINGS_MAX: u32 = 6;
@@ -250,8 +250,8 @@ impl<E: Engine> Peer<E> {
         let sends = &self.snapshots;
         let is_recovering = sends.generating(now).is_some() || !sends.recoveries.is_empty();
         let holds = is_recovering || self.fresh_snapshot(context).is_some();
-        // A new leader asks for its followers' log size limits before it needs them, because the
-        // log may grow quickly.
+        // A new leader asks for its followers' log size limits even if it is not retaining the log
+        // yet, because the log may grow quickly.
         let asks = holds || self.may_inherit(context);
         let since_ms = sends.since_ms.unwrap_or(context.now.wall_ms);
         let is_due = match sends.published_at {
@@ -265,8 +265,9 @@ impl<E: Engine> Peer<E> {
         }
     }
 
-    /// Returns whether this leader is new and its log is approaching its limits. It may then have
-    /// to retain the log for followers that received a snapshot from the previous leader.
+    /// Returns whether this leader is new and its log has exceeded half of its size limit. Such a
+    /// leader may have to retain the log for followers that received a snapshot from the previous
+    /// leader.
     fn may_inherit(&self, context: &StepContext<'_>) -> bool {
         let half = context.options.log_gc_size_limit / 2;
         self.snapshots.leads_since.is_some() && self.raft.storage().log_bytes() > half

@@ -138,7 +138,7 @@ fn bad_input_snapshot_with_an_older_epoch_or_index_is_refused() {
     let error = check_install(snapshot.meta(), Some((&region(), 17)), []).unwrap_err();
     assert!(matches!(error, SnapshotError::Stale { .. }), "{error}");
     // A snapshot with an old index must be acknowledged as done. Otherwise the leader would offer
-    // it forever, not knowing that the follower has caught up (found by simulator seed 149).
+    // it forever, because the leader does not know that the follower has caught up.
     assert!(offer_unwanted(error).is_ok());
 }
 

@@ -150,9 +150,10 @@ fn receiver_keeps_partial_files_when_the_sender_goes_silent() {
     );
 }
 
-/// A seed decides how frames and responses are lost, duplicated, corrupted and cut off, and when
-/// the receiver loses power. The snapshot must always arrive intact within a bounded number of
-/// streams, and its message must be delivered only then.
+/// Each seed determines which frames and responses are lost, duplicated or corrupted, when streams
+/// break, and when the receiver loses power. The snapshot must always arrive intact within a
+/// bounded number of streams. Its Raft message must not be delivered before the snapshot is
+/// complete.
 #[test]
 fn snapshot_arrives_intact_despite_random_faults() {
     let snapshot = snapshot();
