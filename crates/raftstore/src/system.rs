@@ -1,11 +1,12 @@
 //! The interface between the system region and the scheduler's state machine, which that region
 //! replicates.
 //!
-//! The state machine receives each command in log order, with a view of the system region's records
-//! after all earlier commands, and returns its writes. It must be a pure function of the view and
-//! the request, because every replica runs it.
+//! The state machine receives each command in log order, together with a view of the system
+//! region's records that reflects all earlier commands. It returns the command's writes. Every
+//! replica runs the state machine, so it must be a pure function of the view and the request.
 //!
-//! Keys are relative: this module adds and removes the system region's engine prefix.
+//! The state machine's keys have no engine prefix. This module adds the system region's prefix when
+//! it accesses the engine, and strips it from the keys that it returns.
 
 use std::ops::ControlFlow;
 
@@ -42,8 +43,8 @@ pub trait SystemView: Send + Sync {
 
 /// The deterministic state machine that region 1 replicates.
 pub trait SystemStateMachine: Send + Sync + 'static {
-    /// Executes one command and returns the response for its sender. A request that cannot be
-    /// decoded changes nothing, and the state machine chooses its response.
+    /// Executes one command and returns the response for its sender. If the request cannot be
+    /// decoded, the state machine must write nothing, and may return any response.
     ///
     /// # Errors
     /// The view failed, or only a newer version knows the command. The process stops, because

@@ -4,7 +4,8 @@
 //! The rate falls as the pressure rises, until flushes and compactions keep up.
 //!
 //! Each shard's [`Throttle`] releases writes at that rate, in arrival order across all its regions.
-//! Writes wait before they are proposed, so they can still be refused with a definite outcome.
+//! Writes wait before they are proposed, so a waiting write can still be refused with the guarantee
+//! that it had no effect.
 //!
 //! Each shard may use the full rate, because dividing it among the shards would starve a single
 //! busy region. If many shards are busy, the pressure settles at a higher level. Only a store's own
@@ -19,8 +20,8 @@ const RATE_MIN: f64 = (1 << 20) as f64;
 const SMOOTHING: f64 = 0.25;
 /// Smoothed pressure below which writes are not limited.
 const PRESSURE_MIN: f64 = 0.04;
-/// A write may be released this much earlier than the rate allows, because a waiting write is not
-/// checked again until the next tick.
+/// A write may be released up to this much earlier than the rate allows. Waiting writes are checked
+/// only once per tick, so they would otherwise be released late.
 const BURST: Duration = Duration::from_millis(50);
 
 /// Derives a store's write rate from measurements of its engines.
@@ -44,7 +45,8 @@ impl WriteRate {
     }
 }
 
-/// Paces the writes of one shard. A write's ticket is the number of bytes that were admitted before it.
+/// Paces the writes of one shard. Each write gets a ticket, which is the total number of bytes
+/// admitted before that write.
 #[derive(Debug, Default)]
 pub(crate) struct Throttle {
     bytes_per_second: Option<u64>,
@@ -73,7 +75,7 @@ impl Throttle {
         })
     }
 
-    /// Adds a write to the end of the line, and returns the ticket to pass to `is_due`.
+    /// Adds a write to the end of the queue, and returns the ticket to pass to `is_due`.
     pub(crate) fn admit(&mut self, now: Duration, bytes: usize) -> u64 {
         let ticket = self.admitted;
         if self.covered_by(now) == ticket {

@@ -1,4 +1,5 @@
-//! The two clocks that a driver passes in with every event, and the choice of a trustworthy wall clock.
+//! The monotonic and wall clocks that a driver passes in with every event, and the fallback for a
+//! wall clock that is far ahead.
 
 use std::time::Duration;
 
@@ -15,7 +16,8 @@ pub struct Now {
     pub wall_ms: u64,
 }
 
-/// A store uses its own wall clock only if it is at most this far ahead of the majority of stores.
+/// A store uses its own wall clock only if that clock is at most this far ahead of the wall clocks
+/// of a majority of stores.
 pub const WALL_AHEAD_MAX: Duration = Duration::from_secs(60);
 
 /// The difference between a store's wall clock and its monotonic clock, in milliseconds. The offset

@@ -1,19 +1,19 @@
 //! Publishes region clocks to the data engine, which removes expired raw values in the background.
 //!
 //! 1. The publisher collects each peer's region clock as of its applied index. If the data engine
-//!    has no WAL, it uses the clocks that have already been flushed instead.
+//!    has no WAL, the publisher caps each clock at its last flushed value.
 //! 2. Unless the clocks are already flushed, the publisher makes the data engine durable, so that
 //!    no published clock can go backwards after a crash.
 //! 3. The engine receives a function that maps an engine key to its region's clock, and starts
 //!    using it once all older engine snapshots are closed.
-//! 4. An idle region's clock does not advance. If that keeps expired values on disk, the region's
-//!    leader proposes an entry that only advances the clock.
+//! 4. An idle region's clock does not advance, which can keep expired values on disk. The region's
+//!    leader then proposes an entry whose only effect is to advance the clock.
 //!
-//! To save work, the clocks are collected again only after one of them has changed, and a clock
-//! that is known to be flushed is not read from the engine again.
+//! To save work, the clocks are collected again only after one of them has changed. A clock that is
+//! known to be flushed is not read from the engine again.
 //!
-//! Invariant: a key has no clock, and is therefore kept, if no region on this store covers it or if
-//! its region is installing a snapshot.
+//! Invariant: the engine keeps every key that has no clock. A key has no clock if no region on this
+//! store covers it, or if its region is installing a snapshot.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -33,16 +33,18 @@ pub struct ClockPublisher {
     /// The clocks from `applied`. If the data engine has no WAL, each is capped at its flushed
     /// value. This avoids flushing just for the clocks, which would create small tables.
     durable: Arc<RegionClocks>,
-    /// Any one region whose clock in `durable` is capped. A flush covers all regions, so a change
-    /// in this region's flushed clock signals that the other regions' clocks must be read again
-    /// too.
+    /// The ID of one of the regions whose clock in `durable` is capped. Only this region is polled,
+    /// because a flush covers all regions. When its flushed clock changes, the clocks of the other
+    /// regions are read again too.
     unflushed: Option<u64>,
 }
 
 impl ClockPublisher {
-    /// Passes the region clocks to the engine if any has changed. Forces a flush only if a range in
-    /// `expired` cannot be compacted without a flush. Returns the regions that this store leads and
-    /// whose clocks must be advanced before their expired values can be removed.
+    /// Passes the region clocks to the engine if any clock has changed. Forces a flush only if the
+    /// compaction of a range in `expired` needs a clock that is not flushed yet.
+    ///
+    /// Returns the regions whose clocks are too old for their expired values to be removed. Only
+    /// regions that this store leads are returned.
     ///
     /// # Errors
     /// An engine error, or `CorruptRecord`.
@@ -56,8 +58,8 @@ impl ClockPublisher {
         let (applied, durable) = (self.applied.clone(), self.durable.clone());
         let (mut behind, mut needs_flush) = (BTreeSet::new(), false);
         for expired in expired {
-            // Treat a bound that is not a data key as unbounded. A table that ends with a range
-            // tombstone may extend beyond all data keys.
+            // The range of an SST file that ends with a range tombstone may extend beyond all data
+            // keys. If a bound is not a data key, treat that side as unbounded.
             let bound = |key| keys::parse_data_key(key).unwrap_or_default();
             for entry in
                 local_regions.between(bound(&expired.range.start), bound(&expired.range.end))
@@ -145,8 +147,8 @@ impl RegionClocks {
         }
     }
 
-    /// Caps each clock at the value in the region's flushed apply state. The clocks in `known` are
-    /// already flushed, so a clock that equals its value there is not read from the engine.
+    /// Caps each clock at the value in the region's flushed apply state. `known` holds clocks that
+    /// are already flushed. If a region has the same clock in `known`, the engine read is skipped.
     fn flushed(&self, kv: &impl Engine, known: &RegionClocks) -> Result<Self, Error> {
         let mut by_region = Vec::new();
         for (&region_id, &clock_ms) in &self.by_region {
@@ -167,8 +169,8 @@ impl RegionClocks {
         self.by_region != older.by_region
     }
 
-    /// Returns the clock of the region that covers an engine key in a raw column family, or `None`
-    /// if the key must be kept.
+    /// Returns the clock of the region that covers `engine_key`. Returns `None` if the key must be
+    /// kept, which includes every key outside the raw column families.
     pub fn clock_of(&self, cf: Cf, engine_key: &[u8]) -> Option<u64> {
         if !matches!(cf, Cf::Raw | Cf::Raw2) {
             return None;

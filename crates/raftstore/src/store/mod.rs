@@ -1,17 +1,17 @@
 //! The store FSM, which tracks the store's regions and starts their peers.
 //!
-//! At startup, it first finishes any interrupted peer destructions. It then reads every region's
-//! record from the data engine, in region ID order, and opens the replica on both engines, which
-//! checks that nothing is missing (rule `start-check`). A store with inconsistent state does not
-//! start.
+//! At startup, the FSM first finishes any interrupted peer destructions. It then reads every
+//! region's record from the data engine, in region ID order, and opens the replica on both engines.
+//! Opening a replica checks that no log entry is missing (rule `start-check`). A store with
+//! inconsistent state does not start.
 //!
 //! Each region's peer is assigned to a Raft shard, its apply state goes to an apply shard, and its
 //! entry is added to `LocalRegions`.
 //!
 //! Invariants:
 //! * No two regions in `LocalRegions` overlap.
-//! * A region is in `LocalRegions` if and only if a shard owns its peer. As an exception, the
-//!   absorbed source of a merge is removed from `LocalRegions` just before its peer is destroyed.
+//! * A region is in `LocalRegions` if and only if a shard owns its peer. The exception is the
+//!   source of a completed merge, which leaves `LocalRegions` just before its peer is destroyed.
 //!
 //! See `strata_storage` for what bootstrapping writes to an empty store.
 
@@ -145,8 +145,9 @@ impl<E: SnapshotEngine> StoreFsm<E> {
                     None => self
                         .reservations
                         .reserve(&self.local_regions.load(), &message),
-                    // The leader resends the snapshot, which can succeed once the waiting peers
-                    // have been withdrawn.
+                    // The snapshot overlaps peers that are still waiting for their first snapshot.
+                    // Those peers are withdrawn below, so the snapshot can succeed when the leader
+                    // resends it.
                     Some(other) => Err(SnapshotError::Overlapping { region_id, other }),
                 };
                 let withdraw = |region_id| {
@@ -293,9 +294,9 @@ impl<E: SnapshotEngine> StoreFsm<E> {
         responses
     }
 
-    /// Widens a region and removes its source in one change of `LocalRegions`. Returns the event
-    /// that destroys the source. Destroying it does not delete the source's keys, because the
-    /// widened region covers them.
+    /// Completes a merge: widens the target `region` and removes the source, in one change of
+    /// `LocalRegions`. Returns the event that destroys the source's peer. The source's keys are not
+    /// deleted, because the widened region covers them.
     fn absorb(&mut self, region: Arc<Region>, source_id: u64) -> StoreResponse {
         let local_regions = self.local_regions.load();
         let old = local_regions.get(region.id);
@@ -354,7 +355,8 @@ impl<E: SnapshotEngine> StoreFsm<E> {
             "region {}: its new range overlaps that of another region",
             region.id
         );
-        // Startup finds the peer by its store ID.
+        // At startup, the store identifies its own peer by looking for its store ID in the region's
+        // peer list. That lookup must find this peer.
         let own = find_peer_on(&region, self.store_id).map(|own| own.id);
         assert_eq!(
             own,
@@ -454,8 +456,9 @@ impl<E: SnapshotEngine> StoreFsm<E> {
             region_id,
             store_id: self.store_id,
         })?;
-        // Rule `install-repeated`: after a crash between the two batches of an install, write the
-        // second batch now, before the log is read.
+        // Rule `install-repeated`: a snapshot install writes one batch to the data engine and then
+        // one to the Raft engine. If the store crashed between the two, write the Raft batch now,
+        // before the log is read.
         let recovered = recover_install(engines, region_id)?;
         if let Some(batch) = recovered.as_ref().and_then(|found| found.raft.as_ref()) {
             engines

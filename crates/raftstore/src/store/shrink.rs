@@ -1,9 +1,9 @@
 //! Finds the regions that compactions have made smaller, so that their leaders measure them again.
 //!
 //! A flush or compaction drops expired and deleted values without any write to their region, and
-//! the engine does not report which values it dropped. So whenever the size of the store's data has
-//! changed, a pass compares each large region's last measurement with the engine's estimate. An
-//! idle store makes no pass.
+//! the engine does not report which values it dropped. So whenever the total size of the store's
+//! data changes, a pass over the large regions starts. The pass compares each region's last
+//! measured size with the engine's current estimate. No pass runs on an idle store.
 
 use std::mem;
 
@@ -15,7 +15,7 @@ use crate::local_regions::LocalRegions;
 
 /// Maximum number of regions whose size is estimated in one round.
 const REGIONS_MAX: usize = 1024;
-/// A region is measured again if it has lost at least its size divided by this number.
+/// A region is measured again once it has shrunk by more than 1/`LOST_PART` of its size.
 const LOST_PART: u64 = 8;
 
 /// The state of the search between two rounds.
@@ -23,15 +23,15 @@ const LOST_PART: u64 = 8;
 pub(crate) struct ShrinkSearch {
     /// The size of all data in the previous round.
     store_bytes: u64,
-    /// Whether that size has changed since the current or last pass started.
+    /// Whether `store_bytes` has changed since the most recent pass started.
     has_changed: bool,
     /// The key at which the current pass continues.
     resume_at: Option<Bytes>,
 }
 
 impl ShrinkSearch {
-    /// Returns regions that this store leads, that were measured at `small_bytes` or more, and that
-    /// have shrunk since then.
+    /// Returns the regions that have shrunk since they were last measured. Considers only regions
+    /// that this store leads and whose measured size is at least `small_bytes`.
     pub(crate) fn round(
         &mut self,
         kv: &impl Engine,
@@ -42,7 +42,7 @@ impl ShrinkSearch {
             let (start, end) = keys::data_range(start, end);
             bytes_between(kv, &start, &end)
         };
-        // A pass starts one round after the change. By then, leaders have published the
+        // Start a pass one round after the size change was seen. The delay lets leaders publish any
         // measurements that were in progress during the compaction.
         if self.resume_at.is_none() && mem::take(&mut self.has_changed) {
             self.resume_at = Some(Bytes::new());

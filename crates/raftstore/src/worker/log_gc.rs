@@ -1,10 +1,11 @@
 //! The log GC worker, which deletes compacted entries from the Raft engine (rule
 //! `truncate-before-delete`).
 //!
-//! For all queued regions together, it reads the truncated indexes from the data engine, makes the
-//! data engine durable, and only then deletes the entries. If a crash lost a truncated index after
-//! the deletion, the entries would be missing at startup. If the data engine reports how far it has
-//! flushed on its own, entries up to that point are deleted without another flush.
+//! The worker handles all queued regions in one batch. It reads their truncated indexes from the
+//! data engine, makes the data engine durable, and only then deletes the entries. In the opposite
+//! order, a crash could lose a truncated index, and startup would look for entries that are already
+//! deleted. If the data engine has already flushed a truncated index by itself, the entries up to
+//! that index are deleted without another flush.
 //!
 //! An entry is deleted only if both the data engine and the region's shard consider it truncated.
 //! The apply shard writes a truncated index before the Raft shard learns of it, and until then the
@@ -13,7 +14,8 @@
 //! The deletion itself is not synced. Any entries that reappear after a crash are at or below the
 //! truncated index, so they are ignored, and the next compaction deletes them again.
 //!
-//! A job whose truncated index is in a damaged file is dropped, so the region keeps its log.
+//! If a region's truncated index is stored in a damaged file, the worker drops the job, and the
+//! region keeps its log.
 //!
 //! The worker also confirms merges (`admin::merge::confirm`), because they need a flush too.
 
@@ -68,9 +70,9 @@ impl<E: Engine> LogGcWorker<E> {
         }
     }
 
-    /// Checks all waiting merges, and then makes the data engine durable once for all merges that
-    /// passed the check. The driver must call this without delay, because the source of a merge
-    /// serves no requests while it is frozen.
+    /// Checks all waiting merges, and then makes the data engine durable. All merges that passed
+    /// the check share that one sync or flush. The driver must call this without delay, because the
+    /// source of a merge serves no requests while it is frozen.
     ///
     /// # Errors
     /// An engine failed, and the process must stop.

@@ -12,7 +12,7 @@ use strata_storage::{Durability, Engine, EngineError};
 
 use crate::message::shard::LogBatch;
 
-/// A write accepts no more batches once it reaches this size.
+/// No more batches are merged into a write once it has reached this size.
 const GATHER_BYTES: usize = 8 << 20;
 
 /// Result of a write.

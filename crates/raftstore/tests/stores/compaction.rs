@@ -226,10 +226,10 @@ fn peer_storage(cluster: &Cluster, id: u64, region: u64) -> &PeerStorage<MemEngi
     peer.unwrap().raft().storage()
 }
 
-/// Rule `truncate-before-delete`: after a power cut, the data engine records every deleted entry as
-/// truncated, whether or not the Raft engine kept its unsynced writes.
+/// Rule `truncate-before-delete`: after a power cut, the truncated index in the data engine covers
+/// every deleted entry. This holds whether or not the Raft engine kept its unsynced writes.
 #[test]
-fn crash_rule_log_deletion() {
+fn crash_rule_log_deletion_waits_for_a_durable_truncated_index() {
     for raft_kept in [0, usize::MAX] {
         let engines = region_with_log(30);
         let mut worker = LogGcWorker::new(engines.clone());

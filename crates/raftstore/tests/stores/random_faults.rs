@@ -322,7 +322,8 @@ struct Client {
     acknowledged: u64,
     seen: u64,
     write: Option<Receiver<Outcome>>,
-    /// The read in flight, and the highest value that was acknowledged or seen when it started.
+    /// The read in flight, and the lowest value that it may return. That is the highest value that
+    /// had been acknowledged or read when the read started.
     read: Option<(Receiver<Outcome>, u64)>,
     responses: usize,
 }
@@ -379,9 +380,9 @@ impl Client {
         }
     }
 
-    /// Abandons the pending write and picks another store. The next write has a higher number, so
-    /// the checks hold whether the abandoned write takes effect before the next write or not at
-    /// all.
+    /// Abandons the pending write and picks another store. The abandoned write may still take
+    /// effect before the next write, or never. The checks hold in both cases, because the next
+    /// write has a higher number.
     fn retarget(&mut self, error: &Error) {
         self.write = None;
         self.target = match error {

@@ -97,8 +97,9 @@ fn follower_returns_not_leader_with_the_current_leader() {
     ));
 }
 
-/// Clients find the first region's leader by reading its empty start key, and assume that any store
-/// that responds without a region error is the leader. Followers must therefore refuse such reads.
+/// Clients find the first region's leader by reading the region's start key, which is empty. They
+/// treat any store that responds without a region error as the leader, so followers must refuse
+/// such reads.
 #[test]
 fn only_the_first_regions_leader_serves_reads_of_the_empty_key() {
     let mut cluster = elected(3);
@@ -213,8 +214,8 @@ fn key_outside_the_region_is_refused_with_the_region_bounds() {
     }
 }
 
-/// Serving a scan that starts in another region would skip the keys before this region's boundary,
-/// and silently return the wrong pairs.
+/// If a region served a scan that starts in another region, the scan would skip the keys between
+/// its start and the region's boundary. The client would silently get the wrong pairs.
 #[test]
 fn scan_that_starts_in_another_region_is_refused() {
     let mut cluster = elected(1);
@@ -455,7 +456,8 @@ fn oversized_response_is_refused_instead_of_truncated() {
             (response, _) => panic!("{shown}: {response:?}"),
         }
     }
-    // A single pair is always returned, so that every value that was written can be read.
+    // A response with a single pair is exempt from the limit, so that every stored value can be
+    // read.
     let long = "v".repeat(100);
     written(cluster.put("b", &long));
     let one = cluster.call(region_id, RequestBody::Read(batch_get(&["b"])));
@@ -491,7 +493,8 @@ fn bad_input_ttl_that_would_overflow_is_refused() {
         }
     }
     assert_eq!(cluster.get("a"), None);
-    // The largest allowed TTL does not wrap around and expire the key.
+    // With the largest allowed TTL, the expiry time does not wrap around, so the key is still
+    // readable.
     written(cluster.call(region_id, write(&[("a", Some("1"), longest)])));
     assert_eq!(cluster.get("a").as_deref(), Some("1"));
 }

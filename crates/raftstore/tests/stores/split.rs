@@ -184,8 +184,9 @@ fn split_is_refused_while_the_cluster_level_is_too_low() {
     assert_eq!(error, InvalidRequest::Split { region_id, cause }.into());
 }
 
-/// Writes that arrive after the split request wait for the split. They are then executed or refused
-/// without effect: none is lost, and none is executed by a region that no longer owns its key.
+/// Writes that arrive after the split request wait for the split. Each is then either executed, or
+/// refused without effect. No write is lost, and no region executes a write to a key that it no
+/// longer owns.
 #[test]
 fn writes_wait_while_their_region_is_split() {
     let mut cluster = cluster_with(3, options());
@@ -347,8 +348,8 @@ fn crash_rule_new_region_starts_even_if_its_raft_state_was_lost() {
     written(cluster.call(new, write(&[("a", Some("1"), 0)])));
 }
 
-/// The old region's log is compacted past the split only after the split is durable in the data
-/// engine.
+/// The parent region's split entry is deleted from the log only after the split is durable in the
+/// data engine.
 #[test]
 fn crash_rule_split_is_durable_before_its_log_is_deleted() {
     let mut cluster = cluster_with(

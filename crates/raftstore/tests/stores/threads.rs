@@ -275,7 +275,8 @@ fn small_and_large_batches_of_a_region_are_applied_in_order() {
     let batches = |store: &Store| {
         let metrics = store.handle().metrics();
         let on_threads = metrics.apply_batches_on_threads.get();
-        // Saturate, because an apply thread increments its own counter before the total.
+        // An apply thread increments its own counter before the total, so the subtraction could
+        // briefly underflow.
         let inline = metrics.apply_batches.get().saturating_sub(on_threads);
         (inline, on_threads)
     };
@@ -308,8 +309,8 @@ fn small_and_large_batches_of_a_region_are_applied_in_order() {
         writers = 2;
         cluster.stores.iter().zip(&before).all(|(store, before)| {
             let after = batches(store);
-            // Require a margin of 20 batches, so that new leaders' empty entries (one per region)
-            // cannot satisfy the check.
+            // Require a margin of 20 batches. A new leader appends an empty entry in its region,
+            // and those entries alone must not satisfy the check.
             after.0 > before.0 + 20 && after.1 > before.1 + 20
         })
     });
@@ -396,8 +397,9 @@ fn stalled_engine_write_is_left_to_the_apply_thread() {
     }
     let on_threads = || metrics.apply_batches_on_threads.get() - before;
     assert!(on_threads() >= 25, "{} of 50", on_threads());
-    // Retry until a batch is applied inline. As long as the apply thread is busy, the shard passes
-    // it the next batch too, so a slow apply thread may have applied all batches so far.
+    // Retry until a batch is applied inline. While the apply thread is busy, the shard passes the
+    // next batch to that thread too. A slow apply thread may therefore have applied every batch so
+    // far.
     until("the shard applies a batch itself again", || {
         let earlier = on_threads();
         cluster.call(region_id, &put("k", "last"));
@@ -434,7 +436,7 @@ fn removed_peer_is_destroyed_on_real_threads() {
             Ok(RegionResponse::Region(region)) => assert_eq!(region.peers.len(), 2),
             // An earlier attempt succeeded, but a leader change left its outcome unknown.
             Err(PeerChangeError::NoSuchPeer { .. }) => {}
-            // The peer has been elected in the meantime.
+            // The peer to be removed has become the leader in the meantime.
             Err(PeerChangeError::Leads { .. }) => return false,
             other => panic!("{other:?}"),
         }
@@ -480,7 +482,8 @@ fn partitioned_store_catches_up_from_a_snapshot() {
         cluster.call(region_id, &put(&format!("a{number}"), "value"));
     }
     let last_here = state(away).last_index;
-    // Wait for both other stores, because either may be the leader when the third returns.
+    // Wait for both connected stores, because either may be the leader when the partitioned store
+    // reconnects.
     until("the log is compacted", || {
         (1..=3).all(|store| store == away || state(store).truncated_index > last_here)
     });

@@ -166,7 +166,8 @@ fn writes_beyond_the_uncommitted_limit_are_refused_as_busy() {
     written(cluster.put("a", "1"));
 }
 
-/// Sends a put whose deadline is too distant to affect its admission.
+/// Sends a put with a deadline so far in the future that it does not affect whether the put is
+/// admitted.
 fn send_put(cluster: &mut Cluster, key: &str) -> Receiver<Outcome> {
     let region_id = cluster.region_of(key.as_bytes());
     let leader = cluster.leader(region_id).unwrap();
@@ -252,8 +253,8 @@ fn dropped_store_responds_to_all_pending_requests() {
     assert!(matches!(read.try_recv(), Ok(Err(Error::Stopping(_)))));
 }
 
-/// A leader whose earlier proposal was overwritten in its log cannot assume that the proposal is
-/// lost. Another replica may still have the entry, be elected, and commit it.
+/// Even if a proposal has been overwritten in its proposer's log, the proposer cannot assume that
+/// it is lost. Another replica may still have the entry, be elected, and commit it.
 #[test]
 fn overwritten_proposal_is_reported_as_undetermined() {
     let options = StoreOptions {

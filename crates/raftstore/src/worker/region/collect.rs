@@ -28,10 +28,13 @@ impl Collector {
         }
     }
 
-    /// Removes snapshot files that are no longer needed. A generated snapshot is removed after
-    /// twice `snapshot_keep_time`, or sooner if the region has a newer snapshot. A received
-    /// snapshot is removed once its region has applied up to its index, or after
-    /// `snapshot_keep_time` if it is not being installed.
+    /// Removes snapshot files that are no longer needed.
+    ///
+    /// A generated snapshot is removed after twice `snapshot_keep_time`, or sooner if the region
+    /// has a newer snapshot.
+    ///
+    /// A received snapshot is kept while it is being installed. Otherwise, it is removed after
+    /// `snapshot_keep_time`, or as soon as its region has applied up to the snapshot's index.
     pub(super) fn step<E: SnapshotEngine>(
         &mut self,
         now: Duration,
@@ -81,7 +84,8 @@ impl Collector {
                 }
             }
         };
-        // Files that cannot be removed now are retried later, and removed at the next startup.
+        // If a file cannot be removed now, a later run tries again. The next startup removes it at
+        // the latest.
         let _ = shared.snapshots.retain(keep);
         match failed {
             Some((region_id, error)) if error.is_fatal() => {

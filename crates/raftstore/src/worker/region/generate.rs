@@ -17,8 +17,8 @@ use crate::message::job::JobDone;
 
 /// Interval between progress reports.
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
-/// A new job starts alongside the running jobs only if every running job is larger than the new job
-/// by more than this factor.
+/// A new job starts alongside the running jobs only if the smallest running job is more than this
+/// many times as large as the new job.
 const SIZE_RATIO: u64 = 4;
 /// Maximum number of running jobs. Each holds an engine snapshot and an open file.
 const RUNNING_MAX: usize = 4;

@@ -4,13 +4,13 @@
 //! * Inspections check whether a snapshot can still be sent, or measure a region. They take one
 //!   step and have priority.
 //! * Installs and clears run in arrival order (`write`).
-//! * Snapshot generation is interleaved with installs and clears, so that a large snapshot blocks
-//!   neither (`generate`).
+//! * Snapshot generation is interleaved with installs and clears, so that generating a large
+//!   snapshot does not block them (`generate`).
 //! * Snapshot files that are no longer needed are removed between steps (`collect`).
 //!
-//! Invariant: the jobs of one region finish in order. An install or clear cancels any generation of
-//! the region's snapshot, and a generation that is queued later waits for the install or clear. So
-//! a new peer never receives a snapshot that an earlier peer requested.
+//! Invariant: the jobs of one region finish in order. An install or clear cancels the region's
+//! earlier jobs that generate a snapshot. If such a job is queued later, it waits for the install
+//! or clear. As a result, a new peer never receives a snapshot that an earlier peer requested.
 
 mod collect;
 mod generate;
@@ -48,7 +48,8 @@ pub struct WorkerError {
 }
 
 impl WorkerError {
-    /// Returns whether the cause is a damaged file of the data engine, which fails only one job.
+    /// Returns whether the cause is a damaged file of the data engine. Such an error fails only the
+    /// current job.
     pub(crate) fn is_damage(&self) -> bool {
         is_damage(&self.error)
     }
@@ -89,10 +90,10 @@ pub struct RegionWorker<E: SnapshotEngine> {
     writer: Writer<E>,
     generators: Generators<E>,
     collector: Collector,
-    /// Whether the last step went to an install or clear. Such steps alternate with snapshot
-    /// generation.
+    /// Whether the last step worked on an install or clear. Such steps alternate with the steps of
+    /// snapshot generation.
     has_written: bool,
-    /// Responses that the next steps return.
+    /// Job results that are waiting to be returned by later calls of `step`.
     done: VecDeque<JobDone>,
 }
 
@@ -153,7 +154,8 @@ impl<E: SnapshotEngine> RegionWorker<E> {
         self.has_unpaced_work(now) || self.can_generate()
     }
 
-    /// Returns whether a step at `now` would work on a job even with a budget of 0.
+    /// Returns whether a step at `now` has work that does not depend on the byte budget, which is
+    /// any work other than snapshot generation.
     pub fn has_unpaced_work(&self, now: Duration) -> bool {
         !self.done.is_empty() || !self.inspections.is_empty() || self.writer.has_work(now)
     }
@@ -180,9 +182,10 @@ impl<E: SnapshotEngine> RegionWorker<E> {
         self.writer.retry_reason.as_ref()
     }
 
-    /// Performs one step: reads about `budget_bytes` for a snapshot, handles one file or batch of
-    /// an install, or runs an inspection or a clear. With a budget of 0, no snapshot is generated.
-    /// Returns the response of a job that has finished or made progress.
+    /// Performs one step, which is one of the following: reading about `budget_bytes` for a
+    /// snapshot, handling one file or batch of an install, an inspection, or a clear. With a budget
+    /// of 0, no snapshot is generated. Returns the response of a job that has finished or made
+    /// progress.
     ///
     /// # Errors
     /// The worker cannot continue, and the process must stop.

@@ -5,16 +5,16 @@
 //! * An install verifies the snapshot's files, unless this process has already verified them and
 //!   they are unchanged. It then clears the range, ingests the tables, and sets the region's state
 //!   to Normal with a sync.
-//! * A clear deletes a destroyed peer's data, except for ranges that live regions cover when the
-//!   job runs. The apply state is deleted last, with a sync. If it still exists at startup, the
-//!   destruction was interrupted.
+//! * A clear deletes a destroyed peer's data, but skips the ranges that belong to live regions when
+//!   the job runs. The apply state is deleted last, with a sync. So if startup finds the apply
+//!   state of a destroyed peer, the destruction was interrupted.
 //!
-//! If the disk is full, a file operation fails or the data engine is damaged, the install is
-//! retried after a delay. A corrupt or missing snapshot file or a failed write stops the process,
-//! because the region's old data is gone by then.
+//! An install is retried after a delay if the disk is full, a file operation fails or the data
+//! engine is damaged. The process stops if a snapshot file is corrupt or missing, or if an engine
+//! write fails, because the region's old data is already gone at that point.
 //!
-//! Invariant: from the start of its install, a region counts as live for every later clear, even
-//! before it appears in `LocalRegions`.
+//! Invariant: once a region's install has started, every later clear treats that region as live,
+//! even if it is not in `LocalRegions` yet.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -35,8 +35,9 @@ use crate::message::job::{JobDone, RegionJob};
 const RETRY_WAIT: Duration = Duration::from_secs(1);
 /// Maximum number of jobs that share their syncs.
 const GROUP_MAX: usize = 32;
-/// Maximum total size of the snapshots that are installed together. It is limited because no
-/// install in a group finishes before the others. A single snapshot may be larger.
+/// Maximum total size of the snapshots that are installed as one group. All installs in a group
+/// finish together, so a large group would delay each of them. A single snapshot may exceed the
+/// limit.
 const GROUP_BYTES_MAX: u64 = 64 << 20;
 
 pub(super) struct Writer<E: SnapshotEngine> {
@@ -142,8 +143,8 @@ impl<E: SnapshotEngine> Writer<E> {
                 break;
             }
             self.queue.pop_front();
-            // Drop older overlapping regions from `installed`. A source that was merged away would
-            // otherwise stay there until its clear job.
+            // Remove the older regions that this snapshot overlaps from `installed`. Otherwise the
+            // source of a completed merge would stay in `installed` until its clear job runs.
             let region = files.region();
             let is_older = |other: &Region| range_version(other) < range_version(region);
             (self.installed).retain(|_, other| !(is_older(other) && overlaps(other, region)));
@@ -212,9 +213,9 @@ impl<E: SnapshotEngine> Writer<E> {
         (shared.kv.write(&last, Durability::Synced)).map_err(|error| failed(last_id, error))
     }
 
-    /// Returns the regions whose data must be kept. The list contains at least every live region
-    /// that overlaps one of `regions`. It may contain the region that is being installed or
-    /// cleared, which that job then ignores.
+    /// Returns the regions whose data must be kept. The list includes every live region that
+    /// overlaps one of `regions`, and possibly others. If it includes the region that is being
+    /// installed or cleared, the install or clear ignores that entry.
     fn live_regions<'a>(
         &mut self,
         shared: &Shared<E>,
@@ -231,8 +232,8 @@ impl<E: SnapshotEngine> Writer<E> {
                 shown.version < own.version || shown.conf_ver < own.conf_ver
             })
         });
-        // Ignore a source that an installed snapshot has absorbed. The store FSM may not have
-        // removed it from `LocalRegions` yet.
+        // Ignore the source of a merge if the target's installed snapshot already covers it. The
+        // store FSM may not have removed the source from `LocalRegions` yet.
         let is_absorbed = |shown: &Region| {
             (local_regions.get(shown.id)).is_some_and(|entry| entry.view.is_frozen())
                 && (self.installed.values()).any(|region| supersedes(region, shown))

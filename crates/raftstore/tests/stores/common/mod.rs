@@ -76,7 +76,7 @@ pub struct Cluster {
     pub cut: BTreeSet<u64>,
     /// Stores that receive all messages except those with entries.
     pub no_entries_to: BTreeSet<u64>,
-    /// Stores that act like earlier versions: they neither send nor read a message's `extra_ctx`.
+    /// Stores that simulate an earlier release: they neither send nor read a message's `extra_ctx`.
     pub earlier_versions: BTreeSet<u64>,
     pub options: StoreOptions,
     /// Whether snapshots are delivered and their senders notified.

@@ -74,9 +74,9 @@ fn conf_change_with_a_stale_epoch_is_refused() {
     assert_eq!(written(cluster.wait(&response)), [CommandOutcome::Done]);
 }
 
-/// Regression test for a bug that the simulator found (default swarm, seed 1138). A change that is
-/// queued behind a peer's removal must not add that peer back, because the peer's store refuses to
-/// reuse a removed peer's ID.
+/// Regression test for a bug that the simulator found (default swarm, seed 1138). A peer is removed
+/// while a second change for the same peer waits in the queue. The second change must not add the
+/// peer back, because the peer's store refuses to reuse a removed peer's ID.
 #[test]
 fn queued_conf_change_is_refused_if_the_epoch_has_changed() {
     let mut cluster = cluster(3);
@@ -194,7 +194,8 @@ fn next_leader_completes_a_joint_conf_change() {
     assert_eq!(conf_ver(&joint), conf_ver(&start) + 2);
     assert_eq!(stored_region(&cluster, promoted, region_id).1, joint);
 
-    // All stores except the leader's restart in the joint configuration.
+    // Cut power to the leader's store, and restart the other stores while the region is still in
+    // the joint configuration.
     let engines = cluster.power_cut(leader);
     for id in others {
         let engines = cluster.power_cut(id);
@@ -305,9 +306,9 @@ fn joint_conf_change_demotes_and_then_removes_the_leader() {
     );
 }
 
-/// Rule `commit-before-change`: the data engine is not flushed after a membership change. If a
-/// power cut loses the change, each store reapplies it from its own log before acting on the old
-/// region.
+/// Rule `commit-before-change`: the data engine is not flushed after a membership change, so a
+/// power cut can lose the change. Each store must then reapply the change from its own log, before
+/// it can act on the old membership.
 #[test]
 fn crash_rule_lost_region_change_is_reapplied_from_the_log() {
     let mut cluster = cluster(3);
@@ -363,7 +364,7 @@ fn crash_rule_lost_region_change_is_reapplied_from_the_log() {
 /// If a store crashes before it writes a membership change to the data engine, it applies the entry
 /// again, so that the Raft core and the region agree on the membership.
 #[test]
-fn crash_rule_unwritten_region_change_comes_again() {
+fn crash_rule_unwritten_region_change_is_applied_again() {
     let mut cluster = cluster(3);
     let (region_id, leader, [other, _]) = some_region(&cluster);
     let peer = peer_on(&cluster, region_id, other);

@@ -38,7 +38,7 @@ fn peer_created_by_message_is_initialized_by_a_snapshot() {
     cluster.until("the old peer is destroyed", |cluster| {
         is_gone(cluster, old.store_id, region.id)
     });
-    // A newer peer replaces it on the same store.
+    // A peer with a higher ID replaces the removed peer on the same store.
     let added = change(AddLearner, 888_888, old.store_id);
     changed(&mut cluster, region.id, &[added]);
     cluster.until("the newer peer has the data", |cluster| {
@@ -152,8 +152,9 @@ fn crash_rule_peer_created_by_message_keeps_vote() {
         !has_peer(&cluster, spare, region.id),
         "no region record names the peer"
     );
-    // The other candidate's request recreates the peer, which ignores vote requests for an election
-    // timeout. After that, its vote from before the crash must still hold.
+    // The other candidate's request recreates the peer. A new peer ignores vote requests for one
+    // election timeout, so repeat the request. The peer must still keep the vote that it cast
+    // before the crash.
     for _ in 0..3 {
         cluster.event(spare, StoreEvent::Message(ask(second)));
         cluster.run(Duration::from_secs(1));
@@ -237,8 +238,8 @@ fn crash_rule_uncreated_child_region_keeps_its_vote() {
     );
 }
 
-/// A message for a missing peer is buffered only for a limited time, because its sender will have
-/// retried. After that, it creates no peer.
+/// A message for a peer that does not exist yet is buffered only for a limited time, because the
+/// sender retries anyway. An expired message creates no peer.
 #[test]
 fn buffered_messages_for_a_split_child_expire() {
     let mut cluster = cluster(3);

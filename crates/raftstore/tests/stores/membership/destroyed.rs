@@ -23,8 +23,8 @@ fn destroyed_peer_leaves_a_tombstone() {
     written(cluster.put("b", "2"));
     assert_eq!(cluster.leader(region_id), Some(leader));
 
-    // No message to the destroyed peer recreates it, regardless of the message's epoch. A message
-    // to a higher peer ID does create a new peer, if the message's epoch is newer than the
+    // A message to the destroyed peer never recreates it, whatever the message's epoch. A message
+    // to a higher peer ID creates a new peer, provided that the message's epoch is newer than the
     // tombstone's.
     let beat = |to: metapb::Peer, conf_ver| heartbeat(&region, leader, to, conf_ver);
     for conf_ver in [1, conf_ver(&region), 99] {

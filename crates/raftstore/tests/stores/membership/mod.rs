@@ -23,8 +23,7 @@ mod created;
 mod destroyed;
 mod stale;
 
-/// Creates a cluster in which a peer that has had no leader for one second checks whether it is
-/// stale.
+/// Creates a cluster in which a peer checks whether it is stale after one second without a leader.
 fn cluster(stores: u64) -> Cluster {
     let options = StoreOptions {
         peer_stale_time: Duration::from_secs(1),

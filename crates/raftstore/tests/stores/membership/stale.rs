@@ -3,9 +3,9 @@
 
 use super::*;
 
-/// A learner that missed its removal asks the other peers after some time without a leader, and is
-/// told that it was removed. Leaderless peers that are still members ask too, but are not
-/// destroyed.
+/// A learner misses its own removal. After some time without a leader, it asks the other peers
+/// whether it is still a member, and learns that it was removed. Other leaderless peers ask the
+/// same question, but they are still members and are not destroyed.
 #[test]
 fn stale_peer_is_garbage_collected_after_querying_the_other_peers() {
     let mut cluster = cluster(3);
@@ -86,8 +86,9 @@ fn uninitialized_stale_peer_is_garbage_collected() {
     );
 }
 
-/// The tombstone of a peer that never received its snapshot has an epoch but no member list. The
-/// store must not conclude from the empty list that a lagging member was removed.
+/// If a peer is destroyed before it receives its snapshot, its tombstone has an epoch but no member
+/// list. When a lagging member later contacts that store, the store must not conclude from the
+/// empty list that the member was removed.
 #[test]
 fn tombstone_without_members_does_not_remove_a_lagging_peer() {
     let mut cluster = cluster(4);
@@ -135,8 +136,8 @@ fn tombstone_without_members_does_not_remove_a_lagging_peer() {
     });
 }
 
-/// A tombstone message destroys a peer only if it is addressed to that peer and its `conf_ver` is
-/// newer than the one that the peer has applied.
+/// A tombstone message destroys a peer only if it is addressed to that peer. The message's
+/// `conf_ver` must also be higher than the peer's applied `conf_ver`.
 #[test]
 fn peer_is_destroyed_only_by_a_newer_tombstone_message() {
     let mut cluster = cluster(3);

@@ -112,8 +112,8 @@ fn received_snapshot_files_are_kept_only_while_needed() {
         let worker = &mut cluster.nodes.get_mut(&away).unwrap().workers.region;
         worker.step(now, 1).unwrap()
     };
-    // Give the follower the files of a snapshot that is ahead of the follower's log, without
-    // notifying the follower's Raft core.
+    // Copy a snapshot's files to the follower, without notifying its Raft core. The snapshot's
+    // index is ahead of the follower's log.
     let leader = cluster.leader(region).unwrap();
     received_from(&cluster, leader, away, region);
     assert_eq!(collect(&mut cluster, Duration::ZERO), None);
@@ -140,8 +140,9 @@ fn received_snapshot_files_are_kept_only_while_needed() {
     assert_eq!(received(&cluster), 0);
 }
 
-/// A received snapshot reserves its key range and keeps its files in use until the Raft core has
-/// handled it. A membership change in the meantime must not release that reservation.
+/// Until the Raft core has handled a received snapshot, the snapshot's key range stays reserved and
+/// its files count as in use. A membership change in the meantime must not release that
+/// reservation.
 #[test]
 fn snapshot_reservation_survives_a_membership_change() {
     let cluster = Cluster::new(3, short_logs());

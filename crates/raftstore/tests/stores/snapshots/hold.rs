@@ -5,9 +5,9 @@ use super::*;
 
 use strata_raftstore::LogHold;
 
-/// Sets up a leader whose snapshot never reaches the follower, then writes several kilobytes
-/// against a log size limit of 1 KiB. Returns the cluster, the region, the leader, the follower and
-/// the snapshot index.
+/// Sets up a leader whose snapshot never reaches the follower. Then writes several kilobytes, which
+/// exceeds the log size limit of 1 KiB. Returns the cluster, the region, the leader, the follower
+/// and the snapshot index.
 fn start_stalled_snapshot(change: impl FnOnce(&mut Cluster, u64)) -> (Cluster, u64, u64, u64, u64) {
     let (mut cluster, region, away) = one_away_with(StoreOptions {
         log_gc_size_limit: 1 << 10,
@@ -72,8 +72,8 @@ fn leader_retains_its_log_while_a_snapshot_transfer_makes_progress() {
     assert_eq!(hold_of(&cluster, away, region), LogHold::default());
 }
 
-/// If a follower runs an earlier version, the retained log has a fixed cap. Such stores do not
-/// report their free space, and a long log might prevent them from restarting.
+/// If a follower runs an earlier release, the leader retains only a fixed amount of log. Earlier
+/// releases do not report their free space, and might be unable to restart with a long log.
 #[test]
 fn legacy_follower_caps_log_retention_at_four_times_the_size_limit() {
     let (cluster, region, leader, _, since) = start_stalled_snapshot(|cluster, other| {

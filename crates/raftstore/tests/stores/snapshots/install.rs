@@ -46,8 +46,8 @@ fn reads_are_refused_while_a_snapshot_is_being_installed() {
     assert_eq!(cluster.stored(away, "b9"), None);
 }
 
-/// A read is refused if it is admitted before a snapshot installation starts and served afterwards,
-/// because it could otherwise see the range that the installation has cleared.
+/// A read is admitted, and then a snapshot installation starts before the read is served. The read
+/// must be refused, because it could otherwise see the range that the installation has cleared.
 #[test]
 fn read_in_flight_is_refused_when_a_snapshot_install_begins() {
     let (mut cluster, region, away) = one_away();
@@ -102,7 +102,8 @@ fn read_in_flight_is_refused_when_a_snapshot_install_begins() {
 }
 
 /// A follower sends a ReadIndex request, and the response arrives while it installs a snapshot.
-/// Although the read index was applied long ago, the read waits until the installation is complete.
+/// The follower has long since applied the index in that response, but the read must still wait
+/// until the installation is complete.
 #[test]
 fn confirmed_read_waits_for_a_snapshot_install_to_finish() {
     let mut cluster = Cluster::new(3, short_logs());

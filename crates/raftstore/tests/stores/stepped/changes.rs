@@ -181,7 +181,8 @@ fn changes_from_an_earlier_term_of_the_same_leader_are_refused() {
     written(replicate(&mut cluster, &after, vec![put("a")]));
 }
 
-/// Changes are refused whether they arrive before or after the split is applied.
+/// Changes that were computed before a split are refused, whether they arrive before or after the
+/// split is applied.
 #[test]
 fn changes_computed_before_a_split_are_refused() {
     let (mut cluster, before) = start(options());
@@ -310,9 +311,9 @@ fn proposed_changes_fail_only_after_the_leader_steps_down() {
     );
 }
 
-/// Another leader overwrites the proposed changes, and the old leader is then re-elected. Its log
-/// ends before the indexes of those changes, so it must fail the requests without waiting for those
-/// indexes to be applied.
+/// A leader proposes changes, another leader overwrites those entries, and the first leader is then
+/// re-elected. Its log now ends before the indexes of the overwritten entries. It must fail the
+/// requests at once, instead of waiting for those indexes to be applied.
 #[test]
 fn overwritten_changes_fail_when_their_proposer_is_reelected() {
     let (mut cluster, snapshot) = start(StoreOptions {

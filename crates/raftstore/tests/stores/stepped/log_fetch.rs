@@ -1,5 +1,4 @@
-//! Tests that a Raft shard keeps working while entries that are no longer cached are fetched from
-//! disk.
+//! Tests that a Raft shard keeps working while uncached log entries are fetched from disk.
 
 use super::*;
 
@@ -11,8 +10,8 @@ fn overflow_entry_cache(cluster: &mut Cluster) {
     written(cluster.put("a-last", "1"));
 }
 
-/// Asserts that the region serves writes while the log fetches of `stalled` hang, and that
-/// `lagging` catches up only after they resume.
+/// Asserts that the region serves writes while log fetches hang on the store `stalled`. Also
+/// asserts that the store `lagging` catches up only after the fetches resume.
 fn assert_only_catch_up_waits(cluster: &mut Cluster, stalled: u64, lagging: u64) {
     let region_id = cluster.region_of(b"a");
     let leader = cluster.leader(region_id);

@@ -175,9 +175,9 @@ fn remaining_ttl_is_reported_in_seconds() {
     assert_eq!(ttl(&mut cluster, "c"), None);
 }
 
-/// To serve a read, the leader would have to propose an entry that advances the region clock. But
-/// an append from a newer leader arrives in the same batch as the read. The deposed leader serves
-/// the read at the current region clock instead.
+/// A read finds an expired value, so the leader would normally propose an entry that advances the
+/// region clock. However, an append from a newer leader arrives in the same batch as the read. The
+/// deposed leader cannot propose, so it serves the read at the current region clock.
 #[test]
 fn read_of_an_expiring_value_survives_a_simultaneous_leader_change() {
     use strata_proto::eraftpb::{Entry, Message, MessageType};

@@ -135,7 +135,7 @@ fn nearly_full_disk_refuses_writes_that_need_space() {
 }
 
 #[test]
-fn leader_that_cannot_hand_over_accepts_writes_until_it_pauses() {
+fn leader_low_on_space_accepts_puts_until_its_store_pauses() {
     let mut cluster = cluster(3);
     let region_id = cluster.region_of(b"a");
     let leader = cluster.leader(region_id).unwrap();
@@ -203,7 +203,7 @@ fn append_extends_the_existing_value() {
 }
 
 /// An append keeps the value's expiry time, and fails if the value would exceed the size limit. The
-/// leader stores that limit in the entry.
+/// leader includes that limit in the Raft entry.
 #[test]
 fn append_cannot_grow_a_value_beyond_the_entry_size_limit() {
     let options = StoreOptions {
@@ -286,7 +286,8 @@ fn apply_backlog_is_bounded() {
     cluster.run(Duration::from_millis(500));
     assert_eq!(cluster.stored(slow, "a29"), Some(value.clone()));
 
-    // Repeat this on the leader, where requests wait for the entries.
+    // Repeat the test on the leader, where client requests are waiting for the entries to be
+    // applied.
     cluster.nodes.get_mut(&leader).unwrap().apply_works = false;
     let responses: Vec<_> = (0..4)
         .map(|at| {
@@ -322,9 +323,9 @@ fn held_bytes(effect: &strata_raftstore::StoreEffect) -> usize {
     }
 }
 
-/// The byte limits alone would admit hundreds of thousands of small writes. New writes are
-/// therefore also refused on arrival if they would wait too long, until the backlog has been
-/// executed.
+/// The byte limits alone would admit hundreds of thousands of small writes. A new write is
+/// therefore also refused on arrival if it would wait too long. Writes are admitted again once the
+/// backlog has been executed.
 #[test]
 fn overload_refuses_new_writes_immediately() {
     const BURST: usize = 1000;
