@@ -19,14 +19,16 @@ use strata_raftstore::{KNOWN_LEVEL, PeerChange, PeerChangeKind, RequestBody, mer
 
 use crate::loads::LoadMeter;
 
-/// How long a manual leader transfer pins its region, which keeps balancing from undoing it.
+/// How long a region stays pinned after a manual leader transfer. Balancing does not move the
+/// leader of a pinned region.
 pub(crate) const PIN_TIME: Duration = Duration::from_secs(600);
 /// Maximum number of region reports in one message, which the scheduler handles under one lock.
 const REPORTS_PER_MESSAGE_MAX: usize = 1024;
 /// The pause between messages to the scheduler while the store expects operator steps or cluster
 /// decisions. At other times, the pause starts at this value and doubles with each message.
 const PAUSE_MIN: Duration = Duration::from_millis(50);
-/// The maximum pause, which bounds how long an operator's first step waits to reach its store.
+/// The maximum pause. Operator steps arrive in the responses to reports, so this also bounds the
+/// delay of an operator's first step.
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 
 /// An action that the driver performs on its store.
@@ -51,8 +53,8 @@ pub enum Action {
 #[derive(Debug, Default)]
 pub struct Agent {
     waiting: BTreeMap<(u64, bool), RegionHeartbeatRequest>,
-    /// The leader of region 1 to which all regions were reported, and that leader's term if it is
-    /// known.
+    /// The leader of region 1 that was last sent a report of all regions, and that leader's term if
+    /// it is known.
     reported_to: Option<(u64, u64)>,
     /// The term of region 1 in the scheduler's last response, or 0 if unknown.
     term: u64,
@@ -62,13 +64,13 @@ pub struct Agent {
     pause: Duration,
     decisions: Option<ClusterDecisions>,
     sent: StoreCondition,
-    /// Regions whose leadership a user has transferred away from this store, each with the time
-    /// until which balancing must not move its leader.
+    /// The regions whose leadership a user has transferred away from this store. Each maps to the
+    /// time until which balancing must not move that region's leader.
     pins: BTreeMap<u64, Duration>,
     has_sent_pins: bool,
     loads: LoadMeter,
-    /// A region in which this store lags, according to the scheduler's last response. `None` before
-    /// the first response, and permanently `Some(0)` once the store has caught up.
+    /// The ID of a region in which this store lags, according to the scheduler's last response. It
+    /// is `None` before the first response. Once the store has caught up, it stays `Some(0)`.
     lagging_region: Option<u64>,
 }
 
@@ -79,8 +81,8 @@ impl Agent {
             .extend(reports.into_iter().map(|report| (key_of(&report), report)));
     }
 
-    /// Records the current leader and term of region 1. Requests a full report if they have
-    /// changed.
+    /// Records the current leader and term of region 1. If either has changed, returns the action
+    /// that reports all regions again.
     pub fn on_leader(&mut self, leader: (u64, u64)) -> Option<Action> {
         (self.reported_to.replace(leader) != Some(leader)).then(|| {
             self.term = 0;
@@ -93,7 +95,8 @@ impl Agent {
         Action::ReportAll
     }
 
-    /// Protects a user's leader transfer of one of the store's regions from balancing.
+    /// Pins a region after a user has transferred its leadership, so that balancing does not undo
+    /// the transfer.
     pub fn pin(&mut self, now: Duration, region_id: u64) {
         self.pins.insert(region_id, now + PIN_TIME);
         (self.next_at, self.has_sent_pins) = (now, false);
@@ -238,9 +241,10 @@ fn request(step: RegionStep) -> Option<Action> {
     })
 }
 
-/// Returns a report's key in the queue: its region ID, and whether it has a term. The leader of a
-/// region that is frozen for a merge sends both reports and inquiries. An inquiry has no term, so
-/// it gets a separate key and never replaces a queued report.
+/// Returns a report's key in the queue, which consists of the region ID and whether the report has
+/// a term. An inquiry, in which a peer asks whether it is stale, has no term, so it never replaces
+/// a queued report. This matters because the leader of a region that is frozen for a merge sends
+/// both reports and inquiries.
 fn key_of(report: &RegionHeartbeatRequest) -> (u64, bool) {
     let region_id = report.region.as_ref().map_or(0, |region| region.id);
     (region_id, report.term != 0)

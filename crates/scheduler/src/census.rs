@@ -4,7 +4,8 @@
 //! Regions whose peers have the same stores and roles form a *group*. Whether a region needs a
 //! repair depends only on those stores and roles, so it is enough to check one region per group.
 //!
-//! Invariant: a region is counted again whenever its record or its report changes.
+//! Invariant: whenever a region's record or report changes, its contribution to the totals is
+//! recomputed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -6,21 +6,22 @@
 //! store persists it with that list. If the first list has no random ID, clients see the hashed ID
 //! permanently.
 //!
-//! Until a store has a store list, it shows clients no ID if its `is_new_cluster` flag is set, and
-//! the hashed ID otherwise. The ID must never change, so a random ID is generated only if no store
-//! has cleared that flag:
+//! Until a store has a store list, the ID that it shows to clients depends on its `is_new_cluster`
+//! flag. If the flag is set, it shows no ID. Otherwise, it shows the hashed ID. An ID that clients
+//! have seen must never change, so a random ID is generated only if no store has cleared the flag:
 //! * A store sets the flag at bootstrap. It clears the flag when it connects with a store that
 //!   lacks the flag, such as a store that runs an earlier version.
-//! * Every report carries the flag, so the scheduler's leader has seen all stores' flags by the
-//!   time it enables a cluster level. Later leaders learn both the level and the flag from that
-//!   leader's decisions.
+//! * Every report carries the flag. The scheduler's leader has therefore seen the flags of all
+//!   stores by the time it enables a cluster level. Later leaders learn both the level and the flag
+//!   from that leader's decisions.
 //! * Once [`CLIENT_CLUSTER_ID_LEVEL`] is in use, all stores refuse to talk to earlier versions.
 //!
 //! [`CLIENT_CLUSTER_ID_LEVEL`]: strata_raftstore::CLIENT_CLUSTER_ID_LEVEL
 
 use strata_proto::stratapb::ClusterDecisions;
 
-/// Returns the ID that a store with these decisions shows to clients, or `None` if it is undecided.
+/// Returns the cluster ID that a store shows to clients, given the decisions that the store knows.
+/// Returns `None` if the ID is not decided yet.
 #[must_use]
 pub fn client_cluster_id(known: &ClusterDecisions, hashed_id: u64) -> Option<u64> {
     match &known.stores {

@@ -31,8 +31,9 @@ impl ClusterState {
         let Some(region) = self.directory.by_id(region_id) else {
             return;
         };
-        // Pass time zero, at which no store counts as silent. The census must ignore silence,
-        // because silence can end without a new report of the region.
+        // Pass time zero, so that no store counts as silent. The census must not depend on whether
+        // a store is silent: the store can resume reporting without reporting this region, and the
+        // region would then not be recounted.
         let valid = self.reports.recent(Duration::ZERO, region_id);
         let leader = valid.and_then(|(report, _)| report.leader);
         let leader = leader.map(|peer| self.process(peer.store_id));

@@ -42,8 +42,8 @@ pub fn put_store(store: Store) -> Bytes {
     request(Body::PutStore(PutStore { store: Some(store) }))
 }
 
-/// Builds a command that replaces the store list, provided that `list` is the next version of it.
-/// The response contains the resulting list.
+/// Builds a command that replaces the store list, provided that `list` is the next version after
+/// the stored list. The response contains the resulting list.
 pub(crate) fn replace_stores(list: StoreList) -> Bytes {
     request(Body::ReplaceStores(list))
 }

@@ -4,12 +4,12 @@
 //! means unbounded.
 //!
 //! When a region reports a new range, that range is cut out of the ranges of older regions. An
-//! older region keeps the remainder until a newer region covers that too. A client that is sent to
-//! the old region learns the current region from the store.
+//! older region keeps the rest of its range until newer regions cover that too. If a lookup sends a
+//! client to the older region, the store's response tells the client about the current region.
 //!
 //! Invariants
 //! * No two ranges overlap, and a report never creates a gap.
-//! * A report is refused if it overlaps a region that is not older.
+//! * A report is accepted only if every other region that it overlaps has a lower version.
 //! * A region's epoch never decreases.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -26,9 +26,9 @@ use strata_raftstore::SYSTEM_REGION_ID;
 pub struct RegionDirectory {
     /// The regions as last reported.
     by_id: BTreeMap<u64, Arc<Region>>,
-    /// Disjoint ranges by start key, each with its region. A region has several ranges if newer
-    /// regions have cut pieces out of the range that it reported. Otherwise, both maps share one
-    /// copy of the region.
+    /// Disjoint ranges by start key, each with its region. A region can have several ranges if
+    /// newer regions have cut pieces out of its reported range. If the reported range is intact,
+    /// this map and `by_id` share one copy of the region.
     ranges: BTreeMap<Bytes, Arc<Region>>,
 }
 
@@ -79,7 +79,7 @@ pub enum ReportRefused {
     /// The epoch is the same, but the range or peers differ.
     #[error("region {0}: range or peers differ under the same epoch")]
     SameEpochDiffers(u64),
-    /// Part of the range belongs to another region, which is not older than the reported one.
+    /// Part of the range belongs to another region with the same or a higher version.
     #[error("region {region_id} overlaps region {other_id}, which is not older")]
     Overlaps {
         /// The reported region.
@@ -131,10 +131,12 @@ impl RegionDirectory {
         (region.end_key.is_empty() || end <= &region.end_key[..]).then_some(region)
     }
 
-    /// Returns whether another region has absorbed this one. A region's end key never changes, so a
-    /// region was absorbed if and only if the last key of its range belongs to another region with
-    /// a higher version. Returns false for an empty end key, which belongs to the last region or to
-    /// a peer that does not know its range yet.
+    /// Returns whether another region has absorbed this one in a merge. A region's end key never
+    /// changes. So the region was absorbed if and only if the last key of its range belongs to
+    /// another region with a higher version.
+    ///
+    /// Returns false if the end key is empty. That is the case for the last region, and for a peer
+    /// that does not know its range yet.
     pub(crate) fn is_dead(&self, region: &Region) -> bool {
         let version = |region: &Region| region.region_epoch.unwrap_or_default().version;
         !region.end_key.is_empty()
@@ -266,8 +268,9 @@ impl RegionDirectory {
         changes
     }
 
-    /// Inserts a region and cuts its range out of the overlapping ranges, which belong to the
-    /// regions in `older` or to the region itself. The caller has checked the report.
+    /// Inserts a region, and cuts its range out of every existing range that it overlaps. Those
+    /// ranges belong to the regions in `older`, or to the region itself. The caller has checked the
+    /// report.
     fn place(&mut self, region: Region, older: &[u64]) -> Vec<Change> {
         if let Some(known) = self.by_id.get(&region.id) {
             let old = known.region_epoch.unwrap_or_default();
@@ -283,9 +286,9 @@ impl RegionDirectory {
             .scan(&region.start_key, &region.end_key)
             .cloned()
             .collect();
-        // Remember the keys on both sides of the new range, because only there could this call
-        // create a gap. Existing gaps are ignored, because releases below cluster level 2 could
-        // leave gaps.
+        // This call could create a gap only directly before or after the new range. Remember a
+        // covered key on each side, to assert below that both are still covered. The assertion
+        // ignores existing gaps, which releases below cluster level 2 could leave.
         let first = overlapped.first().map(|other| other.start_key.clone());
         let end = self.find(&region.end_key).map(|_| region.end_key.clone());
         for other in overlapped {

@@ -52,8 +52,8 @@ pub(crate) fn apply(mut state: GcState, now_ms: u64, change: Change) -> Result<G
     Ok(state)
 }
 
-/// Panics if a change has broken the module's invariants. Only a safe point that has moved is
-/// checked, so that a stored state that already breaks the invariants cannot make every replica
+/// Panics if a change has broken the module's invariants. A safe point is checked only if it has
+/// moved. Otherwise, a stored state that already breaks the invariants would make every replica
 /// panic.
 fn assert_moved_safely((old_txn, old_gc): (u64, u64), state: &GcState, now_ms: u64) {
     let (txn, gc) = (state.txn_safe_point, state.gc_safe_point);

@@ -1,18 +1,20 @@
 //! Derives the cluster level and the set of removed stores from the store records.
 //!
 //! 1. Support: a store's record contains the highest level that its binary supports. The cluster
-//!    level is the minimum over all records. A store that is down therefore blocks a new level,
-//!    unless it reported support for that level earlier, or has been removed. The record of a
-//!    removed store is permanently a `Tombstone`.
-//! 2. Follow: once a store learns of the level, it refuses stores whose binary does not support it,
-//!    and refuses to start with such a binary itself. It reports that it follows the level.
+//!    level is the minimum over all records. A store that is down therefore blocks a new level if
+//!    its record has a lower level. Removed stores do not count, and their records stay `Tombstone`
+//!    permanently.
+//! 2. Follow: once a store learns of the cluster level, it refuses other stores whose binary does
+//!    not support that level. It also refuses to restart with such a binary. The store then reports
+//!    that it follows the level.
 //! 3. Use: once all stores follow the level, the commands that the level introduces may be sent,
 //!    because every store understands them.
 //!
 //! If a store is downgraded before the cluster level has risen, the level in its record drops too.
 //!
 //! A store's level is kept in a label of its record. All releases replicate labels unchanged, so
-//! the records are identical on all replicas of region 1, even if these run different versions.
+//! the records are identical on all replicas of region 1, even if the replicas run different
+//! releases.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -46,9 +48,9 @@ pub fn is_removed_store(store: &Store) -> bool {
     store.state == StoreState::Tombstone as i32
 }
 
-/// Builds a store's new record from its report. Once the level in a record has reached the cluster
-/// `level`, it never drops below that, even if the store is downgraded. A removed store stays
-/// removed.
+/// Builds a store's new record from its report. `level` is the cluster level. If the old record had
+/// reached that level, the new record stays at or above it, even if the store was downgraded. A
+/// removed store stays removed.
 #[must_use]
 pub fn record_of(known: Option<&Store>, reported: &Store, level: u64) -> Store {
     let mut record = Store {
@@ -152,7 +154,7 @@ mod tests {
             (vec![(1, 1)], 0),
             (vec![(1, 1), (2, 0)], 0),
             (vec![(1, 1), (2, 1)], 1),
-            // The stores follow a higher level than their records contain.
+            // The stores report that they follow a higher level than the one in their records.
             (vec![(1, 9), (2, 9)], 1),
         ] {
             let decided = decisions([1, 2], &stores, &followed.into_iter().collect());

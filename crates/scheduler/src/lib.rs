@@ -13,7 +13,8 @@
 //!   [`Agent`] receives their steps in the responses to its reports.
 //! * Splits: each store decides when to split the regions that it leads ([`AutoSplits`]), and runs
 //!   the splits itself ([`Split`]).
-//! * Merges: `schedule` merges small neighbours, unless their `boundary` is protected.
+//! * Merges: `schedule` merges small neighbouring regions, unless the boundary between them is
+//!   protected (`boundary`).
 //!
 //! Layers, from the bottom up. A module imports only from lower layers.
 //! 1. `boundary`, `census`, `command`, `directory`, `level`, `loads`, `lookup` and `cluster_id`.

@@ -63,8 +63,9 @@ pub(crate) struct Loads(BTreeMap<u64, Reported>);
 
 impl Loads {
     pub(crate) fn on_report(&mut self, at: Duration, region_id: u64, store_id: u64, load: u64) {
-        // Do not let a new leader's first report lower the load. The report covers only part of a
-        // period, and too low a figure would attract more load to that store.
+        // When a region's leader has changed, do not let the first report lower the region's load.
+        // That report covers only part of a period, so it understates the load, and balancing would
+        // move more load to the new leader's store.
         let inherited = self
             .0
             .get(&region_id)

@@ -1,9 +1,10 @@
-//! Chooses the leader of a region that a lookup returns.
+//! Chooses which peer a region lookup names as the leader.
 //!
 //! The official clients fail, or retry until they time out, when they are sent to a follower or to
-//! a store that is down. A lookup therefore returns the last reported leader or, failing that, the
-//! leader known to this store's peer. It never returns a leader whose store is known to be down. If
-//! there is no candidate, the lookup waits for a report, and returns a substitute at its deadline.
+//! a store that is down. A lookup therefore prefers the last reported leader, and falls back to the
+//! leader that this store's own peer knows. It skips a leader whose store is known to be down. If
+//! no candidate remains, the lookup waits for a report. At its deadline, it names another peer as a
+//! substitute.
 
 use strata_proto::metapb::{Peer, Region};
 
@@ -33,10 +34,11 @@ pub fn choose_leader(
 /// Returns the peer to present as the leader of a leaderless region, preferably the one on
 /// `own_store`.
 ///
-/// PD names the last known leader, however old, and clients rely on getting one: the Python client
-/// caches a region without a leader permanently. Naming a follower is safe: the follower holds a
-/// request until the election ends, or responds with `NotLeader`, after which every client repeats
-/// the lookup.
+/// Clients rely on always getting a leader, because PD names the last known one, however old. In
+/// particular, the Python client permanently caches a region that has no leader.
+///
+/// Naming a follower is safe. The follower either holds a request until the election ends, or
+/// responds with `NotLeader`, which makes every client repeat the lookup.
 pub fn substitute_leader(
     region: &Region,
     own_store: u64,

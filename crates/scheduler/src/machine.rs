@@ -503,8 +503,8 @@ pub(crate) mod tests {
         assert!(replica.records.0.is_empty());
     }
 
-    /// A replica that merely refused an unknown command would diverge from the replicas that
-    /// execute it.
+    /// If an older replica only refused an unknown command and continued, it would diverge from the
+    /// replicas that execute the command.
     #[test]
     fn command_of_a_newer_version_stops_the_replica() {
         let replica = Replica::new();

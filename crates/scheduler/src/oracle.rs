@@ -5,8 +5,9 @@
 //! that mark, above all earlier timestamps.
 //!
 //! The physical part follows the wall clock. It can get ahead of the wall clock after a failover,
-//! or after a wrong clock was corrected. It then advances at half the rate of the monotonic clock:
-//! it must keep advancing for lock TTLs to expire, and the lower rate lets the wall clock catch up.
+//! or after a wrong clock was corrected. It then advances at half the rate of the monotonic clock,
+//! which lets the wall clock catch up. It cannot stop altogether, because lock TTLs would then not
+//! expire.
 //!
 //! The leader has one [`TimestampOracle`] for each term. Requests that have arrived together form a
 //! [`TimestampRound`], which tells the driver what to read from and write to region 1.
@@ -14,12 +15,12 @@
 //! Invariants
 //! * Every timestamp is greater than all earlier ones, including those of former leaders.
 //! * All timestamps of one batch share a physical part, which is below the mark.
-//! * A timestamp is allocated only after a linearizable read of region 1 that started after the
-//!   request arrived. This proves that no later leader had allocated a timestamp by the time of the
-//!   request.
-//! * Such a read, or the write of a new mark, is valid only if it completes in the oracle's term. A
-//!   store that has lost and regained leadership can still read and write region 1, but another
-//!   leader may have allocated timestamps in between.
+//! * A timestamp is allocated only after a linearizable read of region 1, and that read must start
+//!   after the request has arrived. The read proves that no newer leader had allocated a timestamp
+//!   when the request arrived.
+//! * The linearizable read, and the write of a new mark, count only if they complete in the
+//!   oracle's term. A store that has lost and regained leadership can still read and write region
+//!   1, but another leader may have allocated timestamps in between.
 
 use std::time::Duration;
 
@@ -33,10 +34,12 @@ use crate::command::{read_response, reserve_timestamps};
 const LOGICAL_BITS: u32 = 18;
 /// Number of logical values per millisecond.
 const LOGICAL_END: u64 = 1 << LOGICAL_BITS;
-/// Timestamps that are ahead of the wall clock advance this many times more slowly than the monotonic clock.
+/// While timestamps are ahead of the wall clock, they advance at the rate of the monotonic clock
+/// divided by this number.
 const SLOWDOWN: u32 = 2;
 /// How far large batches may push the physical part ahead of the clock. Without a limit, any client
-/// could make other clients' locks expire, and move the GC safe point, by requesting timestamps.
+/// could push time forward just by requesting timestamps. That would expire other clients' locks
+/// and advance the GC safe point.
 const OVERFLOW_MS_MAX: u64 = 100;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -116,10 +119,11 @@ impl TimestampRound {
         })
     }
 
-    /// Handles the response to a call, or `None` if the call failed. `term` is the term of this
-    /// store's peer of region 1, read after the response arrived. If it equals the oracle's term,
-    /// the call ran in that term, because terms never decrease and a peer publishes a new term
-    /// before it responds in that term.
+    /// Handles the response to a call. `response` is `None` if the call failed.
+    ///
+    /// `term` is the term of this store's peer of region 1, read after the response arrived. If it
+    /// equals the oracle's term, the call ran in that term. This holds because terms never
+    /// decrease, and a peer publishes a new term before it sends any response in that term.
     ///
     /// # Errors
     /// Returns `NotLeading` if the call failed or the term has changed.
@@ -152,10 +156,10 @@ pub struct TimestampOracle {
     logical: u64,
     /// The replicated high-water mark. All allocated timestamps are below it.
     reserved_until_ms: u64,
-    /// The reference point from which timestamps advance while they are ahead of the wall clock. It
-    /// consists of the last wall clock reading that was used for a timestamp (initially the
-    /// high-water mark), and the monotonic time of that reading. Measuring from a fixed point keeps
-    /// rounding errors from accumulating.
+    /// The reference point from which timestamps advance while they are ahead of the wall clock.
+    /// The first value is the last wall clock reading that was used for a timestamp, or initially
+    /// the high-water mark. The second is the monotonic time of that reading. Measuring from a
+    /// fixed point keeps rounding errors from accumulating.
     anchor: (u64, Duration),
 }
 
@@ -188,7 +192,9 @@ impl TimestampOracle {
         now.wall_ms.max(anchor_ms + advance.as_millis() as u64)
     }
 
-    /// Returns whether a valid batch needs a new millisecond that is too far ahead of the clock.
+    /// Returns whether a batch must wait: it does not fit in the current millisecond, and the
+    /// physical part is already `OVERFLOW_MS_MAX` ahead of the clock. Returns false for an invalid
+    /// `count`.
     fn is_exhausted(&self, count: u32, now: Now) -> bool {
         let overflows = (LOGICAL_END - self.logical..LOGICAL_END).contains(&u64::from(count));
         overflows && self.physical_ms >= self.clock_ms(now) + OVERFLOW_MS_MAX

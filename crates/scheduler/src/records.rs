@@ -203,13 +203,15 @@ pub(crate) fn load_directory(
     Ok(directory)
 }
 
-/// Loads a partial directory with the reported regions and the regions that they overlap.
+/// Loads only the part of the directory that a report needs: the reported regions, and the regions
+/// that they overlap.
 pub(crate) fn load_neighbours(
     view: &dyn SystemView,
     bootstrap: &[Region],
     reported: &[Region],
 ) -> Result<RegionDirectory, SystemViewError> {
-    // The parts of a split all overlap their parent, whose ranges are loaded only once.
+    // All parts of a split overlap the same parent region. `loaded` ensures that the parent's
+    // ranges are loaded only once.
     let (mut directory, mut loaded) = (RegionDirectory::default(), BTreeSet::new());
     for region in reported {
         load_ranges(view, &region.start_key, &region.end_key, &mut directory)?;
@@ -300,9 +302,9 @@ fn load_without_ranges(
     let mut directory = RegionDirectory::new(bootstrap.iter().cloned());
     let mut changed = Vec::new();
     visit(view, REGION_PREFIX, |id, value| {
-        // A record supersedes the region's bootstrap state. Remove all regions that have a record
-        // before inserting any of them, so that no old range hides a new one with the same start
-        // key.
+        // A record supersedes the region's bootstrap state. First remove every region that has a
+        // record, and only then insert the recorded states. Otherwise an old range could hide a new
+        // range with the same start key.
         directory.remove(id);
         if !value.is_empty() {
             changed.push(decode_region(id, value)?);

@@ -1,9 +1,9 @@
 //! The region leaders and statistics that stores report to the leader of region 1.
 //!
-//! Reports are kept only in memory. A new leader of region 1 starts with none, and every store
-//! reports all regions that it leads as soon as it learns of the new leader. After that, a store
-//! whose regions can sleep reports only changes, so its reports stay valid for as long as the store
-//! runs.
+//! Reports are kept only in memory, so a new leader of region 1 starts with none. As soon as a
+//! store learns of the new leader, it reports all regions that it leads. If the store lets idle
+//! regions sleep, it reports only changes after that. The reports of such a store therefore stay
+//! valid for as long as the store runs.
 //!
 //! Invariants
 //! * A report from an older term never replaces one from a newer term.
@@ -35,7 +35,8 @@ pub struct StoreReport {
     pub restarted_at: Duration,
 }
 
-/// Returns whether a store should lead no regions, regardless of its free space.
+/// Returns whether a store is unfit to lead regions, for any reason other than a lack of disk
+/// space.
 pub(crate) fn is_impaired(store: &StoreCondition) -> bool {
     store.stopping || store.disk_slow || store.catching_up || store.refuses_leaders
 }
@@ -133,8 +134,8 @@ impl Reports {
         self.stores.remove(&store_id);
     }
 
-    /// Records a region's report unless it is stale or malformed. Returns whether it was recorded
-    /// and concerns a user region.
+    /// Records a region's report unless it is stale or malformed. Returns true only if the report
+    /// was recorded and is about a user region.
     fn record_region(&mut self, now: Duration, report: &RegionHeartbeatRequest) -> bool {
         let Some(region) = &report.region else {
             return false;
@@ -196,13 +197,14 @@ impl Reports {
         self.refusing.contains_key(&store_id) || self.is_silent(now, store_id)
     }
 
-    /// Returns whether the store has not reported for too long to be merely restarting.
+    /// Returns whether the store has not reported for longer than `down_time`, which is more than a
+    /// restart would explain.
     pub fn is_silent(&self, now: Duration, store_id: u64) -> bool {
         self.silence(now, store_id) > self.down_time
     }
 
-    /// Returns the time since the store's last report. If it has not reported in this term, returns
-    /// the time since it joined or since the term began.
+    /// Returns the time since the store's last report. If the store has not reported in this term,
+    /// the time is measured from its join in this term, or else from the start of the term.
     pub(crate) fn silence(&self, now: Duration, store_id: u64) -> Duration {
         let reported = self.stores.get(&store_id).map(|report| &report.at);
         let last_seen = reported.or_else(|| self.joined.get(&store_id));
@@ -214,8 +216,8 @@ impl Reports {
         now.saturating_sub(self.led_since) <= self.down_time
     }
 
-    /// Returns a region's report and its arrival time, unless the report is no longer evidence that
-    /// the region has that leader. Includes region 1.
+    /// Returns a region's report and its arrival time. Returns `None` if the leader that the report
+    /// names can no longer be assumed to lead the region. Also works for region 1.
     pub(crate) fn recent(
         &self,
         now: Duration,
@@ -249,8 +251,8 @@ impl Reports {
         self.restarts
     }
 
-    /// Returns a region in which the store may still lag: either its peer is pending, or the
-    /// region's leader has not reported since the store restarted.
+    /// Returns a region in which the store may still lag. That is the case if the region's last
+    /// report lists the store's peer as pending, or was received before the store restarted.
     pub(crate) fn lagging_region(&self, now: Duration, store_id: u64) -> Option<u64> {
         let restarted_at = self.stores.get(&store_id)?.restarted_at;
         let includes = |peers: &[Peer]| {
@@ -271,7 +273,8 @@ impl Reports {
         (region_id != SYSTEM_REGION_ID).then_some(report)
     }
 
-    /// Returns a region's last report, listing its pending peers on silent stores as down peers.
+    /// Returns a region's last report. Each pending peer whose store is silent is listed in the
+    /// report's `down_peers`.
     pub fn with_down_peers(&self, now: Duration, region_id: u64) -> Option<RegionHeartbeatRequest> {
         let report = self.region(region_id)?;
         let silent = report

@@ -2,7 +2,8 @@
 //!
 //! Invariants
 //! * While a marker exists, no restore of another archive begins.
-//! * Only the run that most recently began or resumed the restore can advance or remove its marker.
+//! * A restore may be resumed by a new run. Only the most recent run can advance or remove the
+//!   marker.
 
 use bytes::Bytes;
 use prost::Message;

@@ -49,7 +49,7 @@ pub enum ForgetRefused {
 }
 
 impl LeaderState {
-    /// Returns the number of other stores that are removed or about to be.
+    /// Returns the number of stores other than `store_id` that are removed or about to be removed.
     pub(super) fn leaving_stores(&self, store_id: u64) -> usize {
         let others = self.stores().values().filter(|store| store.id != store_id);
         others
@@ -110,8 +110,8 @@ impl LeaderState {
     }
 }
 
-/// Returns a region that would have no majority without this store and the stores that are already
-/// removed.
+/// Returns a region that would lose its majority if `store_id` were removed. Stores that are
+/// already removed do not count towards the majority.
 fn needs<'a>(
     mut regions: impl Iterator<Item = &'a Region>,
     is_gone: impl Fn(u64) -> bool,

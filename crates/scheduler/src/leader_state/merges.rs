@@ -24,17 +24,20 @@ impl LeaderState {
         self.schedule.merges.is_restoring = is_incomplete;
     }
 
-    /// Returns the number of regions that would merge if merging were on, or 0 if it is on.
+    /// While automatic merging is off, returns the number of regions that it would merge. Returns 0
+    /// while it is on.
     #[must_use]
     pub fn mergeable_regions(&self) -> u64 {
         let is_on = self.cluster.stores.list().is_some_and(|list| list.merges);
         self.schedule.merges.mergeable() * u64::from(!is_on)
     }
 
-    /// Starts merging a region into its right neighbour, even while scheduling is paused or merging
-    /// is off. A request without the region's end key starts nothing, and only returns that key.
-    /// The caller must repeat the request with that key, which identifies the merged region once
-    /// the source no longer exists.
+    /// Starts merging a region into its right neighbour, even while scheduling is paused or
+    /// automatic merging is off.
+    ///
+    /// The caller's first request has no end key. It starts nothing, and only returns the region's
+    /// end key. The caller must repeat the request with that key, which is needed to find the
+    /// merged region once the source no longer exists.
     ///
     /// # Errors
     /// Returns [`ChangeRefused`] if the merge is impossible, or the request must be retried.
@@ -98,7 +101,8 @@ impl LeaderState {
         }))
     }
 
-    /// Returns whether a report comes from a region that has left the directory.
+    /// Returns whether a report is outdated because its region has been absorbed and is no longer
+    /// in the directory.
     pub(super) fn is_late(&self, report: &RegionHeartbeatRequest) -> bool {
         let directory = &self.cluster.directory;
         (report.region.as_ref())

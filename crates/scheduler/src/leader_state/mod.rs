@@ -1,19 +1,22 @@
 //! The in-memory state and decisions of region 1's leader during one term.
 //!
 //! 1. [`LeaderState::new`] starts from the replicated state of region 1.
-//! 2. [`LeaderState::on_reports`] handles a store's reports. It returns differences from the
-//!    replicated state as [`Update`]s, each of which is replicated as one command.
-//! 3. [`LeaderState::on_response`] handles the outcome of an update. The directory changes only
-//!    then, so lookups find only replicated regions. If the update of a store fails, the store's
-//!    next report retries it. If an update of regions fails, a later tick retries it. Changes
-//!    reported during a successful write are written immediately after it.
+//! 2. [`LeaderState::on_reports`] handles a store's reports. Where they differ from the replicated
+//!    state, it returns [`Update`]s. Each update is replicated as one command.
+//! 3. [`LeaderState::on_response`] handles the outcome of an update. The directory changes only at
+//!    this point, so lookups find only replicated regions. If the update of a store fails, the
+//!    store's next report retries it. If an update of regions fails, a later tick retries it. If a
+//!    region changes again while its update is in flight, the new state is written as soon as that
+//!    update succeeds.
 //! 4. [`LeaderState::tick`] updates the store list and runs the scheduling policies.
-//! 5. The state is dropped when the term ends, because another leader may then write.
+//! 5. The state is dropped when the term ends, because another leader may then change the
+//!    replicated state.
 //!
 //! Invariants
 //! * A region or store has at most one update in flight.
-//! * Regions that are reported together are replicated together, up to a limit. So all parts of a
-//!   split are in one update, provided that all stores support that command.
+//! * Regions that are reported together are replicated in one update, up to a limit. All parts of a
+//!   split are therefore in the same update, provided that all stores support the multi-region
+//!   command.
 
 mod forget_store;
 mod merges;
@@ -52,8 +55,8 @@ pub use store_requests::ChangeRefused;
 
 /// Maximum number of regions in one update.
 const REGIONS_IN_UPDATE: usize = 256;
-/// Maximum number of regions whose failed updates are retried at once. `RETRY_PAUSE` separates two
-/// such retries.
+/// Maximum number of regions in one round of retries of failed updates. Rounds are `RETRY_PAUSE`
+/// apart.
 const REGIONS_IN_RETRY: usize = 4 * REGIONS_IN_UPDATE;
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
@@ -66,7 +69,7 @@ pub struct ReportOutcome {
     pub updates: Vec<Update>,
     /// The cluster-wide decisions, such as the cluster level, which are sent to all stores.
     pub decisions: ClusterDecisions,
-    /// The response, to which the driver adds the decisions and its term.
+    /// The response to the store. The driver adds the decisions and the current term to it.
     pub reply: RegionReportsReply,
 }
 
@@ -93,8 +96,8 @@ pub struct LeaderState {
     has_old_store: bool,
     /// The replicated API v1 mode.
     v1: Version1Use,
-    /// The first API v1 mode that a store requested in this term. A failed write of this mode may
-    /// still have been replicated, so retries never write a different mode.
+    /// The first API v1 mode that a store requested in this term. A write that is reported as
+    /// failed may still have been replicated, so every retry writes this same mode.
     proposed_v1: Version1Use,
     writing_v1: bool,
     /// Regions and stores with an update in flight.
@@ -142,7 +145,7 @@ impl LeaderState {
     }
 
     /// Handles the reports of one store. `members` lists all known stores, even those without a
-    /// replicated record. `known` holds the cluster decisions as the leader's own store knows them.
+    /// replicated record. `known` holds this store's own copy of the cluster decisions.
     pub fn on_reports(
         &mut self,
         now: Duration,
@@ -172,8 +175,8 @@ impl LeaderState {
         {
             let before = self.stores().get(&store_id);
             let record = record_of(before, store, known.level);
-            // If the store's removal has an unknown outcome, rewrite its record to undo the
-            // removal, because this report shows that the store is alive.
+            // An earlier attempt to remove this store may have had an unknown outcome. This report
+            // shows that the store is alive, so rewrite its record to undo any removal.
             let has_changed = before != Some(&record) || self.leaving.contains(&store_id);
             if has_changed && self.writing_stores.insert(store_id) {
                 updates.push(Update::Store(Box::new(record)));
@@ -248,8 +251,9 @@ impl LeaderState {
         }
     }
 
-    /// Replaces a reported region's keys with copies, or with the directory's keys. A decoded key
-    /// is a slice of its message, and would keep the whole message in memory.
+    /// Replaces a reported region's start and end keys with copies, reusing the directory's keys
+    /// where they are equal. A decoded key is a slice of its message, and would keep the whole
+    /// message in memory.
     fn detach_keys(&self, region: &mut Region) {
         let known = self.cluster.directory.by_id(region.id);
         let detach = |key: &Bytes, known: Option<&Bytes>| {
@@ -287,8 +291,8 @@ impl LeaderState {
         })
     }
 
-    /// Updates the store list and runs the scheduling policies. `system` is region 1 as this store
-    /// has applied it, and `known` holds the decisions that this store knows.
+    /// Updates the store list and runs the scheduling policies. `system` and `known` are this
+    /// store's own copies of region 1's metadata and of the cluster decisions.
     pub fn tick(
         &mut self,
         now: Duration,
@@ -413,9 +417,10 @@ impl LeaderState {
         Some(Update::V1Mode(self.proposed_v1))
     }
 
-    /// Returns the follow-up to a completed write of the regions `ids`. A region may have changed
-    /// again during that write, so each one whose latest report differs from the directory is
-    /// written again, unless another write of it is already in flight.
+    /// Returns the update that must follow a completed write of the regions `ids`, if any. A region
+    /// may have changed again during that write, so the update contains each region whose latest
+    /// report differs from the directory. Regions that already have another write in flight are
+    /// skipped.
     fn reported_meanwhile(&mut self, ids: &[u64]) -> Option<Update> {
         let mut changed = Vec::new();
         for id in ids {
@@ -460,7 +465,7 @@ impl LeaderState {
     }
 
     /// Returns the leader to send clients to, if one is known and its store is not down. `own` is
-    /// the leader known to this store's peer of the region.
+    /// the region's leader according to this store's own peer.
     #[must_use]
     pub fn leader(&self, now: Duration, region: &Region, own: Option<&Peer>) -> Option<Peer> {
         let reported = self.cluster.reports.leader(region.id);
@@ -470,8 +475,8 @@ impl LeaderState {
         })
     }
 
-    /// Returns the number of user regions that a store leads according to the reports since its
-    /// last start, even if the store is down.
+    /// Returns the number of user regions that a store leads, even if the store is down. Only
+    /// reports since the store's last start are counted.
     #[must_use]
     pub fn leader_count(&self, store_id: u64) -> u64 {
         self.cluster.leader_count(store_id)
@@ -537,7 +542,7 @@ impl LeaderState {
     }
 }
 
-/// Returns the maximum number of regions in one update. Below the split level, some stores may
+/// Returns the maximum number of regions in one update. Below `SPLIT_LEVEL`, some stores may
 /// support only the single-region command.
 fn batch_size(in_use: u64) -> usize {
     match in_use >= SPLIT_LEVEL {

@@ -1,10 +1,12 @@
 //! Removes a damaged store, so that its node can join again as an empty one.
 //!
 //! The store's replicas stay members of their regions until repair replaces them with new peers.
-//! Meanwhile each region depends on its other replicas, so a majority must be running, caught up
-//! and verified. The removal is a change of the store list, and such changes are serialized. So if
-//! two damaged stores ask to be replaced at the same time, the check for the second store counts
-//! the first as removed.
+//! Meanwhile, each region depends on its other replicas. Enough of them to form a majority must be
+//! running and caught up, on stores that have verified their files.
+//!
+//! The removal is a change of the store list, and such changes are serialized. So if two damaged
+//! stores ask to be replaced at the same time, the check for the second store counts the first as
+//! removed.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -18,8 +20,8 @@ use crate::records::SYSTEM_REGION_ID;
 use crate::stores::{entries, find_record, set_state};
 use crate::update::Update;
 
-/// Maximum number of store replacements at one address. A disk that keeps corrupting data must not
-/// use up the removals that the cluster can record.
+/// Maximum number of store replacements at one address. The cluster can record only a limited
+/// number of removed stores, and one disk that keeps corrupting data must not exhaust that limit.
 const REPLACEMENTS_MAX: usize = 8;
 /// The lowest ID of a store that replaces a damaged one. Lower IDs stay free for administrators and
 /// tools that assign store IDs themselves.
@@ -97,8 +99,8 @@ impl LeaderState {
         if list.paused {
             return blocked("scheduling is paused: run `strata operator resume`".to_owned());
         }
-        // The request may come from a node that runs on a damaged copy of the data directory, while
-        // the real store is running or only restarting.
+        // Do not trust the request alone. It may come from a node that was started on a damaged
+        // copy of the data directory, while the real store is intact and is running or restarting.
         if integrity(id) != Integrity::Damaged && !self.reports().is_silent(now, id) {
             return blocked(format!(
                 "store {id} was active a moment ago, and reported no damage"
@@ -138,8 +140,8 @@ impl LeaderState {
         update.map(Replacement::Remove).ok_or(ChangeRefused::Busy)
     }
 
-    /// Returns the stores of a region's healthy voters, or why they are not a majority without the
-    /// `damaged` store.
+    /// Returns the stores of a region's healthy voters, excluding the `damaged` store. If these
+    /// voters are not a majority, returns the reason as an error.
     fn healthy_others(
         &self,
         now: Duration,
@@ -185,8 +187,8 @@ impl LeaderState {
     }
 }
 
-/// Returns an error if the region is still being repaired because a damaged store of another node
-/// was replaced.
+/// Returns an error if the region is still being repaired after the replacement of another node's
+/// store. `own` lists the requesting node's replaced stores, which are ignored.
 fn check_no_other_repair(list: &StoreList, region: &Region, own: &[u64]) -> Result<(), String> {
     let is_replaced = |id: &u64| find_record(list, *id).is_some_and(|(_, record)| record.replaced);
     let mut stores = region.peers.iter().map(|peer| peer.store_id);

@@ -9,7 +9,8 @@ use crate::records::SYSTEM_REGION_ID;
 use crate::schedule::{EndedOperator, MoveProgress, Settings};
 
 impl LeaderState {
-    /// Starts an operator for the request if it needs one, even while scheduling is paused.
+    /// Starts an operator for the requested move, if one is needed. This works even while
+    /// scheduling is paused.
     ///
     /// # Errors
     /// Returns [`ChangeRefused`] if the request is invalid or cannot be carried out now.
@@ -70,8 +71,8 @@ impl LeaderState {
         std::mem::take(&mut self.schedule.ended)
     }
 
-    /// Returns the running operators, the remaining work and any reason why it is stuck, or `None`
-    /// before the first tick.
+    /// Returns the running operators, the remaining work and, if that work is stuck, the reason.
+    /// Returns `None` before the first tick.
     #[must_use]
     pub fn scheduling(&self, now: Duration, settings: &Settings) -> Option<SchedulingResponse> {
         self.cluster.system.as_ref()?;

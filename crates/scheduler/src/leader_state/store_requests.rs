@@ -23,8 +23,8 @@ use crate::update::Update;
 /// whole list.
 const RECORDS_MAX: usize = 768;
 const RECORD_BYTES_MAX: usize = 1200;
-/// If a request needs a store that is still joining, it waits for that store's first report until
-/// this long after the join.
+/// Maximum time between a store's join and its first report. Until this time has passed, a request
+/// that needs the store waits. Afterwards, the request is refused.
 const JOIN_WAIT_MAX: Duration = Duration::from_secs(30);
 
 /// Why a change to the store list was refused.
@@ -51,9 +51,9 @@ macro_rules! refuse {
 }
 
 impl LeaderState {
-    /// Adds a store, assigning an ID if `store.id` is 0. The caller has verified that this
-    /// incarnation listens at the store's address, so any other store at that address is marked as
-    /// lost.
+    /// Adds a store, assigning an ID if `store.id` is 0. Any other store at the same address is
+    /// marked as lost, because the caller has verified that the joining `incarnation` is listening
+    /// there.
     ///
     /// # Errors
     /// Returns [`ChangeRefused`] if the request is invalid or must be retried.
@@ -203,10 +203,12 @@ impl LeaderState {
         Ok(())
     }
 
-    /// A request needs `missing` more stores. Checks whether those stores are already joining. If
-    /// enough joining stores satisfy `would_help`, returns an error that says so. The caller would
-    /// otherwise tell the user to add a node, although the node is running and only its first
-    /// report is outstanding.
+    /// Checks whether joining stores could satisfy a request that needs `missing` more stores. Only
+    /// stores for which `would_help` returns true are counted. If there are enough of them, returns
+    /// an error that names a joining store.
+    ///
+    /// Without this check, the caller would tell the user to add a node, although the node is
+    /// already running and has merely not sent its first report.
     pub(super) fn check_joining(
         &self,
         now: Duration,
@@ -258,7 +260,8 @@ impl LeaderState {
             }
         }
         // A joining or lost store that has just reported becomes usable only at the next tick.
-        // Until then, return `Busy`, so that the request is not judged without that store.
+        // Until then, return `Busy`, so that the request is not decided as if that store were
+        // unavailable.
         let is_arriving = |(store, record): (&Store, &StoreRecord)| {
             let is_back = record.lost
                 && !is_removed_store(store)

@@ -12,8 +12,9 @@ use crate::schedule::Settings;
 use crate::stores::set_state;
 use crate::update::Update;
 
-/// A store's silence is replicated in steps of the maximum down time divided by this number. A new
-/// leader therefore underestimates the silence by at most one step.
+/// While a store is silent, the duration of its silence is replicated at intervals of
+/// `max_store_down_time` divided by this number. A new leader therefore underestimates the silence
+/// by at most one interval.
 const SILENCE_STEPS: u32 = 10;
 
 impl LeaderState {
@@ -115,9 +116,9 @@ impl LeaderState {
         }
     }
 
-    /// Returns whether the store has no replicas left. A learner is recorded in the directory
-    /// before it is promoted, so this check cannot miss a voter, even if a delayed step from an
-    /// earlier leader of region 1 performs the promotion.
+    /// Returns whether the store has no replicas left. A delayed step from an earlier leader of
+    /// region 1 may still promote a learner on the store. This check cannot miss such a voter,
+    /// because a learner is always recorded in the directory before it is promoted.
     fn is_drained(&self, now: Duration, store_id: u64) -> bool {
         let mut regions = self
             .cluster

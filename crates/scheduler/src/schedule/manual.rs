@@ -33,7 +33,8 @@ impl MoveProgress {
 }
 
 impl super::Schedule {
-    /// Starts an operator for the request if it needs one, or returns why it is impossible.
+    /// Starts an operator for the requested move, if one is needed. Returns the reason as an error
+    /// if the move is impossible.
     pub(crate) fn start_move(
         &mut self,
         now: Duration,

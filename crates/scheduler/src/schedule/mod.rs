@@ -1,11 +1,12 @@
 //! Scheduling rounds.
 //!
 //! 1. Advance: running operators are updated from the reports. Finished and impossible ones end.
-//! 2. Plan: first repairs, drains and cleanup, starting with region 1; then moves off stores that
-//!    lack space, scattering and balancing. Later plans treat each new operator as already complete.
-//!    `search` selects the regions to examine.
-//! 3. Send: a store receives the steps for the regions that it leads in the response to its next
-//!    report.
+//! 2. Plan: repairs, drains and cleanup are planned first, starting with region 1. They are
+//!    followed by moves off stores that lack space, scattering and balancing. Each plan assumes
+//!    that the operators started before it have already completed. `search` selects the regions to
+//!    examine.
+//! 3. Send: each step goes to the store of the region's leader, in the response to that store's
+//!    next report.
 //!
 //! Operators are kept only in memory, for one term. Invariant: a region has at most one operator.
 
@@ -46,7 +47,8 @@ const SNAPSHOTS_MAX: usize = 8;
 /// Maximum concurrent leader transfers to one store.
 const TRANSFERS_MAX: usize = 32;
 const OPERATORS_MAX: usize = 1024;
-/// Maximum regions that one round examines for repair, and separately for balancing.
+/// Maximum number of regions that one round examines. The limit applies separately to repair and to
+/// balancing.
 const SEARCHES_MAX: usize = 4096;
 /// After a completed move, balancing does not move the region's replicas for this long.
 const MOVE_COOLDOWN: Duration = Duration::from_secs(600);
@@ -55,7 +57,8 @@ const MOVE_COOLDOWN: Duration = Duration::from_secs(600);
 const FAILURE_COOLDOWN: Duration = Duration::from_secs(10);
 /// An operator that runs for longer than this is reported as slow.
 const SLOW_OPERATOR: Duration = Duration::from_secs(120);
-/// Pause between rounds, per region or group examined. This bounds the CPU share of scheduling.
+/// The pause after a round is this long for each region or group that the round examined. This
+/// bounds the CPU share of scheduling.
 const PAUSE_PER_REGION: Duration = Duration::from_micros(20);
 /// Additional pause after a round without operators.
 const IDLE_PAUSE: Duration = Duration::from_millis(500);
@@ -76,7 +79,8 @@ pub struct Settings {
     pub region_split_bytes: u64,
     /// The number of replicas per region, until a user changes it.
     pub bootstrap_replicas: u32,
-    /// A random number, which becomes the ID that clients see if this leader bootstraps a new cluster.
+    /// A random number. If this leader bootstraps a new cluster, the number becomes the cluster ID
+    /// that clients see.
     pub random_cluster_id: u64,
 }
 
@@ -108,8 +112,8 @@ struct Cooldown {
     leader: Duration,
     /// Until this time, the leader is not transferred to balance load.
     load: Duration,
-    /// Until this time, the leader is not transferred to balance leader counts, provided that it is
-    /// still on the store `scattered_to`.
+    /// Until this time, a leader that scattering placed on the store `scattered_to` is not
+    /// transferred to balance leader counts.
     scattered: Duration,
     scattered_to: u64,
     /// A peer that a user has added does not count as surplus before this time.
@@ -151,8 +155,8 @@ impl Schedule {
         )
     }
 
-    /// Returns the update that allocates peer IDs for all operators started after operator
-    /// `number`.
+    /// Returns the update that allocates peer IDs for all operators whose sequence number is
+    /// greater than `number`.
     fn ids_since(&self, number: u64) -> Option<Update> {
         let new = self
             .operators
@@ -302,9 +306,9 @@ impl Schedule {
         let mut needs: Vec<_> = regions
             .filter_map(|region| Some((self.need(now, view, region)?, region)))
             .collect();
-        // Regions that already have a learner go first. An operator that no longer exists may have
-        // started a snapshot for that learner, and that snapshot must be counted against the limits
-        // before new snapshots start.
+        // Plan for regions that already have a learner first. The learner may still be receiving a
+        // snapshot for an operator that no longer exists. That snapshot must count against the
+        // limits before new snapshots start.
         needs.sort_by_key(|(reason, region)| {
             (
                 !region.is_system(),
@@ -464,7 +468,7 @@ impl Schedule {
         groups.map(Group::count).sum::<u64>() - requested.count() as u64
     }
 
-    /// Returns the running operators, the remaining work and any reason why it is stuck.
+    /// Returns the running operators, the remaining work and, if that work is stuck, the reason.
     pub(crate) fn status(
         &self,
         now: Duration,

@@ -23,8 +23,8 @@ use super::view::{RegionView, View};
 const RESEND_INTERVAL: Duration = Duration::from_secs(1);
 /// Timeout of a leader transfer. It is short, because each attempt stalls the region's writes.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(5);
-/// Maximum attempts to transfer leadership away from the replica that is being moved. After that,
-/// the replica is demoted, if possible, even though it is still the leader.
+/// Maximum number of attempts to transfer leadership away from the replica that is being moved. If
+/// they all fail, the operator tries to demote the replica while it is still the leader.
 const TRANSFERS_MAX: u32 = 3;
 /// A move is cancelled after this time, plus the time to copy its data at
 /// [`MOVE_BYTES_PER_SECOND`].
@@ -66,7 +66,8 @@ impl Reason {
     }
 }
 
-/// A policy's decision: the stores that gain and lose a replica, or the old and new leader.
+/// A policy's decision. For a move, `from` loses a replica and each store in `to` gains one. For a
+/// leader transfer, they are the stores of the old and the new leader.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Plan {
     pub reason: Reason,
@@ -175,9 +176,9 @@ pub(super) struct Operator {
     pub plan: Plan,
     /// Distinguishes this operator from earlier operators of the region.
     pub number: u64,
-    /// IDs for the new peers. They are allocated after planning, because a store accepts a peer
-    /// only if the peer's ID is higher than the IDs of all earlier peers of that region on the
-    /// store.
+    /// IDs for the new peers. They are allocated only after planning, so that they are higher than
+    /// the IDs of the region's earlier peers. A store refuses a new peer unless its ID is higher
+    /// than that of every earlier peer of the region on that store.
     pub peer_ids: Vec<u64>,
     /// The store that receives the steps.
     pub leader: u64,
@@ -277,9 +278,10 @@ impl Operator {
         Progress::Running
     }
 
-    /// Splits a step that replaces the leader in two, if none of its followers is fit to take over.
-    /// The new voter is then promoted first, and receives the leadership before the old leader is
-    /// demoted. Otherwise the region would have no leader until an election timeout passes.
+    /// Handles a step that would demote the leader while none of the current followers is fit to
+    /// take over. The step is split in two, so that the new voter is promoted first and can receive
+    /// the leadership before the old leader is demoted. Otherwise the region would have no leader
+    /// until an election timeout passes.
     fn promote_successor_first(&mut self, view: &View, region: &RegionView) {
         let is_fit = |store: &u64| view.store(*store).is_fit;
         if let Some(Step::ChangeVoters { promote, demote }) = self.steps.front_mut()

@@ -1,7 +1,9 @@
-//! Spreads the leaders of regions that a client names, usually after it has split them for a bulk load.
+//! Spreads the leaders of the given regions across stores. A client usually requests this after it
+//! has split regions for a bulk load.
 //!
-//! Balancing evens out the stores' totals, which may leave neighbouring regions led by one store.
-//! Scattering assigns their leaders to stores round-robin. Replicas are left to balancing.
+//! Balancing evens out only the total number of leaders per store, so one store may still lead many
+//! neighbouring regions. Scattering assigns the leaders of such regions to stores round-robin. It
+//! does not move replicas, which is left to balancing.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

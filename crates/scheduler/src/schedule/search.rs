@@ -1,6 +1,6 @@
-//! Selects the regions that a round examines. In a healthy and balanced cluster, these are only the
-//! hot ones. Otherwise, a round examines a bounded number of regions, starting at a cursor that
-//! cycles through all regions.
+//! Selects the regions that a round examines. In a healthy and balanced cluster, a round examines
+//! only the hot regions. Otherwise, it examines a bounded number of regions, starting at a cursor
+//! that cycles through all regions.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -9,8 +9,9 @@
 //! | less than the headroom after the move | it is a target only for repairs, drains and users |
 //! | less than half of the headroom | it sheds replicas to stores that keep their headroom |
 //!
-//! Invariant: only a repair, a drain or a user's request can fill a store so far that it sheds
-//! replicas. Balancing and shedding therefore cannot undo each other.
+//! Invariant: balancing never fills a store to the point at which the store sheds replicas, so
+//! balancing and shedding cannot undo each other. Only a repair, a drain or a user's request can
+//! fill a store that far.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -27,7 +28,8 @@ use crate::cluster_state::ClusterState;
 const HEADROOM_PARTS: u64 = 10;
 /// Maximum age of the disk measurement in a store's report.
 const MEASUREMENT_AGE: Duration = Duration::from_secs(3);
-/// Maximum number of completed moves that are remembered until their targets report them.
+/// Maximum number of completed moves that are remembered. A move is remembered until its target
+/// store reports a disk usage that includes the new replica.
 const ARRIVALS_MAX: usize = 4 * OPERATORS_MAX;
 
 impl RegionView<'_> {
@@ -76,8 +78,8 @@ impl StoreView {
     }
 }
 
-/// The replicas that have arrived on stores whose reports may not include them yet. A move can take
-/// much less time than a report interval.
+/// Replicas that have recently arrived on a store, and that the store's reported disk usage may not
+/// include yet. They must be tracked because a move can take much less time than a report interval.
 #[derive(Debug, Default)]
 pub(super) struct Arrivals(VecDeque<Arrival>);
 
@@ -108,8 +110,8 @@ impl Arrivals {
         }
     }
 
-    /// Forgets the replicas that their stores' reports already include, and counts the others as
-    /// incoming bytes in `view`.
+    /// Drops each arrival that its store's reported disk usage already includes. Counts the
+    /// remaining arrivals as incoming bytes in `view`.
     pub fn count(&mut self, view: &mut View, cluster: &ClusterState) {
         self.0.retain(|arrival| {
             let report = cluster.reports.store(arrival.store_id);
@@ -145,8 +147,8 @@ impl Schedule {
                 continue;
             }
             let cooldown = self.cooldowns.get(&region.region.id);
-            // Moving region 1 would free almost no space, so it is moved only to keep its
-            // redundancy.
+            // Moving region 1 would free almost no space. It is moved only off a full store, where
+            // its replica could pause and reduce the region's redundancy.
             let is_held =
                 region.is_system() || cooldown.is_some_and(|cooldown| now < cooldown.placement);
             let failed = cooldown.map_or(&[][..], |cooldown| &cooldown.failed);
@@ -157,14 +159,14 @@ impl Schedule {
     }
 }
 
-/// Plans to move a replica off a store that lacks space. A move that worsens the placement, or
-/// moves a region that `is_held`, is planned only if the store is full, because the replicas on a
-/// full store may soon pause.
+/// Plans to move a replica off a store that lacks space. Normally, no move is planned if `is_held`
+/// is set or if the move would worsen the placement. A full store overrides both conditions,
+/// because its replicas may soon pause, that is, stop accepting entries.
 fn shed(view: &View, region: &RegionView, is_held: bool, failed: &[u64]) -> Option<Plan> {
     view.wanted_voters(region)?;
     let stores = region.voters().map(|id| view.store(id));
-    // Move a paused replica first, because the region needs its healthy replicas to commit the
-    // change.
+    // Move an unhealthy (paused) replica first, because the region needs its healthy replicas to
+    // commit the membership change.
     let from = stores
         .filter(|store| store.sheds())
         .min_by_key(|store| (view.is_healthy(region, store.id), store.spare_bytes))?;

@@ -11,8 +11,8 @@
 //! | expects it | is sealed | `Absorb` |
 //! | expects it | has a newer epoch, or has been absorbed | `Release` |
 //!
-//! Invariant: a target is released only after the directory proves that the source can no longer be
-//! sealed for this attempt.
+//! Invariant: `Release` is sent to a target only after the directory proves that the source can no
+//! longer be sealed for this attempt.
 
 use std::time::Duration;
 
@@ -62,7 +62,8 @@ impl Attempt {
         }
     }
 
-    /// Takes over an attempt that no running merge owns, in order to end it.
+    /// Creates an attempt that is already abandoned. It is used to end an attempt that a target
+    /// reports but that no running merge owns.
     pub fn abandoned(id: MergeAttempt, target: &Region) -> Self {
         Attempt {
             id,
@@ -126,8 +127,8 @@ impl Attempt {
         target: Option<&RegionHeartbeatRequest>,
     ) -> Result<Step, Progress> {
         let epoch = self.id.source_epoch.unwrap_or_default();
-        // Require a newer epoch, not just a different one, because this store may be a deposed
-        // leader of region 1, whose directory is older than the attempt.
+        // Require a newer epoch, not just a different one. This store may be a deposed leader of
+        // region 1, in which case its directory may still show an epoch from before the attempt.
         let newer = cluster
             .directory
             .find_before(&self.boundary)
@@ -156,8 +157,8 @@ impl Attempt {
             (None, Some(target)) if version(target) == self.id.target_version && !is_abandoned => {
                 Ok(Step::Expect)
             }
-            // Cancelling is safe: if a delayed `Expect` still takes effect, the target reports the
-            // attempt, and a new merge takes it over.
+            // Cancelling is safe. If a delayed `Expect` still takes effect, the target reports the
+            // attempt, and the scheduler creates a new merge to end it.
             _ => Err(Progress::Cancelled),
         }
     }

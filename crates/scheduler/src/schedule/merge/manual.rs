@@ -72,14 +72,14 @@ impl Schedule {
         Ok("the merge to start".into())
     }
 
-    /// Returns a message that the merge is waiting for a repair, or an error if that repair cannot
-    /// happen.
+    /// Returns a message that says that the merge is waiting for a repair. Returns an error if that
+    /// repair is impossible.
     fn await_repair(&self, now: Duration, view: &View, pair: &Pair) -> Result<String, String> {
         for region in pair.both() {
             let why = match (repair::need(view, region), self.need(now, view, region)) {
                 (Some(_), None) => Some("has an extra replica: run `strata region remove-peer`"),
-                // A surplus replica is not checked for a repair plan, because its removal may only
-                // be waiting for the other replicas to catch up.
+                // Do not require a repair plan for a surplus replica. The plan may be missing only
+                // because the removal has to wait for the other replicas to catch up.
                 (_, Some(reason)) if reason != Reason::Surplus => {
                     repair::plan(view, region, reason, &[]).err()
                 }

@@ -6,9 +6,9 @@
 //! 3. Attempt: the regions' leaders execute the steps of the protocol (`attempt`).
 //!
 //! Merges are kept only in memory. If a target reports an attempt that no running merge owns, a
-//! merge is created to take it over. That merge completes the attempt if the source is sealed, and
-//! otherwise undoes it. It runs even while scheduling is paused, because the target can neither
-//! split nor be repaired meanwhile.
+//! merge is created to take over the attempt. That merge completes the attempt if the source is
+//! sealed, and otherwise undoes it. It runs even while scheduling is paused, because the target can
+//! neither split nor be repaired until the attempt has ended.
 
 mod attempt;
 mod manual;
@@ -35,7 +35,8 @@ const MERGES_MAX: usize = 64;
 /// Maximum number of replica moves for one merge: one for each of up to five replicas, plus two
 /// retries.
 const MOVES_MAX: u32 = 7;
-/// A merge is cancelled if it can neither move a replica nor begin its attempt for this long.
+/// A merge is cancelled after this long without progress, that is, without moving a replica or
+/// beginning its attempt.
 const WAIT_MAX: Duration = Duration::from_secs(30);
 
 #[derive(Debug)]
@@ -156,7 +157,9 @@ impl Merges {
         let mut has_attempts = false;
         for merge in self.by_target.values_mut() {
             if let Stage::Attempt(attempt) = &mut merge.stage {
-                // The steps alternate between two leaders, so every store must report often.
+                // An attempt's steps alternate between the source's leader and the target's leader.
+                // Steps arrive in the responses to reports, so every store must report often while
+                // any attempt is running.
                 has_attempts = true;
                 if attempt.leader == store_id {
                     steps.extend(attempt.take_step(now));
@@ -181,7 +184,8 @@ struct Pair<'a> {
 }
 
 impl<'a> Pair<'a> {
-    /// Returns a region and its right neighbour, if the directory has the whole range of both.
+    /// Returns a region and its right neighbour. Returns `None` unless both regions still own their
+    /// whole reported range in the directory.
     fn of(cluster: &'a ClusterState, now: Duration, source_id: u64) -> Option<Self> {
         let directory = &cluster.directory;
         let source = (directory.by_id(source_id)).filter(|source| !source.end_key.is_empty())?;
@@ -212,7 +216,7 @@ impl<'a> Pair<'a> {
         peers.map(|peer| peer.store_id)
     }
 
-    /// Returns whether both regions have only voters, on the same stores.
+    /// Returns whether every store with a replica of either region has a voter of both regions.
     fn is_gathered(&self) -> bool {
         let votes = |region: &RegionView, store_id| region.voters().any(|id| id == store_id);
         (self.stores()).all(|id| votes(&self.source, id) && votes(&self.target, id))
@@ -243,8 +247,8 @@ impl<'a> Pair<'a> {
             let targets = other.voters().filter(|id| mover.peer_on(*id).is_none());
             targets.map(move |to| (from, to))
         });
-        // Stay within a zone if possible, so that the region can still survive the loss of a zone
-        // between two moves.
+        // Prefer a move within one zone. The merge may need several moves, and the region should be
+        // able to survive the loss of a zone after each of them.
         let (from, to) = moves
             .filter(|(_, to)| view.store(*to).has_space_for(mover))
             .min_by_key(|(from, to)| {
@@ -342,7 +346,8 @@ impl Schedule {
         match pair.next_move(view, *mover).filter(|_| *moves < MOVES_MAX) {
             Some((region, plan)) => {
                 *moves += u32::from(self.start(now, view, region, plan));
-                // Time spent waiting for other snapshots does not count towards the timeout.
+                // A move is possible, but may have to wait until other snapshots finish. That wait
+                // does not count towards the timeout.
                 *waits_until = now + WAIT_MAX;
                 Progress::Running
             }

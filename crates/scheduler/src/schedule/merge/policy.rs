@@ -7,8 +7,9 @@
 //! * neither has been hot recently, and both are healthy.
 //!
 //! A split by load protects its boundaries for more than a day, and the protection is renewed
-//! whenever the load returns. Renewals are kept only in memory, so a new leader of region 1 may
-//! merge such regions once, although their load still recurs.
+//! whenever the load returns. Renewals are kept only in memory, so a new leader of region 1 does
+//! not know about them. It may therefore merge such regions once, even though their load still
+//! recurs.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -29,17 +30,18 @@ const SEARCH_INTERVAL: Duration = Duration::from_secs(2);
 const SMALLER_DIVISOR: u64 = 8;
 /// Both regions together must be under the split size divided by this number.
 const SUM_DIVISOR: u64 = 2;
-/// A region that was hot, or whose merge has failed, is not merged automatically for the merge
-/// delay divided by this number.
+/// After a region was hot or its merge has failed, it is exempt from automatic merges for a while.
+/// That time is the merge delay divided by this number.
 const REST_DIVISOR: u32 = 6;
 /// Pause before a user's failed merge is retried, so that the source can serve its clients in
 /// between.
 const RETRY_PAUSE: Duration = Duration::from_secs(2);
-/// A user's merge is refused after this many failures, until [`REFUSAL_TIME`] has passed.
+/// After this many failures, a user's requests to merge the region are refused for
+/// [`REFUSAL_TIME`].
 const FAILURES_MAX: u32 = 4;
 const REFUSAL_TIME: Duration = Duration::from_secs(10);
-/// How long failures are remembered. This must be longer than the replica moves that precede the
-/// next attempt.
+/// How long failures are remembered. The next attempt may first have to move replicas, and the
+/// failures must not be forgotten during those moves.
 const FAILURE_MEMORY: Duration = Duration::from_secs(3600);
 
 /// The times until which a region is not merged.
@@ -49,7 +51,8 @@ struct Rest {
     hot: Duration,
     /// Blocks an automatic merge into the right neighbour, after a failure.
     failed: Duration,
-    /// Blocks an automatic merge into the right neighbour, because the load needs that boundary.
+    /// Blocks an automatic merge into the right neighbour, to keep the boundary that a split by
+    /// load created.
     boundary: Duration,
     /// Blocks a user's merge into the right neighbour.
     retry: Duration,
@@ -65,8 +68,8 @@ pub(super) struct Search {
     /// The key at which the next search starts.
     cursor: Bytes,
     rests: BTreeMap<u64, Rest>,
-    /// While merging is off: the number of merge candidates found in the cursor's current pass, and
-    /// in its previous pass.
+    /// The number of merge candidates found while automatic merging is off. `counted` covers the
+    /// cursor's current pass so far, and `mergeable` covers the previous complete pass.
     counted: u64,
     pub mergeable: u64,
 }
@@ -79,7 +82,8 @@ impl Search {
         rest.failures = rest.failures.saturating_add(1);
     }
 
-    /// Returns whether a user's merge may start now, or `None` if it has failed too often.
+    /// Returns `Some(true)` if a user's merge may start now, `Some(false)` if it must wait before a
+    /// retry, and `None` if it has failed too often.
     pub fn may_retry(&mut self, now: Duration, source_id: u64) -> Option<bool> {
         let Some(rest) = self.rests.get_mut(&source_id) else {
             return Some(true);
@@ -99,9 +103,9 @@ impl Search {
         for region in hot.filter_map(|id| cluster.directory.by_id(id)) {
             let rest = self.rests.entry(region.id).or_default();
             rest.hot = now + (delay / REST_DIVISOR).max(SEARCH_INTERVAL);
-            // Renew the protection only if it comes from a split by load. Such protection is
-            // recognised by its long remaining time, because a split by size protects its
-            // boundaries for only one merge delay.
+            // Renew the protection only if it comes from a split by load. A split by size protects
+            // its boundaries for only one merge delay, so a much longer remaining time indicates a
+            // split by load.
             let left = Duration::from_millis(kept_until_ms(region).saturating_sub(wall_ms));
             if left > 2 * delay || now < rest.boundary {
                 rest.boundary = now + delay * LOAD_DELAYS;
@@ -140,8 +144,9 @@ impl Schedule {
         }
         search.next_at = now + SEARCH_INTERVAL;
         search.note_load(now, wall_ms, settings.merge_delay, cluster);
-        // A new leader does not know which regions were hot, or failed to merge, before its term,
-        // so it first waits as long as such regions would be exempt from merging.
+        // Regions that were recently hot or failed to merge are exempt from merging for a while. A
+        // new leader does not know which regions these are, so it starts no automatic merge until
+        // all such exemptions must have expired.
         let knows_rests =
             now >= *search.began.get_or_insert(now) + settings.merge_delay / REST_DIVISOR;
         let is_off = cluster.stores.list().is_some_and(|list| !list.merges);

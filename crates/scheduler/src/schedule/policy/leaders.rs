@@ -1,7 +1,7 @@
 //! Evens out the load of hot regions and the number of leaders.
 //!
-//! The two policies cannot undo each other: a transfer by load narrows a load gap, and a transfer
-//! by leader count never widens one.
+//! The two policies cannot undo each other. A transfer that balances load narrows the load gap
+//! between two stores, and a transfer that balances leader counts never widens that gap.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -54,10 +54,9 @@ pub(in crate::schedule) fn by_load(view: &View, region: &RegionView) -> Option<P
         .then(|| Plan::transfer(Reason::BalanceLoad, region, to.id))
 }
 
-/// For each region, returns the stores to which its leadership may be transferred, in the order in
-/// which to try them. The order gives each of the `targets` about the same number of leaders. A
-/// store uses this to transfer all its leaders away, which must work even if the scheduler is
-/// unavailable.
+/// For each region, returns the candidate stores for a leader transfer, best first. The order gives
+/// each of the `targets` about the same number of leaders. A store calls this function itself to
+/// hand over all its leaders, because that must work even if the scheduler is unavailable.
 pub fn spread_leaders<'a>(
     regions: impl Iterator<Item = &'a Region>,
     targets: &BTreeSet<u64>,

@@ -1,4 +1,5 @@
-//! Policies: pure functions from the view of the cluster and one region to a plan.
+//! Scheduling policies. Each is a pure function that takes the view of the cluster and one region,
+//! and returns a plan.
 
 pub(super) mod leaders;
 pub(super) mod repair;
@@ -6,20 +7,20 @@ pub(super) mod replicas;
 
 use super::view::{RegionView, StoreView, View};
 
-/// A difference between two stores is ignored up to 1/`TOLERANCE` of the larger value.
+/// A difference between two stores is ignored if it is at most 1/`TOLERANCE` of the larger value.
 const TOLERANCE: u64 = 20;
 
-/// Returns whether moving `weight` from a store with total `from` to a store with total `to`
-/// narrows a significant gap between them. A move never reverses the gap, so balancing cannot
-/// oscillate.
+/// `from` and `to` are the totals of two stores. Returns whether their gap is significant, and
+/// moving `weight` from the first store to the second would narrow it. A move never reverses the
+/// gap, so balancing cannot oscillate.
 fn is_worth_moving(from: u64, to: u64, weight: u64) -> bool {
     let gap = from.saturating_sub(to);
     gap >= 2 * weight && gap > from / TOLERANCE
 }
 
-/// Returns the best store for a new voter alongside the voters in `staying`. Concurrency limits are
-/// ignored, because waiting until the best store is available is cheaper than using another store
-/// and moving the replica again later.
+/// Returns the best store for a new voter. `staying` lists the stores of the voters that the region
+/// keeps. Concurrency limits are ignored: waiting for the best store is cheaper than using another
+/// store and moving the replica again later.
 pub(super) fn best_target<'a>(
     view: &'a View,
     region: &RegionView,

@@ -21,8 +21,9 @@ pub(in crate::schedule) fn need(view: &View, region: &RegionView) -> Option<Reas
     reasons.chain(missing).chain(surplus).min()
 }
 
-/// Plans the next change for a region, given the `reason` that [`need`] returned, or returns why no
-/// change is possible. `failed` lists target stores on which the region did not catch up in time.
+/// Plans the next change for a region. `reason` is the result of [`need`], and `failed` lists
+/// target stores on which the region did not catch up in time. If no change is possible, returns an
+/// error that says why.
 pub(in crate::schedule) fn plan(
     view: &View,
     region: &RegionView,

@@ -33,9 +33,9 @@ pub(in crate::schedule) fn has_better_place(view: &View, region: &RegionView) ->
     })
 }
 
-/// Plans a replica move for the region. `smallest` is the size of the smallest store: if a move to
-/// that store would not help, the search for a target is skipped. If `smallest` is `None`, only the
-/// placement is improved.
+/// Plans a replica move for the region. `smallest` is the size of the smallest store. If a move to
+/// that store would not improve the size balance, the search for a target is skipped. If `smallest`
+/// is `None`, only moves that improve the placement are planned.
 pub(in crate::schedule) fn plan(
     view: &View,
     region: &RegionView,
