@@ -5,8 +5,9 @@
 //! joining ----------> up <-------> draining ---------------> removed
 //!                          cancel                  forget --^
 //! ```
-//! In PD's terms: `Preparing`, `Serving`, `Removing`, `Removed`. In any state a store may also be *lost*:
-//! it was silent for too long, or another store has joined at its address.
+//! PD calls these four states `Preparing`, `Serving`, `Removing` and `Removed`. In any state, a
+//! store may also be *lost*, which means that it was silent for too long, or that another store has
+//! joined at its address.
 //!
 //! Below cluster level 3, each store has its own replicated record. At level 3, the store list is
 //! created from these records and replaces them.
@@ -80,7 +81,7 @@ pub(crate) fn set_state(list: &mut StoreList, store_id: u64, state: NodeState) {
     }
 }
 
-/// The replicated stores, and the change in flight.
+/// The replicated store records, and the change to the store list that is in flight, if any.
 #[derive(Debug, Default)]
 pub(crate) struct Stores {
     by_id: BTreeMap<u64, Store>,
@@ -114,7 +115,8 @@ impl Stores {
         self.list.as_ref()
     }
 
-    /// Returns whether the store list exists, or may exist.
+    /// Returns whether the store list exists or has been proposed. A proposed list may already have
+    /// been written.
     pub(crate) fn has_list(&self) -> bool {
         self.list.is_some() || self.proposed.is_some()
     }

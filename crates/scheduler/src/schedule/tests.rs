@@ -36,8 +36,8 @@ struct Model {
     machine: SchedulerMachine,
     records: Records,
     level: u64,
-    /// Stores whose `is_new_cluster` flag is cleared. The scheduler's leader uses the flag of store
-    /// 1.
+    /// Stores that report `is_new_cluster` as false. The scheduler's leader takes its own value of
+    /// this flag from store 1.
     old: BTreeSet<u64>,
     stores: BTreeMap<u64, (Store, StoreCondition)>,
     down: BTreeSet<u64>,
@@ -227,8 +227,8 @@ impl Model {
         }
     }
 
-    /// Executes a step. Like a real store, it ignores a step for another epoch or for a region that
-    /// it does not lead.
+    /// Executes a step on a store. Like a real store, the model ignores the step if the region's
+    /// epoch differs, or if the store does not lead the region.
     fn execute(&mut self, store_id: u64, step: RegionStep) {
         let report = self.regions.get_mut(&step.region_id).unwrap();
         let region = report.region.as_mut().unwrap();

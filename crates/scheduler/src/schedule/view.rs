@@ -35,9 +35,10 @@ pub(super) struct StoreView {
     pub place: [usize; 2],
     /// The free space above the reserve, as last reported.
     pub spare_bytes: u64,
-    /// The setting `store.reserve-space`. Valid only while the store has spare space.
+    /// The store's `store.reserve-space` setting, derived from its report. The value is correct
+    /// only while `spare_bytes` is above 0.
     pub reserve_bytes: u64,
-    /// The space needed by new replicas that the store's last report may not include yet.
+    /// The space that incoming replicas need. The store's last report may not account for them yet.
     pub incoming_bytes: u64,
     /// The total size of the replicas that running operators are removing from the store.
     pub leaving_bytes: u64,
@@ -59,7 +60,7 @@ pub(super) struct RegionView<'a> {
     pub is_current: bool,
     pub pending: &'a [Peer],
     pub bytes: u64,
-    /// Keys per second if it is a hot region, else 0.
+    /// The region's load in keys per second, or 0 if the region is not hot.
     pub load: u64,
 }
 
@@ -128,8 +129,8 @@ pub(super) struct View {
     pub stores: Vec<StoreView>,
     /// A placeholder for removed and unknown stores.
     absent: StoreView,
-    /// The desired number of voters for user regions and for region 1. `None` below the cluster
-    /// level at which replicas can move.
+    /// The desired numbers of voters, first for user regions and then for region 1. `None` if the
+    /// cluster level is too low to move replicas.
     replicas: Option<(usize, usize)>,
 }
 
@@ -244,7 +245,7 @@ impl View {
         })
     }
 
-    /// Sets the stores' totals to those of all regions.
+    /// Sets each store's size, leader count and load to its totals over all regions.
     pub fn count_all(&mut self, cluster: &ClusterState, now: Duration) {
         for store in &mut self.stores {
             let replicas = cluster.census.replicas().get(&store.id);
@@ -293,7 +294,8 @@ impl View {
                     store.bytes += region.peer_on(to).map_or(weight, |_| 0);
                 });
             } else {
-                // The replica has arrived, but the store may not have reported it.
+                // The replica has arrived, but the store's last report may not include the space
+                // that it uses.
                 self.change(to, |store| store.incoming_bytes += region.space_needed());
             }
         }

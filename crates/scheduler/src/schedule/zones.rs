@@ -1,5 +1,5 @@
-//! Finds the regions that would lose their majority if one zone failed, although a safe placement
-//! exists for them.
+//! Finds badly placed regions. A region is badly placed if the failure of one zone would cost it
+//! its majority, and another placement would avoid that risk.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,9 +13,8 @@ use crate::stores::PLACEMENT_LABELS;
 /// Maximum number of regions that are listed by ID.
 const REGIONS_NAMED: usize = 8;
 
-/// Returns the regions that depend on one zone although a safe placement exists, or `None` if there
-/// are none. To check whether other stores have space, all regions of a group are assumed to be as
-/// large as its sample region.
+/// Returns the badly placed regions, or `None` if there are none. The check for space on other
+/// stores assumes that every region of a group has the size of the group's sample region.
 pub(super) fn badly_placed(
     cluster: &ClusterState,
     view: &View,
@@ -38,7 +37,7 @@ pub(super) fn badly_placed(
     })
 }
 
-/// Returns how many voters a region can lose.
+/// Returns how many voters a region can lose and still have a majority.
 fn tolerated(region: &RegionView) -> usize {
     region.voters().count().saturating_sub(1) / 2
 }

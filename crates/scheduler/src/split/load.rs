@@ -1,17 +1,17 @@
 //! Splits by load: finds a region that is busier than all others, and the keys to split it at.
 //!
 //! A region is too busy if, in [`PERIODS`] successive periods, its requests exceed both a fixed
-//! limit and half of its store's requests. It is split between its busy keys into up to [`PARTS`]
-//! parts of about the same load, which several threads and stores can share.
+//! limit and half of its store's requests. Such a region is split into up to [`PARTS`] parts of
+//! about equal load, so that several threads and stores can share the load.
 //!
-//! A request is counted once, at its first key, because splitting within a batch would only turn
-//! one large request into several smaller ones.
+//! A batch request is counted only at its first key. Counting its other keys could cause a split
+//! within the batch, which would only turn one large request into several smaller ones.
 //!
 //! Splitting does not help if the load is on a single key, or on a moving range such as ascending
-//! keys. A split key therefore qualifies only if both of its sides were busy in both halves of the
-//! observation window. If the load moves too slowly for this check to notice, each split helps only
-//! for a while. The pause between splits therefore doubles with each split that follows soon after
-//! the previous one.
+//! keys. A split key therefore qualifies only if the keys on each side of it were busy during both
+//! halves of the observation window. This check misses a load that moves slowly, and each split
+//! then helps only for a while. To limit such splits, the minimum pause between splits doubles
+//! whenever a region is too busy again soon after a split.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -42,18 +42,18 @@ const FUTILE_SPLITS: u32 = 3;
 pub struct BusyRegion {
     /// The ID of the region.
     pub region_id: u64,
-    /// Its share of the store's requests, from 0 to 1.
+    /// The region's share of the store's requests, from 0 to 1.
     pub share: f64,
-    /// Approximate number of its requests in one period.
+    /// Approximate number of requests to the region in one period.
     pub requests: u64,
     /// The split keys in ascending order. Empty if the region is not to be split.
     pub cuts: Vec<Bytes>,
-    /// Whether a split would help, but only at unencoded keys, which the API v1 mode does not
-    /// allow.
+    /// Whether a split would help, but all suitable split keys are unencoded, and the current API
+    /// v1 mode does not allow such keys.
     pub needs_plain_keys: bool,
     /// The key with the most requests, in the format of region boundaries.
     pub busiest_key: Bytes,
-    /// Share of that key in the load of its region, from 0 to 1.
+    /// The busiest key's share of the region's load, from 0 to 1.
     pub busiest_share: f64,
 }
 

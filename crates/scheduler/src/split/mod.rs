@@ -3,8 +3,8 @@
 //! 1. Request: users and clients request splits directly. The store's own proposals, by size or by
 //!    load (`load`), are queued in [`AutoSplits`], and the driver runs them one at a time.
 //! 2. Filter: if the API v1 mode is transactional, only memcomparable-encoded keys may be
-//!    boundaries, so a proposal's other ("plain") keys are dropped. If no key remains, the region
-//!    is reported as oversized.
+//!    boundaries. Unencoded ("plain") keys are then dropped from each proposal. If no key remains,
+//!    the region is reported as oversized.
 //! 3. Split: a [`Split`] guides the driver through each step (`procedure`).
 
 mod load;
@@ -25,9 +25,9 @@ pub use procedure::{IdBlock, Split, SplitStep};
 
 /// Timeout of an automatic split. The store proposes the split again while its cause persists.
 const SPLIT_TIME: Duration = Duration::from_secs(8);
-/// For how many seconds the store keeps reporting a busy region that a split would not help. This
-/// keeps the report stable across short drops in load: after one quiet second, it takes ten seconds
-/// to detect the region again.
+/// How long the store keeps reporting a busy region that a split would not help, in seconds.
+/// Without this delay, a short drop in load would interrupt the report: after one quiet second, it
+/// takes ten seconds to detect the region again.
 const HOT_RANGE_SECONDS: u64 = 20;
 /// How long the store reports an oversized region that cannot be split. The region's leader
 /// proposes the split again every ten seconds, which renews the report.
@@ -53,8 +53,8 @@ impl AutoSplits {
     }
 
     /// Handles the store's key samples, once a second. A region is too busy above `requests_max`
-    /// requests per second; 0 disables the check. `led` returns a region only if this store leads
-    /// it, because followers also serve reads.
+    /// requests per second; 0 disables the check. Followers also serve reads, so the samples can
+    /// include regions that this store does not lead. `led` must return `None` for those regions.
     pub fn on_samples(
         &mut self,
         samples: &[KeySample],

@@ -54,8 +54,8 @@ pub struct Split {
     header: RequestHeader,
     keys: Vec<Bytes>,
     keep_until_ms: u64,
-    /// The number of keys that the store has validated. `done` counts the keys at which it has
-    /// split.
+    /// `checked` is the number of split keys that the store has validated so far. `done` is the
+    /// number of keys at which the region has already been split.
     checked: usize,
     done: usize,
     attempt: usize,
@@ -66,9 +66,9 @@ pub struct Split {
 }
 
 impl Split {
-    /// Creates a split at up to `limit` keys, given in any order and in the format of region
-    /// boundaries. With more than [`MAX_SPLIT_KEYS`] keys, it may fail after splitting at some of
-    /// them.
+    /// Creates a split at `keys`, of which there may be at most `limit`. The keys must have the
+    /// format of region boundaries, and may be in any order. A split with more than
+    /// [`MAX_SPLIT_KEYS`] keys is not atomic: it may fail after splitting at some of them.
     #[must_use]
     pub fn new(header: RequestHeader, mut keys: Vec<Bytes>, limit: usize) -> Self {
         let region_id = header.region_id;
@@ -86,7 +86,7 @@ impl Split {
         }
     }
 
-    /// Lets automatic merges remove the new boundaries from this time on, in milliseconds
+    /// Protects the new boundaries from automatic merges only until this time, in milliseconds
     /// since 1970. Without this call, the boundaries are protected permanently.
     #[must_use]
     pub fn kept_until(self, keep_until_ms: u64) -> Self {

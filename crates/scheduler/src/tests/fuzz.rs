@@ -131,8 +131,8 @@ fn fuzz_commands_are_deterministic_and_leave_a_valid_state() {
     }
 }
 
-/// Records are corrupted in a way that the storage layer's checksums miss. Loading them returns a
-/// state or an error, and never panics.
+/// Simulates corruption that the storage layer's checksums miss. Loading the corrupt records must
+/// return a state or an error, and never panic.
 #[test]
 fn fuzz_corrupt_records_and_responses_cause_no_panic() {
     let machine = SchedulerMachine::new(bootstrap());

@@ -8,7 +8,8 @@ fn new_cluster() -> Model {
     Model::new(3, 2, |_| vec![1, 2, 3])
 }
 
-/// Returns the ID that clients see on a store that knows the leader's decisions.
+/// Returns the cluster ID that a store shows to clients once it has received the scheduler's
+/// decisions.
 fn shown(model: &Model) -> Option<u64> {
     client_cluster_id(&model.leader_state.decisions([], &model.known()), HASHED)
 }
@@ -57,8 +58,8 @@ fn cluster_with_a_legacy_store_keeps_the_hashed_id() {
     for old in [1, 3] {
         let mut model = new_cluster();
         model.old.insert(old);
-        // Below cluster level 3 there is no store list, so only the flag shows that the cluster is
-        // old.
+        // Below cluster level 3 there is no store list, so only a store's `is_new_cluster` flag
+        // shows that the cluster is old.
         model.level = 2;
         model.run(1);
         assert_eq!(shown(&model), Some(HASHED));

@@ -46,8 +46,8 @@ fn receive(model: &mut Model, report: RegionHeartbeatRequest) -> bool {
     has_changed
 }
 
-/// Sends the reports. Asserts that the last one is replicated if and only if `is_replicated` is
-/// set, and that the scheduler's view of the region is then `known`.
+/// Sends the reports. Asserts that `is_replicated` matches whether the last report was replicated,
+/// and that the scheduler's view of the region then equals `known`.
 fn check(reports: &[RegionHeartbeatRequest], is_replicated: bool, known: &RegionHeartbeatRequest) {
     let mut model = model();
     let replicated: Vec<_> = reports
@@ -112,22 +112,22 @@ fn region_report_with_stale_conf_ver_is_ignored() {
 }
 
 #[test]
-fn region_removes_peers() {
+fn report_without_a_peer_removes_it_from_the_directory() {
     check(&[without_store_3()], true, &without_store_3());
 }
 
 #[test]
-fn region_adds_back_peers() {
+fn later_report_restores_a_removed_peer_in_the_directory() {
     check(&[without_store_3(), at(7, 5)], true, &at(7, 5));
 }
 
 #[test]
-fn region_adds_pending_peers() {
+fn reported_pending_peers_are_recorded_but_not_replicated() {
     check(&[with_pending_peers()], false, &with_pending_peers());
 }
 
 #[test]
-fn region_removes_pending_peers() {
+fn later_report_clears_the_pending_peers() {
     check(&[with_pending_peers(), at(5, 5)], false, &at(5, 5));
 }
 

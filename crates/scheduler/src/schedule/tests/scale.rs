@@ -31,9 +31,9 @@ fn region_view((region, leader): &(Region, u64)) -> RegionView<'_> {
     }
 }
 
-/// Runs the policies over all regions and completes each plan immediately, because under the
-/// snapshot limits the moves would take days of simulated time. Returns each store's size and
-/// leader count before the pass, and the numbers of moves and transfers.
+/// Runs the policies once over all regions. Each plan is completed immediately, because with the
+/// snapshot limits, the moves would take days of simulated time. Returns three values: each store's
+/// size and leader count before the pass, the number of moves, and the number of leader transfers.
 fn pass(model: &Model, regions: &mut [(Region, u64)]) -> (Vec<[u64; 2]>, u64, u64) {
     let mut view = View::new(&model.leader_state.cluster, model.now, &model.settings);
     (regions.iter()).for_each(|region| view.count_region(&region_view(region)));

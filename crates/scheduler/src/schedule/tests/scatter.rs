@@ -1,5 +1,5 @@
-//! Tests of scattering. All stores start with equal leader counts, so balancing has nothing to do,
-//! but store 1 leads all of the adjacent regions 2 to 301.
+//! Tests of scattering. All stores start with equal leader counts, so balancing has nothing to do.
+//! However, store 1 leads all of the adjacent regions 2 to 301.
 
 use super::*;
 

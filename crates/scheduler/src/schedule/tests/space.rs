@@ -2,8 +2,8 @@
 
 use super::*;
 
-/// Runs with disks that have this many MiB above their reserves when they are empty. Returns the
-/// number of moves.
+/// Runs the model and returns the number of moves. `disks` gives each store's capacity above its
+/// reserve, in MiB.
 fn run_with_disks(model: &mut Model, disks: [u64; 5], seconds: u64) -> usize {
     let before = model.moves();
     for _ in 0..seconds {
@@ -38,7 +38,7 @@ fn balancing_and_shedding_settle_on_unequal_disks() {
 }
 
 #[test]
-fn store_sheds_into_another_replicas_zone_only_once_it_is_full() {
+fn replica_moves_to_an_already_used_zone_only_if_its_store_is_full() {
     let mut model = Model::new(4, 12, |_| vec![1, 2, 3]);
     for ((store, _), zone) in model.stores.values_mut().zip(["a", "b", "c", "a"]) {
         let (key, value) = ("zone".into(), zone.into());

@@ -41,8 +41,8 @@ fn join_at_an_existing_stores_address_starts_repair_at_once() {
         id: 0,
         ..store(3).0
     };
-    // The first join is interrupted, and the second reuses the store ID that the first was
-    // assigned.
+    // The first join is interrupted. The second join reuses the store ID that was assigned to the
+    // first.
     for incarnation in [77, 4] {
         let update = model
             .leader_state
@@ -205,7 +205,7 @@ fn drain_waits_until_a_returning_store_is_usable_again() {
 }
 
 #[test]
-fn bad_input_second_drain_is_refused_while_the_first_is_in_doubt() {
+fn bad_input_second_drain_is_refused_while_the_outcome_of_the_first_is_unknown() {
     let mut model = Model::balanced(4);
     let first = model
         .leader_state
