@@ -3,8 +3,8 @@
 //! This simple check complements the linearizability check by naming the missing write directly. It
 //! uses the final value of each key, read after all clients have finished:
 //! * If all writes were appends, the value contains every acknowledged append.
-//! * Otherwise, the final value must come from a write that was not overwritten, which means that
-//!   no acknowledged write began after that write returned.
+//! * If no write was an append, the final value must come from a write that may have been the last.
+//!   A write cannot have been the last if an acknowledged write began after it returned.
 //!
 //! The check is weaker than linearizability, so it accepts every linearizable history.
 
@@ -85,7 +85,8 @@ fn missing_value(operations: &[Operation], value: Option<&Bytes>) -> Option<Stri
     })
 }
 
-/// Returns the value that an operation wrote or may have written, or `None` if it changed nothing.
+/// Returns the value that an operation wrote or may have written, which is `Some(None)` for a
+/// deletion. Returns `None` for a get, an append or a failed compare-and-swap.
 fn written_value(operation: &Operation) -> Option<Option<&Bytes>> {
     match &operation.first().action {
         Action::Get | Action::Append(_) => None,

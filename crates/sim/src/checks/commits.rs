@@ -4,11 +4,11 @@
 //! * A committed entry is on the disks of a majority of the voters, or of both majorities in a
 //!   joint membership (Raft paper, 5.3).
 //! * A leader's commit index advances only to entries of its own term (5.4.2).
-//! * No voter that lacks the entry could win an election, given the persisted logs (5.4). An entry
-//!   of an earlier term is not safe just because a majority holds it (figure 8).
+//! * Given the persisted logs, a voter that lacks the committed entry cannot win an election (5.4).
+//!   For an entry of an earlier term, being on a majority does not guarantee this (figure 8).
 //!
-//! An incorrect commit rarely causes a loss that a client notices. This check detects it
-//! immediately.
+//! An incorrect commit rarely causes a data loss that a client notices, so this check detects the
+//! commit itself.
 //!
 //! A commit is not checked if the membership has changed since the leader last announced a commit
 //! index, because the entry may have been committed by a quorum of the earlier membership.
@@ -38,8 +38,8 @@ struct LeaderCommit {
 pub struct Commits {
     /// The last announced commit index, by region and term.
     by_term: BTreeMap<(u64, u64), LeaderCommit>,
-    /// Term and commit index of the last append, by region and receiving peer. They are tracked per
-    /// peer, because appends to different peers may be sent out of order.
+    /// The term and commit index of the last append, by region and receiving peer. Each peer has
+    /// its own record, because appends to different peers may be sent out of order.
     sent: BTreeMap<(u64, u64), (u64, u64)>,
 }
 
@@ -88,8 +88,8 @@ enum Held {
 }
 
 impl Commits {
-    /// Checks that the commit index of an append is not lower than in the previous append to the
-    /// same peer.
+    /// Checks that an append's commit index is at least that of the previous append to the same
+    /// peer in the same term.
     ///
     /// # Errors
     /// `CommitWentBack`.
@@ -156,7 +156,7 @@ impl Commits {
 /// `None` if the store does not exist.
 ///
 /// # Errors
-/// `CommitNotHeld`, `CommitNotSafe`.
+/// `CommitNotHeld`, `CommitOfEarlierTerm`, `CommitNotSafe`.
 pub fn check_commit<'a>(
     region: &Region,
     (term, index): (u64, u64),
@@ -173,8 +173,8 @@ pub fn check_commit<'a>(
         Held::Entry(term) => Some(term),
         Held::No | Held::Applied | Held::Lost | Held::Never => None,
     });
-    // The committed entry is the one with the highest term: some voters may still have an entry of
-    // an earlier term at this index, but no voter can have an entry of a later term.
+    // Of the voters' entries at this index, the committed entry has the highest term. Some voters
+    // may still hold an entry of an earlier term, but none can hold an entry of a later term.
     let entry_term = terms.max();
     let holds = |voter: &Voter| match voter.entry {
         Held::No | Held::Never => false,
@@ -284,8 +284,8 @@ fn show(voters: &[Voter]) -> String {
     voters.iter().map(one).collect::<Vec<_>>().join("; ")
 }
 
-/// Returns whether `chosen` holds for a majority of the voters, or for both majorities in a joint
-/// membership.
+/// Returns whether the voters that satisfy `chosen` form a majority. In a joint membership, they
+/// must be a majority of both the old and the new voters.
 fn has_majority(voters: &[Voter], chosen: impl Fn(&Voter) -> bool) -> bool {
     let majority = |votes: &dyn Fn(PeerRole) -> bool| {
         let of = voters.iter().filter(|voter| votes(voter.role));

@@ -1,9 +1,10 @@
-//! Checks that reads are not stale: the replica that serves a read has applied every entry that any
-//! replica had applied when the read arrived.
+//! Checks that reads are not stale. When a read arrives, the checker notes the highest applied
+//! index among the region's replicas. The replica that serves the read must have reached that
+//! index.
 //!
 //! Once any replica has applied an entry, a client may have seen its effect. This check detects a
-//! stale replica on every read, whereas the linearizability check notices one only if the key that
-//! was read has changed.
+//! stale replica on every read. The linearizability check detects it only if the replica has missed
+//! a write to the key that is read.
 
 use std::collections::BTreeMap;
 
@@ -32,7 +33,8 @@ impl Freshness {
         named
     }
 
-    /// Records that a region was merged away, so that no replica may serve a later read.
+    /// Records that a region was merged away. Any later read that one of its replicas serves counts
+    /// as stale.
     pub(crate) fn on_absorbed(&mut self, region: u64) {
         self.highest.insert(region, u64::MAX);
     }

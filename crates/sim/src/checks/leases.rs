@@ -29,7 +29,8 @@ pub(crate) struct LedTerms {
 }
 
 impl LedTerms {
-    /// Records leader transfers, and checks that every transfer campaign follows a TimeoutNow.
+    /// Records leader transfers, and checks that a peer campaigns as the target of a transfer only
+    /// after it was sent a TimeoutNow.
     ///
     /// # Errors
     /// `ForcedElection`.
@@ -59,7 +60,7 @@ impl LedTerms {
         }
     }
 
-    /// Returns the term of a message if it is the first message of a new leader.
+    /// If this is the first append or heartbeat of a new leader, returns the leader's term.
     pub(crate) fn on_send(&mut self, envelope: &RaftMessage) -> Option<u64> {
         let message = envelope.message.as_ref()?;
         let leads = matches!(

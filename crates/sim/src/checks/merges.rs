@@ -1,12 +1,14 @@
-//! Checks the invariants of merges whenever a store writes a region's record or a seal, and tracks
-//! the regions that merges remove.
+//! Checks the following invariants of merges whenever a store writes a region's record or a seal.
+//! Also tracks which regions have been merged away.
 //!
-//! 1. A region's end key never changes, and the version of the region that holds a key only
+//! 1. A region's end key never changes. For every key, the version of the region that holds it only
 //!    increases.
-//! 2. If a source is sealed, each of its replicas is durably frozen or destroyed, and the target's
-//!    replica on the same store either expects the source or has absorbed it. No two live records
-//!    of a store overlap. (`faults::splits` checks that no key is served twice.)
-//! 3. While a store's target can still absorb the source, the store keeps the source.
+//! 2. Once a source is sealed, each of its replicas is durably frozen or destroyed. On each of the
+//!    source's stores, the target's replica either expects the source or has absorbed it. The
+//!    regions on a store never overlap, apart from tombstones. (`faults::splits` checks that no key
+//!    is served twice.)
+//! 3. A store keeps its replica of the source as long as its replica of the target can still absorb
+//!    the source.
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -119,7 +121,8 @@ impl Cluster {
         (self.checker).report_all(problems.into_iter().map(Violation::Merge));
     }
 
-    /// Describes a peer that still takes part in a merge, or whose region was merged away.
+    /// Returns why merging has not finished, or `None` if it has. Merging is unfinished while a
+    /// peer takes part in a merge, or a peer of an absorbed region still exists.
     #[must_use]
     pub fn why_merging(&self) -> Option<String> {
         let mut stores = self
@@ -178,8 +181,8 @@ fn check_overlap(store_id: u64, records: &[RegionLocalState]) -> Option<String> 
     ))
 }
 
-/// Reads a store's region records without triggering an injected read error, which is meant for the
-/// store itself.
+/// Reads a store's region records. If the read consumes an injected error, the error is injected
+/// again, because it was meant for the store itself.
 fn current_records(kv: &MemEngine) -> Option<Vec<RegionLocalState>> {
     let (start, end) = keys::all_region_states_range();
     let mut records = Vec::new();

@@ -5,8 +5,8 @@
 //! * Convergence: after the clients have finished, every region has one leader, and every replica
 //!   has applied the leader's whole log.
 //! * Responses: stores that did not crash have responded to every request.
-//! * Acknowledged writes: every key is read. Its value contains each acknowledged write, unless
-//!   another write may have replaced it.
+//! * Acknowledged writes: the final value of each key is read. It must reflect every acknowledged
+//!   write that no other write can have replaced.
 //! * Linearizability: the history, including these reads, is linearizable. This also covers
 //!   multi-key operations: scans, batches and range deletes.
 //! * Transactions: see `txn::finish`.
@@ -53,7 +53,8 @@ use crate::txn::TxnCounters;
 /// several election timeouts, because votes may be split and a restarted peer does not vote for one
 /// timeout.
 const LEADER_TICKS_MAX: u32 = 160;
-/// Snapshot files are checked only if the stores garbage-collect them at least this often.
+/// The check for leftover snapshot files runs only if the stores' snapshot GC interval is at most
+/// this long.
 const FILES_INTERVAL_MAX: Duration = Duration::from_secs(3);
 /// Time limit for the clients of a healed cluster to finish their last operations.
 const CLIENTS_MAX: Duration = Duration::from_secs(30);
@@ -184,8 +185,9 @@ impl Cluster {
         find(self)
     }
 
-    /// Checks that garbage was deleted. If snapshot GC runs often enough, first waits for it to
-    /// remove files; otherwise ignores snapshot files.
+    /// Checks that truncated entries and unneeded snapshot files were deleted. If the snapshot GC
+    /// interval is short enough, waits up to four intervals for the deletions. Otherwise, snapshot
+    /// files are not checked.
     fn check_all_released(&mut self) -> Vec<Violation> {
         let interval = self.options.store.snapshot_gc_interval;
         let mut left = check_released(self);
@@ -277,8 +279,8 @@ impl Cluster {
         Ok(values)
     }
 
-    /// Returns a region that has no leader, if any. A leader counts only if it is in the highest
-    /// term that any member knows, and a majority of the members follow it.
+    /// Returns a region that has no leader, if any. A peer counts as the leader only if no member
+    /// knows a higher term, and a majority of the members follow it.
     fn leaderless(&self) -> Option<u64> {
         let led = |id: &u64| {
             let stores = self.stores.values().filter(|store| !store.wiped);

@@ -1,7 +1,7 @@
 //! Passes the cluster's events to the checkers that run during the simulation.
 //!
-//! Most checkers use only messages and disks. The checks of leases, deadlines and reads of
-//! discarded data also need the store's in-memory state.
+//! Most checkers use only messages and disks. Three checks also need the store's in-memory state:
+//! the check of leases, the check of deadlines, and the check that no read sees discarded data.
 //!
 //! | checker | checks |
 //! |---|---|
@@ -39,8 +39,8 @@ impl Cluster {
             let region_id = peer.region_id();
             let applied = peer.apply_state().applied_index;
             self.freshness.on_start(id, region_id, applied);
-            // Skip a wiped store, which is not admitted to the cluster: it is known to have lost
-            // its term, vote and log.
+            // Skip a store that is not admitted to the cluster. Such a store was wiped, so it is
+            // expected to have lost its term, vote and log.
             if store.options.admitted {
                 let names = (region_id, peer.raft().status().id);
                 let recovered = recovered_state(peer);
@@ -74,7 +74,8 @@ impl Cluster {
         let mut found: Vec<Violation> = kept.err().into_iter().collect();
         found.extend(self.led_terms.check_transfer(message).err());
         found.extend(self.commits.check_order(message).err());
-        // The voters of a sealed region may be destroyed without a membership change.
+        // Do not check the commits of a sealed region, because its voters may be destroyed without
+        // a membership change.
         if let Some(entry) = store.entry(region_id)
             && !self.merges.is_sealed(region_id)
             && let Some(commit) = self.commits.on_send(message, &entry.region)

@@ -4,13 +4,13 @@
 //!   ([`checks::raft`](crate::checks::raft)).
 //! * Leaders: a peer that sends appends, heartbeats, snapshots or leader transfers is the leader of
 //!   its term. A region has at most one leader per term.
-//! * Crashes: after a crash, the synced log reaches the applied index, unless a snapshot is being
-//!   installed or the peer is destroyed.
+//! * Crashes: after a crash, a peer's applied index does not exceed the last index of its synced
+//!   log. Destroyed peers and peers that are installing a snapshot are exempt.
 //! * Replicas: replicas with the same applied index have the same checksum. They are compared
 //!   periodically.
 //! * Restarts: after a restart, a peer's epoch is at least the epoch that it published before. A
-//!   lower epoch is allowed only if the missing region change is committed in the peer's log, and
-//!   so will be reapplied (rule `commit-before-change`).
+//!   lower epoch is allowed only if the missing region change is committed in the peer's log,
+//!   because the peer will then reapply it (rule `commit-before-change`).
 
 use std::collections::BTreeMap;
 
@@ -36,8 +36,8 @@ pub struct OnlineChecker {
     /// Leader of each region and term.
     leaders: BTreeMap<(u64, u64), u64>,
     pub(crate) changes: LeaderChanges,
-    /// What each store had published about a region when it stopped: its peer ID and the region's
-    /// revision ([`revision_of`]). Keyed by store and region.
+    /// The peer ID and region revision ([`revision_of`]) that a store had published when it
+    /// stopped, by store and region.
     shown: BTreeMap<(u64, u64), (u64, u64)>,
     /// Region changes that a store had published before a crash and must reapply after its restart,
     /// by store and region.
@@ -55,8 +55,8 @@ fn revision_of(region: &Region) -> u64 {
     epoch.conf_ver + epoch.version
 }
 
-/// Returns the persisted commit index if the log holds a region change that is committed but not
-/// applied.
+/// Checks whether the log holds a committed region change that has not been applied. If so, returns
+/// the persisted commit index.
 fn unapplied_change(engines: &Engines<MemEngine>, region_id: u64) -> Option<u64> {
     let applied = read_apply_state(&engines.kv, region_id).ok().flatten();
     let log = read_raft_state(&engines.raft, region_id).ok().flatten();
@@ -80,8 +80,8 @@ fn unapplied_change(engines: &Engines<MemEngine>, region_id: u64) -> Option<u64>
 struct PendingChange {
     peer_id: u64,
     revision: u64,
-    /// The persisted commit index at startup. The change is applied once the applied index reaches
-    /// it.
+    /// The persisted commit index at startup. Once the applied index reaches this index, the store
+    /// must have reapplied the change.
     commit: u64,
 }
 
@@ -219,9 +219,9 @@ impl OnlineChecker {
         };
         for region_id in states
             .iter()
-            // Check only normal and frozen peers. The data engine may be ahead of the log during
-            // a snapshot install (rule `install-repeated`), and for a destroyed peer, whose log is
-            // deleted before its data (rule `tombstone-before-log`).
+            // Check only normal and frozen peers. In other states, the data engine may be ahead of
+            // the log. A snapshot install writes the data engine first (rule `install-repeated`),
+            // and a destroyed peer deletes its log before its data (rule `tombstone-before-log`).
             .filter(|state| matches!(state.state(), PeerState::Normal | PeerState::Merging))
             .filter_map(|state| state.region.as_ref())
             .map(|r| r.id)
@@ -328,7 +328,7 @@ impl OnlineChecker {
             .collect();
         for (region_id, (peer_id, revision)) in shown {
             let found = match local_regions.get(region_id) {
-                // The store has since replaced the peer that it published with a newer peer.
+                // The published peer has since been replaced by a newer peer of the region.
                 Some(entry) if entry.peer.id != peer_id => continue,
                 Some(entry) => revision_of(&entry.region),
                 None => match read_region_state(&engines.kv, region_id) {

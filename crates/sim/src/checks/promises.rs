@@ -7,9 +7,9 @@
 //! * On send, the message's promises are recorded for its sender. This also detects a peer that
 //!   votes twice in one term, even if the store crashed or was wiped between the votes.
 //! * After a crash, the disk must hold the promised term, vote and log.
-//! * After a restart, the peer must have recovered them. Peers that are loaded from disk are
-//!   checked at startup. Peers that are created later, or whose store was wiped, are checked on
-//!   their first message.
+//! * After a restart, the peer must have recovered that state. Peers that are loaded from disk are
+//!   checked at startup. Peers that are created later and peers on a wiped store are checked when
+//!   they send their first message.
 //!
 //! A peer must keep acknowledged entries only while it stays in the same term, because a later
 //! leader may replace them.
@@ -48,7 +48,7 @@ pub struct RecoveredState {
 pub struct Promises {
     /// The promises, by store, region and peer.
     by_peer: BTreeMap<(u64, u64, u64), Promise>,
-    /// The candidate that received the vote, by region, voting peer and term.
+    /// The candidate that each peer voted for, by region, voting peer and term.
     votes: BTreeMap<(u64, u64, u64), u64>,
     /// Stores that have lost their data directory, and with it all promised state.
     wiped: BTreeSet<u64>,
@@ -68,8 +68,8 @@ impl Promise {
 }
 
 impl Promises {
-    /// Records the promises of a message that a store sends. `recovered` returns the state of the
-    /// sender, and is called for the first message after a restart.
+    /// Records the promises of a message that a store sends. For the sender's first message after a
+    /// restart, also checks its earlier promises against the state that `recovered` returns.
     ///
     /// # Errors
     /// `VotedTwice`, `PromiseBroken`.
@@ -89,8 +89,8 @@ impl Promises {
             MessageType::MsgHeartbeatResponse
             | MessageType::MsgHeartbeat
             | MessageType::MsgAppend => (0, 0),
-            // Other messages imply no durable state, or carry a term that is not the sender's
-            // current term.
+            // The other message types promise nothing: either they need no durable state, or their
+            // term is not the sender's current term.
             _ => return Ok(()),
         };
         if vote != 0 {

@@ -1,7 +1,7 @@
 //! Checks the safety properties of Raft (figure 3 of the paper) on every message and applied entry.
 //!
-//! * Log matching: entries with the same index and term are equal on all peers, and so are the
-//!   terms of the preceding entries.
+//! * Log matching: if two peers have an entry with the same index and term, the entries are equal,
+//!   and their preceding entries have the same term.
 //! * Leader completeness: an entry that was applied in some term is in the logs of the leaders of
 //!   all later terms.
 //! * State machine safety: no two peers apply different entries at the same index, and no peer
@@ -55,8 +55,8 @@ struct Sent {
 struct Applied {
     term: u64,
     hash: u32,
-    /// The current term of the peer that applied the entry first. The entry was committed in this
-    /// term or earlier.
+    /// The term that the first peer to apply the entry was in at that time. The entry was committed
+    /// in this term or earlier.
     peer_term: u64,
     store_id: u64,
 }
@@ -190,8 +190,8 @@ impl RaftChecker {
         found
     }
 
-    /// Records that a store has replaced its state of a region: it installed a snapshot, or created
-    /// or destroyed a peer.
+    /// Records that a store has installed a snapshot of a region, or has created or destroyed its
+    /// peer. The store may then resume applying at any index.
     pub fn on_replaced(&mut self, store_id: u64, region_id: u64) {
         self.applied.remove(&(store_id, region_id));
     }

@@ -1,8 +1,8 @@
 //! Compares replicas and logs byte for byte.
 //!
 //! Replicas with the same applied index must hold the same data, region metadata and region clock.
-//! Logs must have no gap after their truncated index, must be equal where both are committed, and
-//! must be within their limits.
+//! Each log must be within its limits and have no gap after its truncated index. An entry that two
+//! replicas have both applied must be equal in their logs.
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -25,9 +25,8 @@ use crate::checks::violation::Violation;
 use crate::cluster::Cluster;
 use crate::cluster::store::SimStore;
 
-/// Number of entries by which a follower's log may exceed the limit for the leader's log, as a
-/// multiple of the log GC limit. The margin is needed because a snapshot in flight may delay
-/// compaction.
+/// A follower's log may exceed the leader's limit by this multiple of the log GC limit. The margin
+/// is needed because a snapshot in flight may delay compaction.
 const FOLLOWER_LIMITS: u64 = 4;
 
 /// All records and data of a replica, without its log.
@@ -76,8 +75,8 @@ fn content(region: &Region, engines: &Engines<MemEngine>) -> Result<(u64, Conten
     Ok((index, content))
 }
 
-/// Returns the applied index and checksum of a replica, or `None` if the store has no replica or is
-/// replacing it.
+/// Returns the applied index and checksum of a replica, or `None` if the store has no replica of
+/// the region or is installing a snapshot of it.
 pub(crate) fn replica_checksum(
     region: &Region,
     engines: &Engines<MemEngine>,
@@ -231,8 +230,8 @@ pub fn check_log_limits(cluster: &Cluster) -> Vec<Violation> {
         let has_wiped = members
             .iter()
             .any(|peer| cluster.store(peer.store_id).is_wiped());
-        // Skip the region: after sending a snapshot, the leader retains its log for a minute, even
-        // if the receiver was wiped.
+        // Skip a region that has a wiped member while its leader is retaining the log. A leader
+        // retains its log for a minute after it sends a snapshot, even if the receiver was wiped.
         let is_held = cluster
             .leader_entry(region.id)
             .is_some_and(|entry| !entry.view.log_hold().held_for.is_empty());
@@ -272,8 +271,8 @@ pub fn check_log_limits(cluster: &Cluster) -> Vec<Violation> {
 }
 
 /// Checks that truncated log entries and unneeded snapshot files are deleted. The cluster must have
-/// converged and run for a few log GC ticks and four `snapshot_gc_interval`s. The latest snapshot
-/// that a leader has generated for each region is kept for `snapshot_keep_time`.
+/// converged and run for a few log GC ticks and four `snapshot_gc_interval`s. The newest generated
+/// snapshot of each region is exempt, because the store keeps it for `snapshot_keep_time`.
 #[must_use]
 pub fn check_released(cluster: &Cluster) -> Vec<Violation> {
     let mut found = Vec::new();
@@ -348,7 +347,8 @@ fn oversized_caches(store: &SimStore) -> impl Iterator<Item = String> {
     })
 }
 
-/// Returns the encoded committed entries of a replica by index, or an error if the log has a gap.
+/// Returns a replica's encoded log entries by index, from after the truncated index up to the
+/// applied index. Returns an error if the log has a gap.
 fn committed_log(
     region_id: u64,
     engines: &Engines<MemEngine>,
@@ -365,7 +365,7 @@ fn committed_log(
         let applied = applied.applied_index;
         return Err(format!("truncated at {truncated}, applied is {applied}"));
     }
-    // Truncated entries may not be deleted yet.
+    // Skip truncated entries, which log GC might not have deleted yet.
     let mut log = whole_log(region_id, engines)?.split_off(&(truncated + 1));
     let held = log.keys().copied();
     let whole = held.eq(truncated + 1..=state.last_index);

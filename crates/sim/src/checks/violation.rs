@@ -21,7 +21,8 @@ pub enum Violation {
     /// and has not expired.
     #[error("a live transaction is aborted: {0}")]
     LiveTransactionAborted(String),
-    /// A waiting lock request acquired its lock after the rollback of its transaction had arrived.
+    /// A lock request was waiting when the rollback of its transaction arrived, but acquired the
+    /// lock anyway.
     #[error("transaction {start_ts} got the lock on {keys:?} after its wait was rolled back")]
     CancelledWaiterLocked {
         /// Start timestamp of the transaction.
@@ -193,8 +194,8 @@ pub enum Violation {
         /// Whether the data is a snapshot's files.
         file: bool,
     },
-    /// A peer has lost a term, a vote or log entries, although one of its earlier messages implied
-    /// that they were persisted (Raft paper, figure 2).
+    /// A peer has lost a term, a vote or log entries that it had promised to keep. Sending certain
+    /// Raft messages promises that this state is persisted (Raft paper, figure 2).
     #[error("region {region_id} on store {store_id}: peer {peer_id} lost durable state: {detail}")]
     PromiseBroken {
         /// ID of the region.
@@ -266,8 +267,8 @@ pub enum Violation {
         /// Term of the new leader.
         term: u64,
     },
-    /// A peer requested votes as the target of a leader transfer, which overrides the lease,
-    /// although no leader had started a transfer to it.
+    /// A peer campaigned as the target of a leader transfer, but no leader had started a transfer
+    /// to it. Such a campaign overrides the lease.
     #[error("region {region_id}: peer {peer_id} forces an election in term {term}")]
     ForcedElection {
         /// ID of the region.
@@ -348,8 +349,8 @@ pub enum Violation {
     /// A scheduling step is unsafe, or the final placement of replicas is wrong.
     #[error("scheduling: {0}")]
     Scheduling(String),
-    /// A timestamp was allocated twice, or is lower than a timestamp that was allocated before the
-    /// request began.
+    /// A timestamp was allocated twice, or a request received a lower timestamp than one that was
+    /// allocated before the request began.
     #[error("timestamps: {0}")]
     Timestamps(String),
     /// Peers of two regions can both serve reads of the same key under a lease.
@@ -371,8 +372,8 @@ pub enum Violation {
     /// The cluster did not converge in time after all faults were healed.
     #[error("no progress: {0}")]
     NoProgress(String),
-    /// During a lasting fault, the cluster did not resume service, diagnose the fault or restore
-    /// redundancy in time.
+    /// During a lasting fault, the cluster took too long to resume service, to diagnose the fault,
+    /// or to restore redundancy.
     #[error("liveness: {0}")]
     Liveness(String),
     /// A store received a request and never responded.

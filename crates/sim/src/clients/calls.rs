@@ -1,8 +1,8 @@
 //! Requests from clients to stores.
 //!
 //! A call is one attempt: a request travels to the store and through the production gate, and its
-//! result travels back. Either may be lost. When a store crashes, the clients with calls in flight
-//! see a broken connection, and the outcome is unknown.
+//! result travels back. The request or the result may be lost. When a store crashes, the clients
+//! with calls in flight see a broken connection, and the outcome is unknown.
 //!
 //! Tests can also send calls directly ([`Cluster::call`]) and receive the raw result.
 
@@ -37,16 +37,17 @@ pub(crate) struct Call {
     timeout: Duration,
     /// The request, until it arrives at the store.
     request: Option<Request>,
-    /// For a read of the system region, the key of the record to read. Its value is taken from the
-    /// store's view before the response is sent, because the store may crash afterwards.
+    /// For a read of the system region, the key of the record to read. The response is only a view
+    /// of the store's data. The simulator reads the record from it before sending the response,
+    /// because the store may crash afterwards.
     record: Option<Bytes>,
     /// Cancels the request when it is dropped.
     token: Option<RequestToken>,
     region_id: u64,
     /// For a read, the highest index that any replica had applied when the request arrived.
     required: Option<u64>,
-    /// For a membership change that specifies an epoch, the epoch that the region must have after
-    /// the change has succeeded.
+    /// The epoch that the region must have if this call succeeds. Set only for a membership change
+    /// whose request specifies an epoch.
     next_epoch: Option<RegionEpoch>,
     /// Whether the sender ignores the result.
     result_ignored: bool,
@@ -56,7 +57,7 @@ pub(crate) struct Call {
     arrived_at: Option<Duration>,
     /// Whether the store has delivered the result.
     responded: bool,
-    /// The result for the test that sent the call.
+    /// The result of a call that the test sent directly, kept until the test takes it.
     result: Option<AttemptResult>,
 }
 
@@ -229,9 +230,9 @@ impl Cluster {
         id
     }
 
-    /// Draws an extra network delay for a request, and returns it with the timeout that remains on
-    /// arrival. The delay is deducted from the timeout only sometimes, because a proxy may deduct
-    /// it but a slow network does not.
+    /// Draws an extra network delay for a request. Returns the delay, and the timeout that the
+    /// store will see. The delay is only sometimes deducted from the timeout: a proxy may deduct
+    /// the time for which it held a request, but a slow network never does.
     fn draw_hold(&mut self, timeout: Duration) -> (Duration, Duration) {
         let short = self.options.short_deadlines;
         let timeout = if short > 0.0 && self.rng.random_bool(short) {

@@ -109,7 +109,8 @@ impl Cluster {
         }
     }
 
-    /// Returns the clerk's next request for an operation, with its history entry.
+    /// Returns the clerk's next session step for an operation, the request for that step, and the
+    /// operation's history entry.
     pub(crate) fn prepare_clerk_attempt(
         &mut self,
         client: &mut Client,

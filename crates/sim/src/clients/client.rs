@@ -1,10 +1,11 @@
 //! A simulated client: how it chooses a store, and how it reacts to responses.
 //!
-//! The client behaves like a real client library. It caches the leader of each region and follows
-//! the leader hint in a refusal, or tries another store if there is no hint. It backs off when the
-//! server is busy, and times out if no response arrives. Each attempt is a separate operation in
-//! the history, because without a session a retry may take effect a second time. For a clerk, all
-//! attempts in a session form one operation ([`clerk`](crate::clients::clerk)).
+//! The client behaves like a real client library. It caches the leader of each region. After a
+//! refusal, it follows the leader hint, or tries another store if there is no hint. It backs off
+//! when the server is busy, and times out if no response arrives. Each attempt is a separate
+//! operation in the history, because without a session a retry may take effect a second time. A
+//! clerk uses sessions, so all attempts of one of its writes form a single operation
+//! ([`clerk`](crate::clients::clerk)).
 //!
 //! This module only makes decisions. The cluster sends requests, waits and records outcomes
 //! (`client_loop`).
@@ -70,7 +71,8 @@ pub enum Next {
 pub(crate) struct HistoryEntry {
     /// The keys that the attempt touches, in the order of [`ClientOperation::actions`].
     pub keys: Vec<bytes::Bytes>,
-    /// The operation, or `None` if it touches no key that the history records.
+    /// The ID of the operation in the history, or `None` if the attempt touches none of the keys
+    /// that the history records.
     pub operation: Option<OperationId>,
     /// For a value with a TTL, the operation that represents its expiry.
     pub expiry: Option<OperationId>,
@@ -139,8 +141,8 @@ impl Client {
         self.operation.is_none() && self.queue.is_empty() && self.workload.is_none()
     }
 
-    /// Chooses the store for a request: the known leader of the region, or a random store from
-    /// `stores`.
+    /// Chooses the store for a request. This is the region's known leader, unless `any_replica` is
+    /// set or no leader is known. In those cases, it is a random store from `stores`.
     pub(crate) fn target(
         &self,
         region: &Region,

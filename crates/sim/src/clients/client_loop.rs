@@ -5,7 +5,8 @@
 //! 2. The outcome is added to the history, and the client decides how to continue
 //!    ([`client`](crate::clients::client)).
 //!
-//! When a test executes a single operation, the same loop runs it through a new client.
+//! A test can also execute a single operation. The simulator then creates a new client, which runs
+//! the same loop.
 
 use std::time::Duration;
 
@@ -371,7 +372,7 @@ impl Cluster {
 }
 
 impl Cluster {
-    /// Returns whether a refusal is unexpected in this run.
+    /// Returns whether a refusal is unexpected, given the faults and region changes of this run.
     pub(crate) fn is_unexpected(&self, error: &Error) -> bool {
         let moved =
             matches!(error, Error::RegionNotFound { .. }) && self.options.membership_changes;
@@ -390,7 +391,8 @@ impl Cluster {
     }
 }
 
-/// Returns whether a refusal is unexpected for a client that knows the regions and their members.
+/// Returns whether a refusal would be unexpected if the client's view of the regions and their
+/// members were up to date.
 fn is_unexpected(error: &Error) -> bool {
     match error {
         Error::NotLeader { .. }

@@ -1,11 +1,12 @@
 //! Operations of simulated clients: how they map to requests, and how responses map to outcomes.
 //!
-//! An operation touches one region. It becomes one request, and one operation in the history: an
-//! atomic step on all keys that it reads or writes. The response is converted into an outcome for
-//! each key.
+//! An operation touches one region. It is sent as one request. The history records it as one atomic
+//! step on all keys that it reads or writes. The response is converted into an outcome for each
+//! key.
 //!
-//! A value with a TTL is modelled as a write, followed by a delete of exactly that value, which may
-//! take effect at any time or never. An expired value must therefore never reappear.
+//! A put with a TTL is modelled as two operations: the write, and a delete that removes only that
+//! value. The delete may take effect at any later time, or never. In this model, a value that
+//! reappears after it has expired is a violation.
 //!
 //! Keys of the system region get a prefix in the history, to separate them from user keys.
 
@@ -167,8 +168,8 @@ impl ClientOperation {
     }
 
     /// Returns the action on each key, for the history. `history_keys` are the keys that clients
-    /// may write. Scans and range deletes touch all such keys in their range, so the result may be
-    /// empty.
+    /// may write. A scan or range delete acts on each of those keys in its range. If the range
+    /// contains none of them, the result is empty.
     #[must_use]
     pub fn actions(
         &self,

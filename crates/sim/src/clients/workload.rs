@@ -291,7 +291,7 @@ impl Workload {
     }
 }
 
-/// Returns the companion key of `key` that holds values with a TTL.
+/// Returns `key` with the suffix that marks keys whose values may expire.
 fn expiring(key: &[u8]) -> Bytes {
     [key, EXPIRING_SUFFIX].concat().into()
 }

@@ -1,8 +1,9 @@
-//! Counts the rare situations that a run has reached, because a run that never reaches them proves
-//! little.
+//! Counts the rare situations that a run has reached. The counts show coverage: a run that passes
+//! without reaching any such situation proves little.
 //!
-//! Most counters come from the stores' metrics, which are read when their processes end. The
-//! simulator derives the rest from responses, crashes and the leaders' messages.
+//! Most counters come from the stores' metrics, which are collected whenever a store's process
+//! ends. The simulator derives the other counters from responses, crashes and the leaders'
+//! messages.
 
 use std::collections::BTreeMap;
 
@@ -40,9 +41,9 @@ counters! {
     leader_changes "leader changes",
     /// Reads served under a lease.
     lease_reads "lease reads",
-    /// Reads that a leader served after a read index.
+    /// Reads that a leader served after a ReadIndex round.
     read_index_reads "ReadIndex reads",
-    /// Reads that a follower served after a read index.
+    /// Reads that a follower served after a ReadIndex round.
     follower_reads "follower reads",
     /// Appends that replaced entries of an earlier leader.
     log_conflicts "conflicting log overwritten",
@@ -50,7 +51,7 @@ counters! {
     quiet_syncs "synced logs that no shard waited for",
     /// Snapshots installed.
     snapshots_installed "snapshots installed",
-    /// Snapshot streams that resumed where an earlier stream had broken.
+    /// Snapshot streams that resumed a transfer at the point where an earlier stream had broken.
     snapshots_resumed "snapshots resumed",
     /// Crashes of a store that was installing a snapshot.
     crash_while_installing "crashes while installing a snapshot",
@@ -78,14 +79,14 @@ counters! {
     operators "replica operators finished",
     /// Stores that joined the cluster.
     joins "stores joined",
-    /// Stores that began to use the newest cluster level after a rolling upgrade, while faults were
-    /// still being injected.
+    /// Stores that a rolling upgrade brought to the newest cluster level while faults were still
+    /// being injected.
     upgrades "stores upgraded under faults",
     /// Handshakes that one of the two stores refused.
     handshakes_refused "handshakes refused",
     /// Stores that got their original data directory back.
     directories_returned "data directories returned",
-    /// Leader transfers that a stopping store began.
+    /// Leader transfers that a store started during its shutdown.
     leaders_evacuated "leaders evacuated",
     /// Writes that were rejected because a disk was nearly full.
     disk_full_refusals "writes refused by a full disk",
@@ -95,7 +96,7 @@ counters! {
     timestamps "timestamp batches",
     /// Requests that a store dropped because their deadline passed while they waited.
     deadline_drops "requests dropped at their deadline",
-    /// Writes that a client cancelled between their proposal and their result.
+    /// Writes that a client cancelled after they were proposed, but before the store responded.
     cancelled_proposals "writes cancelled after their proposal",
     /// Compare-and-swaps that failed because the value was not the expected one.
     swaps_failed "CAS failed",

@@ -5,7 +5,8 @@
 //! crash, can happen during that delay.
 //!
 //! A real node notifies a shard of a synced log only if the shard is waiting for it. The simulator
-//! always notifies the shard, and asserts that a shard that was not waiting has nothing to do.
+//! always notifies the shard. If the shard was not waiting, the simulator asserts that the
+//! notification causes no effects.
 
 use std::time::Duration;
 
@@ -455,7 +456,7 @@ impl Cluster {
             self.counters.crash_while_installing += u64::from(installing);
             published = applied_indexes(&local_regions);
         }
-        // Write the in-progress batches without a sync, so that a power cut may lose some of them.
+        // Write the log batches in flight without a sync, so that a power cut may lose some.
         let writing = store.logs.iter_mut().filter_map(|lane| lane.writing.take());
         for batch in writing {
             // Ignore errors: if the crash was caused by a failed write, this write fails too.
@@ -471,8 +472,8 @@ impl Cluster {
             Crash::Kill => store.files.kill(),
             Crash::Power => store.files.crash(&mut self.rng),
         };
-        // Requeue the client requests that were deferred during a pause, so that they find the
-        // store down. All other deferred events are dropped with the process.
+        // Requeue the client requests that were deferred while the process was paused. They will
+        // find the store down. All other deferred events are dropped.
         for event in std::mem::take(&mut store.held) {
             if matches!(event, Event::Request { .. }) {
                 self.queue.push(Duration::ZERO, event);
@@ -584,8 +585,8 @@ fn write_unsynced(raft: &MemEngine, batch: LogBatch) -> Result<LogWritten, Engin
     })
 }
 
-/// Returns whether a store stopped because of an injected disk error. Returns false if the store
-/// misreported the error as corruption, which is a violation.
+/// Returns whether a store stopped because of an injected disk error. A reason that calls the error
+/// corruption does not count, because misreporting the error is a violation.
 pub(crate) fn was_injected(reason: &str) -> bool {
     let wrong = ["corrupt", "damaged"];
     reason.contains(INJECTED) && !wrong.iter().any(|word| reason.contains(word))

@@ -1,9 +1,9 @@
 //! Catches panics of production code.
 //!
 //! In a real node, a broken invariant panics and ends the process. Here, only the simulated store
-//! stops ([`Cluster::store_failed`](crate::Cluster)). The run continues, and reports the panic with
-//! its seed and events. The panic's message and location are therefore saved for that report
-//! instead of being printed.
+//! stops ([`Cluster::store_failed`](crate::Cluster)). The run continues, and later reports the
+//! panic together with the run's seed and events. The panic's message and location are saved for
+//! that report instead of being printed.
 
 use std::cell::RefCell;
 use std::panic::{AssertUnwindSafe, PanicHookInfo, catch_unwind};

@@ -68,8 +68,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// gives about three comparisons per second.
 const TICKS_BETWEEN_CHECKSUMS: u64 = 32;
 
-/// Peers that are added without the scheduler get IDs above this value, which region 1's allocator
-/// never reaches in a run.
+/// Peers that are added without the scheduler get IDs above this value. Region 1's allocator never
+/// gets this far in a run, so the IDs cannot collide.
 const FIRST_NEW_ID: u64 = 1 << 40;
 
 /// An event in the queue.
@@ -95,7 +95,7 @@ pub(crate) enum Event {
     ResponseTimeout { call: u64 },
     /// A client cancels a request.
     Cancel { call: u64 },
-    /// A store restarts, unless it already has.
+    /// A store restarts, unless it has already restarted since the event was scheduled.
     Restart { store: u64, generation: u64 },
     /// A frame of a snapshot arrives at its receiver.
     SnapshotFrame {
@@ -111,7 +111,7 @@ pub(crate) enum Event {
     StreamBroken { stream: u64 },
     /// A paused process resumes.
     Resume { store: u64, generation: u64 },
-    /// A fault that a plan injected is repaired.
+    /// A fault from a plan is repaired.
     Repair { repair: Box<Repair> },
     /// A store loses power, unless its process generation has changed.
     PowerCut { store: u64, generation: u64 },
@@ -121,7 +121,7 @@ pub(crate) enum Event {
     FaultStep { step: FaultStep },
     /// [`Faults`](crate::Faults) injects a random fault.
     Faults { round: u64 },
-    /// A timer or a message of a task.
+    /// A task's timer fires, or a task's message arrives.
     Job(Job),
 }
 
@@ -150,11 +150,11 @@ pub(crate) enum ProcessEvent {
     LogGcWork { may_wait: bool },
     /// A leader learns that the stream for its snapshot could not be opened.
     SnapshotNotSent { region_id: u64, to_peer_id: u64 },
-    /// A task is polled, or its reader job runs.
+    /// A task is polled, or a task's read or delayed request runs.
     Job(Job),
 }
 
-/// Results that stores have delivered and the cluster has not yet sent to clients, by call.
+/// The stores' results that are waiting to be sent to clients, each with its call ID.
 pub(crate) type Mailbox = Arc<Mutex<Vec<(u64, Result<RegionResponse, Error>)>>>;
 
 /// A simulated cluster.
@@ -177,8 +177,8 @@ pub struct Cluster {
     pub(crate) led_terms: LedTerms,
     pub(crate) freshness: Freshness,
     pub(crate) merges: Merges,
-    /// The regions whose data was discarded, before the current step, by the store that is being
-    /// stepped. That store must not serve reads from them.
+    /// While a store is being stepped: the regions whose data it had discarded before this step.
+    /// The store must not serve reads from them.
     pub(crate) discarded_regions: BTreeSet<u64>,
     /// The events so far.
     pub trace: Trace,
@@ -192,17 +192,17 @@ pub struct Cluster {
     pub(crate) regions: Vec<Region>,
     /// The last key of every group of keys that clients use.
     pub(crate) group_ends: BTreeSet<Bytes>,
-    /// The checks for overlapping ranges, which follow a split or merge, run until this time.
+    /// After a split or merge, the simulator checks for overlapping ranges until this time.
     pub(crate) check_ranges_until: Duration,
     pub(crate) system: Arc<dyn SystemStateMachine>,
     pub(crate) control: ControlPlanes,
     pub(crate) executor: Executor,
-    /// The latest wall-clock time that any task has seen, which roughly bounds the physical part of
-    /// all timestamps.
+    /// The latest wall-clock time that any task has seen. It is an approximate upper bound on the
+    /// physical part of every timestamp.
     pub(crate) furthest_wall_ms: u64,
     pub(crate) mailbox: Mailbox,
     pub(crate) calls: BTreeMap<u64, Call>,
-    /// Maps each call that a running store has received, but not responded to, to that store.
+    /// The calls that a running store has received but not yet responded to: call ID to store ID.
     pub(crate) outstanding: BTreeMap<u64, u64>,
     pub(crate) next_call: u64,
     /// Open snapshot streams.
@@ -215,7 +215,7 @@ pub struct Cluster {
     /// Number of times that compacted entries were deleted.
     pub(crate) compacted: u64,
     pub(crate) clients: BTreeMap<ClientId, Client>,
-    /// All keys that clients write and the history records.
+    /// All keys that clients may write. The history records the operations on these keys.
     pub(crate) history_keys: BTreeSet<Bytes>,
     pub(crate) faults: Option<crate::faults::Faults>,
     /// Simulation time at which the last process pause ends.
@@ -243,8 +243,8 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Creates a cluster of new stores, and starts them. Without a control plane, they are
-    /// admitted and use the newest cluster level from the start.
+    /// Creates a cluster of new stores, and starts them. If the run has no control plane, the
+    /// stores are admitted to the cluster at once, and use the newest cluster level.
     ///
     /// # Panics
     /// If the numbers of stores, regions and replicas are inconsistent.
@@ -351,7 +351,7 @@ impl Cluster {
         &self.regions
     }
 
-    /// Returns a region's metadata as its leader has it. If there is no leader, returns the region
+    /// Returns the leader's copy of a region's metadata. If there is no leader, returns the region
     /// with its initial members.
     #[must_use]
     pub fn current_region(&self, region_id: u64) -> Arc<Region> {
@@ -365,7 +365,7 @@ impl Cluster {
         }
     }
 
-    /// Returns every region's metadata as its leader has it, excluding peers on wiped stores.
+    /// Returns the leader's copy of each region's metadata, without the peers on wiped stores.
     #[must_use]
     pub fn current_regions(&self) -> Vec<Region> {
         let present = |region: &Region| {
@@ -544,7 +544,8 @@ impl Cluster {
     }
 
     fn on_tick(&mut self, store: u64) {
-        // Enqueue a tick only if the inbox does not already hold one. Missed ticks are dropped.
+        // Enqueue a tick only if the inbox does not already hold one. The step that handles the
+        // tick determines how many ticks are due.
         let waiting = self
             .store(store)
             .inbox

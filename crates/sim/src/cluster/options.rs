@@ -40,15 +40,15 @@ pub struct ClusterOptions {
     pub attempt_time: Duration,
     /// Fraction of requests and responses that are lost between clients and stores.
     pub client_loss: f64,
-    /// Whether region membership changes, in which case clients may contact a store that has no
-    /// peer of the region.
+    /// Whether the membership of regions may change during the run. If so, clients may contact a
+    /// store that has no peer of the region.
     pub membership_changes: bool,
     /// How much longer than `attempt_time` a client waits for a response before it times out.
     pub response_margin: Duration,
     /// Fraction of requests that have a deadline of a few milliseconds.
     pub short_deadlines: f64,
-    /// Fraction of requests that the network delays past their deadline, and the minimum and
-    /// maximum delay.
+    /// If set, the network delays some requests past their deadline. Holds the fraction of such
+    /// requests, and the minimum and maximum delay.
     pub held_requests: Option<(f64, (Duration, Duration))>,
     /// Whether the stores run the control plane: handshakes, reports, splits and the scheduler.
     pub scheduler: bool,
@@ -59,18 +59,19 @@ pub struct ClusterOptions {
     pub split_load: u64,
     /// The setting `store.reserve-space`.
     pub reserve_bytes: u64,
-    /// The zones of stores 1, 2 and so on, including those that join. Later stores have none.
+    /// The zones of stores 1, 2 and so on, including stores that join later. A store whose ID is
+    /// beyond the end of the list has no zone.
     pub zones: &'static [&'static str],
     /// The settings of garbage collection.
     pub gc: GcOptions,
-    /// The cluster level that the cluster's initial release supports. If that is not the newest
-    /// level, the first store and most others run the older release until they are upgraded.
+    /// The cluster level of the release with which the cluster starts. If this is below the newest
+    /// level, store 1 and most other stores run that older release until they are upgraded.
     pub initial_level: u64,
 }
 
 impl ClusterOptions {
-    /// Returns options with six regions, a reliable network and healthy disks. Regions have up to
-    /// three replicas, or five if there are at least five stores.
+    /// Returns options with six regions, a reliable network and healthy disks. With five or more
+    /// stores, each region has five replicas. Otherwise it has one replica per store, up to three.
     #[must_use]
     pub fn new(stores: u64, seed: u64) -> Self {
         ClusterOptions {

@@ -1,8 +1,9 @@
 //! Snapshots: streams over the simulated network, and the workers that generate and install them.
 //!
 //! The production sender and receiver exchange frames in order, each with a delay. A lost frame, a
-//! cut link or a crash breaks the stream. The receiver then syncs the data that it has, the leader
-//! is notified that the snapshot failed, and a later stream resumes from that point.
+//! cut link or a crash breaks the stream. The receiver then syncs the data that it has received,
+//! and the leader is notified that the snapshot failed. A later stream resumes after the synced
+//! data.
 //!
 //! A store's region worker and log GC worker run in small steps, with delays. A crash can occur
 //! between any two steps.
@@ -134,7 +135,7 @@ impl Cluster {
         );
     }
 
-    /// Sends all frames that the sender may send now.
+    /// Sends frames until the sender has none ready.
     fn send_frames(&mut self, id: u64) {
         loop {
             let Some(stream) = self.streams.get_mut(&id) else {
@@ -151,7 +152,8 @@ impl Cluster {
         }
     }
 
-    /// Transmits a frame (`direction` 0) or a reply (`direction` 1), or breaks the stream.
+    /// Transmits a frame (`direction` 0) or a reply (`direction` 1). If the network loses it or the
+    /// link is cut, the stream breaks.
     fn transmit(&mut self, id: u64, direction: usize, event: impl FnOnce(u64) -> Event) {
         let now = self.queue.now();
         let Some(stream) = self.streams.get_mut(&id) else {
@@ -407,7 +409,8 @@ impl Cluster {
         }
     }
 
-    /// Counts a compaction if a leader deletes entries that another member still lacks.
+    /// Increments `compacted_past_follower` if this store leads the region and has deleted entries
+    /// that another member still lacks.
     fn note_compaction(&mut self, id: u64, region_id: u64, index: u64) {
         let Some(entry) = self.store(id).entry(region_id) else {
             return;

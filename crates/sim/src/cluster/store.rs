@@ -67,13 +67,14 @@ pub struct SimStore {
     pub(crate) was_admitted: bool,
     /// The highest cluster level that the store's binary supports.
     pub(crate) binary_level: u64,
-    /// The highest cluster level of all the binaries that the store has had.
+    /// The highest cluster level that the store's current binary or any of its earlier binaries
+    /// supports.
     pub(crate) highest_level: u64,
     /// Whether the process has been told to stop gracefully.
     pub(crate) is_stopping: bool,
     /// Simulation time at which the process began its graceful stop.
     pub(crate) leaving_since: Option<Duration>,
-    /// The control plane's estimate of the wall clock of the majority of stores.
+    /// The control plane's estimate of the wall-clock time on which a majority of the stores agree.
     pub(crate) majority_clock: Option<WallOffset>,
     pub(crate) sensors: Arc<Mutex<Sensors>>,
     pub(crate) inbox: Vec<StoreEvent>,
@@ -100,7 +101,7 @@ pub(crate) struct LogLane {
     /// The batch that is being written. Its changes reach the engine when the write completes or
     /// the store crashes.
     pub writing: Option<LogBatch>,
-    /// When the sync of that batch began, on the store's clock.
+    /// When the sync of the `writing` batch began, on the store's clock.
     pub syncing_since: Option<Duration>,
 }
 
@@ -238,7 +239,7 @@ impl SimStore {
         ticker.take(at).map_or(1, |due| due.ticks)
     }
 
-    /// Returns the clocks that the store uses at a simulation time.
+    /// Converts a simulation time into the monotonic and wall-clock times that the store uses.
     pub(crate) fn now(&self, now: Duration) -> Now {
         let Now { monotonic, wall_ms } = self.clock.now(now);
         let trusted = |majority| trusted_wall_ms(wall_ms, monotonic, majority);
@@ -248,7 +249,7 @@ impl SimStore {
         }
     }
 
-    /// Records that a log lane begins a sync or ends one, at a simulation time.
+    /// Records that a log lane begins or ends a sync. `now` is the simulation time.
     pub(crate) fn set_syncing(&mut self, lane: usize, is_syncing: bool, now: Duration) {
         let (now, syncs) = (
             self.clock.monotonic(now),

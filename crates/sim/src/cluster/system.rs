@@ -1,5 +1,6 @@
 //! The state machine of region 1 in simulated clusters. It extends the scheduler's state machine
-//! with records that clients write and read, whose history shows whether region 1 is linearizable.
+//! with records that clients write and read. The history of those operations shows whether region 1
+//! is linearizable.
 //!
 //! A client's request consists of a zero byte, a one-byte key length, the key and the value. No
 //! scheduler command starts with a zero byte. The response is the previous value.
@@ -9,7 +10,8 @@ use strata_proto::metapb::Region;
 use strata_raftstore::{SystemStateMachine, SystemView, SystemViewError, SystemWrites};
 use strata_scheduler::SchedulerMachine;
 
-/// First byte of a client's request. It is unambiguous because protobuf has no field number 0.
+/// First byte of a client's request. No scheduler command starts with this byte, because commands
+/// are protobuf messages, and protobuf has no field number 0.
 const RECORD: u8 = 0;
 
 /// The scheduler's state machine with records for clients.

@@ -1,12 +1,13 @@
 //! Checks the control plane's safety during a run, and its progress at the end.
 //!
-//! * A store with a new data directory is never admitted under an ID that was already in service.
-//! * A store enforces a cluster level only if every other member has supported it at some time. A
-//!   store uses the commands of a level only if every other member's current binary supports it.
+//! * A store that has lost its data directory is never readmitted under its old store ID.
+//! * A store enforces a cluster level only if every other member has at some time run a binary that
+//!   supports it. A store uses the commands of a level only if every other member's current binary
+//!   supports it.
 //! * All stores show clients the same cluster ID.
 //! * A stopping store never transfers leadership to a store that began to stop earlier.
 //! * The region directory covers every key at all times. At the end of the run, its record of each
-//!   region matches the region's leader.
+//!   region equals the metadata on the region's leader.
 //! * In a healed cluster, every store is admitted, uses the newest level and has a store list.
 
 use std::time::Duration;
@@ -17,9 +18,10 @@ use strata_scheduler::RegionDirectory;
 use crate::checks::violation::Violation;
 use crate::cluster::Cluster;
 
-/// Time limit for a healed cluster to reach the newest level, and then for users' requests to end.
-/// It allows for two delays: a lost store cannot be forgotten until `scheduler.store-down-time` has
-/// passed, and a new node may keep calling a lost store for a minute.
+/// Time limit for each of two final waits: for the healed cluster to reach the newest level, and
+/// for users' requests to end. The limit allows for two delays: a lost store cannot be forgotten
+/// until `scheduler.store-down-time` has passed, and a new node may keep calling a lost store for a
+/// minute.
 const SETTLE_MAX: Duration = Duration::from_secs(180);
 
 impl Cluster {
@@ -94,8 +96,8 @@ impl Cluster {
         (problem.or_else(|| self.finish_merges())).map(Violation::NoProgress)
     }
 
-    /// Returns a description of a member that is not admitted, does not use the newest level or has
-    /// no store list. Returns `None` if there is no such member.
+    /// Describes a member that has not finished the upgrade, if there is one. A member has finished
+    /// once it is admitted, uses the newest level and has a store list.
     #[must_use]
     pub fn why_not_upgraded(&self) -> Option<String> {
         let nodes = self.control.nodes.iter();

@@ -26,8 +26,8 @@ use crate::tasks::{Port, Process};
 
 /// The capacity of every disk.
 const DISK_BYTES: u64 = 1 << 40;
-/// The write rate limit is divided by this, because simulated values are so small that the
-/// production limits would never delay a write.
+/// Divisor for the write rate limit. Simulated values are so small that the production limits would
+/// never delay a write.
 const WRITE_RATE_DIVISOR: u64 = 4096;
 
 /// What the control plane measures on a store's machine.
@@ -111,8 +111,8 @@ impl Host for SimHost {
         self.port.clocks().wall_ms
     }
 
-    /// Spawns a task, and checks the region directory for gaps when the task ends, because the
-    /// scheduler's leader replicates each directory update in such a task.
+    /// Spawns a task. When the task ends, checks the region directory for gaps. This covers every
+    /// directory update, because the scheduler's leader replicates each one in a spawned task.
     fn spawn(&self, task: BoxFuture<'static, ()>) {
         let (id, port) = (self.id, self.port.clone());
         self.port.spawn(Box::pin(async move {
@@ -172,8 +172,8 @@ impl Host for SimHost {
         self.metrics.key_samples.take()
     }
 
-    /// Returns 0. A large amount of raw data would prevent a transaction from deciding the API v1
-    /// mode, but simulated stores hold far less than that.
+    /// Returns 0. The size only matters if it is large enough to stop a transaction from setting
+    /// the API v1 mode, and simulated stores never hold that much raw data.
     fn raw_v1_bytes(&self) -> u64 {
         0
     }
@@ -290,9 +290,9 @@ impl Host for SimHost {
 impl Cluster {
     fn on_store_input(&mut self, id: u64, input: StoreInput) {
         let event = match input {
-            // A run without scheduling pauses the scheduler, which may send steps before the pause
-            // takes effect. Drop those steps, because they would conflict with random membership
-            // changes. Keep the steps of requested merges.
+            // In a run without scheduling, the scheduler is paused, but it may send steps before
+            // the pause takes effect. Drop those steps, because they would conflict with the random
+            // membership changes. Keep the steps of requested merges.
             StoreInput::Step(step)
                 if self.options.scheduling.is_none()
                     && !matches!(step.body, strata_raftstore::RequestBody::Merge(_)) =>
@@ -331,8 +331,8 @@ impl Cluster {
     }
 }
 
-/// The control plane's access to a store's engines. A failed write ends the store's process,
-/// because the store's own next write would end it too.
+/// The control plane's access to a store's engines. If a write fails, the simulator ends the
+/// store's process at once. The store's next write would fail and end the process anyway.
 pub(super) struct SimRecords {
     pub engines: Engines<MemEngine>,
     pub port: Port,

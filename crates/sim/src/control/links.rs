@@ -1,9 +1,9 @@
 //! Carries the handshakes, pings and pulses between stores. Production code builds and checks them.
 //!
 //! Unlike a real stream, a link does not hold Raft messages back until its handshake has completed.
-//! Raft messages are dropped only while one of the two stores would refuse the other because of its
-//! store ID or cluster level. A store with the wrong data directory therefore still receives Raft
-//! messages, and stays out of Raft only because it is not admitted.
+//! A link drops Raft messages only while one store would refuse the other's store ID or cluster
+//! level. A store with the wrong data directory therefore still receives Raft messages. It takes no
+//! part in Raft only because it is not admitted.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -44,9 +44,9 @@ const DOWN_REPORTS: u32 = 3;
 pub(crate) struct Node {
     pub port: Port,
     pub control: Arc<Control>,
-    /// The scheduler leader from the last term in which this store led region 1. Simulated clients
-    /// keep using it after that term has ended, because safety must not depend on how soon a store
-    /// notices that it has lost the leadership.
+    /// The `Leader` of the last term in which this store led region 1. Simulated clients keep using
+    /// it after that term has ended. This tests that safety does not depend on how soon a store
+    /// notices its loss of leadership.
     pub last_leader: Mutex<Option<Arc<Leader>>>,
 }
 
@@ -65,9 +65,9 @@ pub(crate) struct ControlPlanes {
     joining: BTreeMap<String, u64>,
     /// Number of stores that have begun to join.
     pub joins: u64,
-    /// Counts the user requests in progress: each of them holds a clone.
+    /// Each user request in progress holds a clone, so the reference count tracks those requests.
     requests: Arc<()>,
-    /// The cluster ID that the stores show to clients, or 0 until one does.
+    /// The cluster ID that the stores show to clients, or 0 if no store has shown one yet.
     client_cluster_id: u64,
     /// The stores that have been counted as upgraded.
     upgraded: BTreeSet<u64>,
@@ -83,7 +83,7 @@ fn no_logger() -> Logger {
 }
 
 impl Cluster {
-    /// Returns what the process of a store tells the others about itself.
+    /// Returns the description of itself that a store's process sends to other stores.
     fn node_process(&self, id: u64, level: u64) -> NodeProcess {
         let mut store = Store {
             id,
@@ -105,8 +105,9 @@ impl Cluster {
         }
     }
 
-    /// Loads a starting store's persisted knowledge of its cluster, and adjusts the store's options
-    /// to match. Returns `None` if the cluster runs no control plane.
+    /// Loads the membership state that a starting store has persisted. Copies the store's admission
+    /// status and cluster level into `options`. Returns `None` if the cluster runs no control
+    /// plane.
     pub(crate) fn load_membership(
         &self,
         id: u64,

@@ -25,8 +25,8 @@ use crate::tasks::{Port, Process};
 /// Timeout of each attempt, and the pause before the next one.
 const ATTEMPT_TIME: Duration = Duration::from_secs(2);
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
-/// How long a user waits for a merge. Without a limit, the wait could take minutes, because one
-/// merge after another fails if the regions' clocks are ahead.
+/// How long a user waits for a merge. Without a limit, the wait could take minutes: if the region
+/// clocks are ahead, the merge attempts keep failing.
 const MERGE_PATIENCE: Duration = Duration::from_secs(60);
 /// Fraction of joins that are interrupted before the node has persisted its identity.
 const INTERRUPTED_JOINS: f64 = 0.25;
@@ -96,7 +96,8 @@ impl Cluster {
         self.request(call, Result::is_ok);
     }
 
-    /// Makes one attempt to split a region before each of these keys.
+    /// Requests a split of a region, so that each key starts a new part. The request is not
+    /// retried.
     ///
     /// # Panics
     /// If the cluster runs no control plane.

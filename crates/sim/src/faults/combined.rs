@@ -1,8 +1,8 @@
 //! Combined faults: many bugs need two or three faults at the right moment.
 //!
-//! * Region faults: links between the members of one region are cut or slowed in one direction,
-//!   while these members undergo leader transfers, short pauses and quick restarts. The choice of
-//!   targets favours the most recently added peer and its region.
+//! * Region faults: links between the members of one region are cut or slowed in one direction. At
+//!   the same time, these members undergo leader transfers, short pauses and quick restarts. The
+//!   most recently added peer and its region are chosen more often than others.
 //! * Crash loop: a process crashes soon after each start, and restarts within milliseconds.
 //!
 //! The targets and times of all steps are drawn from the seed (`salt`) of the plan's fault.
@@ -61,9 +61,10 @@ impl Cluster {
         let region_id = if rng.random_bool(0.4) { youngest? } else { any };
         let region = self.current_region(region_id);
         let members: Vec<u64> = region.peers.iter().map(|peer| peer.store_id).collect();
-        // Decide whether to change the membership too. If so, the links of all stores are affected,
-        // because the new member can be on any store. Runs with scheduling leave membership to the
-        // scheduler, because random changes combined with a lost store could lose the quorum.
+        // Decide whether to change the membership too. If so, the link faults cover all stores,
+        // because the new member can be on any store. A run with scheduling leaves membership to
+        // the scheduler: a random change combined with a lost store could cost the region its
+        // quorum.
         let moves = self.options.membership_changes
             && self.options.scheduling.is_none()
             && rng.random_bool(0.6);
@@ -119,7 +120,7 @@ impl Cluster {
         Some(Repair::Links(links))
     }
 
-    /// Returns the newest peer of a region, and its store.
+    /// Returns the peer ID and store ID of a region's newest peer.
     fn newest_member(&self, region_id: u64) -> (u64, u64) {
         let region = self.current_region(region_id);
         let peers = region.peers.iter().map(|peer| (peer.id, peer.store_id));

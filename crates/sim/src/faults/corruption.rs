@@ -1,4 +1,4 @@
-//! Corrupts a store's data engine. Production code finds the damage when it reads those keys.
+//! Corrupts a store's data engine. Production code finds the damage when it reads the corrupt keys.
 
 use rand::Rng;
 use rand::seq::IndexedRandom;
@@ -9,7 +9,7 @@ use strata_storage::{Cf, keys};
 use crate::cluster::Cluster;
 use crate::world::disk::Crash;
 
-/// A substring of the message of every error that injected corruption causes.
+/// Text that appears in every error caused by injected corruption.
 pub(crate) const CORRUPTION: &str = "checksum mismatch";
 
 impl Cluster {
@@ -19,8 +19,8 @@ impl Cluster {
         self.corrupt_keys(store_id, b"", b"");
     }
 
-    /// Makes a store's user data unreadable between two keys, which have the format of region
-    /// boundaries.
+    /// Makes a store's user data unreadable from `start` to `end`. Both keys have the format of
+    /// region boundaries.
     pub fn corrupt_keys(&mut self, store_id: u64, start: &[u8], end: &[u8]) {
         let range = keys::data_range(start, end);
         for cf in Cf::DATA {

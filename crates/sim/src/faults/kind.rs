@@ -79,7 +79,8 @@ pub enum FaultKind {
     Drain,
     /// One or two stores stop gracefully, and restart later.
     GracefulStop,
-    /// A store restarts with the newest binary, or is rolled back to the plan's initial one.
+    /// A store restarts with the newest binary, or is rolled back to the binary with which the run
+    /// began.
     Upgrade,
     /// A store restarts on an empty data directory, and later on its original one.
     WrongDirectory,
@@ -94,7 +95,7 @@ pub enum FaultKind {
 }
 
 impl FaultKind {
-    /// The kinds that a cluster of any size survives.
+    /// The basic kinds of fault. A cluster of any size survives them.
     pub const ALL: [FaultKind; 14] = [
         FaultKind::Partition,
         FaultKind::OneWay,

@@ -67,7 +67,7 @@ impl Cluster {
         }
     }
 
-    /// Upgrades one outdated store, or rolls store `one` back.
+    /// Upgrades a random outdated store, or rolls back the store whose ID is `one`.
     pub(super) fn draw_upgrade(&mut self, one: u64, rng: &mut ChaCha8Rng) {
         let mut outdated = self.store_ids();
         outdated.retain(|id| self.store(*id).binary_level < KNOWN_LEVEL);
@@ -78,7 +78,8 @@ impl Cluster {
         self.restart_gracefully(id, between(rng, SHORT_OUTAGE), level);
     }
 
-    /// Ends all graceful stops, and stops the outdated stores to install the newest binary.
+    /// Kills the stores that are stopping gracefully or run an outdated binary, and gives every
+    /// store the newest binary.
     pub(super) fn finish_maintenance(&mut self) {
         for id in self.store_ids() {
             let store = self.store(id);

@@ -1,7 +1,7 @@
 //! Random membership changes, injected alongside other faults.
 //!
-//! Each change is chosen from those that are valid for the membership on the region's leader, and
-//! is sent without waiting for the response. A region may therefore end up with a learner, or with
+//! Each change is valid for the membership that the region's leader currently has. The simulator
+//! sends it without waiting for the response. A region may therefore end up with a learner, or with
 //! members on different stores than it started with. The final checks use the membership at the end
 //! of the run.
 
@@ -99,7 +99,7 @@ impl Cluster {
             ..Peer::default()
         };
         // Sometimes add the peer directly as a voter. It may then vote before it receives its
-        // snapshot, when its hard state is all that it has.
+        // snapshot. At that point, the hard state is its only persistent state.
         let kind = if rng.random_bool(0.4) {
             PeerChangeKind::AddVoter
         } else {

@@ -13,8 +13,8 @@ use strata_storage::bootstrap::{FIRST_ALLOCATED_ID, is_fixed_boundary};
 use crate::cluster::Cluster;
 use crate::cluster::options::MERGE_DELAY;
 
-/// Fraction of merge requests that may pick a region that was created at bootstrap. Most such
-/// regions are far from the clients' keys.
+/// Fraction of merge requests that may pick any region, including those created at bootstrap. Most
+/// bootstrap regions are far from the clients' keys.
 const BOOTSTRAP_MERGES: f64 = 0.25;
 /// Time limit for the last merges of a healed cluster.
 const FINISH_MAX: Duration = Duration::from_secs(60);
@@ -63,7 +63,7 @@ impl Cluster {
     }
 
     /// Turns merging off and waits for the last merges, because the final checks require that
-    /// regions no longer change. Describes the problem if they do not end.
+    /// regions no longer change. If a merge does not end in time, returns a description of it.
     pub(crate) fn finish_merges(&mut self) -> Option<String> {
         if self.merges_early() {
             self.change_cluster(Change::Merges(false));

@@ -52,7 +52,7 @@ const STALL: (Duration, Duration) = (Duration::from_millis(100), Duration::from_
 /// Delay from the start of a snapshot install to the injected power cut. The range matches the
 /// duration of a typical install.
 const INSTALL_TIME: (Duration, Duration) = (Duration::ZERO, Duration::from_millis(6));
-/// Extra network delay of delayed requests.
+/// Extra network delay that a `HeldRequests` fault adds to a request.
 const HOLD: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(6));
 
 /// Faults that are triggered when a snapshot is sent or installed.
@@ -64,7 +64,7 @@ pub(crate) struct Armed {
     pub installs: u32,
 }
 
-/// The part of the cluster that is repaired some time after a fault.
+/// What to restore when a plan's fault ends.
 #[derive(Clone, Debug)]
 pub(crate) enum Repair {
     Links(Vec<(u64, u64)>),
@@ -247,11 +247,10 @@ impl Cluster {
             | FaultKind::Drain
             | FaultKind::GracefulStop
             | FaultKind::Upgrade => false,
-            // Not counted here: `start_on_empty_directory` counts these faults, unless it skips
-            // them.
+            // `start_on_empty_directory` counts these faults itself, and only if it injects them.
             FaultKind::Wipe | FaultKind::WrongDirectory => false,
-            // Not counted here: `draw_network_conditions` counts this fault, unless it makes the
-            // network reliable.
+            // `draw_network_conditions` counts this fault itself, and only if it makes the network
+            // unreliable.
             FaultKind::Weather => false,
             _ => true,
         };
@@ -313,8 +312,8 @@ impl Cluster {
             FaultKind::CrashInstalling => self.armed.installs += rng.random_range(2..=6),
             FaultKind::Wipe | FaultKind::WrongDirectory => {
                 let returns = kind == FaultKind::WrongDirectory;
-                // For `WrongDirectory`, restart immediately, because the repair may soon bring the
-                // original directory back.
+                // For `WrongDirectory`, restart immediately. Otherwise the repair might bring the
+                // original directory back before the store has run on the empty one.
                 let outage = between(rng, SHORT_OUTAGE) * u32::from(!returns);
                 let is_wiped = self.start_on_empty_directory(one, outage, returns);
                 return is_wiped.then_some(Repair::Directory(one));
@@ -376,9 +375,9 @@ impl Cluster {
         Some(Repair::Links(links))
     }
 
-    /// Sets a clock to a rate that the lease tolerates. It often picks the slowest rate, which is
-    /// the worst case: a lease on a leader's slow clock must still expire before an election
-    /// timeout on a follower's fast clock.
+    /// Sets a store's clock to a random rate within the drift that leases tolerate. The slowest
+    /// rate is picked often, because it is the worst case. Even if the leader's clock is slow, its
+    /// lease must expire before the election timeout of a follower with a fast clock.
     fn draw_drift(&mut self, id: u64, rng: &mut ChaCha8Rng) {
         let percent = u64::from(self.options.store.max_clock_drift_percent);
         let slowest = RATE_ONE * (100 - percent) / 100;
@@ -449,8 +448,9 @@ impl Cluster {
         });
     }
 
-    /// Heals all links, and returns the links between two random groups of stores. Sometimes
-    /// returns no links.
+    /// Heals all links, divides the stores into two random groups, and returns the links between
+    /// the groups for the caller to cut. Sometimes returns no links, which leaves the network
+    /// healed.
     fn draw_partition(&mut self, rng: &mut ChaCha8Rng) -> Vec<(u64, u64)> {
         self.network.heal();
         if rng.random_bool(0.2) {
@@ -469,8 +469,8 @@ impl Cluster {
             .collect()
     }
 
-    /// Schedules a power cut for a store that is about to install a snapshot, if a
-    /// `CrashInstalling` fault is pending.
+    /// Called when a store is about to install a snapshot. If a `CrashInstalling` fault is pending,
+    /// schedules a power cut for the store.
     pub(crate) fn on_install_job(&mut self, id: u64) {
         if self.armed.installs == 0 {
             return;

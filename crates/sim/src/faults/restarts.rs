@@ -32,8 +32,8 @@ const STARTUP_RETRY_DELAY: Duration = Duration::from_millis(50);
 /// Maximum total size of a store's snapshots, in bytes.
 const SNAPSHOT_BYTES_MAX: u64 = 1 << 30;
 
-/// Fraction of the initial stores that already run the newest release in a cluster that starts with
-/// an earlier one.
+/// When a cluster starts on an earlier release, this fraction of its initial stores already runs
+/// the newest release.
 const UPGRADED_AT_START: f64 = 0.25;
 
 impl Cluster {
@@ -65,8 +65,8 @@ impl Cluster {
         self.stores.insert(id, store);
     }
 
-    /// Bootstraps engines as `--initial-cluster` does. That option must list the store itself, so a
-    /// store that joined later is added to the list.
+    /// Bootstraps engines as `--initial-cluster` does. That option must include the store itself.
+    /// If the store joined later, it is therefore added to the list of initial stores.
     fn new_engines(&self, id: u64, incarnation: u64) -> Engines<MemEngine> {
         let mut ident = self.options.spec().ident(id, incarnation);
         (ident.initial_stores).extend((id > self.options.stores).then_some(id));
@@ -85,7 +85,8 @@ impl Cluster {
         let engines = self.new_engines(id, id + 1_000);
         assert!(!self.store(id).is_up(), "store {id} is wiped while it runs");
         for region in &self.regions {
-            // Only synced entries were acknowledged. Injected errors do not affect this read.
+            // Read the synced log, because the store has acknowledged only synced entries. Injected
+            // errors do not affect this read.
             let log = read_raft_state(&self.stores[&id].engines.raft.durable(), region.id);
             let end = log.ok().flatten().map_or(0, |state| state.last_index);
             self.lost_logs.insert((id, region.id), end);
@@ -99,10 +100,11 @@ impl Cluster {
         self.promises.on_wipe(id);
     }
 
-    /// Starts a store on an empty data directory, as when its volume is not mounted. Does nothing
-    /// and returns false in two cases: if another store is already wiped, because acknowledged
-    /// entries could be lost, and if any store has yet to be admitted, because the bootstrap could
-    /// be blocked.
+    /// Starts a store on an empty data directory, as when its volume is not mounted. If `returns`
+    /// is set, the original directory is kept, so that the store can get it back. Does nothing and
+    /// returns false if a store is already wiped, because a second wipe could lose acknowledged
+    /// entries. Also returns false while any store has yet to be admitted, because a wipe could
+    /// block the bootstrap.
     pub fn start_on_empty_directory(&mut self, id: u64, outage: Duration, returns: bool) -> bool {
         let is_forming = |store: &SimStore| self.options.scheduler && !store.was_admitted;
         if (self.stores.values()).any(|store| store.wiped || is_forming(store)) {

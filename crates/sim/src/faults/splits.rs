@@ -4,9 +4,9 @@
 //!   touches only one region.
 //! * The simulator learns the new ranges from the first replica that applies the split. Clients use
 //!   them immediately, so only requests that are already in flight have a stale epoch.
-//! * For some time after each split, every store step is checked: the store's regions must not
-//!   overlap, and no two peers in the cluster may be able to serve lease reads of the same key from
-//!   different regions.
+//! * For some time after each split, two checks run after every step of a store. The store's
+//!   regions must not overlap. Across the cluster, peers of two different regions must never both
+//!   be able to serve a lease read of the same key.
 
 use std::time::Duration;
 
@@ -22,8 +22,7 @@ use crate::checks::observers::regions_written;
 use crate::checks::violation::Violation;
 use crate::cluster::Cluster;
 
-/// Suffix that is appended to a group's last key to form a split key between that group and the
-/// next.
+/// Appending this byte to a group's last key gives a split key between that group and the next.
 const AFTER_GROUP: u8 = 0xff;
 /// How long ranges are checked after a split or merge.
 const RANGE_CHECK_TIME: Duration = Duration::from_secs(10);
@@ -121,7 +120,7 @@ impl Cluster {
     }
 }
 
-/// Returns the positions of two different regions that overlap, if any.
+/// Returns the indexes in `regions` of two different regions that overlap, if any.
 pub(crate) fn first_overlap(regions: &[std::sync::Arc<Region>]) -> Option<(usize, usize)> {
     let mut order: Vec<usize> = (0..regions.len())
         .filter(|at| regions[*at].id != SYSTEM_REGION_ID)

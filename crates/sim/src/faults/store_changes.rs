@@ -2,8 +2,9 @@
 //!
 //! * No scheduling step promotes a learner that has no data, or leaves a region with too few
 //!   voters.
-//! * Scheduling eventually settles. Each region then has its voters on the remaining stores, if
-//!   there are enough of them, and no store keeps a replica that was removed from its region.
+//! * Scheduling eventually settles. Each region then has its full number of voters on the remaining
+//!   stores, or one voter on each if too few stores remain. No store keeps a replica that was
+//!   removed from its region.
 
 use std::time::Duration;
 

@@ -2,20 +2,21 @@
 //!
 //! * Invoke: adds an operation before its request is sent, and assigns it a position in the order
 //!   of all events.
-//! * Complete: records the outcome and its position when the response has arrived.
+//! * Complete: when the response arrives, records the outcome and assigns the response a position.
 //! * Retract: removes an operation whose response guarantees that it will never take effect.
 //!
 //! An operation without a response has an unknown outcome: it may have taken effect at any time
 //! after its invocation, or never.
 //!
 //! Without a session, each attempt of a client is a separate operation. An operation is one atomic
-//! step on one or more keys. A scan, a batch or a range delete within one region is one operation,
-//! which also covers the keys that it found absent. A call that spans several regions is one
-//! operation per region, and these may take effect in any order during the call.
+//! step on one or more keys. A scan, a batch or a range delete within one region is one operation.
+//! That operation also covers the keys that were absent. A call that spans several regions is
+//! recorded as one operation per region, and these operations may take effect in any order during
+//! the call.
 //!
 //! Invariants:
-//! * Positions are unique and follow real time: if the return of operation A has a lower position
-//!   than the invocation of operation B, then A ended before B began.
+//! * Positions are unique and follow real time. If A's response has a lower position than B's
+//!   invocation, then operation A ended before operation B began.
 //! * No check uses an operation's times (`at`). They are for display only, in any unit.
 //!
 //! This module does not depend on the simulated stores or network, so that tests with real
@@ -163,7 +164,7 @@ impl History {
     ///
     /// # Panics
     /// If the operation is already complete or was retracted, if the numbers of outcomes and keys
-    /// differ, or if a key that it may have written has no outcome.
+    /// differ, or if the outcome of a write is missing.
     pub fn complete_all(&mut self, id: OperationId, outcomes: Vec<Option<Outcome>>, at: u64) {
         let place = self.take_position();
         let mut operation = self
@@ -348,8 +349,8 @@ impl fmt::Display for Outcome {
     }
 }
 
-/// Displays a value quoted and escaped. Only the end of a long value is shown, because that is
-/// where appends differ.
+/// Displays a value quoted and escaped. For a long value, only the end is shown, because values
+/// built by appends differ at the end.
 struct Shown<'a>(Option<&'a Bytes>);
 
 impl fmt::Display for Shown<'_> {

@@ -31,8 +31,8 @@ use serde_json::{Map, Value, json};
 
 use super::{Action, History, Operation, Outcome, Touch};
 
-/// Version of the text form. Version 2 added the closing line, which states the number of
-/// operations.
+/// Version of the text form. Unlike version 1, version 2 has a closing line that states the number
+/// of operations.
 pub const TEXT_VERSION: u64 = 2;
 
 const FORMAT: &str = "strata-history";
@@ -502,7 +502,7 @@ mod tests {
             lines[number - 1] = line;
             History::from_text(&lines.join("\n")).unwrap_err()
         };
-        // Every proper prefix of a line is reported as damage.
+        // A line in the middle that is cut off at any point is reported as damaged.
         for cut in 0..lines[2].len() {
             if !lines[2].is_char_boundary(cut) {
                 continue;

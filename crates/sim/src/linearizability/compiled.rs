@@ -16,7 +16,8 @@ pub(super) type StateId = u32;
 /// The ID that represents an absent value.
 pub(super) const ABSENT: ValueId = 0;
 
-/// The precondition on a key's value that the client's response implies.
+/// What a key's value must have been before an operation, given the response that the client
+/// received.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Need {
     /// Any value is allowed.
@@ -66,8 +67,8 @@ pub(super) struct Item {
     pub steps: Vec<Step>,
     /// Position of the invocation in the order of events.
     pub invoked: u64,
-    /// The position before which the operation took effect, or `None` if it may take effect at any
-    /// time or never.
+    /// The operation took effect before this position in the order of events. `None` if it may take
+    /// effect at any time after its invocation, or never.
     pub returned: Option<u64>,
 }
 
@@ -161,8 +162,8 @@ fn swap(
         previous,
     }) = outcome
     else {
-        // The outcome is unknown. A failed single-key swap changes nothing, which is the same as
-        // omitting the operation, so only success needs to be modelled.
+        // The outcome is unknown. For a single-key swap, only success needs to be modelled. A
+        // failed swap changes nothing, and the search covers that case by omitting the operation.
         return if alone {
             (Need::Equals(expected), Effect::Set(new))
         } else {

@@ -1,8 +1,8 @@
 //! Splits a history into components that can be checked independently.
 //!
-//! Two keys can be checked independently unless some operation touches both. A component is
-//! therefore a set of keys that multi-key operations connect, with all operations on these keys.
-//! Reads without a response prove nothing, and are omitted.
+//! Keys must be checked together if an operation touches them together. A component is a set of
+//! keys that such operations link, directly or through other keys. It includes all operations on
+//! its keys. Reads without a response prove nothing, and are omitted.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +10,7 @@ use bytes::Bytes;
 
 use crate::history::{History, Operation, Touch};
 
-/// Keys that operations touch together, with all operations on them.
+/// A set of keys that multi-key operations link, and all operations on those keys.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Component {
     /// The keys, sorted.
@@ -24,8 +24,8 @@ pub(super) fn components(history: &History) -> Vec<Component> {
     components_of(history.operations().filter_map(informative).collect())
 }
 
-/// Groups operations into components. The operations must be filtered by [`informative`], and in
-/// invocation order.
+/// Groups operations into components. The operations must be in invocation order, and must already
+/// have been filtered by [`informative`].
 pub(super) fn components_of(operations: Vec<Operation>) -> Vec<Component> {
     let mut numbers: BTreeMap<Bytes, usize> = BTreeMap::new();
     for touch in operations.iter().flat_map(|o| &o.touches) {

@@ -1,18 +1,19 @@
-//! Prunes the search by tracking which values later reads still need, and which operations can
-//! write these values.
+//! Prunes the search. To do so, it tracks the values that the remaining reads must see, and the
+//! operations that can write those values.
 //!
-//! An *item* is an operation that has been compiled for the search. A *node* is a value of a key
-//! that some response needs, or that appends can extend to such a value. A node's *readers* are the
-//! items that need its value. Its *sources* are the items that set the value, and the appends that
-//! produce the value from another node.
+//! An *item* is an operation that has been compiled for the search. A response *needs* a value if
+//! the key must have held that value to produce the response. A *node* is one value of one key:
+//! either a needed value, or a value that appends can extend to a needed value. A node's *readers*
+//! are the items that need its value. Its *sources* are the items that set the value, and the
+//! appends that produce the value from another node.
 //!
 //! This shortens the search in three ways:
-//! * An item with an unknown outcome is omitted if no response needs its value, because no read can
-//!   tell whether it took effect.
-//! * If a value that was read has a single source, that source must have taken effect before the
-//!   first reader returned, even if it got no response.
-//! * A step is ruled out if it overwrites a value that has yet to be read and that no remaining
-//!   item can restore in time ([`Future::survives`]).
+//! * An item with an unknown outcome is omitted if no response needs the value that it writes. No
+//!   read can tell whether such an item took effect.
+//! * If a value was read and has only one source, that source must have taken effect before the
+//!   first reader returned. This holds even if the source got no response.
+//! * A step must not overwrite a value that a remaining reader needs, unless a remaining item can
+//!   restore the value before that reader returns ([`Future::survives`]).
 //!
 //! Invariant: all three rules are logical consequences of the history, so they speed up the search
 //! but never change its verdict.
@@ -23,17 +24,18 @@ use bytes::Bytes;
 
 use super::compiled::{ABSENT, Effect, Item, Need, ValueId, Values};
 
-/// Maximum number of nodes. With more nodes, this module's pruning is disabled.
+/// Maximum number of nodes. If a component has more, pruning is disabled for it.
 const NODES_MAX: usize = 100_000;
-/// Longest chain of appends that is followed from a value, backwards or forwards.
+/// Maximum number of appends that a check follows from a value, towards either shorter or longer
+/// values.
 const DEPTH_MAX: u32 = 4;
 /// Maximum number of nodes that are checked for one step.
 const VISITS_MAX: u32 = 48;
 
 type NodeId = usize;
 
-/// The items that read or set a node's value. They are sorted so that the search needs to consider
-/// only the first item that it has not placed yet.
+/// Either the readers or the setters of a node. The items are sorted so that a check only has to
+/// consider the first one that the search has not yet placed in its candidate order.
 #[derive(Debug, Default)]
 struct Queue {
     items: Vec<usize>,
@@ -53,7 +55,7 @@ struct Node {
     appends: Vec<(usize, NodeId)>,
     /// The nodes that result from appending to this value.
     longer: Vec<NodeId>,
-    /// The position in the order of events before which the value must have been written.
+    /// The value must have been written before this position in the order of events.
     deadline: Option<u64>,
 }
 
@@ -62,8 +64,8 @@ struct Node {
 pub(super) struct Future {
     nodes: Vec<Node>,
     ids: BTreeMap<(usize, ValueId), NodeId>,
-    /// For each item, the queues that contain it. Each entry holds the node, whether the queue is
-    /// the node's readers (or its setters), and the item's index in that queue.
+    /// For each item, the queues that contain it. Each entry holds the node, a flag (true for the
+    /// node's readers, false for its setters), and the item's index in that queue.
     places: Vec<Vec<(NodeId, bool, usize)>>,
     /// For each item, whether the search has placed it.
     taken: Vec<bool>,
@@ -71,16 +73,16 @@ pub(super) struct Future {
     returned: Vec<u64>,
     /// For each item, whether it is an append that can contribute to a needed value.
     appending: Vec<bool>,
-    /// For each key, whether pruning is disabled because the values that reads need are not known
-    /// exactly.
+    /// For each key, whether pruning is disabled. It is disabled if the exact values that the key's
+    /// reads need are unknown.
     untracked: Vec<bool>,
     visits: u32,
 }
 
 impl Future {
-    /// Finds the values that the items need. Also removes each item whose outcome is unknown and
-    /// whose effect cannot appear in any response. If a read proves that an item had taken effect
-    /// by some position, moves the item's return to that earlier position.
+    /// Finds the values that the items need. Also changes `items` in two ways. An item with an
+    /// unknown outcome is removed if no response can show its effect. If a read proves that an item
+    /// took effect before some position, the item's `returned` is lowered to that position.
     pub fn new(items: &mut Vec<Item>, keys: usize, values: &mut Values) -> Self {
         let mut future = Future {
             nodes: Vec::new(),
@@ -252,7 +254,8 @@ impl Future {
         })
     }
 
-    /// Marks an item as having taken effect if it is the only source of a value that was read.
+    /// Finds each item that is the only source of a value that was read. Such an item must have
+    /// taken effect, so its `returned` is set to no later than the return of the first reader.
     fn require_sources(&mut self, items: &mut [Item]) {
         for node in 0..self.nodes.len() {
             let readers = self.nodes[node].readers.items.iter();
@@ -376,8 +379,8 @@ impl Future {
         true
     }
 
-    /// Returns whether unplaced items that were invoked before position `before` can change the key
-    /// from its current value `now` to the node's value.
+    /// Returns whether the key can still get from its current value `now` to the node's value. Only
+    /// items that are not yet placed and were invoked before position `before` may be used.
     fn is_reachable(&mut self, node: NodeId, now: ValueId, before: u64, depth: u32) -> bool {
         if self.nodes[node].value == now || depth >= DEPTH_MAX {
             return true;
