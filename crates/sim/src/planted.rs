@@ -34,8 +34,8 @@ impl Plan {
 /// The planted faults.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Planted {
-    /// A store ID and a log index. That store skips the commands of the first data entry that it
-    /// applies after the index.
+    /// A store ID and a log index. When that store applies its first data entry after that index,
+    /// it skips the entry's commands.
     pub skip_apply: Option<(u64, u64)>,
     /// Syncs report success without syncing, and a power cut drops all unsynced batches.
     pub lying_disks: bool,
@@ -44,11 +44,11 @@ pub struct Planted {
     /// Compacted entries are deleted before the truncated index is durable (breaks rule
     /// `truncate-before-delete`).
     pub early_log_deletion: bool,
-    /// A read is served even if the store has discarded the region's data since the read arrived.
+    /// A read is served even if the store has discarded the region's data after the read arrived.
     pub reads_of_discarded_data: bool,
-    /// Batches that write this region state are not synced (breaks rules `install-repeated` and
-    /// `tombstone-before-log`). `Applying` marks the start of an install, and `Tombstone` the
-    /// destruction of a peer.
+    /// Batches that write this region state are not synced. With `Applying`, which starts a
+    /// snapshot install, this breaks rule `install-repeated`. With `Tombstone`, which destroys a
+    /// peer, it breaks rule `tombstone-before-log`.
     pub unsynced_state: Option<PeerState>,
 }
 

@@ -14,7 +14,7 @@ use strata_sim::{
     Violation,
 };
 
-/// Returns the first seed for which the checkers report a violation that `expected` accepts.
+/// Returns the first seed whose run has a violation for which `expected` returns true.
 fn found(
     run: impl Fn(u64) -> Cluster,
     expected: impl Fn(&Violation) -> bool,
@@ -124,8 +124,8 @@ fn read_at_1(cluster: &mut Cluster) -> bool {
         .is_some()
 }
 
-/// Runs clerks with short logs and power cuts, so that stores need snapshots and read their logs at
-/// each restart.
+/// Runs clerks with short logs and power cuts. The short logs make stores need snapshots, and the
+/// power cuts make them read their logs at each restart.
 fn run_short_logs(seed: u64, planted: Planted) -> Cluster {
     let scenario = Scenario {
         stores: 3,
@@ -315,8 +315,8 @@ fn scenarios_have_no_violations_without_planted_faults() {
     }
 }
 
-/// The planted fault makes the scheduler ignore the disk space of stores. Data never fills the
-/// disks in the swarm, so hand-written scenarios are needed to detect the fault.
+/// The planted fault makes the scheduler ignore the disk space of stores. Swarm runs never write
+/// enough data to fill a disk, so this test uses hand-written scenarios to detect the fault.
 #[test]
 fn planted_fault_moves_that_ignore_disk_space_are_detected() {
     let _planting = plant(Some(Fault::DiskSpaceIgnored));

@@ -51,7 +51,8 @@ fn transactions_stay_correct_when_stores_settle_the_locks_that_clients_meet() {
         plan.txn.as_mut().expect("a transactional plan").hides_locks = true;
         counters.add(&run(&plan).1);
     }
-    // Commits were pushed, and only by stores on behalf of readers.
+    // `pushed` counts only the pushes of `min_commit_ts` that clients made, so it must be zero.
+    // Some commit timestamps still expired, which shows that stores pushed on behalf of readers.
     assert_eq!(counters.pushed, 0);
     assert!(counters.commit_ts_expired > 0, "{counters:?}");
 }

@@ -1,6 +1,6 @@
-//! A linked list of the invocations and returns that the search has yet to place. The search
-//! removes an operation's events when it places the operation, and restores them when it
-//! backtracks, both in constant time.
+//! A linked list of the invocations and returns of the operations that the search has not placed
+//! yet. Placing an operation removes its two events from the list, and backtracking restores them.
+//! Both take constant time.
 
 use super::compiled::Item;
 
@@ -12,7 +12,8 @@ pub(super) const END: usize = 1;
 pub(super) struct List {
     pub(super) next: Vec<usize>,
     previous: Vec<usize>,
-    /// The nodes of each item's invocation and return.
+    /// The list nodes of each item: `invocation` holds the node of its invocation, and `response`
+    /// the node of its return.
     pub(super) invocation: Vec<usize>,
     response: Vec<usize>,
     nodes: Vec<Node>,

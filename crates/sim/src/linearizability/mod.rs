@@ -1,5 +1,5 @@
-//! Checks histories for linearizability: there must be an order of all operations in which a plain
-//! map would have given every client the same responses.
+//! Checks histories for linearizability. A history is linearizable if a plain map, executing all
+//! operations in some order, would have given every client the same responses.
 //!
 //! Linearizability is a local property, so each key can be checked separately, as a register. The
 //! exception is a multi-key operation: it is one atomic step, so all operations on its keys must be
@@ -68,7 +68,8 @@ pub enum Fault {
 pub struct Checked {
     /// Number of keys.
     pub keys: usize,
-    /// Number of components: single keys, or keys that operations touch together.
+    /// Number of components. A component is a single key, or a set of keys that are connected by
+    /// multi-key operations.
     pub components: usize,
     /// Number of operations.
     pub operations: usize,
@@ -90,7 +91,8 @@ enum Verdict {
 /// Checks a history whose keys are all initially absent.
 ///
 /// # Errors
-/// Reports the first component that is not linearizable, or else the first that cannot be decided.
+/// Returns an error for the first component that is not linearizable. If there is no such
+/// component, returns an error for the first component whose search reached the step limit.
 pub fn check(history: &History) -> Result<Checked, Fault> {
     let mut checked = Checked {
         operations: history.len(),
@@ -126,9 +128,11 @@ fn violated(component: &Component) -> Fault {
     Fault::NotLinearizable(Box::new(Violation::shortest(component)))
 }
 
-/// Returns the verdict on a component and the number of steps taken. The verdict is replaced by
-/// `Err` with a key if that key is not linearizable on its own. Each key is first checked alone,
-/// because that is faster, and a violation on one key is also a violation of the whole component.
+/// Returns the verdict on a component and the number of steps taken. If one key of a multi-key
+/// component is not linearizable on its own, returns `Err` with that key instead of a verdict.
+///
+/// Each key is first checked alone, because that is faster. A violation on one key is also a
+/// violation of the whole component.
 fn check_component(component: &Component) -> (Result<Verdict, Bytes>, u64) {
     let mut steps = 0;
     if component.keys.len() > 1 {

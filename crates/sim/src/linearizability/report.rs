@@ -1,13 +1,14 @@
 //! Reduces a violation to a short part of the history that is still not linearizable.
 //!
-//! 1. Prefix: every prefix of a linearizable history is linearizable, if operations that have not
-//!    yet returned count as unknown. A binary search therefore finds the shortest violating prefix.
-//!    The last operation to return in it is the one that cannot be explained.
+//! 1. Prefix: a binary search finds the shortest prefix that is not linearizable. This works
+//!    because every prefix of a linearizable history is linearizable, provided that operations
+//!    which have not yet returned count as having an unknown outcome. The last operation to return
+//!    in the shortest prefix is the one that cannot be explained.
 //! 2. Keys: a linearizable history stays linearizable when keys are removed, so keys are removed as
 //!    long as the violation remains.
 //! 3. Operations: read-only operations are removed in the same way. A write is also removed if no
-//!    client can have seen it: either no response shows its value, or another write overwrites the
-//!    value first.
+//!    client can have seen it. That is the case if no response shows its value, or if another write
+//!    overwrites the value before it can be read.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -33,8 +34,8 @@ pub struct Violation {
     pub keys: Vec<Bytes>,
     /// The operations in invocation order.
     pub operations: Vec<Operation>,
-    /// The operation whose response no order of the other operations can explain. It is the last to
-    /// return.
+    /// The operation whose response cannot be explained by any order of the operations. It is the
+    /// last operation to return.
     pub unexplained: Option<Operation>,
     /// Number of earlier operations on the same keys that are not needed for the violation.
     pub omitted: usize,
@@ -136,11 +137,13 @@ struct Seen {
 
 #[derive(Default)]
 struct SeenKey {
-    /// The operations that depend on the key's value: the position of each invocation, and the
-    /// observed value, or `None` if it could be any value.
+    /// The operations whose result depends on the key's value. Each entry holds the position of the
+    /// invocation and the observed value. The outer `None` means that the operation may have
+    /// observed any value.
     observers: Vec<(u64, Option<Option<Bytes>>)>,
-    /// Completed puts and deletes, in invocation order. Each entry holds the position of the
-    /// write's invocation, and the earliest return position among this write and all later entries.
+    /// Completed puts and deletes, in invocation order. Each entry holds two positions. The first
+    /// is the write's invocation. The second is the earliest return of this write or of any write
+    /// later in the list.
     blind: Vec<(u64, u64)>,
     /// Whether any operation appends to the key.
     appended: bool,
@@ -210,8 +213,8 @@ impl SeenKey {
             .blind
             .partition_point(|(invoked, _)| *invoked < returned_at);
         let hidden = self.blind.get(after).map_or(u64::MAX, |(_, first)| *first);
-        // Keep a write whose non-empty value appears in a response, even if it was overwritten,
-        // because it makes the report easier to understand.
+        // If a response shows the write's non-empty value, keep the write even if it was
+        // overwritten before that read. Showing the write makes the report easier to understand.
         let stays = written.as_ref().is_some_and(|written| !written.is_empty());
         self.observers.iter().any(|(invoked, value)| {
             *invoked != operation.invoked

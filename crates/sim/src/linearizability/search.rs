@@ -1,8 +1,8 @@
 //! Searches for a valid order of a component's operations.
 //!
-//! The search *places* operations one at a time into a candidate order. The next operation must
-//! have been invoked before the earliest return of the unplaced operations, and its response must
-//! be consistent with the current state (a value for each key).
+//! The search *places* operations one at a time into a candidate order. An operation can be placed
+//! next if two conditions hold. It was invoked before any unplaced operation returned, and its
+//! response is consistent with the current state (a value for each key).
 //!
 //! A *configuration* consists of the placed operations with known outcomes, the resulting state,
 //! and the placed operations with unknown outcomes. The search is depth-first with backtracking,
@@ -14,13 +14,13 @@
 //! * Operations with unknown outcomes are tried last. Such an operation is placed only if it
 //!   changes the state and the next operation touches the same key; otherwise it could be placed
 //!   later or omitted. Identical operations with unknown outcomes are placed in invocation order.
-//! * No operation may overwrite a value that has yet to be read and cannot be restored
-//!   ([`Future`]).
-//! * If all writes of a key are appends, its value only grows. So until the read that returned the
-//!   longest value is placed, the key's value must be a prefix of that longest value.
-//! * If a configuration has failed, the search also skips every configuration that is the same
-//!   except for additional placed operations with unknown outcomes. Such a configuration leaves
-//!   fewer choices, so it would fail too.
+//! * An operation is not placed if it overwrites a value that an unplaced read still needs, unless
+//!   another operation can restore that value ([`Future`]).
+//! * If all writes of a key are appends, its value only grows. The key's value must therefore be a
+//!   prefix of the longest value that any read returned, until that read is placed.
+//! * If a configuration has failed, the search also skips the configurations that differ from it
+//!   only by placing additional operations with unknown outcomes. They leave fewer choices, so they
+//!   would fail too.
 //!
 //! Invariant: the list of known operations holds their invocations and returns in event order.
 //! Placed operations are unlinked, and relinked in reverse order on backtracking.
@@ -41,8 +41,8 @@ pub(super) struct Search {
     known: Vec<usize>,
     /// Items with unknown outcomes, in invocation order.
     unknown: Vec<Unknown>,
-    /// For each key, whether an item with an unknown outcome may write a value that another such
-    /// item needs.
+    /// For each key, whether the items with unknown outcomes may form a chain, in which one item
+    /// needs the value that another writes.
     chained: Vec<bool>,
     list: List,
     values: Values,
@@ -52,8 +52,8 @@ pub(super) struct Search {
     longest: Vec<Option<(usize, ValueId)>>,
     placed: Bits,
     placed_count: usize,
-    /// Bounds of the placed items in `known`: all items below `low` are placed, and none at or
-    /// above `high`.
+    /// Bounds of the placed items in `known`. All items below `low` are placed, and all items from
+    /// `high` on are unplaced.
     low: usize,
     high: usize,
     /// Indexes into `unknown` of the items that are placed, in ascending order.
@@ -73,8 +73,8 @@ struct Unknown {
     equal_before: Option<usize>,
 }
 
-/// The cache key of a search configuration. It excludes the set of placed items with unknown
-/// outcomes, which is stored as the cache's value.
+/// The cache key of a search configuration. The key omits which items with unknown outcomes are
+/// placed. Those sets of items are the cache's values.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Configuration {
     low: usize,
@@ -255,9 +255,9 @@ impl Search {
         if let Some(last) = self.run.last() {
             let item = &self.items[number];
             let other = &self.items[self.unknown[*last].item];
-            // Skip redundant orders. If this item overwrites the previous unknown-outcome item, the
-            // result is the same as omitting that item. If the two items share no key, only one of
-            // their two orders needs to be tried.
+            // Skip redundant orders. If this item overwrites the previously placed item, omitting
+            // the previous item would give the same result. If the two items share no key, their
+            // order does not matter, so only one order is tried.
             if item.overwrites(other) || (place < *last && !item.shares_key_with(other)) {
                 return next;
             }
@@ -293,10 +293,13 @@ impl Search {
         Advanced::Placed
     }
 
-    /// Returns whether placing the known item `number` makes use of `run`, the unknown-outcome
-    /// items that were placed just before it. Each item in `run` must share a key with a later item
-    /// in `run` or with the known item, and the known item must not overwrite the last item in
-    /// `run`. Otherwise, an item in `run` could be placed later or omitted.
+    /// Returns whether the known-outcome item `number` depends on the items in `run`, which have
+    /// unknown outcomes and were placed just before it. Two conditions must hold:
+    ///
+    /// * Each item in `run` shares a key with a later item in `run`, or with item `number`.
+    /// * Item `number` does not overwrite the last item in `run`.
+    ///
+    /// If either condition fails, some item in `run` could be placed later or omitted.
     fn depends_on_run(&self, number: usize) -> bool {
         let Some(last) = self.run.last() else {
             return true;
@@ -315,8 +318,8 @@ impl Search {
         })
     }
 
-    /// Returns whether any known-outcome item that could be placed next may need the value that the
-    /// unknown-outcome item `number` writes.
+    /// Returns whether placing the unknown-outcome item `number` can be useful. It is useful if one
+    /// of the next candidates may need the value that it writes.
     fn can_help(&self, number: usize) -> bool {
         let item = &self.items[number];
         if item.steps.len() > 1 || item.steps.iter().any(|step| self.chained[step.key]) {
@@ -411,8 +414,8 @@ impl Search {
         true
     }
 
-    /// Undoes the last placed operation and returns the next candidate, or `None` if all have been
-    /// tried.
+    /// Undoes the last placed operation and returns the next candidate, or `None` if all candidates
+    /// have been tried.
     fn undo(&mut self) -> Option<Cursor> {
         loop {
             let frame = self.frames.pop()?;
@@ -459,8 +462,8 @@ fn unknown_of(items: &[Item]) -> Vec<Unknown> {
     unknown
 }
 
-/// Returns, for each key, whether some item with an unknown outcome does more than overwrite that
-/// key: the item depends on the key's value, or also touches other keys.
+/// Returns a flag for each key. The flag is set if an item with an unknown outcome depends on the
+/// key's value, or touches the key together with other keys.
 fn chained_keys(items: &[Item], unknown: &[Unknown], keys: usize) -> Vec<bool> {
     let mut chained = vec![false; keys];
     for Unknown { item, .. } in unknown {
@@ -472,8 +475,8 @@ fn chained_keys(items: &[Item], unknown: &[Unknown], keys: usize) -> Vec<bool> {
     chained
 }
 
-/// Returns, for each append-only key, the position in `known` of the read that returned the longest
-/// value, and that value.
+/// For each append-only key, finds the read that returned the longest value. Returns that read's
+/// position in `known`, and the value.
 fn longest_reads(
     items: &[Item],
     known: &[usize],

@@ -299,7 +299,8 @@ fn search_finishes_with_many_clients_and_unknown_outcomes() {
         };
         let id = history.invoke(client, "k".into(), action.clone(), round);
         if rng.random_bool(0.03) {
-            // The outcome stays unknown. Half of such puts take effect.
+            // Record no response, so that the outcome stays unknown. Half of the puts without a
+            // response take effect.
             if rng.random()
                 && let Action::Put(new) = action
             {

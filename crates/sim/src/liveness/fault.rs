@@ -1,5 +1,5 @@
-//! The faults that a cluster must survive indefinitely, and the choice of the stores that they
-//! affect.
+//! Defines the lasting faults that a cluster must survive, and chooses the stores that such a fault
+//! affects.
 
 use std::fmt;
 use std::time::Duration;
@@ -63,7 +63,8 @@ impl LastingKind {
         LastingKind::Corruption,
     ];
 
-    /// Returns whether this fault prevents all other stores from hearing from the affected store.
+    /// Returns whether the affected store is silent, which means that no other store receives its
+    /// messages.
     pub(super) fn is_silent(self) -> bool {
         matches!(self, Self::Crash | Self::Freeze | Self::Isolation)
     }
@@ -91,9 +92,9 @@ pub struct LastingFault {
     /// What happens.
     pub kind: LastingKind,
     /// If true, the fault affects the store that leads region 1. Otherwise it affects the store
-    /// that leads a region which clients use.
+    /// that leads one of the clients' regions.
     pub hits_scheduler: bool,
-    /// Seed of the remaining choices.
+    /// Seed for the random choices that the other fields leave open.
     pub salt: u64,
 }
 
@@ -161,7 +162,8 @@ impl Cluster {
         Ok(Injected { kind, store, other })
     }
 
-    /// Kills a store whose disk hangs, because healing the disk would not complete its pending work.
+    /// Kills the affected store if its disk hangs. Healing the disk is not enough, because the disk
+    /// operations that already hang would never complete.
     pub(super) fn end_hang(&mut self, fault: Injected) {
         if fault.kind == LastingKind::HungDisk && self.store(fault.store).is_up() {
             self.crash_store(fault.store, Crash::Power);

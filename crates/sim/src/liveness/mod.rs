@@ -31,14 +31,14 @@ pub use fault::{LastingFault, LastingKind};
 
 /// Time limit for recovering from the earlier faults.
 const RECOVERY_MAX: Duration = Duration::from_secs(90);
-/// Time limits, from the start of the fault, for the three promises.
+/// Time limits for the three promises in the module header, measured from the start of the fault.
 const SERVICE_MAX: Duration = Duration::from_secs(5);
 const SERVICE_AFTER_DISK_FAULT_MAX: Duration = Duration::from_secs(10);
 const EXPLANATION_MAX: Duration = Duration::from_secs(15);
 const REDUNDANCY_MAX: Duration = Duration::from_secs(90);
-/// Number of probe rounds in which an affected store may still lead a region. A few are allowed,
-/// because such a store can win the election after a membership change before it transfers the
-/// leadership again.
+/// Number of probe rounds in which an affected store is allowed to lead a region. Such a store can
+/// win the election after a membership change. It then leads briefly, until it transfers the
+/// leadership away again.
 const LEADER_RETURNS_MAX: u32 = 2;
 /// Pause between two rounds of probes.
 const PROBE_PAUSE: Duration = Duration::from_millis(250);
@@ -50,8 +50,8 @@ impl Cluster {
         let result = self.recover().and_then(|()| {
             let idle = self.start_idle_clients(SERVICE_MAX)?;
             let injected = self.inject_lasting(fault)?;
-            // Finish with reads by the idle clients. Unlike the probes, they still have cached
-            // routes to the leaders from before the fault.
+            // Finish with reads by the idle clients. Unlike the probes, these clients still use the
+            // routes that they cached before the fault.
             let result = (self.observe(injected)).and_then(|()| self.read_with(&idle, SERVICE_MAX));
             self.end_hang(injected);
             result.map_err(|problem| format!("with {injected}, {problem}"))
@@ -64,7 +64,8 @@ impl Cluster {
         self.stop_clients();
         self.stop_transactions();
         self.heal();
-        // A store that joins later, to replace a damaged one, must not be a second fault.
+        // A new store may join later to replace a damaged one. Give new stores a good disk, so that
+        // they do not add a second fault.
         self.options.disk = Disk::good();
         for id in self.store_ids() {
             self.store_mut(id).clock.set_wall_offset(0);
@@ -120,8 +121,9 @@ impl Cluster {
             if self.now() + PROBE_TIME < began + EXPLANATION_MAX {
                 continue;
             }
-            // Skip the diagnosis once a damaged store has been removed. The removal shows that the
-            // damage was reported, and the replacement store appears silent just after it joins.
+            // Do not check the diagnosis once a damaged store has been removed. The removal already
+            // proves that the damage was reported. The check could also fail wrongly, because the
+            // replacement store appears silent just after it joins.
             if !is_replaced || self.members().contains(&fault.store) {
                 let explains = |id: &u64| self.check_diagnosis(*id, Some(fault));
                 self.members().iter().try_for_each(explains).map_err(late)?;
@@ -134,8 +136,8 @@ impl Cluster {
         }
     }
 
-    /// Checks that the affected stores lead no region. This covers the regions that the probes do
-    /// not reach.
+    /// Checks that the affected stores lead no region. Unlike the probes, this check covers every
+    /// region.
     fn check_leaders_left(&self, fault: Injected) -> Result<(), String> {
         let affected = match fault.kind {
             LastingKind::WrongClock => return Ok(()),
@@ -197,8 +199,8 @@ impl Cluster {
         }
     }
 
-    /// Checks the measurements that a store with a faulty disk reports. Every node derives its
-    /// finding about the disk from them.
+    /// Checks the disk measurements that a store with a faulty disk reports. Every node derives its
+    /// diagnosis of that disk from these measurements.
     fn check_disk_finding(&self, fault: Injected) -> Result<(), String> {
         let sync_time = self.store(fault.store).sensors.lock().reported_sync_time;
         let is_short = (self.control_of(fault.store)).is_some_and(|own| own.is_disk_short());
@@ -213,10 +215,12 @@ impl Cluster {
         ))
     }
 
-    /// Checks that each region has as many up-to-date voters as the usable stores allow. A voter is
-    /// up to date if its log contains its region's index in `written`, and it has applied those of
-    /// the entries that it knows to be committed. An idle leader may announce the last commit later.
-    /// The voter may lack later entries, which GC or log compaction has written.
+    /// Checks that each region has as many up-to-date voters as the usable stores allow.
+    ///
+    /// `written` holds a log index for each region. A voter is up to date if its log reaches that
+    /// index, and it has applied the entries up to that index that it knows to be committed. It may
+    /// not know of the last commit yet, because an idle leader announces that commit late. The
+    /// voter may also lack entries after the index, which GC or log compaction has written since.
     fn check_redundancy(
         &self,
         fault: Option<Injected>,

@@ -28,9 +28,9 @@ impl Cluster {
         self.probe_with(serving, Locks::Shared)
     }
 
-    /// Runs one round of probes that may fail. A transaction that is late continues in the
-    /// background, so it locks only keys of its own. Otherwise, several late probes would block each
-    /// other, and the later probes, until their locks expire.
+    /// Runs one round of probes, and ignores failures. A probe transaction that misses its time
+    /// limit continues in the background, so each transaction locks only private keys. With shared
+    /// keys, such transactions would block each other and later probes until their locks expired.
     pub(super) fn probe_during_recovery(&mut self, serving: &[u64]) {
         let _ = self.probe_with(serving, Locks::Private);
     }
@@ -53,7 +53,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Writes and reads a key in each region that the clients have used, and in most others.
+    /// Writes and reads a key in each region that the clients have used, and in most other regions.
     fn probe_raw_keys(&mut self, end: Duration) -> Result<(), String> {
         let spread = spread_keys(self, usize::MAX);
         let keys = (spread.iter().chain(&self.history_keys)).map(|key| suffixed(key, "probe"));
@@ -62,8 +62,8 @@ impl Cluster {
             let value = Bytes::from(self.now().as_micros().to_string());
             let put = ClientOperation::Put(key.clone(), value);
             for operation in [put, ClientOperation::Get(key)] {
-                // Send directly to the leader, because only the servers are under test here.
-                // Transactional probes also cover the leader lookup at the scheduler.
+                // Send directly to the leader, because raw probes test only the servers. Looking up
+                // the leader at the scheduler is tested by the transactional probes.
                 let store = self.leader_of(region).unwrap_or(1);
                 let (shown, left) = (format!("{operation:?}"), end.saturating_sub(self.now()));
                 if self.execute_at(store, operation, left).is_none() {

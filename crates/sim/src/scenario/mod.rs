@@ -1,8 +1,8 @@
 //! Scenarios: whole runs described in a few lines, like the generic tests of the TinyKV course.
 //!
 //! A scenario has several rounds. In each round, clients use private and shared keys while the
-//! chosen faults are injected. Then all faults are healed and, if `crashes` is set, all stores lose
-//! power at once and restart. The final checks run after the last round.
+//! chosen faults are injected. At the end of the round, all faults are healed. If `crashes` is set,
+//! all stores then lose power at once and restart. The final checks run after the last round.
 
 pub(crate) mod random;
 
@@ -21,9 +21,9 @@ use crate::faults::kind::FaultKind;
 use crate::world::disk::Crash;
 use crate::world::network::NetworkConditions;
 
-/// Number of key prefixes under which all clients share keys.
+/// Number of key prefixes that also have keys shared by all clients.
 const SHARED_KEYS: usize = 4;
-/// Number of keys under each prefix that only one client uses.
+/// Number of private keys that each client has under each prefix.
 const OWN_KEYS: usize = 3;
 
 /// The parameters of a run.
@@ -171,7 +171,8 @@ impl Scenario {
             }
         }
         let mut workload = Workload::new(groups, self.mix);
-        // Offset the value counter, so that values are unique across rounds too.
+        // Start each round's value counter at a different number, so that no value repeats in a
+        // later round.
         workload.values = u64::from(round) * 1_000_000;
         workload.replica_reads = self.replica_reads;
         workload.cancelled = self.cancelled;

@@ -73,8 +73,8 @@ impl Scenario {
         scenario.store.log_gc_tick_interval = Duration::from_millis(rng.random_range(20..150));
         scenario.clerks = rng.random();
         if scenario.clerks {
-            // Disable the features that clerks do not use here. An operation in a session must be a
-            // single command.
+            // Disable the features that the simulated clerks do not use. A session requires each
+            // operation to be a single command.
             scenario.mix.batch_put = 0;
             scenario.mix.delete_range = 0;
             scenario.mix.expiring = 0;

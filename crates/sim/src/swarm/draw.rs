@@ -34,8 +34,8 @@ impl Plan {
     /// Draws the plan for a seed.
     #[must_use]
     pub fn draw(seed: u64) -> Self {
-        // Scramble the seed, so that the plan and the run itself, which uses the seed unchanged,
-        // get different random streams.
+        // The run itself uses the seed unchanged. Scramble the seed here, so that the plan is drawn
+        // from a different random stream.
         let mut rng = ChaCha8Rng::seed_from_u64(seed ^ 0x5354_5241_5441_4b56);
         let stores = *[3, 3, 3, 3, 3, 3, 4, 4, 5, 5, 6, 7]
             .choose(&mut rng)
@@ -62,8 +62,8 @@ impl Plan {
             strikes.extend(draw_store_changes(seed));
         }
         let (initial_level, node_faults) = draw_node_faults(seed, stores);
-        // Earlier releases never change memberships, so a plan with membership changes starts from
-        // the latest release.
+        // Releases before the latest one never change memberships. If the plan has both an upgrade
+        // and membership changes, the upgrade therefore starts from the latest release.
         let initial_level =
             initial_level.map(|level| if moves_peers { LATEST_LEVEL } else { level });
         strikes.extend(node_faults);
@@ -107,12 +107,12 @@ impl Plan {
             snapshot_gc_interval: ms(2_000),
             session_ttl: ms(settings.session_ttl_ms),
             max_sessions_per_region: settings.max_sessions_per_region,
-            // After this time, a peer that was removed while its store was down asks whether it
-            // still belongs to the region.
+            // A peer may have been removed while its store was down. After this time, such a peer
+            // asks whether it still belongs to the region.
             peer_stale_time: ms(2_000),
             sleep: self.seed % 8 != 7,
-            // The periodic sweep that wakes sleeping leaders would hide a lost wake-up, so in most
-            // runs its interval is longer than the run.
+            // The periodic sweep wakes all sleeping leaders, which would hide a lost wake-up. Most
+            // runs therefore use a sweep interval that is longer than the run.
             sweep_interval: ms(if self.seed % 4 == 1 { 3_000 } else { 600_000 }),
             ..defaults
         };
@@ -232,9 +232,9 @@ fn draw_splits(seed: u64) -> Vec<Strike> {
     strikes
 }
 
-/// Draws merges for most seeds with splits. A merge follows a split within seconds. An extra fault
-/// is often timed to hit the merge, because merges are so short that the plan's other faults rarely
-/// overlap with them.
+/// Draws merges for most seeds that have splits. Each merge starts within seconds of a split.
+/// Merges are so short that the plan's other faults rarely overlap with them, so this function
+/// often adds a fault that is timed to hit the merge.
 pub(super) fn draw_merges(seed: u64, strikes: &[Strike], length_ms: u64) -> Vec<Strike> {
     use FaultKind::{IsolateLeader, Kill, Merge, Partition, Pause, PowerCut, Split, Transfer};
     let mut rng = ChaCha8Rng::seed_from_u64(seed ^ 0x004d_4552_4745);
@@ -305,8 +305,8 @@ fn draw_store_changes(seed: u64) -> Vec<Strike> {
         .collect()
 }
 
-/// Draws the faults to which a node's control plane reacts, and for some seeds a rolling upgrade.
-/// Returns the level that the upgrade starts from, and the faults.
+/// Draws the faults that a node's control plane reacts to. For some seeds, these include a rolling
+/// upgrade. Returns the cluster level before the upgrade, if there is one, and the faults.
 fn draw_node_faults(seed: u64, stores: u64) -> (Option<u64>, Vec<Strike>) {
     use FaultKind::{FullDisk, GracefulStop, Upgrade, WritePressure, WrongDirectory};
     let mut rng = ChaCha8Rng::seed_from_u64(seed ^ 0x4e4f_4445);
@@ -335,7 +335,7 @@ fn draw_node_faults(seed: u64, stores: u64) -> (Option<u64>, Vec<Strike>) {
 }
 
 fn draw_strikes(rng: &mut ChaCha8Rng) -> Vec<Strike> {
-    // Each kind is listed as often as its weight.
+    // Each kind appears in this list as many times as its weight.
     let mut weighted: Vec<FaultKind> = Vec::new();
     for kind in FaultKind::ALL.into_iter().chain(FaultKind::EXTENDED) {
         if rng.random_bool(0.5) {

@@ -21,9 +21,10 @@ impl Plan {
             true => Plan::draw_txn(seed),
             false => Plan::draw(seed),
         };
-        // Remove three kinds of fault. A wiped store would be a second lasting fault. Random
-        // membership changes would be undone by the scheduler. A requested merge would be retried
-        // during the lasting fault, and each attempt briefly stops its region from serving.
+        // Remove wipes, random membership changes and requested merges. A wiped store would be a
+        // second lasting fault. The scheduler would undo random membership changes. A requested
+        // merge would be retried during the lasting fault, and each attempt briefly stops its
+        // region from serving.
         plan.strikes.retain(|strike| {
             strike.at_ms < LENGTH_MS
                 && !matches!(

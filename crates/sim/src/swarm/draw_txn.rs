@@ -1,8 +1,9 @@
 //! Draws a transactional plan for a seed. The plan is based on the cluster and faults of the same
 //! seed's raw (non-transactional) plan, but is shorter and has more splits and leader transfers.
 //!
-//! Clients contend for a few keys, and locks and versions expire within about a second, so that
-//! even a short run encounters conflicts, abandoned locks and several rounds of garbage collection.
+//! Clients contend for a few keys, and locks and versions expire within about a second. Even a
+//! short run therefore encounters conflicts, abandoned locks and several rounds of garbage
+//! collection.
 
 use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
@@ -51,8 +52,8 @@ impl Plan {
             plan.strikes.retain(|_| rng.random_ratio(1, 3));
         }
         match race {
-            // Race: a store regains leadership while a command from its earlier term is still being
-            // computed.
+            // Race: a store regains leadership while it is still processing a command from its
+            // earlier term.
             0 => txn.stalled_permille = 25,
             // Race: callers time out while their Raft entries are in flight.
             1 => (txn.slow_syncs, plan.clients.short_deadlines_percent) = (true, 40),
@@ -68,7 +69,8 @@ impl Plan {
         }
         for (kind, count) in [(FaultKind::Split, splits), (FaultKind::Transfer, transfers)] {
             plan.strikes.extend((0..count).map(|number| Strike {
-                // API v2 starts with one region, so the first split comes early.
+                // Schedule the first split early, because the API v2 key space starts as a single
+                // region.
                 at_ms: rng.random_range(START_MS..if number == 0 { 1_500 } else { LENGTH_MS }),
                 kind,
                 salt: rng.random(),
@@ -131,7 +133,7 @@ fn draw_settings(rng: &mut ChaCha8Rng) -> TxnSettings {
 }
 
 /// Draws which behaviors of the published TiKV clients the simulated clients imitate. Half of the
-/// seeds use none, because these behaviors remove locks early, which hides some races.
+/// seeds enable none of them, because they remove locks early and thereby hide some races.
 fn draw_behaviors(rng: &mut ChaCha8Rng) -> TikvBehaviors {
     if rng.random() {
         return TikvBehaviors::default();
@@ -140,8 +142,8 @@ fn draw_behaviors(rng: &mut ChaCha8Rng) -> TikvBehaviors {
         rolls_back_unknown: rng.random(),
         resolves_regions: rng.random(),
         abandons_waits: rng.random(),
-        // This behavior is enabled more often, because it applies only to pessimistic transactions
-        // of one workload.
+        // This behavior is enabled more often than the others, because it rarely takes effect: it
+        // applies only to the pessimistic transactions of one workload.
         writes_unlocked: rng.random_ratio(3, 4),
         collects_garbage: rng.random(),
     }

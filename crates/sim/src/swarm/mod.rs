@@ -1,10 +1,10 @@
 //! Swarm testing: random clusters, workloads and faults, all drawn from one seed per run.
 //!
-//! * [`Plan::draw`] generates a plan from a seed: the size of the cluster, the settings of its
-//!   stores, the workload of its clients, and a list of faults, each with its own time, kind and
-//!   seed. A plan is plain data, so it can be saved, shrunk and replayed. [`Plan::draw_txn`]
-//!   generates a plan whose clients run transactions, and [`Plan::draw_liveness`] one that ends
-//!   with a lasting fault.
+//! * [`Plan::draw`] generates a plan from a seed. A plan holds the size of the cluster, the
+//!   settings of its stores, the workload of its clients, and a list of faults. Each fault has its
+//!   own time, kind and seed. A plan is plain data, so it can be saved, shrunk and replayed.
+//! * [`Plan::draw_txn`] generates a plan whose clients run transactions.
+//! * [`Plan::draw_liveness`] generates a plan that ends with a lasting fault.
 //! * [`Plan::run`] runs a plan, heals all faults, and runs all checks
 //!   ([`Cluster::finish`](crate::Cluster::finish)).
 //! * Each run counts the rare situations that it has reached ([`Counters`](crate::Counters)).
@@ -43,8 +43,8 @@ pub const PLAN_VERSION: u32 = 1;
 const HOUR_MS: u64 = 3_600_000;
 /// Maximum number of clients, including clerks.
 const CLIENTS_MAX: u64 = 64;
-/// Maximum number of faults: one per millisecond for ten seconds, or thirty per second for five
-/// minutes.
+/// Maximum number of faults in a plan. This allows one fault per millisecond for ten seconds, or
+/// thirty faults per second for five minutes.
 const STRIKES_MAX: u64 = 10_000;
 /// A byte or entry limit so high that no log reaches it.
 const LARGE: u64 = 1 << 40;
@@ -75,13 +75,15 @@ pub struct Plan {
     pub mix: Mix,
     /// The faults, sorted by time.
     pub strikes: Vec<Strike>,
-    /// If set, the cluster starts with the release of this cluster level, and is upgraded.
+    /// If set, the stores start on the release that has this cluster level, and are upgraded during
+    /// the run.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub initial_level: Option<u64>,
     /// If set, the clients run transactions instead of the operations of `mix`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub txn: Option<TxnSettings>,
-    /// If set, the cluster must survive this fault after it has recovered from the others.
+    /// If set, this fault is injected after the cluster has recovered from `strikes`. It is never
+    /// repaired, and the cluster must survive it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lasting: Option<LastingFault>,
 }
@@ -136,8 +138,8 @@ pub struct Clients {
     pub cancelled_percent: u32,
     /// Percentage of requests that have a deadline of a few milliseconds.
     pub short_deadlines_percent: u32,
-    /// Maximum total number of operations of all clients, or `None` if only the length limits the
-    /// run.
+    /// Maximum total number of operations of all clients. With `None`, the clients continue for the
+    /// whole length of the run.
     pub operations_max: Option<u64>,
 }
 
@@ -258,9 +260,9 @@ impl Plan {
         self.store_options().check()
     }
 
-    /// Returns all numeric fields with their bounds, except seeds, weights and fault times. The
-    /// bounds keep clusters small enough for one thread, and keep times and their sums from
-    /// overflowing.
+    /// Returns the numeric fields with their bounds. Seeds, weights and fault times are not
+    /// included. The bounds keep clusters small enough for one thread, and prevent overflow when
+    /// times are added.
     fn numbers(&self) -> Vec<(&'static str, u64, RangeInclusive<u64>)> {
         let (settings, clients) = (&self.settings, &self.clients);
         let count = |number: usize| number as u64;
@@ -428,7 +430,7 @@ mod tests {
             refused("/settings/raft_shards", 100_000_000.into()),
             "invalid plan: raft_shards is 100000000, but must be 1 to 16"
         );
-        // These two client counts would wrap around to a valid total of 1.
+        // The sum of these two client counts would overflow to 1, which is a valid total.
         let mut plan = Plan::draw(1);
         (plan.clients.plain, plan.clients.clerks) = (u64::MAX, 2);
         assert!(plan.check().is_err());

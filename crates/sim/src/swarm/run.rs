@@ -31,7 +31,8 @@ const SLOW_READ: (Duration, Duration) = (Duration::ZERO, Duration::from_millis(3
 pub struct Failure {
     /// The plan of the failed run.
     pub plan: Plan,
-    /// The violations, at least one. Those found during the run precede those of the final checks.
+    /// The violations, of which there is at least one. Violations found during the run are listed
+    /// before those found by the final checks.
     pub violations: Vec<Violation>,
     /// The last events of the run.
     pub trace: Trace,

@@ -40,7 +40,8 @@ fn shrink_by(
     search.drop_kinds();
     search.drop_parts();
     search.shorten();
-    // Try again, because some faults may have been needed only in the longer run.
+    // Try to remove faults again. A fault that the longer run needed in order to fail may be
+    // unnecessary in the shorter run.
     search.drop_parts();
     Shrunk {
         failure: search.best,

@@ -3,8 +3,8 @@
 //! The first line holds the format and version, and the second line holds the plan as JSON. Then
 //! there is one line per event, and a closing line with the event count and hash. A run depends
 //! only on its plan, so a binary can replay a file and compare the events. The first line that
-//! differs shows where the binary or the machine behaves differently. A file is refused if its
-//! closing line is missing or states the wrong number of events.
+//! differs shows where the replay diverges from the recorded run, for example on another machine. A
+//! file is refused if its closing line is missing or states the wrong number of events.
 
 use std::fmt::Write as _;
 

@@ -1,8 +1,9 @@
 //! A deterministic executor that runs async production code on the cluster's event queue.
 //!
 //! A future cannot borrow the cluster. Instead, it submits jobs through its process's [`Port`], and
-//! the jobs run on the cluster as soon as the poll has returned. A store's task is polled after a
-//! random delay when it is woken, as on a thread pool, and never while its process is paused.
+//! the jobs run on the cluster as soon as the poll has returned. When a store's task is woken, it
+//! is polled after a random delay, as on a thread pool. It is never polled while its process is
+//! paused.
 //!
 //! Invariant: when a process ends, its tasks are dropped and its remaining jobs never run.
 
@@ -22,7 +23,8 @@ use crate::cluster::{Cluster, Event, ProcessEvent};
 
 /// Delay between waking a store's task and polling it.
 const POLL_DELAY: (Duration, Duration) = (Duration::ZERO, Duration::from_micros(100));
-/// Fraction of polls whose thread is scheduled late, and the resulting delay.
+/// Fraction of polls that are delayed further, as if the OS had scheduled their thread late, and
+/// the bounds of that delay.
 const LATE_POLLS: f64 = 0.01;
 const LATE_POLL_DELAY: (Duration, Duration) = (Duration::ZERO, Duration::from_millis(40));
 
@@ -73,8 +75,8 @@ struct Shared {
 pub(crate) struct Clocks {
     monotonic: Duration,
     pub machine_wall_ms: u64,
-    /// The wall clock that the store uses. If the machine's clock is wrong, this may be the clock
-    /// of the majority of stores instead.
+    /// The wall-clock time that the store uses. If its machine's clock is wrong, the store may use
+    /// the time of the majority of stores instead.
     pub wall_ms: u64,
 }
 
@@ -267,8 +269,8 @@ impl Cluster {
         }
     }
 
-    /// Sets the clocks that all ports return to those of `process`, so that the process's code can
-    /// be called outside a task.
+    /// Makes all ports return the clocks of `process`. This allows that process's code to be called
+    /// from outside a task.
     pub(crate) fn enter(&self, process: Process) {
         self.executor.shared.lock().clocks = self.clocks_of(process);
     }

@@ -22,7 +22,8 @@ const CLIENT_LATENCY: (Duration, Duration) =
     (Duration::from_micros(50), Duration::from_micros(600));
 /// Latency of a straggler: a client request or response that is unusually slow.
 const STRAGGLE: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(600));
-/// Fraction of losses that reset the connection, and the delay until the caller notices.
+/// Fraction of lost messages that also reset the connection, and the delay until the caller notices
+/// the reset.
 const RESETS: f64 = 0.8;
 const RESET_DELAY: (Duration, Duration) = (Duration::ZERO, Duration::from_millis(20));
 /// Fraction of calls whose handler is dropped when the caller stops waiting.
@@ -62,7 +63,7 @@ impl<N, T, F: FnOnce(Arc<N>, Duration) -> BoxFuture<'static, T> + Send + 'static
 {
 }
 
-/// The reply channel of a call. The caller sees [`Lost::Unknown`] if it is dropped.
+/// The reply channel of a call. If this sender is dropped, the caller gets [`Lost::Unknown`].
 type Reply<T> = oneshot::Sender<Result<T, Lost>>;
 
 /// Sends one request and waits for the response. The request is sent on the first poll.
@@ -123,8 +124,8 @@ impl Cluster {
         let is_cancellable = self.rng.random_bool(CANCELLABLE);
         let process = port.process;
         let serve = async move {
-            // Give the handler a shorter timeout than the caller, so that its error can still reach
-            // the caller.
+            // Give the handler a shorter timeout than the caller has, so that the handler's timeout
+            // error arrives while the caller is still waiting.
             let running = handler(node, port.now() + timeout * 9 / 10);
             let response = match is_cancellable {
                 false => Some(running.await),
@@ -155,8 +156,8 @@ impl Cluster {
         self.after(delay, move |_| drop(reply));
     }
 
-    /// Draws the latency of a message, or returns `None` if the message is lost. An endpoint of
-    /// `None` is a client.
+    /// Draws the latency of a message, or returns `None` if the message is lost. If `from` or `to`
+    /// is `None`, that end is a client.
     pub(crate) fn draw_latency(&mut self, from: Option<u64>, to: Option<u64>) -> Option<Duration> {
         let Some((from, to)) = from.zip(to) else {
             let (lost_permille, stragglers_permille) = self.txn_network_faults();
@@ -175,8 +176,8 @@ impl Cluster {
         (!is_lost).then(|| self.network.frame_delay(from, to, &mut self.rng))
     }
 
-    /// Picks a random store that believes it leads region 1. A deposed leader that has not noticed
-    /// yet is as likely to be picked as the real leader.
+    /// Picks a random store that believes it leads region 1. A deposed leader that still considers
+    /// itself the leader is as likely to be picked as the real leader.
     fn draw_system_leader(&mut self) -> u64 {
         let mut ids = self.store_ids();
         ids.retain(|id| {

@@ -45,8 +45,8 @@ pub(super) struct SimBackend {
     /// Whether requests are unary or streamed. Half of the processes use a stream.
     form: Call,
     routes: Mutex<Vec<Arc<Route>>>,
-    /// The number of calls until the client is stopped, and a sender that is dropped to signal the
-    /// last call.
+    /// The countdown until the client is stopped: the number of remaining calls, and a sender that
+    /// is dropped when that number reaches zero.
     countdown: Mutex<Option<(u32, oneshot::Sender<()>)>>,
 }
 
@@ -73,8 +73,8 @@ impl SimBackend {
         }
     }
 
-    /// Starts a countdown of `calls` calls. The returned receiver completes during or after the
-    /// last call, before the caller continues.
+    /// Starts a countdown that expires after `calls` calls. The returned receiver completes during
+    /// or after the last of these calls, but always before the code that made the call continues.
     pub(super) fn start_countdown(&self, calls: u32) -> oneshot::Receiver<()> {
         let (countdown, expired) = oneshot::channel();
         *self.countdown.lock() = Some((calls, countdown));
@@ -208,8 +208,8 @@ impl SimBackend {
 }
 
 /// Returns whether the network may deliver a request a second time, given the result of its first
-/// delivery. A refused request is never duplicated, because the client may rely on it having no
-/// effect.
+/// delivery. A refused request is never duplicated, because the client may assume that a refused
+/// request has had no effect.
 fn may_be_repeated(result: &Result<Response, Failure>) -> bool {
     match result {
         Ok(Response::Prewrite(response)) => response.errors.is_empty(),

@@ -11,8 +11,8 @@ counters! {
     commits "transactions committed",
     /// Successful commits of pessimistic transactions.
     pessimistic_commits "pessimistic transactions committed",
-    /// Successful commits of transactions that outlived the GC life time, which requires
-    /// heartbeats.
+    /// Successful commits of transactions that lasted longer than the GC life time. Only a
+    /// transaction that sends heartbeats can last that long.
     long_commits "commits after more than the GC life time",
     /// Commits that reported an unknown outcome, or whose coordinator was stopped.
     unknown_outcomes "unknown outcomes",
@@ -40,9 +40,9 @@ counters! {
     expired_locks "expired locks rolled back",
     /// Status checks that rolled back a primary key which was not locked.
     missing_primaries "missing primaries rolled back",
-    /// Checks of an async commit's secondary keys that found all locks.
+    /// Checks of an async commit's secondary keys in which every key was still locked.
     async_recovered "async commits found complete",
-    /// Checks of an async commit's secondary keys that found a key rolled back or missing.
+    /// Checks of an async commit's secondary keys in which some key was rolled back or had no lock.
     async_rolled_back "async commits found incomplete",
     /// Coordinators that were stopped at a pessimistic lock request.
     stopped_at_lock "coordinators stopped at a lock",
@@ -68,7 +68,8 @@ counters! {
     too_old "calls refused as too old",
     /// Reads at future timestamps that were refused.
     future_reads "future reads refused",
-    /// Snapshots that a service safe point kept readable although a later safe point was requested.
+    /// Snapshots that stayed readable because a service safe point protected them, although a later
+    /// safe point had been requested.
     held_snapshots "snapshots held by a service",
     /// Two-phase commits that their clients rolled back after an unknown outcome.
     two_phase_unknown_rollbacks "two-phase commits rolled back after an unknown outcome",
@@ -79,7 +80,7 @@ counters! {
     committed_unknown_rollbacks "rollbacks of committed transactions",
     /// Keys that were rolled back with KvCleanup.
     cleanups "KvCleanup requests",
-    /// Pessimistic locks that name a former primary key.
+    /// Pessimistic locks whose primary key is no longer their transaction's primary key.
     leftover_locks "leftover pessimistic locks",
     /// KvResolveLock requests for a whole region (without keys), sent after a pessimistic lock was
     /// released.
@@ -87,15 +88,16 @@ counters! {
     /// KvResolveLock requests that list a region's keys, sent after a pessimistic lock was
     /// released.
     keyed_region_rollbacks "regions rolled back key by key",
-    /// Rollbacks that arrived while a request of their transaction was waiting for the lock.
+    /// Rollbacks that arrived while a lock request of the same transaction was still waiting.
     cancelled_waits "lock waits rolled back",
-    /// Commits of pessimistic transactions with a key that they had not locked.
+    /// Commits of pessimistic transactions that wrote a key without locking it.
     unlocked_commits "commits with unlocked keys",
-    /// Prewrites of unlocked keys that were retried because of another transaction's live lock.
+    /// Prewrites of keys without a pessimistic lock that were retried because they encountered
+    /// another transaction's live lock.
     unlocked_retries "prewrites of unlocked keys retried",
-    /// Garbage collections by a client that stops at the safe point that region 1 returns.
+    /// Garbage collections by a client that respects the safe point returned by region 1.
     bounded_client_gcs "client GCs up to the returned point",
-    /// Garbage collections by a client that ignores the returned safe point.
+    /// Garbage collections by a client that ignores the safe point returned by region 1.
     unbounded_client_gcs "client GCs that ignore the returned point",
     /// Unexpired locks above the safe point that a client's garbage collection tried to resolve.
     live_locks_met_by_gc "live locks met by client GCs",

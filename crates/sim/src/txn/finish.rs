@@ -1,8 +1,8 @@
 //! The final checks of a transactional run, after the faults have been healed.
 //!
 //! 1. The clients finish, and a transaction that reads and locks all keys commits.
-//! 2. The GC safe point passes that transaction, after which only the latest value of each key may
-//!    remain.
+//! 2. The GC safe point advances past that transaction. After that, the stores must keep only the
+//!    latest value of each key.
 //! 3. All keys are read once more, and the histories are checked.
 
 use std::sync::Arc;
@@ -21,7 +21,8 @@ use crate::txn_history::{Outcome, check_bank, check_cycles, check_timestamps};
 
 /// Time limit for the clients to finish, and for the final transaction to commit.
 const PROGRESS_MAX: Duration = Duration::from_secs(40);
-/// Time limit for GC to catch up. One heartbeat holds GC back for at most two minutes.
+/// Time limit for GC to catch up. A transaction's heartbeat can hold back the safe point for at
+/// most two minutes.
 const COLLECTION_MAX: Duration = Duration::from_secs(140);
 /// Pause between two attempts, and between two searches for garbage.
 const PAUSE: Duration = Duration::from_millis(100);
@@ -86,14 +87,15 @@ impl Cluster {
         anomalies.map(Violation::Isolation).collect()
     }
 
-    /// Lets the clients finish their transactions, and start no more.
+    /// Lets the clients finish their current transactions, but keeps them from starting new ones.
     pub(crate) fn stop_transactions(&mut self) {
         if self.txn.is_some() {
             self.journal().is_stopping = true;
         }
     }
 
-    /// Retries [`visit_all`] in each key space with a new client, until it succeeds or until `end`.
+    /// Runs [`visit_all`] in each key space with a new client. Retries until it succeeds, or until
+    /// the time `end`.
     pub(crate) fn probe_transactions(&mut self, end: Duration, locks: Locks) -> Result<(), String> {
         for node in self.txn().nodes.values() {
             node.host.is_timed.store(true, Ordering::Relaxed);
@@ -175,9 +177,11 @@ impl Cluster {
         }
     }
 
-    /// Advances all wall clocks to the latest time that any of them has shown. If one clock has run
-    /// ahead, the physical part of timestamps stalls until the other clocks catch up. Without this
-    /// step, no lock would expire and no safe point would advance in that time.
+    /// Advances all wall clocks to the latest time that any of them has shown.
+    ///
+    /// After one clock has run ahead, the physical part of timestamps stays constant until the
+    /// other clocks catch up. No lock expires and no safe point advances in that time, so this step
+    /// skips it.
     fn advance_wall_clocks(&mut self) {
         let (now, furthest) = (self.now(), self.furthest_wall_ms);
         for store in self.stores.values_mut() {

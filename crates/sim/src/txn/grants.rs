@@ -1,6 +1,6 @@
-//! Gives each client command the narrowest grants that still allow it. Nearly every lock that the
-//! command encounters then names a key that the client may not write, so the store must resolve the
-//! lock itself.
+//! Runs each client command with the narrowest grants that still allow it. When such a command
+//! encounters another transaction's lock, that lock nearly always names a key that the client may
+//! not write. The store must then resolve the lock itself.
 
 use bytes::Bytes;
 use strata_access::Grants;
@@ -9,7 +9,7 @@ use strata_raftstore::KeyRanges;
 use strata_txn::Request;
 
 /// Returns grants to read all keys, and to write only the keys that the command names. Returns
-/// `None` for a command that cannot encounter another transaction's locks, or that is part of a
+/// `None` if the command cannot encounter another transaction's locks, or if it is part of a
 /// client's GC.
 pub(super) fn narrowest(request: &Request) -> Option<Grants> {
     let named = |mutations: &[Mutation], primary: &Bytes| {

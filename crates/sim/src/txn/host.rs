@@ -46,13 +46,13 @@ pub(super) struct SimHost {
     store: u64,
     control: Arc<Control>,
     bypasses_locator: AtomicBool,
-    /// Set once liveness probes begin. From then on, all calls use the production locator, because
-    /// a call that bypasses it is not guaranteed to finish within the probes' time limits.
+    /// Whether the liveness probes have begun. From then on, all calls to region 1 use the
+    /// production locator. A call that bypassed the locator might exceed the probes' time limits.
     pub is_timed: AtomicBool,
 }
 
-/// Returns the handler for a transactional command. Its error is the refusal that the server would
-/// send as a region error.
+/// Returns the handler for a transactional command. The handler fails with a `Refusal` where the
+/// real server would respond with a region error.
 pub(super) fn serve(
     form: Call,
     is_client: bool,
@@ -73,8 +73,9 @@ pub(super) fn serve(
             {
                 Ok(response) => {
                     node.check_waits(watched, &response);
-                    // Check this rollback here: it writes no record, so the checks of stored
-                    // records would miss it.
+                    // A status check that releases an expired pessimistic lock writes no rollback
+                    // record. The checks of stored records would miss this rollback, so check it
+                    // here.
                     if let (Some((start_ts, key)), Response::CheckTxnStatus(status)) =
                         (checked, &response)
                         && status.action() == Action::TtlExpirePessimisticRollback
@@ -172,8 +173,8 @@ impl Host for SimHost {
         request: coordinate_request::Body,
         deadline: Duration,
     ) -> BoxFuture<'_, Result<CoordinateResponse, String>> {
-        // Bypass the production locator on every second call, so that some calls reach a deposed
-        // leader, which the locator would avoid.
+        // The production locator avoids deposed leaders. Bypass it on every second call, so that
+        // some calls do reach a deposed leader.
         let is_timed = self.is_timed.load(Ordering::Relaxed);
         match self.bypasses_locator.fetch_not(Ordering::Relaxed) && !is_timed {
             true => Box::pin(system::coordinate(
@@ -280,8 +281,8 @@ impl Cluster {
         self.spawn(process, Box::pin(collect));
     }
 
-    /// Drops a store's service with all its tasks, and with the snapshots and latches that they
-    /// hold.
+    /// Drops a store's transaction service and all its tasks. This releases the snapshots and
+    /// latches that the tasks hold.
     pub(crate) fn end_node(&mut self, id: u64) {
         let Some(txn) = &mut self.txn else { return };
         if let Some(node) = txn.nodes.remove(&id) {

@@ -1,8 +1,9 @@
 //! Checks that garbage collection, by a client or a store, never aborts a live transaction.
 //!
-//! A transaction is live if it started after the transaction safe point, and its primary lock has
-//! not expired at the newest timestamp. A live transaction may be rolled back only by its
-//! coordinator, or by a client that has encountered one of its locks and resolves it.
+//! A transaction is live if it started after the transaction safe point and its primary lock has
+//! not expired. Expiry is judged by the newest allocated timestamp. Only two parties may roll back
+//! a live transaction: its coordinator, and a client that resolves one of its locks after
+//! encountering it.
 //!
 //! Once a transaction has stopped being live, it never counts as live again. This avoids false
 //! reports when a lagging replica applies its records late.
@@ -22,8 +23,8 @@ use crate::cluster::Cluster;
 pub(super) struct LiveTransactions {
     /// The highest timestamp that region 1 has allocated.
     pub newest_ts: u64,
-    /// The key and TTL of each transaction's primary lock. If the primary changes, the lock with
-    /// the highest TTL is the current one.
+    /// The key and TTL of each transaction's primary lock. If a transaction changes its primary
+    /// key, the primary lock with the highest TTL counts as the current one.
     primaries: BTreeMap<u64, (Bytes, u64)>,
     /// Transactions that have committed, have expired, or were abandoned by a client.
     ended: BTreeSet<u64>,
@@ -58,8 +59,8 @@ impl LiveTransactions {
             return;
         }
         let earlier = self.primaries.insert(start_ts, (key, lock.ttl_ms));
-        // Exempt the transaction if its lock had expired before this heartbeat extended it, because
-        // another client may already have decided to roll it back.
+        // A heartbeat has extended the primary lock's TTL. If the lock had already expired, another
+        // client may have decided to roll the transaction back, so exempt it.
         if earlier.is_some_and(|(key, ttl_ms)| {
             key == lock.primary && has_expired(start_ts, ttl_ms, self.newest_ts)
         }) {
@@ -75,8 +76,8 @@ impl Cluster {
         let mut journal = self.journal();
         let (safe_point, live) = (journal.txn_safe_point, &mut journal.live);
         let Some((primary, ttl_ms)) = live.primaries.get(&start_ts).cloned() else {
-            // The primary key is not locked yet, so the transaction is not live. After this
-            // rollback it must fail, so exempt it from later checks.
+            // The primary key is not locked yet, so the transaction is not live. This rollback
+            // means that the transaction can never commit, so exempt it from later checks.
             return live.exempt(start_ts);
         };
         let now = live.newest_ts;

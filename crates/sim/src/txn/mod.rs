@@ -82,7 +82,7 @@ pub struct TxnSettings {
     pub region_split_bytes: u64,
     /// Whether every log sync takes up to 120 ms, so that entries stay in flight for a long time.
     pub slow_syncs: bool,
-    /// Whether clients also set service safe points and request safe points.
+    /// Whether clients also set service safe points, and request that the safe point advances.
     pub has_services: bool,
     /// Percentage of transactions that are pessimistic.
     pub pessimistic_percent: u32,
@@ -94,12 +94,12 @@ pub struct TxnSettings {
     pub long_permille: u32,
     /// Client requests and responses that are lost even without a fault, per thousand.
     pub lost_permille: u32,
-    /// Client requests and responses that are delayed by up to hundreds of milliseconds, per
-    /// thousand.
+    /// Client requests and responses that are delayed, per thousand. A delay can last hundreds of
+    /// milliseconds.
     pub stragglers_permille: u32,
     /// Requests that arrive a second time, per thousand.
     pub duplicated_permille: u32,
-    /// Proposals that a store's thread delays by stalling, per thousand.
+    /// Proposals that are delayed because the store's thread stalls, per thousand.
     pub stalled_permille: u32,
     /// The behaviors of the published TiKV clients that the simulated clients imitate.
     #[serde(default)]
@@ -127,7 +127,8 @@ struct Journal {
     spaces: Vec<Space>,
     counters: TxnCounters,
     live: LiveTransactions,
-    /// The transactions that their clients have tried to roll back after an unknown outcome.
+    /// The transactions whose commit had an unknown outcome, and whose client then tried to roll
+    /// them back.
     rolled_back: BTreeSet<u64>,
     /// The highest transaction safe point that region 1 has returned.
     txn_safe_point: u64,
@@ -211,7 +212,7 @@ impl Cluster {
         }
     }
 
-    /// Records a timestamp before any client can use it.
+    /// Records a newly allocated timestamp, before any client can use it.
     pub(crate) fn on_timestamp(&mut self, ts: Timestamp) {
         if let Some(txn) = &self.txn {
             let newest = &mut txn.journal.lock().live.newest_ts;

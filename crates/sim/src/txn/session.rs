@@ -180,8 +180,8 @@ impl Session<'_> {
         Ok(())
     }
 
-    /// Scans the keys whose indexes in the sorted key list are in `range`. If the range includes
-    /// the first or last key, the scan is unbounded on that side.
+    /// Scans a range of keys. `range` holds indexes into the sorted list of all keys. If it
+    /// includes the first or last key, the scan is unbounded on that side.
     pub(super) async fn scan(
         &self,
         range: Range<usize>,
@@ -240,8 +240,8 @@ impl Session<'_> {
         Ok(())
     }
 
-    /// Returns whether a pessimistic write of `key` may skip its lock: the transaction already has
-    /// a primary key, and has not locked `key` yet.
+    /// Returns whether a pessimistic transaction may write `key` without locking it. This requires
+    /// that the transaction already has a primary key, and has not locked `key` yet.
     pub(super) fn may_skip_lock(&mut self, key: &Bytes) -> bool {
         self.lock_ts(key).is_none() && self.record(|record| !record.writes.is_empty())
     }

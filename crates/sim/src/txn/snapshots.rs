@@ -16,7 +16,8 @@ use super::workload::Client;
 use crate::txn_history::Outcome;
 use crate::world::network::between;
 
-/// How far ahead a future timestamp is. Wall clocks never jump this far.
+/// How far in the future the timestamp of a future read lies. No simulated wall clock jumps this
+/// far.
 const FUTURE_MS: i64 = 500 * 365 * 24 * 3_600_000;
 /// TTL of a service safe point.
 const SERVICE_TTL_MS: u64 = 1_200;
@@ -36,8 +37,8 @@ impl Client {
         Some(())
     }
 
-    /// Reads all keys at a past timestamp: at or above the GC safe point, or at or just before a
-    /// recent commit.
+    /// Reads all keys at a random past timestamp. The timestamp either lies between the GC safe
+    /// point and the present, or is chosen near a recent commit: its commit timestamp, or one less.
     pub(super) async fn read_past(&mut self, recorder: &Recorder) -> Option<()> {
         let now = recorder.client.timestamp().await.ok()?.version();
         let start_ts = {

@@ -77,8 +77,8 @@ impl Replica<'_> {
         })
     }
 
-    /// Describes a record that GC should have deleted, if any. Only the latest put of each key and
-    /// its value may remain.
+    /// Describes a record that GC should have deleted, or returns `None` if there is none. For each
+    /// key, only the write record of the latest put and the value of that put may remain.
     fn garbage(&self) -> Option<String> {
         for (_, [_, writes, values]) in FAMILIES {
             let (mut previous, mut needed) = (None, BTreeSet::new());
@@ -136,9 +136,8 @@ impl Cluster {
         }
     }
 
-    /// If a batch writes a lock at or below the GC safe point, runs the check for such locks
-    /// immediately. A later check could miss the lock, because its client may remove it within
-    /// milliseconds.
+    /// Checks for locks at or below the GC safe point as soon as a batch writes such a lock. A
+    /// later check could miss the lock, because its client may remove it within milliseconds.
     pub(crate) fn observe_locks(&mut self, batch: &WriteBatch) {
         let Some(txn) = &self.txn else { return };
         let safe_point = txn.journal.lock().gc_safe_point;

@@ -27,7 +27,9 @@ async fn call_scheduler<C: SystemCall>(
     reply.ok().map(C::response)
 }
 
-/// Picks a store that believes it leads region 1, and calls its [last leader](Node::last_leader).
+/// Picks a store that believes it leads region 1, and runs `act` on its
+/// [last leader](Node::last_leader). That is the scheduler leader from the last term in which the
+/// store led region 1.
 async fn use_last_leader<T: Send + 'static>(
     port: &Port,
     timeout: Duration,
@@ -59,8 +61,9 @@ pub(super) async fn coordinate(
     .await
 }
 
-/// Sets a service safe point or requests a safe point. Unlike the RPCs, this allows a TTL of less
-/// than a second. Returns `None` if the call failed or its outcome is unknown.
+/// Sets a service safe point, or requests that the safe point advances. Unlike the RPCs, this
+/// function accepts a TTL of less than a second. Returns `None` if the call failed or its outcome
+/// is unknown.
 pub(super) async fn change_gc(port: &Port, update: UpdateGc, timeout: Duration) -> Option<GcState> {
     use_last_leader(port, timeout, |leader| {
         Box::pin(async move { leader.update_gc(update).await })
@@ -69,8 +72,8 @@ pub(super) async fn change_gc(port: &Port, update: UpdateGc, timeout: Duration) 
     .ok()
 }
 
-/// Requests a transaction safe point. Returns the highest safe point that can be reached now, or
-/// `None` if the call failed.
+/// Asks region 1 to advance the transaction safe point to `target`. Returns the highest safe point
+/// that can be reached now, or `None` if the call failed.
 pub(super) async fn advance_safe_point(port: &Port, target: u64, timeout: Duration) -> Option<u64> {
     let call = calls::AdvanceSafePoint(AdvanceSafePointRequest {
         target,
@@ -112,7 +115,7 @@ pub(super) async fn locate(
     found.region.zip(found.leader)
 }
 
-/// Returns whether a region contains the keys at a position.
+/// Returns whether a region contains a position, which is either at a key or just before a key.
 pub(super) fn covers(region: &Region, position: &Position) -> bool {
     let (start, end) = (&region.start_key, &region.end_key);
     match position {

@@ -1,8 +1,8 @@
-//! Checks that a rollback cancels its transaction's waiting lock requests: a request that was
-//! waiting on a store when the rollback arrived must never acquire the lock.
+//! Checks that a rollback cancels the waiting lock requests of its transaction. If a lock request
+//! is waiting on a store when the rollback arrives, it must never acquire the lock.
 //!
-//! The client has abandoned the request by then, so nothing would release that lock before it
-//! expires.
+//! By then the client has abandoned the request. If the request acquired the lock, the key would
+//! stay locked until the lock expired.
 
 use std::sync::{Arc, Weak};
 
@@ -57,8 +57,9 @@ impl Node {
                     requests.retain(|one| one.start_ts == start_ts && one.keys.contains(key));
                     let waits = waiters.iter();
                     let waits = waits.filter(|wait| wait.txn == start_ts && wait.key == key);
-                    // The store does not report which of a transaction's requests is waiting for a
-                    // key, so track the requests only if all of them are waiting.
+                    // The store reports that a transaction waits for a key, but not which of its
+                    // requests waits. Track the requests only if the counts show that all of them
+                    // are waiting.
                     if waits.count() == requests.len() {
                         waiting.extend(requests);
                     }

@@ -1,8 +1,8 @@
 //! The clients of a transactional run.
 //!
 //! Each client runs one random transaction after another, and never retries. A client may be
-//! stopped after any of its calls: either its process crashes, or only the transaction's future is
-//! dropped and its cleanup still runs.
+//! stopped after any of its calls, in one of two ways. Either its process crashes, or only the
+//! transaction's future is dropped. In the second case, the transaction's cleanup still runs.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -30,8 +30,8 @@ use crate::world::network::between;
 const OPERATION_TIMEOUT: Duration = Duration::from_millis(2500);
 /// Maximum backoff.
 const PAUSE_MAX: Duration = Duration::from_millis(100);
-/// Maximum number of calls that a client makes before it is stopped, counted from the start of its
-/// transaction or its commit.
+/// Maximum number of calls that a client makes before it is stopped. Counting starts either when
+/// the transaction begins or when its commit begins.
 const CALLS_BEFORE_STOP_MAX: u32 = 8;
 /// Time after which an impatient client abandons its transaction, even while it is waiting for a
 /// lock.
@@ -122,8 +122,8 @@ impl Client {
         self.rng.random_ratio(percent, 100)
     }
 
-    /// Unwraps a result. Reports a violation for any error that a correct cluster would not return
-    /// under faults.
+    /// Converts a result to an `Option`. Reports a violation if the error is one that a correct
+    /// cluster never returns, even under faults.
     pub(super) fn check_result<T>(&self, start_ts: u64, result: TxnResult<T>) -> Option<T> {
         let error = match result {
             Ok(value) => return Some(value),
@@ -252,9 +252,9 @@ impl Client {
             .roll_back_all(start_ts, keys, uses_cleanup)
             .await;
         let mut journal = recorder.journal.lock();
-        // Record the transaction as aborted only if it started after the GC safe point. Otherwise
-        // GC may have deleted its commit records, and the rollback would succeed even after a
-        // commit.
+        // Record the transaction as aborted only if it started after the GC safe point. For an
+        // older transaction, a successful rollback proves nothing: the transaction may have
+        // committed, and GC may have deleted its commit records.
         if is_rolled_back && start_ts > journal.gc_safe_point {
             journal.spaces[recorder.space].history.transactions[position].outcome =
                 Outcome::Aborted;
@@ -270,8 +270,9 @@ impl Client {
             TxnWorkload::Append | TxnWorkload::Register => {
                 for _ in 0..self.rng.random_range(1..=4) {
                     match self.operate(session, is_pessimistic).await {
-                        // Sometimes continue after a conflict, because the failed request may leave
-                        // a lock that names a different primary key.
+                        // Sometimes continue after a conflict. The failed request may have left a
+                        // lock whose primary key differs from the one that the transaction uses
+                        // later.
                         Err(error) if error.is_conflict() && self.chance(50) => {}
                         result => result?,
                     }
@@ -279,8 +280,8 @@ impl Client {
             }
         }
         let pause_ms = match self.rng.random_range(0..1000) {
-            // Pause for so long that the safe point would pass the transaction's start timestamp if
-            // the transaction sent no heartbeats.
+            // Pause for longer than the GC life time. Unless the transaction sends heartbeats, the
+            // safe point then passes its start timestamp.
             drawn if drawn < self.settings.long_permille => {
                 self.settings.life_time_ms + self.rng.random_range(700..1_000)
             }
@@ -339,7 +340,8 @@ impl Client {
     }
 
     /// Writes a key without reading it first. Only such a blind write may skip its pessimistic
-    /// lock, because without the lock it can overwrite a concurrent commit.
+    /// lock. A write without a lock can overwrite a concurrent commit, which would be a lost update
+    /// if the write depended on a read.
     async fn write_blindly(
         &mut self,
         session: &mut Session<'_>,

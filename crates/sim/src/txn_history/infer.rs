@@ -1,18 +1,20 @@
 //! Derives the commit records of a history from what its clients saw.
 //!
-//! A transaction with an unknown outcome counts as committed at the timestamp of the earliest read
-//! that saw one of its values, and as aborted if no read did. The real commit timestamp may be
-//! lower, but a correct history cannot show the difference. No transaction reads the written keys
-//! at a timestamp between the real and the inferred one, because such a read would have seen the
-//! values and been the earliest. No transaction writes them in that interval either, because every
+//! A transaction with an unknown outcome counts as committed if some read saw one of its values.
+//! Its inferred commit timestamp is the timestamp of the earliest such read. If no read saw its
+//! values, it counts as aborted.
+//!
+//! The real commit timestamp may be lower than the inferred one, but in a correct history nothing
+//! touches the written keys between the two. A read in that interval would have seen the values,
+//! and would then be the earliest read. A write in that interval is ruled out too, because every
 //! write follows a read of its key.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{CommitRecord, Outcome, TxnHistory, TxnRecord};
 
-/// Builds a history from the clients' records. Every write must put a unique value, and its
-/// transaction must have read the key at the write's `since_ts`.
+/// Builds a history from the clients' records. Every write must put a unique value. Before each
+/// write, the transaction must have read the same key at the write's `since_ts`.
 #[must_use]
 pub fn infer_commits(transactions: Vec<TxnRecord>) -> TxnHistory {
     let mut first_seen = BTreeMap::new();

@@ -42,16 +42,16 @@ pub struct TxnHistory {
 pub struct TxnRecord {
     /// The timestamp of the transaction's snapshot.
     pub start_ts: u64,
-    /// When the start timestamp was requested and received, or `None` for a read-only snapshot at a
-    /// past timestamp.
+    /// The times at which the start timestamp was requested and received. `None` for a read-only
+    /// snapshot at a past timestamp.
     pub begin: Option<(Duration, Duration)>,
-    /// When a successful commit was called and returned.
+    /// The times at which the commit was called and returned, if it succeeded.
     pub commit: Option<(Duration, Duration)>,
     /// Whether the transaction locks keys before its commit, at timestamps later than its snapshot.
     pub is_pessimistic: bool,
-    /// Whether commit timestamps must follow real-time order. If so, this transaction's commit
-    /// timestamp must be at least as high as that of every commit that had returned before this
-    /// transaction called commit.
+    /// Whether commit timestamps must follow real-time order. If so, and another commit returned
+    /// before this transaction called commit, this transaction's commit timestamp must not be lower
+    /// than that commit's.
     pub has_strict_order: bool,
     /// Reads of keys that the transaction had not written.
     pub reads: Vec<Read>,
@@ -85,9 +85,12 @@ pub struct Read {
 pub struct Write {
     /// The change that the transaction makes to the key.
     pub change: Change,
-    /// The timestamp of the snapshot or of the pessimistic lock. No other transaction may commit
-    /// the key between this timestamp and the write's commit. `None` means that a pessimistic
-    /// transaction wrote the key without locking it, so the write may follow any commit.
+    /// The timestamp from which the write must be free of conflicts: that of the snapshot, or that
+    /// of the pessimistic lock. No other transaction may commit the key between this timestamp and
+    /// the write's commit.
+    ///
+    /// `None` means that a pessimistic transaction wrote the key without locking it. Such a write
+    /// conflicts with no earlier commit.
     pub since_ts: Option<u64>,
     /// Whether the write requires that the key did not exist.
     pub is_insert: bool,
@@ -163,8 +166,9 @@ pub enum CommitKind {
 /// A deviation from snapshot isolation. Transactions are named by their start timestamps.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Anomaly {
-    /// A transaction is committed partially or at two timestamps, or its commit records contradict
-    /// the outcome that was reported to its client.
+    /// A transaction is not atomic: only some of its keys are committed, or they have different
+    /// commit timestamps. Also used if its commit records contradict the outcome that its client
+    /// received.
     #[error("atomicity: {0}")]
     Atomicity(String),
     /// A read did not return the last commit at or before its timestamp.

@@ -1,5 +1,5 @@
-//! Hand-written histories. Each checker must accept what snapshot isolation allows, and name each
-//! anomaly.
+//! Hand-written histories. Each checker must accept the histories that snapshot isolation allows,
+//! and report the right kind of anomaly for the others.
 
 use super::*;
 
@@ -20,8 +20,8 @@ fn txn(start_ts: u64) -> TxnRecord {
     }
 }
 
-/// Builds the list value that results from one append by each transaction in `positions`, which are
-/// indexes into the history. Returns `None` for an empty list.
+/// Builds the value of a list to which each of the given transactions has appended once.
+/// `positions` holds their indexes in the history. Returns `None` for an empty list.
 fn list(positions: &[usize]) -> Option<Bytes> {
     let append = |list: Option<Bytes>, position: &usize| Some(appended(list.as_ref(), *position));
     positions.iter().fold(None, append)
@@ -308,7 +308,8 @@ fn transfer(start_ts: u64, balances: Balances, outcome: Outcome) -> TxnRecord {
     }
 }
 
-/// Adds transactions to a valid history without commit records, and returns the anomalies.
+/// Starts from a valid history that has no commit records, adds the given transactions, and returns
+/// the anomalies.
 fn inferred_anomalies(added: &[TxnRecord]) -> Vec<Anomaly> {
     let valid = [
         transfer(10, UNTOUCHED, Outcome::Committed(20)),
@@ -364,7 +365,7 @@ fn anomalies_are_detected_without_commit_records() {
         // Two transfers replace the same value.
         (audit(18, both("16 99", "16 101")), "missed conflict"),
         (committed(11, 21), "missed conflict"),
-        // Commits that are not later than their own reads.
+        // Transactions whose commit timestamp is not above the timestamp of their own reads.
         (committed(5, 5), "wrong record"),
         (before_lock.locked_at("b", 57), "wrong read"),
         // A transaction starts after a commit has returned, but has a lower timestamp than that

@@ -1,7 +1,7 @@
 //! Checks a history against its timestamps, which determine the only correct result of every read.
 //!
-//! If a client does not know the outcome of its transaction, the commit records decide it. All
-//! locks must therefore be resolved before the history is checked.
+//! If a client does not know the outcome of its transaction, the checker takes the outcome from the
+//! commit records. All locks must therefore be resolved before the history is checked.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -111,8 +111,8 @@ fn check_writers(versions: &Versions<'_>, found: &mut Vec<Anomaly>) {
     for (key, of_key) in versions {
         let (mut previous, mut has_value) = (None::<&Version<'_>>, false);
         for version in of_key {
-            // A write to a key that was not locked may follow any earlier commit, but must not
-            // share its commit timestamp with another write to the key.
+            // A write without a lock conflicts with no earlier commit. It conflicts only with
+            // another write to the key that has the same commit timestamp.
             let since_ts = version.write.since_ts.unwrap_or(version.commit_ts - 1);
             let start_ts = version.start_ts;
             if let Some(other) = previous.filter(|other| other.commit_ts > since_ts) {

@@ -71,7 +71,8 @@ impl StoreClock {
         self.since.1 + nanoseconds(passed * u128::from(self.rate) / u128::from(RATE_ONE))
     }
 
-    /// Returns the simulation time that passes while the store's clock advances by `local`.
+    /// Converts `local`, a duration on the store's monotonic clock, to a duration in simulation
+    /// time.
     #[must_use]
     pub fn true_length(&self, local: Duration) -> Duration {
         nanoseconds(local.as_nanos() * u128::from(RATE_ONE) / u128::from(self.rate))

@@ -12,8 +12,8 @@ use strata_storage::{Engines, MemEngine};
 pub struct Disk {
     /// Minimum and maximum duration of a Raft engine sync.
     pub sync: (Duration, Duration),
-    /// Minimum and maximum delay before an apply shard starts, and again before its batch is
-    /// written.
+    /// Minimum and maximum delay of an apply shard. The delay occurs twice: before the shard starts
+    /// its work, and before its batch is written.
     pub apply: (Duration, Duration),
     /// Minimum and maximum delay before a reader serves a read.
     pub read: (Duration, Duration),

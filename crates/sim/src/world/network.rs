@@ -1,9 +1,9 @@
 //! The simulated network between stores.
 //!
-//! The network decides when and how many times each Raft message is delivered. It considers cut
-//! links first, then the filters in the order in which they were added, and then the random
-//! conditions. As on a TCP stream, the messages of one link stay in order, unless they are
-//! deliberately reordered.
+//! The network decides when and how many times each Raft message is delivered. It first checks
+//! whether the link is cut. It then applies the filters in the order in which they were added, and
+//! finally the random conditions. As on a TCP stream, the messages of one link stay in order,
+//! unless they are deliberately reordered.
 //!
 //! Invariants:
 //! * A message that is sent while its link is cut is never delivered. Messages sent earlier still
@@ -213,8 +213,10 @@ impl Network {
     }
 
     /// Draws one delay for a batch of messages that are sent together, and counts them as sent.
-    /// Returns `None`, and counts nothing, if the messages may be lost, duplicated, reordered or
-    /// filtered. The caller must then pass each message to [`Self::deliveries`].
+    ///
+    /// A common delay is not possible if the messages may be lost, duplicated, reordered or
+    /// filtered. In that case, this method counts nothing and returns `None`, and the caller must
+    /// pass each message to [`Self::deliveries`].
     pub(crate) fn common_arrival(
         &mut self,
         now: Duration,

@@ -1,7 +1,7 @@
 //! The event queue, ordered by simulated time.
 //!
-//! Invariant: events are popped in time order, and events with the same time in the order in which
-//! they were pushed. The same seed therefore gives the same run.
+//! Invariant: events are popped in time order. Events with the same time are popped in the order in
+//! which they were pushed. The same seed therefore gives the same run.
 
 use std::cmp::{Ordering, Reverse};
 use std::collections::BinaryHeap;

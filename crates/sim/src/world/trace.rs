@@ -83,8 +83,8 @@ impl Trace {
         self.count
     }
 
-    /// Adds a word to the hash, using FNV-1a over 64-bit words with a rotation that mixes the high
-    /// bits in.
+    /// Adds a word to the hash. The hash is FNV-1a over 64-bit words, plus a rotation that lets the
+    /// high bits affect the low bits.
     fn mix(&mut self, word: u64) {
         self.hash = (self.hash ^ word)
             .wrapping_mul(0x0000_0100_0000_01b3)

@@ -58,7 +58,7 @@ fn scenario(run: impl Fn(&mut Cluster)) {
 }
 
 #[test]
-fn enabling_waits_for_every_store_and_survives_a_power_cut() {
+fn enabling_access_control_waits_for_every_store_and_survives_a_power_cut() {
     scenario(|cluster| {
         cluster.crash_store(3, Crash::Kill);
         request(cluster, Change::Enable(true));
@@ -108,7 +108,7 @@ fn new_store_starts_with_the_policy() {
 }
 
 #[test]
-fn change_waits_until_every_store_is_upgraded() {
+fn policy_change_waits_until_every_store_is_upgraded() {
     let mut cluster = start(0, ACCESS_LEVEL - 1);
     add_node_user(&mut cluster, 1);
     cluster.run_for(10 * SECOND);

@@ -192,8 +192,8 @@ fn no_leader_moves_when_the_whole_cluster_stops() {
     });
 }
 
-/// Leader transfers to the frozen store time out. By then the third store, which would be the next
-/// transfer target, has begun to stop.
+/// A store with a full disk hands over its leaders, and its transfers to a frozen store time out.
+/// The third store would be the next transfer target, but it has begun to stop by then.
 #[test]
 fn hand_over_in_progress_gives_no_leaders_to_a_store_that_stops_too() {
     scenario(|cluster| {

@@ -134,8 +134,8 @@ fn withdrawn_store_serves_while_another_store_is_down() {
         damage(cluster, 1);
         wait(cluster, RECOVERY, |cluster| leads_nothing(cluster, 1));
         assert_eq!(containment(cluster, 1), Containment::Withdrawn);
-        // Store 3 misses a write, so once store 2 is down, only the damaged store can become
-        // leader.
+        // Store 3 misses a write. Once store 2 is down, the damaged store has the only up-to-date
+        // log, so only it can become leader.
         cluster.crash_store(3, Crash::Kill);
         cluster.put("b", "3");
         cluster.crash_store(2, Crash::Kill);
@@ -201,7 +201,7 @@ fn single_store_fails_only_the_affected_calls() {
     });
 }
 
-/// Without a control plane, only the peer itself can move the leadership.
+/// This cluster has no control plane, so the halted peer must give up its leadership by itself.
 #[test]
 fn crash_rule_leader_halts_before_an_entry_that_it_cannot_apply() {
     for seed in seeds_or(0..3) {
@@ -214,8 +214,8 @@ fn crash_rule_leader_halts_before_an_entry_that_it_cannot_apply() {
         };
         let before = applied(&cluster);
         cluster.corrupt_keys(id, b"a", b"b");
-        // The append fails on the corrupt key. If the put shares its log entry, the put must be
-        // undone too.
+        // The append fails on the corrupt key. If the put is in the same log entry as the append,
+        // the put must be undone too.
         let calls = [append("a").body(RawSpace::RawV1), put_body("c", "3")];
         let calls = calls.map(|body| cluster.call(id, region_id, body, &CallOptions::default()));
         let [result, _] = calls.map(|call| cluster.wait_for(call));
@@ -338,7 +338,7 @@ fn scheduler_with_unreadable_state_is_replaced() {
 
 /// Few seeds of the default swarms inject corruption, so this test adds corruption to every plan.
 #[test]
-fn corruption_beside_other_faults_causes_no_violation() {
+fn corruption_combined_with_other_faults_causes_no_violation() {
     let mut failures = Vec::new();
     for seed in seeds_or(0..12) {
         let mut plan = match seed % 3 {

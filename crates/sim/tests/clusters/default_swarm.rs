@@ -1,8 +1,8 @@
-//! Runs 400 fixed seeds of the default swarm; `make soak` runs new ones.
+//! Runs 400 fixed seeds of the default swarm. `make soak` runs other seeds.
 //!
-//! Together, the first 200 seeds must also reach each rare situation in `Counters` often enough;
-//! the rest only need to be free of violations. A failing seed is printed with the command that
-//! reproduces it.
+//! No seed may have a violation. In addition, the first 200 seeds together must reach each rare
+//! situation in `Counters` often enough. A failing seed is printed with the command that reproduces
+//! it.
 
 use std::ops::Range;
 

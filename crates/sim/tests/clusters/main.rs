@@ -1,8 +1,8 @@
 //! Tests of simulated clusters: fixed scenarios, random faults, and the guarantees that clients
 //! rely on.
 //!
-//! All of them are in one test binary, because compiling the simulator for each file would take
-//! longer than the tests.
+//! All of them are in one test binary, because compiling the simulator once for each file would
+//! take longer than running the tests.
 
 mod access;
 #[path = "../common/mod.rs"]

@@ -35,8 +35,8 @@ fn scenario(seed: u64) -> Scenario {
             log_gc_count_limit: 5,
             log_gc_threshold: 5,
             log_gc_tick_interval: ms(50),
-            // After this time, a peer that was removed while its store was down asks whether it
-            // still belongs to the region.
+            // A peer may have been removed while its store was down. After this time, such a peer
+            // asks whether it still belongs to the region.
             peer_stale_time: Duration::from_secs(1),
             ..StoreOptions::default()
         },
@@ -79,9 +79,8 @@ fn swap_roles_under_faults(seed: u64) -> (u64, u64) {
     (applied, report.snapshots)
 }
 
-/// Replaces peers under faults, so that every new peer needs a snapshot. Reads go to any replica
-/// and wait a long time for a reader thread, so the replica's data may be cleared before a read is
-/// served.
+/// Replaces peers under faults. Every new peer needs a snapshot. Reads go to any replica and wait a
+/// long time for a reader thread, so a replica's data may be cleared while a read is waiting.
 fn replace_peers_under_faults(seed: u64) -> (u64, u64) {
     let mut scenario = Scenario {
         clerks: seed.is_multiple_of(2),
@@ -167,8 +166,8 @@ fn peer_on(cluster: &Cluster, store: u64) -> Option<Peer> {
     find_peer_on(&region, store).copied()
 }
 
-/// A member is removed, and a new member is added on the same store. The store holds the data only
-/// while it has a member.
+/// A member is removed, and a new member is added on the same store. That store must hold the
+/// region's data only while it hosts a member of the region.
 #[test]
 fn basic_conf_change_replaces_a_member() {
     let mut cluster = started(5, 302);
@@ -191,8 +190,8 @@ fn basic_conf_change_replaces_a_member() {
     cluster.finish_clean();
 }
 
-/// The leader transfers its leadership and is then removed. The remaining members continue
-/// immediately.
+/// The leader transfers its leadership and is then removed. The remaining members continue to serve
+/// without a pause.
 #[test]
 fn conf_change_removes_the_former_leader() {
     let mut cluster = started(5, 303);

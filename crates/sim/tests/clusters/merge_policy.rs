@@ -130,8 +130,8 @@ fn requested_and_bootstrap_boundaries_stay_until_a_user_merges_them() {
         ..ClusterOptions::new(3, 2)
     });
     let (requested, _) = split(&mut cluster, "d", false);
-    // The split at "b" divides the region that ends at the requested boundary "d". That boundary
-    // must stay protected from automatic merges.
+    // The boundary "d" was requested by a user. Splitting the region that ends at "d" must not
+    // remove that boundary's protection from automatic merges.
     split(&mut cluster, "b", true);
     split(&mut cluster, "f", true);
     cluster.run_for(DELAY / 2);
@@ -141,8 +141,8 @@ fn requested_and_bootstrap_boundaries_stay_until_a_user_merges_them() {
     assert_eq!(regions(&cluster), Some(9));
     assert_eq!(cluster.region_of(b"a").id, requested);
 
-    // Region 2 ends at a bootstrap boundary, which a user may merge away. Region 3 ends at a
-    // keyspace boundary, which is never removed.
+    // Region 2 ends at a bootstrap boundary, which a merge requested by a user may remove. Region 3
+    // ends at a keyspace boundary, which no merge removes.
     [requested, 2, 3]
         .into_iter()
         .for_each(|id| cluster.merge_region(id));
@@ -152,12 +152,12 @@ fn requested_and_bootstrap_boundaries_stay_until_a_user_merges_them() {
 }
 
 #[test]
-fn temporary_boundary_stays_for_one_delay() {
+fn temporary_boundary_is_protected_until_the_merge_delay_ends() {
     crate::common::merge_traps::boundary_is_protected(0).unwrap();
 }
 
 #[test]
-fn week_of_daily_load_splits_once_and_merges_after_it_ends() {
+fn daily_load_splits_regions_only_once_and_they_merge_when_the_load_ends() {
     const DAY: Duration = DELAY.saturating_mul(24);
     let mut cluster = start(ClusterOptions {
         split_load: 500,
@@ -208,10 +208,10 @@ fn region_count_of_an_advancing_queue_levels_off() {
     cluster.finish_clean();
 }
 
-/// The merge request is not repeated and scheduling is paused, so the merge attempt can end only if
-/// the new scheduler recovers it.
+/// The scheduler's leader crashes during a merge. The request is not repeated and scheduling is
+/// paused, so the attempt can end only if the next scheduler leader recovers it.
 #[test]
-fn new_scheduler_ends_an_attempt_in_any_state() {
+fn new_scheduler_leader_completes_or_undoes_a_merge_in_any_state() {
     type Reached = fn(MergeStatus, MergeStatus) -> bool;
     let states: [Reached; 3] = [
         |source, target| target.expects.is_some() && source.frozen.is_none(),
@@ -346,7 +346,7 @@ fn nothing_merges_during_a_restore() {
 }
 
 #[test]
-fn upgraded_cluster_merges_only_once_that_is_turned_on() {
+fn upgraded_cluster_merges_regions_only_after_merges_are_enabled() {
     let mut cluster = start(ClusterOptions {
         initial_level: 5,
         ..ClusterOptions::new(3, 7)

@@ -153,8 +153,8 @@ fn source_with_steady_writes_and_a_slow_follower_freezes() {
     pair.finish().unwrap();
 }
 
-/// Writes are blocked while a freeze is queued, so the freeze must not wait for a follower that
-/// cannot catch up.
+/// A queued freeze blocks writes. The leader must therefore not keep a freeze queued while it waits
+/// for a follower that cannot catch up.
 #[test]
 fn freeze_is_refused_at_once_if_a_lagging_follower_has_failed() {
     let mut pair = Pair::new(4);
@@ -223,8 +223,8 @@ fn send(cluster: &mut Cluster, (region_id, body): (u64, RequestBody)) {
     }
 }
 
-/// Returns the next merge step for a target region. If `begins` is false, no merge is started, and
-/// no further source is frozen.
+/// Returns the next merge step for a target region. If `begins` is false, the step only completes
+/// or undoes a merge in progress: it never starts a merge or freezes a source.
 fn next_step(cluster: &Cluster, target_id: u64, begins: bool) -> Option<(Step, MergeAttempt)> {
     let target = cluster.current_region(target_id);
     let Some(attempt) = status(cluster, cluster.leader_of(target_id)?, target_id).expects else {
@@ -275,7 +275,7 @@ fn merge_completes_after_a_power_cut_at_any_time() {
 }
 
 /// Regions split and merge under random faults while clerks use them. Old merge steps are delivered
-/// again, and the peers of a source are told immediately when it has been merged away.
+/// again. As soon as a source has been merged, its peers are notified of the merge.
 #[test]
 fn random_splits_and_merges_lose_nothing() {
     use FaultKind::*;

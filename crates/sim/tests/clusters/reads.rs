@@ -151,8 +151,8 @@ fn lease_reads_stay_fresh_under_bounded_clock_drift() {
     }
 }
 
-/// One follower is cut off from the leader and campaigns. It can win only with the vote of the
-/// other follower, which still hears from the leader. Meanwhile, clients read at the leader.
+/// One follower is cut off from the leader and campaigns. To win, it needs the vote of the other
+/// follower, which still receives the leader's messages. Meanwhile, clients read at the leader.
 fn read_while_a_follower_is_cut_off(seed: u64, voter_restarts: bool) {
     let mut cluster = started(3, seed);
     let region = cluster.region_of(b"k").id;
@@ -181,7 +181,8 @@ fn read_while_a_follower_is_cut_off(seed: u64, voter_restarts: bool) {
     cluster.finish_clean();
 }
 
-/// A voter that hears from the leader does not vote while that leader may hold a lease.
+/// A voter that still receives the leader's messages refuses to vote while that leader may hold a
+/// lease.
 #[test]
 fn lease_reads_stay_fresh_while_a_follower_is_cut_off() {
     for seed in 0..8 {
@@ -189,7 +190,7 @@ fn lease_reads_stay_fresh_while_a_follower_is_cut_off() {
     }
 }
 
-/// A voter that has just restarted does not know whether it recently heard from a leader.
+/// A voter that has just restarted does not know whether it recently acknowledged a leader's lease.
 #[test]
 fn lease_reads_stay_fresh_while_a_voter_restarts() {
     for seed in 0..12 {
@@ -230,7 +231,8 @@ fn old_leader_serves_no_stale_read_after_a_transfer() {
         move_leader(&mut cluster, "k", 1);
         cluster.put("k", "old");
         cluster.run_for(SECOND);
-        // The old leader never learns of the new leader, and its lease would not have expired yet.
+        // Drop all messages to the old leader, so that it never learns of the new leader. Its lease
+        // is too recent to expire, so only the transfer itself can end it.
         let cut_off = cluster.network.add_filter(|envelope| {
             if envelope.to == 1 {
                 Verdict::Drop

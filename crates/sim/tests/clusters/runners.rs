@@ -37,11 +37,11 @@ pub fn run_clients_with_short_logs(seed: u64, change: impl FnOnce(&mut Scenario)
 }
 
 /// Number of consecutive seeds to try. At least one run must acknowledge enough operations. Some
-/// runs do not, because their regions are without a leader for too long.
+/// runs acknowledge too few, because their regions are without a leader for too long.
 const PROGRESS_RUNS: u64 = 10;
 
-/// Runs a scenario with clerks on consecutive seeds until a run makes enough progress, and checks
-/// every run.
+/// Runs a scenario with clerks on consecutive seeds, until one run makes enough progress. Every run
+/// is checked for violations.
 pub fn run_clerks(seed: u64, change: impl Fn(&mut Scenario)) {
     let made_progress = (seed..seed + PROGRESS_RUNS).any(|seed| run_clerks_once(seed, &change));
     assert!(
@@ -74,8 +74,8 @@ fn run_clerks_once(seed: u64, change: impl Fn(&mut Scenario)) -> bool {
 /// enough operations. Whether a run does so depends on which stores are down, and when.
 const SNAPSHOT_RUNS: u64 = 10;
 
-/// Runs a scenario with clerks and short logs on consecutive seeds until a run needs a snapshot,
-/// and checks every run.
+/// Runs a scenario with clerks and short logs on consecutive seeds, until one run needs a snapshot.
+/// Every run is checked for violations.
 pub fn run_clerks_with_short_logs(seed: u64, change: impl Fn(&mut Scenario)) {
     let needs_snapshot =
         (seed..seed + SNAPSHOT_RUNS).any(|seed| run_clerks_with_short_logs_once(seed, &change));
@@ -123,8 +123,8 @@ pub fn run_region_changes(
         faults: kinds.to_vec(),
         round: 5 * SECOND,
         store: StoreOptions {
-            // After this time, a peer that was removed while its store was down asks whether it
-            // still belongs to the region.
+            // A peer may have been removed while its store was down. After this time, such a peer
+            // asks whether it still belongs to the region.
             peer_stale_time: SECOND,
             ..StoreOptions::default()
         },

@@ -27,8 +27,8 @@ fn scenario(stores: u64, run: impl Fn(&mut Cluster)) {
 
 #[track_caller]
 fn wait(cluster: &mut Cluster, condition: impl Fn(&Cluster) -> bool) {
-    // The limit is long because a new node may have only a dead store as its join address. Its join
-    // then takes two minutes to time out and restart.
+    // The time limit is long because a new node's only join address may belong to a dead store. The
+    // join then times out and starts again, which takes two minutes.
     assert!(
         cluster.run_until(300 * SECOND, condition),
         "seed {}",
@@ -167,9 +167,9 @@ fn peer_can_return_to_a_store_that_is_still_clearing_its_data() {
     });
 }
 
-/// While store 1 is down, all initial stores are removed, including store 1. None of its former
-/// peers is left to tell store 1 that its replicas were removed, so it must find the scheduler
-/// through the one remaining member that it knows.
+/// While store 1 is down, all initial stores are removed, including store 1 itself. When it
+/// restarts, none of its former peers can notify it that its replicas were removed. It must ask the
+/// scheduler, which it can find only through the one remaining member that it knows.
 #[test]
 fn removed_store_drops_its_replicas_even_if_all_its_peers_are_gone() {
     scenario(3, |cluster| {

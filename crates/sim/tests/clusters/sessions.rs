@@ -60,8 +60,8 @@ fn concurrent_appends_to_the_same_key_execute_exactly_once() {
     cluster.finish_clean();
 }
 
-/// Sessions expire while their clerks are working. Operations that had not been sent yet continue
-/// in a new session, and the others are reported as having an unknown outcome.
+/// Sessions expire while their clerks are working. An operation that has not been sent yet
+/// continues in a new session. An operation that has already been sent reports an unknown outcome.
 #[test]
 fn clerks_continue_after_their_sessions_expire() {
     let mut scenario = Scenario {

@@ -213,8 +213,8 @@ fn sleeping_leader_steps_down_without_its_majority() {
     cluster.crash_store(2, Crash::Power);
     cluster.crash_store(3, Crash::Power);
     assert!(leaderless(&cluster) < 2500);
-    // Store 1 also has followers, which cannot win an election. Their campaigns must not keep the
-    // leaders on store 1 from stepping down in time.
+    // Store 1 holds leaders of some regions and followers of others. The followers campaign, but
+    // cannot win. Their campaigns must not keep the leaders from stepping down in time.
     cluster.run_for(6 * SECOND);
     assert_eq!(leaderless(&cluster), 3001);
     cluster.run_for(2 * SECOND);
@@ -240,7 +240,7 @@ fn blocked_shard_loses_its_leaders() {
 }
 
 #[test]
-fn sleeping_leaders_leave_a_hung_disk_without_any_request() {
+fn sleeping_leaders_move_off_a_store_with_a_hung_disk_without_any_request() {
     for (seed, hung) in seeds_or(0..6).zip((1..=3).cycle()) {
         let mut cluster = asleep(30, seed);
         let led = terms(&cluster, hung);
@@ -256,7 +256,7 @@ fn sleeping_leaders_leave_a_hung_disk_without_any_request() {
 }
 
 #[test]
-fn request_replaces_a_leader_whose_store_sends_only_pulses() {
+fn client_request_triggers_an_election_if_the_leaders_store_sends_only_pulses() {
     let mut cluster = asleep(6, 7);
     let (region_id, stuck) = (cluster.region_of(b"a").id, leader_at(&mut cluster, "a"));
     let filter = cluster.network.add_filter(move |envelope| {
@@ -303,7 +303,7 @@ fn peer_that_sleeps_through_its_removal_is_woken() {
     assert!(cluster.run_until(2 * SECOND, is_gone));
 }
 
-/// A follower is removed from its region, and then so is its leader. Only afterwards does the
+/// A follower is removed from its region, and later its leader is removed too. Only then does the
 /// follower receive a delayed heartbeat from that leader.
 #[test]
 fn follower_of_a_destroyed_leader_is_woken() {

@@ -166,8 +166,9 @@ fn lagging_follower_catches_up_from_one_snapshot() {
     assert!(report.snapshots > 0);
 }
 
-/// While the third store is cut off, the leader's quorum depends on a follower that lacks compacted
-/// entries. Nothing commits until that follower has installed a snapshot.
+/// While the third store is cut off, the leader needs a lagging follower for its quorum. The
+/// entries that this follower lacks are already compacted, so nothing commits until it has
+/// installed a snapshot.
 #[test]
 fn install_snapshot_rpc_restores_the_quorum() {
     let mut cluster = small_logs(51);
@@ -183,8 +184,8 @@ fn install_snapshot_rpc_restores_the_quorum() {
     assert!(reached, "store {lagging} does not follow");
 
     cluster.network.partition(&[&[leader, other], &[lagging]]);
-    // The leader retains the log for the lagging follower until it has been silent for two election
-    // timeouts.
+    // The leader retains the log for the lagging follower until that follower has been silent for
+    // two election timeouts.
     cluster.run_for(2 * SECOND);
     for number in 0..50 {
         put(
@@ -229,8 +230,8 @@ fn install_snapshot_rpc_restores_the_quorum() {
     assert!(report.snapshots > 0);
 }
 
-/// The size of a snapshot depends on its data, one key and one session, not on the number of
-/// writes.
+/// The size of a snapshot depends only on its data, which here is one key and one session. It does
+/// not grow with the number of writes.
 #[test]
 fn snapshot_size_is_reasonable_after_many_overwrites() {
     let mut cluster = small_logs(52);

@@ -40,7 +40,8 @@ fn add_writer(cluster: &mut Cluster) {
     cluster.add_clerk(Some(workload));
 }
 
-/// Writes a key, and makes it known to the history, so that a range deletion covers it.
+/// Writes a key that a test can later remove with a range deletion. The history records a range
+/// deletion only for keys that it knows, so an idle client registers the key first.
 fn put_deletable(cluster: &mut Cluster, key: &'static str) {
     let mut workload = Workload::new(vec![vec![key.into()]], appends());
     workload.left = Some(0);
@@ -84,7 +85,7 @@ fn store_without_space_sheds_its_replicas_while_writes_continue() {
 }
 
 #[test]
-fn follower_below_the_reserve_keeps_up_if_it_cannot_shed() {
+fn follower_below_the_reserve_keeps_replicating_if_its_replicas_cannot_move() {
     three_stores(|cluster| {
         let full = leader_at(cluster, "a");
         cluster.set_free_space(full, BELOW_RESERVE);
@@ -205,8 +206,8 @@ fn three_equal_disks_fill_together_and_a_range_deletion_frees_them() {
     });
 }
 
-/// The store that fills first misses the last writes, and therefore also the deletion that follows
-/// them.
+/// The store that fills first misses the last writes. It therefore cannot apply the range deletion
+/// either, which comes after those writes in the log.
 #[test]
 fn store_that_paused_before_the_others_filled_recovers_by_moving_its_replicas() {
     three_stores(|cluster| {
@@ -241,8 +242,8 @@ fn leader_with_space_refuses_writes_if_its_followers_have_none() {
     });
 }
 
-/// The followers may pause before the leader refuses writes. They must still accept the last writes
-/// that the leader has proposed, or no later entry could be committed.
+/// The followers may pause before the leader starts to refuse writes. They must still accept the
+/// writes that the leader has already proposed. Otherwise, no later entry could be committed.
 #[test]
 fn deletions_and_elections_commit_although_all_stores_are_paused() {
     three_stores(|cluster| {

@@ -1,5 +1,5 @@
-//! Region splits: automatic splits by load, how splits determine the API v1 mode (raw or
-//! transactional keys), and splits under faults.
+//! Region splits: automatic splits by load, splits under faults, and the effect of a split on the
+//! API v1 mode (whether its keys are raw or transactional).
 //!
 //! The scenarios with faults come from TinyKV project 3B.
 

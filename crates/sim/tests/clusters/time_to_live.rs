@@ -1,5 +1,5 @@
-//! Values expire by the region clock, which advances only through log entries. They therefore
-//! expire at the same log position on every replica, and never reappear.
+//! Values expire by the region clock, which advances only through log entries. A value therefore
+//! expires at the same log position on every replica, and never reappears.
 
 use crate::common::{SECOND, get_at, leader_at, move_leader, ms, started_with};
 use bytes::Bytes;

@@ -203,8 +203,9 @@ fn lagging_store_catches_up_from_the_log() {
     cluster.finish_clean();
 }
 
-/// Returns how many snapshots a store installs before it catches up with a region under constant
-/// writes, or `None` if it never catches up. `change` is applied before the store is reconnected.
+/// Reconnects a lagging store while clients keep writing to its region. Returns how many snapshots
+/// the store installs before it catches up, or `None` if it never catches up. `change` is called
+/// before the store is reconnected.
 fn snapshots_during_writes(
     store: StoreOptions,
     change: impl FnOnce(&mut Cluster, u64),
@@ -258,8 +259,8 @@ fn follower_catches_up_with_one_snapshot_during_writes() {
     assert_eq!(snapshots_during_writes(small_logs(), |_, _| {}), Some(1));
 }
 
-/// The leader may retain only 4 KiB of log for the store, which is less than clients write during
-/// the install.
+/// The leader retains at most 4 KiB of log for the lagging store. Clients write more than that
+/// while the store installs its snapshot.
 #[test]
 fn follower_cannot_catch_up_if_too_little_log_is_retained() {
     let store = StoreOptions {
@@ -269,8 +270,8 @@ fn follower_cannot_catch_up_if_too_little_log_is_retained() {
     assert_eq!(snapshots_during_writes(store, |_, _| {}), None);
 }
 
-/// All replicas keep the entries that the leader retains for a snapshot's receiver, so the fullest
-/// disk limits how much log is retained.
+/// When the leader retains entries for a follower that installs a snapshot, all other replicas keep
+/// those entries too. The fullest disk therefore limits how much log is retained.
 #[test]
 fn fullest_disk_limits_the_log_retained_for_a_snapshot() {
     let full = |cluster: &mut Cluster, away: u64| {
@@ -370,8 +371,8 @@ fn crash_rule_applied_entries_are_synced_on_every_store() {
     }
 }
 
-/// An election takes two consecutive syncs, which on these disks is longer than an election
-/// timeout.
+/// An election needs two consecutive syncs. On these disks, the two syncs take longer than an
+/// election timeout.
 #[test]
 fn leaders_are_elected_on_slow_disks() {
     for (seed, sync_ms) in [(1, 300), (2, 300), (3, 1_000), (4, 1_000)] {

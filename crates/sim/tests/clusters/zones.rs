@@ -67,8 +67,8 @@ fn replicas_move_to_the_replacement_of_a_zones_only_store() {
 
         set_paused(cluster, true);
         let new = cluster.join_store();
-        // The limit is long because the new node may have only the removed store as its join
-        // address. Its join then has to time out and restart.
+        // The time limit is long because the new node's only join address may belong to the removed
+        // store. The join then has to time out and start again.
         assert!(cluster.run_until(300 * SECOND, |cluster| cluster.store_ids().contains(&new)));
         assert!(cluster.run_until(5 * SECOND, |cluster| reported(cluster).is_some()));
         let reported = reported(cluster).unwrap();

@@ -186,7 +186,7 @@ impl Pair {
         })
     }
 
-    /// Freezes the source, and waits until that is applied on store 3.
+    /// Freezes the source, and waits until store 3 has applied the freeze.
     pub fn freeze(&mut self) -> Checked {
         self.step(Step::Freeze);
         let source = self.source;

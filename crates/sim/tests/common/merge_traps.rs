@@ -103,8 +103,8 @@ pub fn leader_is_cut_off(seed: u64) -> Checked {
     pair.finish()
 }
 
-/// A read at a follower of the source is delayed before it takes its engine snapshot. Meanwhile,
-/// the merge completes and the target overwrites the key.
+/// A follower of the source receives a read, but takes the engine snapshot for it only after a
+/// delay. During that delay, the merge completes and the target overwrites the key.
 pub fn read_is_delayed(seed: u64) -> Checked {
     let mut pair = Pair::new(seed);
     let (source, target) = (pair.source, pair.target);
@@ -151,8 +151,8 @@ pub fn power_is_cut_after_confirming(seed: u64) -> Checked<bool> {
     pair.finish().map(|()| replays)
 }
 
-/// Two merge attempts must fail. The target splits just before the first. During the second, one of
-/// the target's peers has no data.
+/// Two merge attempts must fail. In the first, the target has just split. In the second, one of the
+/// target's peers has no data yet.
 pub fn target_is_not_ready(seed: u64) -> Checked {
     let mut pair = Pair::new(seed);
     let target = pair.target;
@@ -234,15 +234,16 @@ pub enum CatchUp {
     InterruptedSnapshot,
 }
 
-/// Store 3 misses `Absorb` and any later split at `split_key`, and then catches up. Returns
-/// whether it has installed a snapshot.
+/// Store 3 misses `Absorb`, and then catches up. If `split_key` is set, it also misses a later
+/// split at that key. Returns whether store 3 has installed a snapshot.
 pub fn store_misses_absorb(seed: u64, split_key: Option<&str>, catch_up: CatchUp) -> Checked<bool> {
     let by_snapshot = catch_up != CatchUp::Log;
     let mut pair = Pair::new(seed);
     let (source, target) = (pair.source, pair.target);
     if !by_snapshot {
-        // Keep the target's log from being compacted. Only its leader, store 2, decides on
-        // compaction, and that store must restart for the new limits to take effect.
+        // Raise the log limits, so that the target's log is not compacted. Only the target's
+        // leader, store 2, decides on compaction. It must restart for the new limits to take
+        // effect.
         pair.cluster.store_mut(2).options.log_gc_count_limit = 1000;
         pair.cluster.store_mut(2).options.log_gc_threshold = 1000;
         pair.cluster.crash_store(2, Crash::Kill);
@@ -276,7 +277,7 @@ pub fn store_misses_absorb(seed: u64, split_key: Option<&str>, catch_up: CatchUp
     )?;
     let installed = counter(&pair.cluster, 3, "snapshots_installed");
     let sent = counter(&pair.cluster, 2, "snapshots_sent");
-    // A slow disk lengthens the intervals in which the steps of the two regions can interleave.
+    // A slow disk makes it more likely that the steps of the source and the target interleave.
     pair.cluster.store_mut(3).disk.sync = (ms(20), ms(40));
     pair.cluster.store_mut(3).disk.apply = (ms(1), ms(20));
     pair.cluster.network.remove_filter(lost);
@@ -362,9 +363,9 @@ pub fn seal_is_applied_late(seed: u64) -> Checked {
     pair.finish()
 }
 
-/// The target's peer is removed from store 3 before `Absorb` arrives there, so store 3 keeps a
-/// leftover replica of the source. The target splits at the old boundary, and gets a new peer on
-/// store 3. It is then asked to absorb the source again.
+/// The target's peer on store 3 is removed before it receives `Absorb`, so store 3 keeps a leftover
+/// replica of the source. The target then splits at the old boundary, and gets a new peer on that
+/// store. Finally, the target is asked to absorb the source again.
 pub fn merge_is_repeated(seed: u64) -> Checked {
     let mut pair = Pair::new(seed);
     let (source, target) = (pair.source, pair.target);
@@ -450,8 +451,8 @@ pub fn source_lags_behind_its_split(seed: u64) -> Checked {
     pair.finish()
 }
 
-/// The response to an operation in the source is lost, and the retry reaches the merged region,
-/// whose copy of the session is outdated.
+/// The source executes an operation, but the response is lost. The retry reaches the merged region,
+/// which has only an outdated copy of the session.
 pub fn operation_is_retried(seed: u64) -> Checked {
     let outcome = |result| match result {
         AttemptResult::Responded(RegionResponse::Written(mut outcomes)) => outcomes.remove(0),
@@ -543,8 +544,8 @@ pub fn source_has_the_higher_version(seed: u64) -> Checked {
     pair.finish()
 }
 
-/// There are empty regions on both sides of two boundaries: one that a user requested, and a
-/// temporary one. The scheduler must not merge across either while it is protected.
+/// A user requests one permanent and one temporary boundary, with empty regions on both sides of
+/// each. The scheduler must not merge across a boundary while that boundary is protected.
 pub fn boundary_is_protected(seed: u64) -> Checked {
     let options = ClusterOptions::new(3, seed).with_scheduling();
     let mut cluster = started_with(options.with_merge_delay(60 * SECOND));

@@ -42,7 +42,7 @@ fn change(kind: PeerChangeKind, peer: &Peer) -> PeerChange {
     PeerChange { kind, peer: *peer }
 }
 
-/// Returns changes that swap the roles of the learner and a voter; that voter may be the leader. If
+/// Returns changes that swap the roles of the learner and a voter, which may be the leader. If
 /// there is no learner, the changes demote a follower instead.
 pub fn swap_roles(region: &Region, leader: u64, turn: usize) -> Vec<PeerChange> {
     let voters: Vec<_> = of_role(region, PeerRole::Voter).collect();
@@ -60,8 +60,8 @@ pub fn swap_roles(region: &Region, leader: u64, turn: usize) -> Vec<PeerChange> 
     }
 }
 
-/// Returns the next change towards having a voter on each of `stores`, or `None` if the region
-/// already has them all. A new peer gets the ID `new_id`.
+/// Returns the next change that the region needs in order to have a voter on each of `stores`.
+/// Returns `None` if it already has these voters. A new peer gets the ID `new_id`.
 pub fn fill_up(region: &Region, stores: &[u64], new_id: u64) -> Option<Vec<PeerChange>> {
     if let Some(learner) = of_role(region, PeerRole::Learner).next() {
         return Some(vec![change(PeerChangeKind::AddVoter, learner)]);
@@ -77,8 +77,8 @@ pub fn fill_up(region: &Region, stores: &[u64], new_id: u64) -> Option<Vec<PeerC
     Some(vec![change(PeerChangeKind::AddLearner, &peer)])
 }
 
-/// Returns a change that adds or promotes a missing member, or removes a follower if no member is
-/// missing.
+/// If one of `stores` has no voter, returns a change that adds or promotes a peer there. Otherwise
+/// returns a change that removes a follower.
 pub fn replace(
     region: &Region,
     leader: u64,

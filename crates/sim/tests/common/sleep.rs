@@ -57,7 +57,7 @@ pub fn total(cluster: &Cluster, counter: impl Fn(&StoreMetrics) -> u64) -> u64 {
     cores.map(|core| counter(core.metrics())).sum()
 }
 
-/// Returns whether a put is acknowledged in time, if its client first asks `store`.
+/// Sends a put, starting at `store`, and returns whether it is acknowledged within `limit`.
 pub fn puts_within(cluster: &mut Cluster, store: u64, key: &str, limit: Duration) -> bool {
     let put = ClientOperation::Put(key.to_owned().into(), "new".into());
     cluster.execute_at(store, put, limit).is_some()
@@ -132,8 +132,8 @@ pub fn regions_elect_after_a_quick_restart(seed: u64) -> bool {
     falls_asleep(&mut cluster)
 }
 
-/// A leader's store receives nothing, but its own messages arrive. Returns whether another store
-/// becomes the leader although no client asks for the region.
+/// A leader's store receives no messages, but the messages that it sends still arrive. Returns
+/// whether another store becomes the leader although no client sends a request to the region.
 pub fn region_elects_after_a_one_way_cut(seed: u64) -> bool {
     let mut cluster = asleep(6, seed);
     let (region_id, deaf) = (cluster.region_of(b"a").id, leader_at(&mut cluster, "a"));

@@ -7,7 +7,7 @@ use strata_sim::{ClientOperation, Cluster, ClusterOptions};
 
 use super::{SECOND, ms, started_with};
 
-/// The size of a replica, which is also what the scheduler assumes for a small region.
+/// The size of a simulated replica. The scheduler assumes the same size for a small region.
 const REPLICA: u64 = 1 << 20;
 pub const RESERVE: u64 = 4 * REPLICA;
 /// Keys in three different regions.
@@ -36,7 +36,8 @@ pub fn replicas_on(cluster: &Cluster, id: u64) -> u64 {
     held.count() as u64
 }
 
-/// Returns whether a put to each of the [`KEYS`] is acknowledged within `limit` in total.
+/// Writes each of the [`KEYS`], and returns whether all puts are acknowledged before `limit` has
+/// passed.
 pub fn writes_within(cluster: &mut Cluster, limit: Duration) -> bool {
     let end = cluster.now() + limit;
     KEYS.into_iter().all(|key| {

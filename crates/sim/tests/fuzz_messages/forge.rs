@@ -29,8 +29,8 @@ fn redecode<M: prost::Message + Default>(mutator: &mut Mutator, real: &M) -> Opt
     M::decode(&mutator.message(&real.encode_to_vec())[..]).ok()
 }
 
-/// Corrupts one entry of a message, keeping the real sender. Adds an entry at the next index if
-/// there is none.
+/// Corrupts one entry of a message, and leaves the sender unchanged. If the message has no entries,
+/// first adds an entry at the next index.
 fn change_entry(mutator: &mut Mutator, message: &mut Message) -> Option<()> {
     if message.entries.is_empty() {
         let entry = Entry {
@@ -163,8 +163,8 @@ pub fn forge_snapshot(
     if !mutator.one_in(4) {
         meta = redecode(mutator, &meta)?;
     }
-    // Sometimes raise the index above the receiver's state, so that the receiver accepts the
-    // snapshot.
+    // Sometimes raise the snapshot's index beyond the receiver's own, so that the receiver accepts
+    // the snapshot.
     meta.index = meta
         .index
         .saturating_add(u64::from(mutator.one_in(2)) * 1_000);

@@ -2,9 +2,10 @@
 //!
 //! * Repeated messages: real messages are delivered again seconds later, while leaders change and
 //!   stores lose power. Raft must tolerate this, so no checker may report a violation.
-//! * Forged messages: real messages with some fields changed are sent to running stores. They may
-//!   corrupt their region, but a store may stop only if it has committed an entry that it cannot
-//!   decode, and must then report that reason. A store never panics, and can restart from its disk.
+//! * Forged messages: real messages with some fields changed are sent to running stores. These
+//!   messages may corrupt their region, but a store must never panic, and must be able to restart
+//!   from its disk. A store may stop only if it has committed an entry that it cannot decode. It
+//!   must then report that reason.
 //!
 //! `FUZZ_CASES=N` runs more seeds.
 

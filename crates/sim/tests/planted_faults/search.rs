@@ -16,7 +16,7 @@ pub fn must_be_found(fault: Fault, pinned: u64) {
         .chain(0..SEEDS_MAX)
         .find_map(|seed| {
             let failure = Plan::draw_for(fault, seed).run().err()?;
-            // A panic of the simulator itself does not count.
+            // A panic of the simulator itself does not count as a detection of the fault.
             let stopped = matches!(failure.violations[0], Violation::RunStopped(_));
             (!stopped).then_some((seed, failure))
         });

@@ -41,8 +41,8 @@ fn step(operation: &Operation, state: &State) -> Option<State> {
     Some(after)
 }
 
-/// Returns the key's value after the action in `touch`, or `None` if the previous value `held` is
-/// inconsistent with the response.
+/// Returns the key's value after the action in `touch`, given its previous value `held`. Returns
+/// `None` if the recorded response is impossible with that previous value.
 fn value_after(touch: &Touch, held: Option<&Bytes>) -> Option<Option<Bytes>> {
     match (&touch.action, &touch.outcome) {
         (Action::Get, Some(Outcome::Value(seen))) => (seen.as_ref() == held).then(|| held.cloned()),
@@ -292,8 +292,8 @@ fn generated_linearizable_histories_are_accepted() {
     }
 }
 
-/// Changes one read of a long valid history to return no value. The report must be short, and must
-/// itself be a violation.
+/// Changes one read of a long valid history to return no value. The reported part of the history
+/// must be short, and must still violate linearizability when it is checked alone.
 #[test]
 fn wrong_read_in_a_long_history_yields_a_short_report() {
     let mut found = 0;

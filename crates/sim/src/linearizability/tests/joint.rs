@@ -336,7 +336,8 @@ fn multi_key_violation_report_omits_irrelevant_keys_and_reads() {
         panic!("half a batch was not found");
     };
     assert_eq!(violation.keys, [Bytes::from("a"), Bytes::from("b")]);
-    // The report has the previous batch, the torn batch and the scan.
+    // The report holds three operations: the previous batch, the partially visible batch, and the
+    // scan.
     assert_eq!(violation.operations.len(), 3, "{violation}");
     let shown = violation.to_string();
     for part in [

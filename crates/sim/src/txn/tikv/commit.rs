@@ -101,8 +101,8 @@ impl SimBackend {
             return Ok(response);
         };
         if has_unlocked && self.is_live(lock).await == Some(true) {
-            // Like TiKV's Go client, retry a pessimistic prewrite that meets a live lock instead of
-            // aborting.
+            // This prewrite includes a key without a pessimistic lock, and has encountered a live
+            // transaction's lock. Like TiKV's Go client, retry instead of aborting.
             self.journal.lock().counters.unlocked_retries += 1;
             return Err(Failure::Retry("an unlocked key is locked".to_owned()));
         }

@@ -1,8 +1,8 @@
 //! Imitates client-side garbage collection: `GC` in TiKV's Go client, and `gc` in its Rust client.
 //!
-//! The client scans each region for old locks, and checks their primary keys with the maximum
-//! timestamp. In TiKV, such a check also rolls back live transactions. The client then resolves the
-//! region's locks with one request.
+//! The client scans each region for old locks. For each lock, it checks the transaction's status at
+//! the primary key, passing the maximum timestamp as the current time. In TiKV, such a check rolls
+//! back even a live transaction. The client then resolves the region's locks with one request.
 
 use std::collections::BTreeMap;
 
@@ -112,8 +112,8 @@ impl SimBackend {
         Some(decided.into_iter().map(info).collect())
     }
 
-    /// Releases a pessimistic lock, unless it is the primary lock, which the status check has
-    /// already handled.
+    /// Releases a pessimistic lock. Skips a primary lock, because the status check has already
+    /// handled it.
     async fn release(&self, lock: &LockInfo) -> Option<()> {
         let request = |_: &_, context| {
             Request::PessimisticRollback(PessimisticRollbackRequest {
@@ -129,15 +129,16 @@ impl SimBackend {
         Some(())
     }
 
-    /// Returns the commit timestamp that the client derives from the secondary keys, or 0 for a
-    /// rollback.
+    /// Decides the outcome of an async commit from its secondary keys, as the client would. Returns
+    /// the commit timestamp, or 0 for a rollback.
     async fn decide_async(
         &self,
         collector: Collector,
         lock: &LockInfo,
         primary: LockInfo,
     ) -> Option<u64> {
-        // The Rust client ignores both the primary lock's `min_commit_ts` and missing locks.
+        // The Rust client ignores the primary lock's `min_commit_ts`. It also ignores secondary
+        // keys whose locks are missing.
         let is_careful = collector != Collector::Rust;
         let mut commit_ts = if is_careful { primary.min_commit_ts } else { 0 };
         let mut rest = primary.secondaries;

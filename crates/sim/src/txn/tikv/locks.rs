@@ -1,8 +1,9 @@
 //! Creates leftover pessimistic locks, and imitates how TiKV's Rust client reacts to them.
 //!
-//! That client assumes that the whole transaction was rolled back when an expired pessimistic lock
-//! is released. This is wrong for a leftover lock: it names a former primary key, so its
-//! transaction may still be live or committed.
+//! When an expired pessimistic lock is released, that client assumes that the whole transaction was
+//! rolled back. This assumption is wrong for a leftover lock. Such a lock names a key that is no
+//! longer the transaction's primary key, so the transaction may still be live or may have
+//! committed.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,8 +25,9 @@ const LEFTOVER_TTL_MS: u64 = 1;
 const ENCOUNTER_DELAY: (Duration, Duration) = (Duration::ZERO, Duration::from_millis(4));
 
 impl SimBackend {
-    /// Locks a key as a transaction's primary key and then forgets the lock. This happens with the
-    /// Go client if a cancelled request is executed after its rollback.
+    /// Creates a leftover lock: locks a key as the transaction's primary key, without the
+    /// transaction knowing of the lock. The Go client leaves such a lock if a cancelled lock
+    /// request is executed after the rollback that should have undone it.
     pub(in crate::txn) async fn leave_lock(
         &self,
         start_version: u64,
@@ -71,16 +73,19 @@ impl SimBackend {
         }));
     }
 
-    /// Returns whether a lock's primary key holds an unexpired lock.
+    /// Returns whether the transaction that owns `lock` still has an unexpired lock on its primary
+    /// key.
     pub(super) async fn is_live(&self, lock: &LockInfo) -> Option<bool> {
         let now = self.timestamp(ATTEMPT_TIMEOUT).await.ok()?;
         let primary = self.status(lock, now, false).await?.lock_info;
         Some(primary.is_some_and(|primary| !has_expired(&primary, now)))
     }
 
-    /// Checks a transaction's status at the primary key that its pessimistic lock names. If that
-    /// key is no longer locked, commits or rolls back, according to the status, all of the
-    /// transaction's locks in the region that holds the pessimistic lock.
+    /// Resolves a transaction's locks in the whole region that holds the pessimistic `lock`.
+    ///
+    /// First checks the transaction's status at the primary key that `lock` names. If that key is
+    /// still locked, nothing is resolved. Otherwise, the status decides whether the locks are
+    /// committed or rolled back.
     pub(super) async fn resolve_region(&self, lock: &LockInfo) -> Option<()> {
         let now = self.timestamp(ATTEMPT_TIMEOUT).await.ok()?;
         let status = self.status(lock, now, false).await;

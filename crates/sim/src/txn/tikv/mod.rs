@@ -39,11 +39,11 @@ const RETRY_PAUSE: Duration = Duration::from_millis(10);
 pub struct TikvBehaviors {
     /// Clients roll back all keys after a commit with an unknown outcome.
     pub rolls_back_unknown: bool,
-    /// Clients leave stale pessimistic locks. On encountering such a lock, they resolve its
-    /// transaction's locks in the whole region.
+    /// Clients leave stale pessimistic locks behind. A client that encounters such a lock resolves
+    /// all locks of that transaction in the region.
     pub resolves_regions: bool,
-    /// Clients stop waiting for a lock, and roll back while the request is still waiting on the
-    /// store.
+    /// Clients stop waiting for a lock, and roll back while their lock request is still waiting on
+    /// the store.
     pub abandons_waits: bool,
     /// Pessimistic transactions write keys without locking them.
     pub writes_unlocked: bool,
