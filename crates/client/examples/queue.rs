@@ -1,4 +1,5 @@
-//! A job queue under the prefix `job/`. Prints the jobs consumed per second in each tenth of the run.
+//! A job queue under the prefix `job/`. The run is divided into ten equal parts, and for each part
+//! the example prints the number of jobs consumed per second.
 //!
 //! ```console
 //! $ cargo run --release --example queue -- 127.0.0.1:2379 pop 10000

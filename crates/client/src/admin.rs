@@ -47,9 +47,9 @@ impl Admin {
         let mut nodes = Vec::new();
         match self.scheduler.members().await {
             Ok(members) => nodes.extend(leader_address(&members)),
-            // Return the refusal, because it may mean that this is the wrong cluster. Later
-            // administrative calls could not detect a wrong cluster, because they carry no cluster
-            // ID.
+            // Return the refusal, because it may mean that the client is connected to the wrong
+            // cluster. The administrative calls that follow carry no cluster ID, so they could not
+            // detect that mistake.
             Err(refused @ (Error::Scheduler { .. } | Error::Refused { .. })) => {
                 return Err(refused);
             }
@@ -140,8 +140,9 @@ impl Admin {
         }
     }
 
-    /// Returns the store that leads a region, if known. Fails if a user region has no replica on
-    /// the target store. For region 1, that check is left to the region's leader.
+    /// Returns the store that leads a region, if known. For a user region, fails if the target
+    /// store has no replica of it. For region 1, the leader checks this itself when it receives the
+    /// transfer request.
     async fn leader_for_transfer(&self, region_id: u64, to_store_id: u64) -> Result<Option<u64>> {
         if region_id == SYSTEM_REGION_ID {
             let leader = self.scheduler.members().await?.leader;
@@ -265,8 +266,8 @@ impl Admin {
         self.call_any_node(call).await.map(drop)
     }
 
-    /// Starts or cancels a drain, changes a cluster setting, or pauses scheduling. Returns when the
-    /// request is replicated; [`Self::scheduling`] shows the progress.
+    /// Starts or cancels a drain, changes a cluster setting, or pauses scheduling. Returns as soon
+    /// as the request is replicated. Use [`Self::scheduling`] to follow its progress.
     ///
     /// # Errors
     /// [`Error::NotFound`] if the store is unknown, [`Error::Refused`] if the change is not
@@ -393,9 +394,11 @@ impl Admin {
         .await
     }
 
-    /// Starts moving a region's replica from one store to another. Without a source store it adds a
-    /// replica, and without a target store it removes one. Returns a description of what the move
-    /// is waiting for. Repeat the call until it returns `None`.
+    /// Starts moving a region's replica from one store to another. Without a source store, the call
+    /// only adds a replica. Without a target store, it only removes one.
+    ///
+    /// Returns a description of what the move is waiting for, or `None` once the move is complete.
+    /// Repeat the call until it returns `None`.
     ///
     /// # Errors
     /// [`Error::NotFound`] if a store is unknown, [`Error::Refused`] if the move is impossible,
@@ -460,7 +463,8 @@ impl Admin {
         }
     }
 
-    /// Reads or updates the marker of an incomplete restore, and returns the current marker.
+    /// Reads or updates the marker that flags a restore as incomplete, and returns the current
+    /// marker.
     ///
     /// # Errors
     /// [`Error::Refused`] if the node runs an older version, and [`Error::Exhausted`] if no node
@@ -538,9 +542,9 @@ impl Admin {
         }
     }
 
-    /// Streams region heartbeats as they reach the scheduler's leader, starting with the heartbeats
-    /// that it has already received. The stream ends when that leader changes or stops. Call this
-    /// method again to continue.
+    /// Streams region heartbeats as they reach the scheduler's leader. The stream starts with the
+    /// heartbeats that the leader has already received, and ends when the leader changes or stops.
+    /// Call this method again to continue.
     ///
     /// # Errors
     /// [`Error::Exhausted`] if no node serves the stream in time.
