@@ -9,8 +9,8 @@
 //!     other status  -> read: retry; write: outcome unknown, retry only if allowed
 //! ```
 //!
-//! After a failure, the next attempt prefers another replica, which either is the leader or names
-//! the leader.
+//! After a failure, the next attempt prefers another replica. That replica is either the leader
+//! itself, or can redirect the client to the leader.
 
 use crate::budget::Budget;
 use crate::cache::{Cache, Route, contains, reaches_up_to};
@@ -98,9 +98,9 @@ impl_store_response_without_refusal!(RawBatchGetResponse, RawScanResponse);
 pub(crate) struct Core {
     pub(crate) scheduler: Scheduler,
     pub(crate) cache: Cache,
-    /// The average row size of the last scan with values (index 0) and of the last keys-only scan
-    /// (index 1), used to size the first page of the next scan. Each is stored as the size in bytes
-    /// plus one, so that zero means "no scan yet".
+    /// The average row size of the last scan, which determines the size of the next scan's first
+    /// page. Index 0 is for scans with values, and index 1 for keys-only scans. Each element holds
+    /// the size in bytes plus one, so that zero means "no scan yet".
     row_bytes: [AtomicUsize; 2],
 }
 
@@ -128,9 +128,8 @@ enum Failed {
     Timeout(Duration),
 }
 
-/// A store that does not respond counts as silent only if the request's timeout was at least this
-/// long. A shorter timeout, such as at the end of an operation's budget, can expire even if the
-/// store is healthy.
+/// The shortest request timeout whose expiry marks a store as unresponsive. A shorter timeout can
+/// expire even if the store is healthy. Such timeouts occur near the end of an operation's budget.
 const SILENCE_MIN: Duration = Duration::from_millis(100);
 
 impl Failed {
@@ -290,9 +289,9 @@ impl Core {
         }
     }
 
-    /// Sends one request to the route's leader. Returns `None` if the request can be retried. In
-    /// that case the cache has been updated and the backoff is over, so the caller should look up
-    /// the route again and retry.
+    /// Sends one request to the route's leader. Returns `None` if the caller should look up the
+    /// route again and retry. In that case, this method has already updated the cache and backed
+    /// off.
     pub(crate) async fn attempt<T, F, Fut>(
         &self,
         route: &Arc<Route>,
@@ -433,8 +432,9 @@ impl Core {
         Ok(())
     }
 
-    /// Caches a region that the store `store_id` listed in a region error. The peer on that store
-    /// is assumed to be the leader, because the store led the key range when it responded.
+    /// Caches a region that the store `store_id` listed in a region error. The region's peer on
+    /// that store is assumed to be the leader, because the store was the leader for these keys when
+    /// it responded.
     fn adopt(&self, region: metapb::Region, store_id: u64) {
         let leader = region.peers.iter().find(|peer| peer.store_id == store_id);
         if let Some(leader) = leader.copied() {

@@ -34,7 +34,8 @@ pub(crate) struct Budget {
 }
 
 impl Budget {
-    /// Starts a budget now. `stream` gives each operation of a client its own jitter sequence.
+    /// Starts a budget at the current time. `stream` selects the random sequence for the backoff
+    /// jitter, so that each operation of a client gets a different sequence.
     pub(crate) fn start(options: &Options, stream: u64) -> Self {
         let started = Instant::now();
         Self {
@@ -92,8 +93,8 @@ impl Budget {
         self.unknown.is_some()
     }
 
-    /// Returns whether the next attempt may skip the backoff, which is true for the first `max`
-    /// calls.
+    /// Returns whether the next attempt may skip the backoff. Only the first `max` calls of this
+    /// method return true.
     pub(crate) fn try_skip_backoff(&mut self, max: u32) -> bool {
         self.skipped_backoffs += 1;
         self.skipped_backoffs <= max
@@ -138,8 +139,8 @@ impl Budget {
         jittered.max(at_least.min(self.pause_max))
     }
 
-    /// Backs off before the next attempt. The pause lasts at least `at_least`, but never longer
-    /// than `pause_max` or beyond the deadline.
+    /// Backs off before the next attempt. The pause is extended to `at_least` if it is shorter.
+    /// However, it never exceeds `pause_max`, and never lasts beyond the deadline.
     pub(crate) async fn pause(&mut self, at_least: Duration) {
         let until = Instant::now() + self.next_pause(at_least);
         tokio::time::sleep_until(until.min(self.deadline)).await;

@@ -25,8 +25,8 @@ fn client(connection: Connection) -> BulkClient<Connection> {
 }
 
 impl RawClient {
-    /// Returns a client that routes keys without adding a keyspace prefix or encoding them, because
-    /// each bulk call specifies its key space itself.
+    /// Returns a client that routes keys as they are, without adding a keyspace prefix or encoding
+    /// them. Bulk calls need this because each of them names its key space in an argument.
     fn without_keyspace(&self) -> Self {
         Self {
             core: self.core.clone(),
@@ -64,7 +64,7 @@ impl RawClient {
     /// include their prefix.
     ///
     /// # Errors
-    /// Same as [`Self::put`], plus [`Error::Refused`] until every node supports this call.
+    /// Same as [`Self::put`], plus [`Error::Refused`] if any node does not support this call yet.
     pub async fn load(&self, space: RawSpace, pairs: Vec<StoredPair>) -> Result<()> {
         let send: SendPart<Routed, LoadResponse> =
             Arc::new(move |call: Call, part: Vec<Routed>| {
@@ -113,9 +113,9 @@ impl RawClient {
 }
 
 impl Scheduler {
-    /// Sets a service safe point, which keeps `timestamp` readable for `ttl`, rounded down to whole
-    /// seconds. A `ttl` of zero removes the safe point. Returns false if garbage collection has
-    /// already passed the timestamp.
+    /// Sets a service safe point, which keeps the data at `timestamp` readable for the duration
+    /// `ttl`. The duration is rounded down to whole seconds, and zero removes the safe point.
+    /// Returns false if garbage collection has already passed the timestamp.
     ///
     /// # Errors
     /// Same as [`Self::region`].

@@ -1,11 +1,12 @@
-//! Caches regions with their leaders, and store addresses.
+//! Caches each region with its leader, and the address of each store.
 //!
 //! Routes are indexed by start key. A new route replaces all routes that it overlaps, so a key has
 //! at most one route. The cache may be stale at any time: stores validate every request, and the
 //! client corrects the cache from their errors.
 //!
-//! The scheduler's information may be stale too. The cache therefore remembers which stores have
-//! just failed, so that the client asks a region's other replicas for its leader.
+//! The scheduler may be out of date too, and name a leader whose store has just failed. The cache
+//! therefore remembers recent failures, so that the client can ask the region's other replicas who
+//! the leader is.
 
 use bytes::Bytes;
 use parking_lot::RwLock;
@@ -16,12 +17,13 @@ use std::time::Duration;
 use strata_proto::metapb;
 use tokio::time::Instant;
 
-/// How long other replicas are tried first after a request to a store has failed.
+/// After a request to a store has failed, the client prefers other replicas for this long.
 const FAILURE_MEMORY: Duration = Duration::from_secs(5);
-/// Maximum number of remembered failures. They are only hints, so all are dropped at the limit.
+/// Maximum number of remembered failures. When the limit is reached, all failures are forgotten,
+/// which is safe because they are only hints.
 const FAILURES_MAX: usize = 1024;
-/// A placeholder region ID that records a failure for all regions of an unresponsive store. No real
-/// region has this ID.
+/// The region ID under which the failure of a whole store is recorded. Such a failure applies to
+/// all regions on that store. No real region has this ID.
 const ALL_REGIONS: u64 = 0;
 
 /// A region and its presumed leader.
@@ -155,12 +157,12 @@ impl Cache {
         failures.insert((store_id, region_id), Instant::now());
     }
 
-    /// Removes all routes to a store that did not respond, so that the client does not wait for it
-    /// again in every region that it led.
+    /// Removes all routes to a store that did not respond. Otherwise the client would wait for a
+    /// timeout once for each region that the store led.
     pub(crate) fn on_silence(&self, route: &Arc<Route>) {
         let mut routes = self.routes.write();
-        // Scan the routes only if this route is still cached, so that requests that time out
-        // together cause only one scan.
+        // Scan the routes only if this route is still cached. If many requests time out together,
+        // only the first of them then causes a scan.
         let current = routes.get(&route.region.start_key);
         if current.is_some_and(|current| Arc::ptr_eq(current, route)) {
             routes.retain(|_, other| other.leader.store_id != route.leader.store_id);

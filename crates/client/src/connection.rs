@@ -8,17 +8,17 @@
 //!      -> response, whose chunks release the flow-control window as they are read
 //! ```
 //!
-//! This replaces tonic's channel, in which a call passes through two queues and a worker, and needs
-//! another task to wait for the response. Here the caller's task does everything except socket I/O,
-//! which halves the CPU time (`docs/decisions/performance.md`). If a node and its clients share
-//! CPUs, as in `make bench`, that leaves more time for the node.
+//! This type replaces tonic's channel. In that channel, a call passes through two queues and a
+//! worker, and needs another task to wait for the response. Here the caller's task does everything
+//! except socket I/O, which halves the client's CPU time (`docs/decisions/performance.md`). A node
+//! benefits too if it shares CPUs with its clients, as in `make bench`.
 //!
 //! Invariants
 //! * [`tonic::ConnectError`] means that the node did not process the call: either it was not sent,
 //!   or the node refused the stream.
-//! * A failed connection is never used for a new call, and all calls in flight on it fail. A ping
-//!   timeout detects an unreachable machine. Without pings, the kernel would retransmit for 15
-//!   minutes, and a call that is only receiving would wait forever.
+//! * A failed connection is never used for a new call, and all calls in flight on it fail. Pings
+//!   detect an unreachable machine. Without them, the kernel would retransmit for 15 minutes before
+//!   it gave up, and a call with nothing left to send would wait forever.
 
 use bytes::Bytes;
 use h2::client::{ResponseFuture, SendRequest};
@@ -44,8 +44,8 @@ use tonic::codegen::{Body as HttpBody, Service, StdError};
 const STREAM_WINDOW: u32 = 4 << 20;
 /// Flow-control window of the whole connection, in bytes.
 const CONNECTION_WINDOW: u32 = 16 << 20;
-/// Maximum number of concurrent calls until the node's SETTINGS frame announces its limit. The node
-/// refuses calls beyond that limit.
+/// Maximum number of concurrent calls before the node has announced its own limit in a SETTINGS
+/// frame. The node refuses calls that exceed its limit.
 const STREAMS_BEFORE_SETTINGS: usize = 100;
 /// Interval between pings, and timeout of each ping.
 const KEEPALIVE: Duration = Duration::from_secs(5);
@@ -96,15 +96,16 @@ type Open = Arc<Streams>;
 struct Streams {
     sender: Mutex<Sender>,
     /// Queues the calls that wait for a free stream: the first call in the queue holds this lock. A
-    /// call that finds a free stream does not take the lock. Otherwise a queued call that is no
-    /// longer polled would block every call on the connection.
+    /// call that finds a free stream does not take the lock. If every call took it, a queued call
+    /// whose future is no longer polled would block the whole connection.
     turn: tokio::sync::Mutex<()>,
 }
 
 struct Sender {
     streams: SendRequest<Bytes>,
-    /// Whether the last call found no free stream. New calls must then queue instead of polling
-    /// `streams`, which wakes only the call that polled it last.
+    /// Whether the last call found no free stream. If so, new calls must join the queue instead of
+    /// polling `streams`. `SendRequest` keeps only one waker, so another poll would displace the
+    /// waker of the call that is already waiting.
     full: bool,
 }
 
@@ -245,7 +246,8 @@ impl Shared {
                 Err(error) => error,
             };
             self.forget(&open);
-            // A missing authority means that `head` was already consumed, and cannot be resent.
+            // If `head` has no authority, the failed attempt has consumed it, so it cannot be
+            // resent.
             if attempt == ATTEMPTS || head.uri().authority().is_none() {
                 return Err(never_sent(error));
             }
@@ -309,9 +311,9 @@ impl Shared {
             .initial_connection_window_size(CONNECTION_WINDOW)
             .initial_max_send_streams(STREAMS_BEFORE_SETTINGS)
             .max_concurrent_reset_streams(CANCELLED_CALLS_MAX)
-            // Disable h2's limit, which closes a connection after a total of 1,000 responses to
-            // cancelled calls. A node that hung for a while, or callers that cancel early, would
-            // reach that limit.
+            // By default, h2 closes a connection once it has received 1,000 responses to cancelled
+            // calls in total. Disable that limit, because it is reached if a node hangs for a while
+            // or if callers cancel early.
             .max_local_error_reset_streams(None)
             .enable_push(false)
             .handshake(socket.clone());
@@ -319,13 +321,13 @@ impl Shared {
         let pings = connection
             .ping_pong()
             .expect("the ping handle is taken only once");
-        // This task ends when all streams and senders are dropped, or on an error that fails all
-        // calls.
+        // This task ends when all streams and senders are dropped, or when the connection fails. A
+        // failure also fails all calls on the connection.
         tokio::spawn(async move {
             let mut connection = pin!(connection);
             tokio::select! {
-                // Poll the socket first, so that a ping response that has already arrived prevents
-                // the timeout even if this task runs late.
+                // Poll the socket first. If this task runs late, a ping response may already be
+                // waiting there, and it must be read before the ping timeout is checked.
                 biased;
                 _ = socket.drive(connection.as_mut()) => {}
                 () = keepalive_timeout(pings) => {}
@@ -479,11 +481,11 @@ async fn send_chunk(stream: &mut SendStream<Bytes>, mut chunk: Bytes) -> Result<
     Ok(())
 }
 
-/// The body of a response on a `Connection`. Reading data immediately releases its share of the
-/// flow-control window.
+/// The body of a response on a `Connection`. As soon as a chunk of data is read, its bytes are
+/// returned to the flow-control window.
 pub struct ResponseBody {
     stream: RecvStream,
-    /// Cancels the rest of the request when the response is dropped.
+    /// Dropping this sender stops the task that sends the rest of the request body.
     _cancel: Option<oneshot::Sender<()>>,
     /// Whether all data has been read, so that only trailers remain.
     data_ended: bool,

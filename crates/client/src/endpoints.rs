@@ -1,4 +1,4 @@
-//! The known nodes, and the one among them that receives scheduler calls.
+//! The addresses of the known nodes. One of them, the preferred node, receives the scheduler calls.
 //!
 //! A client stays with its preferred node until a call to that node fails.
 //!

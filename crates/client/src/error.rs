@@ -35,8 +35,8 @@ pub enum Error {
         /// Why the last attempt failed.
         last: String,
     },
-    /// The response to a write was lost. The write may have been executed, may still be executed
-    /// later, or may never be. Read the key to see its current state.
+    /// The response to a write was lost. The write may have been executed already, may be executed
+    /// later, or may never be executed. Read the key to see its current state.
     #[error(
         "outcome unknown, the write may or may not have been applied ({last}): read the key to find out"
     )]

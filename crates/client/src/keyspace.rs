@@ -11,8 +11,8 @@ use strata_proto::pdpb;
 
 /// Size of the mode byte and keyspace ID that precede each key of API v2.
 pub(crate) const PREFIX_BYTES: usize = 4;
-/// The highest usable keyspace ID. A keyspace's end key contains the next ID, which must also fit
-/// in three bytes.
+/// The highest usable keyspace ID. IDs have three bytes, and a keyspace's end key is built from its
+/// ID plus one, so 0xff_ffff cannot be used.
 const ID_MAX: u32 = 0xff_fffe;
 
 /// A keyspace of API v2, which has its own raw and transactional keys.
@@ -44,7 +44,8 @@ impl Keyspace {
         [&prefix(mode, self.id)[..], user_key].concat().into()
     }
 
-    /// Returns the first key after all of the keyspace's keys in a mode.
+    /// Returns the exclusive end of the keyspace's raw or transactional keys, as selected by
+    /// `mode`.
     pub(crate) fn end(self, mode: u8) -> Bytes {
         Bytes::copy_from_slice(&prefix(mode, self.id + 1))
     }

@@ -18,7 +18,8 @@
 //!   [`Error::Unknown`]. A write that returns [`Error::Exhausted`] has changed nothing, because
 //!   every attempt was refused before it was proposed.
 //! * A call that access control refuses fails at once, with [`Error::Refused`] or
-//!   [`TxnError::Refused`], unless an earlier attempt may have been executed.
+//!   [`TxnError::Refused`]. If an earlier attempt may have been executed, the call reports an
+//!   unknown outcome instead.
 //! * Results that span several regions are in key order (descending for a reverse scan), and a
 //!   limit applies to all regions together.
 //! * Backoff is jittered by a random generator whose seed is set in the options.

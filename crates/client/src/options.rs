@@ -17,8 +17,9 @@ pub struct Options {
     /// Maximum backoff between attempts. Default: 400 ms.
     pub pause_max: Duration,
     /// Whether to retry a put or delete whose response was lost. Executing such a write twice in a
-    /// row is harmless, but the lost attempt may still be executed later and overwrite another
-    /// client's write. A compare-and-swap is never retried after a lost response. Default: true.
+    /// row is harmless. The risk is that the lost attempt is executed much later, and overwrites
+    /// another client's write. A compare-and-swap is never retried after a lost response. Default:
+    /// true.
     pub repeat_unknown_writes: bool,
     /// Number of connections to each store. One connection handles tens of thousands of requests
     /// per second. Small transactional requests share a stream on one of the connections. Default:

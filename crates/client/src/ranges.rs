@@ -1,8 +1,8 @@
 //! Raw calls on ranges, which may span several regions.
 //!
-//! A forward scan continues at the end key of each region. A reverse scan continues in the region
-//! just below the bound that it has reached, so keys stay in descending order across regions. Each
-//! request is clipped to its region.
+//! When a forward scan finishes a region, it continues at that region's end key. A reverse scan
+//! continues in the region just below that region's start key, so keys stay in descending order
+//! across regions. The range of each request is clipped to one region.
 //!
 //! Ranges are read in pages to keep responses small. Each page starts after the last key of the
 //! previous one, and its row limit depends on the size of the rows read so far. If a page exceeds
@@ -19,8 +19,8 @@ use strata_proto::kvrpcpb;
 
 /// Row limit for the first page of a client's first scan.
 const PAGE_ROWS_FIRST: usize = 64;
-/// Maximum row limit for the first page of later scans. That page's limit is estimated from the row
-/// size of the previous scan.
+/// Maximum row limit for the first page of a scan, when that limit is estimated from the row size
+/// of the client's previous scan.
 const PAGE_ROWS_ESTIMATED_MAX: usize = 1024;
 /// Maximum number of rows in a page.
 const PAGE_ROWS_MAX: usize = 4096;
@@ -151,7 +151,8 @@ impl RawClient {
                 (false, _, _) => start = high,
                 (true, _, _) => end = low,
             }
-            // The scan has passed the last key or, in reverse, the empty key.
+            // An empty bound means that no keys are left: a forward scan has reached the end of the
+            // key space, or a reverse scan has reached its start.
             let reached = if scan.reverse { &end } else { &start };
             if reached.is_empty() {
                 break;

@@ -99,7 +99,7 @@ impl RawClient {
         Admin::new(self.scheduler().clone())
     }
 
-    /// Returns the retry policy for writes that can safely be executed twice in a row.
+    /// Returns the retry policy for puts and deletes, which can safely be executed twice in a row.
     pub(crate) fn repeatable(&self) -> Kind {
         if self.scheduler().options().repeat_unknown_writes {
             Kind::RepeatableWrite
@@ -279,9 +279,9 @@ impl RawClient {
 
     /// Writes several pairs that expire after `ttl` seconds, or never if `ttl` is 0.
     ///
-    /// The batch is split into parts by region and size, and only each part is atomic. After an
-    /// error, some parts may have been written. Parts are sent concurrently, so a key that appears
-    /// twice may end up with either value.
+    /// The batch is split into parts by region and size. Each part is atomic, but the whole batch
+    /// is not: after an error, some parts may have been written. Parts are sent concurrently, so a
+    /// key that appears twice may end up with either value.
     ///
     /// # Errors
     /// Same as [`Self::put`].
@@ -317,8 +317,8 @@ impl RawClient {
         Ok(())
     }
 
-    /// Deletes several keys. The batch is split into parts by region and size, and only each part
-    /// is atomic.
+    /// Deletes several keys. The batch is split into parts by region and size. Each part is atomic,
+    /// but the whole batch is not.
     ///
     /// # Errors
     /// Same as [`Self::put`].

@@ -61,7 +61,7 @@ impl RawKeys {
         }
     }
 
-    /// Converts a range of user keys to a range of keys.
+    /// Converts a range of user keys to the key range that stores receive.
     pub(crate) fn range(self, start: &[u8], end: &[u8]) -> kvrpcpb::KeyRange {
         kvrpcpb::KeyRange {
             start_key: self.key(start),

@@ -64,8 +64,8 @@ impl Timestamps {
         }
     }
 
-    /// Allocates `count` consecutive timestamps and returns the highest. The others differ from it
-    /// only in `logical`.
+    /// Allocates `count` consecutive timestamps and returns the highest. All of them have the same
+    /// `physical` part.
     ///
     /// # Errors
     /// [`Error::Exhausted`] if no leader responds in time, [`Error::Refused`] if access control does
@@ -104,8 +104,8 @@ impl Timestamps {
         }
     }
 
-    /// Returns the response's timestamp, after checking the count and that the timestamp has
-    /// increased.
+    /// Returns the response's timestamp. Fails unless the response has the requested count and its
+    /// timestamp is higher than that of the previous response.
     fn check(&self, count: u32, response: &pdpb::TsoResponse) -> Result<Timestamp> {
         if response.count != count {
             return Err(Error::Malformed(format!(

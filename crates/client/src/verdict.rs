@@ -23,8 +23,9 @@ use crate::scheduler::first_line;
 use std::time::Duration;
 use strata_proto::{PERMISSION_DENIED, errorpb, metapb};
 
-/// Prefix of a store's error message if a call needs a corrupt or missing file. If another replica
-/// is about to take over, the store also sets `read_index_not_ready`, so that the client retries.
+/// When a call needs a corrupt or missing file, the store's error message starts with this text. If
+/// another replica is about to take over, the store also sets `read_index_not_ready`, so that the
+/// client retries.
 const DAMAGED_PREFIX: &str = "this node's data is damaged: ";
 
 /// What to do after a region error.
@@ -32,7 +33,7 @@ const DAMAGED_PREFIX: &str = "this node's data is damaged: ";
 pub(crate) enum Verdict {
     /// Another replica is the leader.
     Leader(metapb::Peer),
-    /// The region's epoch has changed. Holds the current regions, and may be empty.
+    /// The region's epoch has changed. Holds the current regions that the store listed, if any.
     Regions(Vec<metapb::Region>),
     /// The route is stale: back off and look it up again.
     Forget,

@@ -14,13 +14,13 @@ use tokio::time::Instant;
 use super::{Admin, Client, first_line, timed};
 use crate::error::{Error, Result};
 
-/// Minimum timeout of an attempt. During one change, the scheduler may twice wait 3 s for a store
-/// that does not respond.
+/// Minimum timeout of an attempt. One change can take 6 s, because the scheduler may wait 3 s for
+/// an unresponsive store, and may do so twice.
 const ATTEMPT_TIMEOUT_MIN: Duration = Duration::from_secs(8);
 /// Interval between requests while a keyspace is being changed.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// How long a keyspace change may go without progress. If the operation timeout is longer, it
-/// applies instead.
+/// How long a keyspace change may go without progress before the call fails. If the operation
+/// timeout is longer than this, the client uses the operation timeout instead.
 const STEP_TIMEOUT: Duration = Duration::from_secs(60);
 
 impl Admin {
@@ -32,11 +32,12 @@ impl Admin {
     /// stores that have not confirmed the change.
     ///
     /// # Errors
-    /// [`Error::NotFound`] if the user, grant or keyspace does not exist, or [`Error::Unknown`] if
-    /// an attempt whose response was lost may have removed it. [`Error::Refused`] if the change is
-    /// not possible.
-    /// [`Error::Exhausted`] if no node responds in time, or a node has yet to be upgraded; the change
-    /// may still take effect.
+    /// * [`Error::NotFound`] if the user, grant or keyspace does not exist.
+    /// * [`Error::Unknown`] if a removal finds nothing to remove after the response to an earlier
+    ///   attempt was lost. That attempt may have succeeded.
+    /// * [`Error::Refused`] if the change is not possible.
+    /// * [`Error::Exhausted`] if no node responds in time, or a node has yet to be upgraded. The
+    ///   change may still take effect.
     pub async fn change_access(&self, change: Change) -> Result<ChangeAccessResponse> {
         let is_removal = matches!(change, Change::RemoveUser(_) | Change::Revoke(_));
         let request = ChangeAccessRequest {
@@ -78,21 +79,24 @@ impl Admin {
     /// operation timeout applies to each request.
     ///
     /// # Errors
-    /// [`Error::NotFound`] if the keyspace does not exist, and [`Error::Refused`] if the change is not
-    /// possible. [`Error::Exhausted`] if no node responds in time, or the change makes no progress
-    /// for a minute; repeat the call to continue it.
+    /// * [`Error::NotFound`] if the keyspace does not exist.
+    /// * [`Error::Refused`] if the change is not possible.
+    /// * [`Error::Exhausted`] if no node responds in time, or the change makes no progress for a
+    ///   minute. Repeat the call to continue the change.
     pub async fn change_keyspace(
         &self,
         mut request: ChangeKeyspaceRequest,
     ) -> Result<ChangeKeyspaceResponse> {
-        // Once the deletion is complete, the name is unknown or belongs to a new keyspace.
+        // Identify the keyspace to delete by its ID. The request is repeated until the deletion is
+        // complete, and by then the name may be unknown or may belong to a new keyspace.
         if request.action() == Action::Delete && request.id.is_none() {
             let policy = self.access(false).await?.policy.unwrap_or_default();
             let found = policy.keyspaces.iter().find(|keyspace| {
                 keyspace.name == request.name && keyspace.state() != KeyspaceState::Tombstone
             });
-            // The policy omits `DEFAULT`, which has ID 0. No other name matches that ID, so the
-            // node refuses the request in either case.
+            // If the name is not found, it is either unknown or `DEFAULT`, which the policy does
+            // not list. Send 0, the ID of `DEFAULT`. The node refuses both requests: `DEFAULT`
+            // cannot be deleted, and any other name does not match ID 0.
             request.id = Some(found.map_or(0, |keyspace| keyspace.id));
         }
         let step_timeout = STEP_TIMEOUT.max(self.scheduler.options().operation_timeout);
@@ -125,9 +129,9 @@ impl Admin {
     }
 }
 
-/// [`Error::NotFound`] must hold only the name of what is missing, but a node sends the whole
-/// message "NAME does not exist". Extracts the name, or uses `fallback` if the message has another
-/// form.
+/// Reduces the text of an [`Error::NotFound`] to the name of the missing item, which is all that
+/// this variant may hold. A node sends the whole message "NAME does not exist". If the message has
+/// another form, `fallback` is used as the name.
 fn name_missing(error: Error, fallback: &str) -> Error {
     let Error::NotFound(message) = &error else {
         return error;

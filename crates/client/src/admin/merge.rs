@@ -11,9 +11,9 @@ use crate::error::Result;
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 impl Admin {
-    /// Merges a region into its right neighbour, and returns the merged region. Replicas are moved
-    /// first if necessary, so this has no time limit. `on_progress` receives a description of what
-    /// the merge is waiting for, each time that changes.
+    /// Merges a region into its right neighbour, and returns the merged region. The call has no
+    /// time limit, because replicas may have to be moved first. Whenever the merge starts to wait
+    /// for something new, `on_progress` receives a description of it.
     ///
     /// # Errors
     /// [`Error::Refused`](crate::Error::Refused) if the region is unknown or cannot be merged, and

@@ -1,13 +1,14 @@
 //! Decides what a clerk sends next, and how it handles each response.
 //!
 //! 1. `begin` starts an operation, which is not yet bound to a session.
-//! 2. `next` returns the request for the region that now contains the key: open a session if there
-//!    is none, or else execute the operation with the session's next sequence number.
+//! 2. `next` returns the request for the region that currently contains the key. If the clerk has
+//!    no session in that region, the request opens one. Otherwise it executes the operation with
+//!    the session's next sequence number.
 //! 3. `on_met` handles the result:
 //!    * Executed: the operation is done.
 //!    * Refused: the request was not executed, so call `next` again.
 //!    * Lost: the request may have been executed. All retries must use the same session and
-//!      sequence number, because the region detects duplicates by them.
+//!      sequence number, because the region uses this pair to detect duplicates.
 //!    * Expired: the region no longer has the session. The operation is retried in a new session,
 //!      unless an earlier attempt may have been executed. In that case its outcome is unknown.
 //!
@@ -16,9 +17,9 @@
 //!   splits and leader changes.
 //! * A sequence number is never used for two operations. If the clerk abandons an operation that
 //!   may have been executed, it drops the session too.
-//! * A session is reused only if its last operation was executed in the region that opened it.
-//!   After a split both regions have a copy of the session, but an operation advances only one of
-//!   the copies.
+//! * A session is reused only if its last operation ran in the region in which the session was
+//!   opened. After a split, both regions have a copy of the session, but an operation advances the
+//!   sequence number of only one copy.
 //!
 //! This code uses no clock or network, so [`super::Clerk`] and the simulator can share it.
 
@@ -26,8 +27,8 @@ use bytes::Bytes;
 use std::collections::BTreeMap;
 
 /// Maximum number of sessions per clerk. A clerk has one session for each region that it has
-/// written to. Beyond the limit, the least recently used session is dropped, and later expires on
-/// the store.
+/// written to. At the limit, the clerk forgets its least recently used session, which later expires
+/// on the store.
 const SESSIONS_MAX: usize = 1024;
 
 /// The next request that a clerk should send.
@@ -51,7 +52,7 @@ pub enum Met {
     Executed,
     /// This request was not executed and never will be.
     Refused,
-    /// This request may have been executed, or may be later.
+    /// This request may have been executed, or may still be executed later.
     Lost,
     /// The region does not know the session. This request was not executed.
     Expired,
@@ -66,7 +67,8 @@ pub enum Course {
     Done,
     /// Call `next` again, after backing off if necessary.
     Again,
-    /// The operation ends with an unknown outcome: it may have been executed, or may be later.
+    /// The operation ends with an unknown outcome: it may have been executed, or may still be
+    /// executed later.
     Unknown,
     /// The operation ends without being executed, because the store and the clerk disagree about
     /// the session. This indicates a bug.
@@ -160,9 +162,9 @@ impl Sessions {
         let Some(sent_to) = self.sent_to.take() else {
             panic!("{met:?} is a response to an operation that was not sent");
         };
-        // The operation must be bound to a session. Otherwise its sequence number would not be
-        // recorded as used, and the next operation would reuse it and get this operation's
-        // response.
+        // The operation must be bound to a session, or its sequence number would not be recorded as
+        // used. The next operation would then reuse the number, and receive the response to this
+        // operation.
         assert!(
             self.bound.is_some(),
             "{met:?} is a response to an operation without a session"
@@ -189,8 +191,9 @@ impl Sessions {
         }
     }
 
-    /// Abandons the current operation. Returns true if it may have been executed, or may be later.
-    /// In that case its session is dropped, so that its sequence number is never reused.
+    /// Abandons the current operation. Returns true if the operation may have been executed, or may
+    /// still be executed later. In that case the session is dropped, so that the operation's
+    /// sequence number is never reused.
     pub fn give_up(&mut self) -> bool {
         let in_doubt = self.in_doubt || self.sent_to.is_some();
         if in_doubt {
@@ -294,7 +297,7 @@ mod tests {
             assert_eq!(sessions.next(2), execute(1, 1));
             assert_eq!(sessions.on_met(met), Course::Again);
         }
-        // The region was split; both sides know the session.
+        // Region 2 has split off region 7, and both regions have a copy of the session.
         assert_eq!(sessions.next(7), execute(1, 1));
         assert_eq!(sessions.on_met(Met::Executed), Course::Done);
     }

@@ -6,10 +6,10 @@
 //! instead of executing it twice. A clerk can therefore retry where a plain raw call has to report
 //! an unknown outcome.
 //!
-//! An idle session expires after `session.ttl`, and the clerk then retries in a new session. If an
-//! earlier attempt of the current operation may have been executed, that retry is unsafe, so the
-//! operation returns [`Error::Unknown`]. The same error is returned if the operation times out
-//! after an attempt that may have been executed.
+//! An idle session expires after `session.ttl`, and the clerk then retries in a new session. That
+//! retry is unsafe if an earlier attempt of the current operation may have been executed, so in
+//! that case the operation returns [`Error::Unknown`] instead. The operation also returns this
+//! error if it times out after such an attempt.
 //!
 //! The retry logic is in [`course`], and the server's session table is in `strata_raftstore`.
 
@@ -268,9 +268,9 @@ impl Clerk {
         match self.sessions.on_met(met) {
             Course::Again => {
                 budget.note(reason);
-                // Back off before opening a new session. If there are more clerks than the region
-                // has session slots, they would otherwise evict each other's sessions in a busy
-                // loop.
+                // Back off before opening a new session. A region holds a limited number of
+                // sessions. If there are more clerks than that, they would evict each other's
+                // sessions in a busy loop without this pause.
                 budget.pause(Duration::ZERO).await;
                 Ok(None)
             }

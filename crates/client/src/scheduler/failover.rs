@@ -12,11 +12,12 @@ use std::time::Duration;
 use strata_proto::pdpb::pd_client::PdClient;
 use strata_proto::pdpb::{self, GetMembersResponse};
 
-/// Timeout of one attempt. A node spends at most 500 ms on forwarding; the rest is for the network.
+/// Timeout of one attempt. A node spends at most 500 ms on forwarding the call to the scheduler's
+/// leader. The remaining time allows for network delays.
 pub(crate) const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(1500);
 /// How long to wait for a node's member list before the next node is called as well.
 const NEXT_NODE_DELAY: Duration = Duration::from_millis(250);
-/// Once this many nodes have returned a member list without a leader, no further nodes are called.
+/// The client stops calling further nodes once this many have responded that they know no leader.
 const LEADERLESS_MAX: usize = 3;
 
 /// Why a call to one node failed.
@@ -61,7 +62,8 @@ impl Scheduler {
                 Ok(response) => return Ok(response),
                 Err(Failed::Final(error)) => return Err(error),
                 Err(Failed::Transient(reason)) => budget.note(reason),
-                // Ask the node for the addresses of the remaining nodes, and then stop using it.
+                // The node's store was removed from the cluster. Ask the node for the addresses of
+                // the remaining nodes, and then stop using it.
                 Err(Failed::Removed(reason)) => {
                     budget.note(reason);
                     let time = budget.next_attempt(ATTEMPT_TIMEOUT)?;
@@ -130,8 +132,8 @@ impl Scheduler {
                 Err(Failed::Transient(reason) | Failed::Removed(reason)) => budget.note(reason),
                 // All nodes enforce the same access policy, so trying another node is pointless.
                 Err(Failed::Final(denied @ Error::Refused { .. })) => return Err(denied),
-                // Keep trying the other nodes: another cluster may have taken over just this
-                // address.
+                // Keep trying the other nodes. This address may have been taken over by another
+                // cluster, while the other addresses are still valid.
                 Err(Failed::Final(error)) => refusal = refusal.or(Some(error)),
             }
         }

@@ -5,8 +5,8 @@
 //! that the caller did not list.
 //!
 //! Invariants
-//! * Each request carries the cluster ID from the first `GetMembers` response, so a client never
-//!   mixes up two clusters, even if one takes over the other's addresses.
+//! * Each request carries the cluster ID from the first `GetMembers` response. A client therefore
+//!   never talks to the wrong cluster, even if another cluster takes over the addresses.
 
 mod failover;
 
@@ -181,8 +181,8 @@ impl Scheduler {
     }
 
     /// Returns the scheduler's members and leader, and adds their addresses to the known endpoints.
-    /// If a node names no leader, other nodes are asked. The response lacks a leader only if they
-    /// name none either.
+    /// If a node knows no leader, other nodes are asked. The response lacks a leader only if none
+    /// of the nodes that were asked knows one.
     ///
     /// # Errors
     /// [`Error::Exhausted`] if no node responds in time.
@@ -323,8 +323,8 @@ impl Scheduler {
                 return Ok(all);
             };
             let next = last.region.end_key.clone();
-            // Drop any regions of the previous page that have since merged into this page's first
-            // region.
+            // Regions at the end of the previous page may have merged into this page's first region
+            // since that page was fetched. Drop those regions.
             let first = &page[0].region.start_key;
             all.truncate(all.partition_point(|known| known.region.start_key < *first));
             all.extend(page);
@@ -439,8 +439,9 @@ fn known_peer(peer: Option<metapb::Peer>) -> Option<metapb::Peer> {
     peer.filter(|peer| peer.id != 0)
 }
 
-/// Returns whether the status is final: every node would return it, so retrying is pointless. An
-/// HTTP/2 error is never final, because its status does not come from a node.
+/// Returns whether the status is final, which means that every node would return it and retrying is
+/// pointless. An HTTP/2 error is never final, because its status code comes from the transport and
+/// not from the service.
 pub(crate) fn is_final(status: &tonic::Status) -> bool {
     use tonic::Code;
     let final_code = matches!(
@@ -465,8 +466,8 @@ pub(crate) fn denial(status: &tonic::Status) -> Option<Error> {
     })
 }
 
-/// Returns the first line of a server's message, truncated, and with control characters replaced so
-/// that a terminal does not interpret them.
+/// Returns the first line of a server's message, truncated to a maximum length. Control characters
+/// are replaced, so that a terminal does not interpret them.
 pub(crate) fn first_line(text: &str) -> String {
     let line = text.lines().next().unwrap_or_default();
     line.chars()

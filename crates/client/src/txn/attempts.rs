@@ -1,7 +1,8 @@
 //! Routes requests to regions and retries them until a deadline.
 //!
 //! Sorted keys are split into batches, which are sent concurrently. Each batch looks up its region
-//! again for every attempt, so after a split it continues as several consecutive requests.
+//! again for every attempt. If the region has split, the batch is sent as several requests, one
+//! after another.
 
 use super::backend::{Command, Failure, Position};
 use super::keys::encode;
@@ -18,7 +19,7 @@ const BATCH_BYTES: usize = 16 << 10;
 /// Maximum number of batches of one operation that are in flight at a time.
 const BATCHES_IN_FLIGHT: usize = 16;
 /// Number of failed attempts that are retried without backoff. Most failures are caused by a stale
-/// route, which the failure itself corrects.
+/// route, and handling the failure updates the route, so waiting would not help.
 const IMMEDIATE_RETRIES: u32 = 2;
 
 /// A key or mutation, which is routed to the region that contains its key.
@@ -57,7 +58,8 @@ pub(super) struct Attempts<'a> {
     failures: u32,
     /// Maximum number of items in a request. Halved whenever a request is too large.
     items_max: usize,
-    /// Set to the reason when the response to a request is lost. Once set, it is never cleared.
+    /// Why the response to a request was lost, or `None` if no response was lost. Once set, this
+    /// field is never cleared.
     pub(super) lost: Option<String>,
     /// Start timestamps of transactions whose locks this read can ignore, because they cannot
     /// commit at or before the read's timestamp.
@@ -127,8 +129,9 @@ impl<'a> Attempts<'a> {
         let (backend, options) = (self.client.backend(), self.client.options());
         let pause = self.client.next_pause(&mut self.backoff);
         backend.sleep(pause.min(left)).await;
-        // Extend the operation deadline. Otherwise the next request could time out, and the caller
-        // would get a timeout instead of the lock error.
+        // The wait for the lock may have used up the operation timeout, so restart it. Otherwise
+        // the next request could time out, and the caller would get a timeout instead of the lock
+        // error.
         self.deadline = backend.now().saturating_add(options.operation_timeout);
         Ok(())
     }

@@ -28,8 +28,8 @@ pub trait Backend: Send + Sync {
     ) -> BoxFuture<'_, Result<Arc<Route>, Failure>>;
 
     /// Sends a request to the route's leader at most once. The request's context is already filled
-    /// in. A region error must update any cached route and be returned as a failure (see
-    /// [`take_region_error`]).
+    /// in. If the response has a region error (see [`take_region_error`]), the backend must update
+    /// its cached route, if any, and return a failure.
     fn send(
         &self,
         route: Arc<Route>,
@@ -49,9 +49,11 @@ pub trait Backend: Send + Sync {
     /// Completes after `duration`.
     fn sleep(&self, duration: Duration) -> BoxFuture<'_, ()>;
 
-    /// Runs a task in the background. This is also called when a pessimistic transaction is
-    /// dropped. A backend that simulates a crash by dropping futures must therefore accept the call
-    /// during the crash, and discard the task.
+    /// Runs a task in the background.
+    ///
+    /// Dropping a pessimistic transaction also calls this method. If a backend simulates a crash by
+    /// dropping futures, it can therefore be called during the crash, and must then discard the
+    /// task.
     fn spawn(&self, task: BoxFuture<'static, ()>);
 }
 

@@ -1,8 +1,8 @@
 //! Cleanup that the caller does not need to wait for: committing secondary keys and releasing
 //! locks.
 //!
-//! Cleanup only saves other clients time. If it fails or never runs, the next transaction that
-//! encounters the locks resolves them.
+//! Cleanup is not needed for correctness; it only saves time for other clients. If it fails or
+//! never runs, the next transaction that encounters the locks resolves them.
 
 use super::TxnClient;
 use futures::channel::oneshot;
@@ -19,8 +19,8 @@ pub(super) struct Background(Mutex<State>);
 #[derive(Default)]
 struct State {
     running: usize,
-    /// One sender for each waiting `flush` call. They are dropped when the last cleanup ends, which
-    /// wakes up those calls.
+    /// One sender for each waiting `flush` call. When the last cleanup ends, the senders are
+    /// dropped, which wakes those calls.
     waiters: Vec<oneshot::Sender<()>>,
 }
 
@@ -38,7 +38,8 @@ impl Drop for Running {
 }
 
 impl TxnClient {
-    /// Starts a cleanup in the background, or returns it if too many are running.
+    /// Starts a cleanup in the background. If too many cleanups are running, returns `task` to the
+    /// caller without starting it.
     pub(super) fn try_clean_up<F>(&self, task: F) -> Option<F>
     where
         F: Future<Output = ()> + Send + 'static,

@@ -94,10 +94,12 @@ impl TxnClient {
     /// Sets how long to wait for other transactions' locks. By default, the operation timeout
     /// applies.
     ///
-    /// A call that is still blocked after `timeout` fails with [`TxnError::Locked`]. A commit fails
-    /// with the same error immediately if it meets a lock that it cannot wait for without risking a
-    /// deadlock. [`Self::run_with`] retries after that error until `timeout` has elapsed in total,
-    /// regardless of [`TxnOptions::attempts`].
+    /// A call that is still blocked after `timeout` fails with [`TxnError::Locked`]. A commit does
+    /// not wait for a lock if waiting could cause a deadlock, and fails with that error
+    /// immediately.
+    ///
+    /// [`Self::run_with`] retries after that error until `timeout` has elapsed in total, regardless
+    /// of [`TxnOptions::attempts`].
     #[must_use]
     pub fn with_lock_timeout(mut self, timeout: Duration) -> Self {
         self.lock_timeout = Some(timeout);
@@ -114,12 +116,12 @@ impl TxnClient {
         Ok(Timestamp::from_version(version))
     }
 
-    /// Returns a read-only view of the data at a timestamp. Reads are refused if the timestamp has
-    /// been garbage collected, or is more than a second in the future.
+    /// Returns a read-only view of the data at a timestamp. Reads are refused if garbage collection
+    /// has passed the timestamp, or if the timestamp is more than a second in the future.
     ///
     /// Pass a timestamp from [`Self::timestamp`] or an earlier timestamp, rather than one from the
     /// local clock. A read ahead of the cluster's time forces later commits to use future
-    /// timestamps, so other readers do not see those commits until the cluster's time catches up.
+    /// timestamps. Other readers then do not see those commits until the cluster's time catches up.
     pub fn snapshot(&self, timestamp: Timestamp) -> Snapshot {
         Snapshot::new(self.clone(), timestamp.version())
     }
@@ -162,8 +164,8 @@ impl TxnClient {
     /// transaction, up to [`TxnOptions::attempts`] times in total. At most one attempt commits.
     ///
     /// # Errors
-    /// Returns the first error from `body` or the commit that is not a conflict, or the last
-    /// conflict if all attempts fail.
+    /// If `body` or the commit fails with an error other than a conflict, returns that error. If
+    /// all attempts end in a conflict, returns the last conflict.
     pub async fn run_with<T>(
         &self,
         options: TxnOptions,

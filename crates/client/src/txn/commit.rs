@@ -7,11 +7,13 @@
 //!                                                   done; commit the other keys in the background
 //! ```
 //!
-//! The *deciding* requests are those whose success commits the transaction: the commit of the
-//! primary or, in an async or one-phase commit, all prewrites. Once the response to a deciding
-//! request is lost, no later error proves that the transaction failed, because garbage collection
-//! may have removed the evidence of its success. The outcome is then unknown, and the locks are
-//! left for other transactions to resolve.
+//! A request is *deciding* if its success commits the transaction. In a two-phase commit, that is
+//! the commit of the primary. In an async or one-phase commit, all prewrites are deciding.
+//!
+//! If the response to a deciding request is lost, an error from a retry does not prove that the
+//! transaction failed. The lost attempt may have succeeded, and garbage collection may have removed
+//! its records since. The outcome is then unknown, and the locks are left for other transactions to
+//! resolve.
 
 use super::attempts::{Attempts, concurrently};
 use super::heartbeat::{Heartbeat, Start};
@@ -23,7 +25,8 @@ use bytes::Bytes;
 use strata_proto::kvrpcpb::prewrite_request::PessimisticAction;
 use strata_proto::kvrpcpb::{self, LockInfo, Mutation};
 
-/// Maximum number of keys in an async commit, whose primary lock lists them all.
+/// Maximum number of keys in an async commit. The number is limited because the primary lock lists
+/// all the keys.
 const ASYNC_KEYS_MAX: usize = 256;
 /// Maximum total size of the keys in an async commit.
 const ASYNC_KEY_BYTES_MAX: usize = 4 << 10;
@@ -57,7 +60,7 @@ struct Prewritten<'a> {
     /// Nonzero if the transaction was committed in one phase.
     one_pc_commit_ts: u64,
     error: Option<TxnError>,
-    /// Set to the reason if a response was lost.
+    /// Why a response was lost, or `None` if no response was lost.
     lost: Option<String>,
 }
 
@@ -120,15 +123,15 @@ impl<'a> Commit<'a> {
 
     async fn plan(&self) -> TxnResult<Plan> {
         // 1PC requests also enable async commit and obey its limits, for two reasons. First, 1PC
-        // falls back to async commit if the region splits. Second, if a retried prewrite has
-        // already committed, the store reports its commit timestamp only when async commit is
-        // enabled.
+        // falls back to async commit if the region splits. Second, a retried prewrite may find that
+        // its first attempt has committed. The store then reports the commit timestamp only if the
+        // request enables async commit.
         let key_bytes = self.mutations.iter().map(|mutation| mutation.key.len());
         let use_async_commit = self.options.commit_mode != CommitMode::TwoPhase
             && self.mutations.len() <= ASYNC_KEYS_MAX
             && key_bytes.sum::<usize>() <= ASYNC_KEY_BYTES_MAX;
-        // A two-phase commit also sets `min_commit_ts`, so that readers can push it instead of
-        // waiting.
+        // A two-phase commit also sets `min_commit_ts`. A reader can then push that value above its
+        // own timestamp, instead of waiting for the lock.
         let mut after = self.start.version.max(self.for_update_version());
         let mut max_commit_ts = 0;
         if use_async_commit {
@@ -214,10 +217,12 @@ impl<'a> Commit<'a> {
         Ok(())
     }
 
-    /// Handles the locks that a prewrite encountered. Waits only for older transactions that are
-    /// committing: they may commit before this transaction's start timestamp, and then do not
-    /// conflict with it. Any other live lock fails the commit, because that lock would most likely
-    /// cause a conflict anyway, and waiting for it could deadlock.
+    /// Handles the locks that a prewrite encountered.
+    ///
+    /// The prewrite waits only for locks that an older transaction has prewritten. Such a
+    /// transaction may get a commit timestamp below this transaction's start timestamp, in which
+    /// case there is no conflict. Any other live lock fails the commit: it would most likely cause
+    /// a conflict anyway, and waiting for it could deadlock.
     async fn on_locks(&self, attempts: &mut Attempts<'_>, locks: Vec<LockInfo>) -> TxnResult<()> {
         let api = self.client.api;
         attempts.or_fail(api.locked(&locks[0]))?;
@@ -295,7 +300,8 @@ impl<'a> Commit<'a> {
 }
 
 /// Returns the combined result of the prewrites. An async commit has certainly failed only if one
-/// of its keys was never locked and never will be.
+/// of its keys was never locked and never will be. A batch that failed after a lost response does
+/// not prove that, so its outcome is unknown.
 fn check_prewrites(batches: &[Prewritten<'_>], are_deciding: bool) -> TxnResult<()> {
     let mut result = Ok(());
     for batch in batches {

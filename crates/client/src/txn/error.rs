@@ -23,8 +23,9 @@ pub enum TxnError {
         /// The key that the transaction tried to lock.
         key: Bytes,
     },
-    /// A live transaction held the key's lock for the whole operation timeout, or the client's
-    /// [lock timeout](super::TxnClient::with_lock_timeout).
+    /// A live transaction held the key's lock until the wait timed out. The wait is limited by the
+    /// client's [lock timeout](super::TxnClient::with_lock_timeout) or, by default, by the
+    /// operation timeout.
     #[error("key \"{}\" is locked by transaction {holder}: try again later", key.escape_ascii())]
     Locked {
         /// The locked key.

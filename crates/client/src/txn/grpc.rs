@@ -1,9 +1,9 @@
 //! The backend for a real cluster. It runs on tokio, with the same region cache and connection code
 //! as raw calls.
 //!
-//! One task owns the timestamp stream. While a request is in flight, callers queue up, and the next
-//! request serves them all. A caller therefore never gets a timestamp that was requested before the
-//! caller asked.
+//! One task owns the timestamp stream. Callers that arrive while a request is in flight do not
+//! share that request. They queue up, and the next request serves them all. Each caller therefore
+//! gets a timestamp that was allocated after its call began.
 
 use super::backend::{
     Backend, BoxFuture, Failure, Position, Request, Response, take_region_error, with_commands,
@@ -21,7 +21,8 @@ use tokio::runtime::Handle;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
-/// Maximum number of timestamps in one request, and capacity of the queue. Further callers wait.
+/// Maximum number of timestamps in one request. This is also the capacity of the queue of callers;
+/// further callers wait until the queue has space.
 const TIMESTAMPS_MAX: usize = 4096;
 
 type Waiter = oneshot::Sender<Result<u64, Failure>>;
@@ -181,8 +182,8 @@ impl Backend for Grpc {
             let mut budget = self.budget(timeout);
             let send = |target| self.dispatch(target, request);
             let response = self.core.attempt(&route, kind, &mut budget, send).await;
-            // If there is no response, the budget has recorded whether the request may have been
-            // executed.
+            // If there is no response, the error comes from the budget, which has recorded whether
+            // the request may have been executed.
             let response = response.map_err(failure)?;
             response.ok_or_else(|| failure(budget.timeout_error()))
         })

@@ -16,8 +16,8 @@ use strata_proto::kvrpcpb;
 const BEATS_PER_TTL: u32 = 3;
 /// Minimum interval between heartbeats.
 const INTERVAL_MIN: Duration = Duration::from_millis(10);
-/// Age after which a transaction is no longer kept alive. This is also the longest that garbage
-/// collection waits for a transaction.
+/// Age at which a transaction stops sending heartbeats. Garbage collection likewise waits at most
+/// this long for a transaction.
 const AGE_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// The start timestamp and start time of a transaction, from which lock TTLs are computed.
@@ -71,7 +71,8 @@ async fn beat(client: &TxnClient, start: Start, primary: Bytes) {
             start_version: start.version,
             advise_lock_ttl: start.ttl(client),
         };
-        // Ignore errors: the lock may not be written yet, and the commit detects a lost lock.
+        // Ignore errors. The primary lock may not be written yet. If the lock has been lost
+        // instead, the commit detects that.
         let _ = Box::pin(Attempts::new(client).send_to(&primary, request)).await;
     }
 }

@@ -17,10 +17,11 @@ const MODE: u8 = b'x';
 pub(super) const V2_ALL_END: &[u8] = b"x\x01";
 /// Number of key bytes in each group of the encoding.
 const GROUP_BYTES: usize = 8;
-/// Prefix of a store's `abort` message if a prewrite finds that its pessimistic lock is gone. The
-/// protocol has no field for this error.
+/// When a prewrite finds that its pessimistic lock is gone, the store's `abort` message starts with
+/// this text. The protocol has no field for this error.
 const LOST_PESSIMISTIC_LOCK: &str = "PessimisticLockNotFound";
-/// Suffix of a store's `abort` message if a lock request finds the transaction's rollback record.
+/// When a lock request finds that its transaction was rolled back, the store's `abort` message ends
+/// with this text.
 const ROLLED_BACK: &str = "it is already rolled back";
 
 /// The keys from `start` (inclusive) to `end` (exclusive). An `end` of `None` means no upper bound.
@@ -64,7 +65,7 @@ impl ApiVersion {
         Ok(self.prefixed(user_key))
     }
 
-    /// Converts user keys to keys, sorted and deduplicated.
+    /// Converts user keys to the keys that stores receive, sorted and deduplicated.
     pub(super) fn keys(self, user_keys: &[impl AsRef<[u8]>]) -> TxnResult<Vec<Bytes>> {
         let keys = user_keys.iter().map(|key| self.key(key.as_ref()));
         let mut keys = keys.collect::<TxnResult<Vec<_>>>()?;
@@ -149,8 +150,8 @@ impl ApiVersion {
     }
 }
 
-/// Encodes a key as groups of eight bytes. Each group is padded with zeros and followed by 0xff
-/// minus the padding length. The last group always has padding.
+/// Encodes a key as groups of eight bytes. Each group is padded with zeros and followed by a marker
+/// byte, whose value is 0xff minus the padding length. The last group always has padding.
 pub(crate) fn encode(key: &[u8]) -> Bytes {
     let groups = key.len() / GROUP_BYTES + 1;
     let mut encoded = Vec::with_capacity(groups * (GROUP_BYTES + 1));

@@ -43,8 +43,9 @@ impl TxnClient {
         Ok(())
     }
 
-    /// Commits the leading mutations that fit in one request, and returns their number. Each attempt is a new
-    /// transaction, so the outcome of an earlier one does not matter.
+    /// Commits as many mutations from the start of the slice as fit in one request, and returns how
+    /// many. Each attempt is a new transaction, so the outcome of an earlier attempt does not
+    /// matter.
     async fn commit_first(&self, mutations: &[Mutation]) -> TxnResult<usize> {
         let mut bytes = 0;
         let fitting = mutations
@@ -97,8 +98,8 @@ impl TxnClient {
             }
             match self.api.locks(response.errors) {
                 Ok(locks) => attempts.wait_for(locks, None).await?,
-                // An earlier attempt, whose response was lost, committed after this attempt began.
-                // Retry with a new timestamp.
+                // The conflict is with an earlier attempt: its response was lost, and it committed
+                // after this attempt began. Retry with a new timestamp.
                 Err(error) if error.is_conflict() => attempts.back_off(error).await?,
                 Err(error) => return Err(error),
             }

@@ -20,8 +20,9 @@ pub struct Lock {
 }
 
 impl TxnClient {
-    /// Returns the lock on a key, without resolving it or waiting for it. With access control, a
-    /// lock is visible only if the user may write every key that the lock names.
+    /// Returns the lock on a key, without resolving it or waiting for it. With access control, the
+    /// lock is returned only if the user has write permission for every key that the lock refers
+    /// to, such as its primary key.
     ///
     /// # Errors
     /// Same as [`Snapshot::get`](super::Snapshot::get).

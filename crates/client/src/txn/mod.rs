@@ -1,13 +1,13 @@
 //! Transactions with snapshot isolation, using TiKV's protocol.
 //!
 //! A [`Transaction`] reads from the snapshot at its start timestamp, and buffers its writes. Its
-//! commit locks the written keys, and one of them, the primary, records the outcome. The client is
-//! the only coordinator. A transaction that encounters a lock checks the status of the lock's
+//! commit locks the written keys. One of these keys, the primary, records the outcome. The client
+//! is the only coordinator. A transaction that encounters a lock checks the status of the lock's
 //! primary key, and resolves the lock if its owner has finished or died.
 //!
 //! Invariants
-//! * A commit that may have taken effect is never reported as failed and never rolled back by its client.
-//!   It ends with [`TxnError::Unknown`]. After any other error the transaction has changed nothing.
+//! * If a commit may have taken effect, its client neither reports a failure nor rolls it back, but
+//!   returns [`TxnError::Unknown`]. After any other error the transaction has changed nothing.
 //! * Any future may be dropped at any time. Any locks that it leaves behind expire.
 //! * The protocol accesses the network, the clock and the executor only through `backend::Backend`,
 //!   so the simulator can run this code deterministically. Only `grpc` and `streams` use tokio.

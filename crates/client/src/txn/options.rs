@@ -40,23 +40,24 @@ pub enum CommitMode {
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct TxnOptions {
-    /// Whether to lock each key when it is written or read for update, waiting for other
-    /// transactions' locks. Otherwise, conflicts are detected at commit.
+    /// Whether to lock each key as soon as it is written or read for update. If another transaction
+    /// holds the lock, the call waits. Without this option, conflicts are detected at commit.
     pub pessimistic: bool,
     /// The commit protocol.
     pub commit_mode: CommitMode,
-    /// How long locks outlive a client that has stopped sending heartbeats.
+    /// How long a transaction's locks stay valid after its client has stopped sending heartbeats.
     pub lock_ttl: Duration,
-    /// Whether to order this commit after every commit that returned before `commit` was called,
-    /// including those of concurrent transactions on other keys. This costs async and one-phase
-    /// commits one extra timestamp request.
+    /// Whether this commit must get a later timestamp than every commit that returned before
+    /// `commit` was called. That includes the commits of concurrent transactions on other keys. An
+    /// async or one-phase commit needs one extra timestamp request for this.
     ///
-    /// Regardless of this setting, a transaction sees, and is ordered after, all transactions that
-    /// committed before it *began*. This holds because a store picks a commit timestamp that is at
-    /// most one above an already allocated timestamp, so no later start timestamp can be lower.
+    /// Regardless of this setting, a transaction sees all transactions that committed before it
+    /// *began*, and is ordered after them. The reason is that a store never picks a commit
+    /// timestamp above the latest allocated timestamp plus one. A start timestamp that is allocated
+    /// later is therefore at least as high.
     pub strict_commit_order: bool,
-    /// An async or one-phase commit falls back to two phases if its commit timestamp would be later
-    /// than the call to `commit` by more than this duration.
+    /// How far the timestamp of an async or one-phase commit may lie after the call to `commit`. If
+    /// the timestamp would be later, the commit falls back to two phases.
     pub commit_window: Duration,
     /// Maximum number of times that [`super::TxnClient::run_with`] runs a transaction that keeps
     /// conflicting.

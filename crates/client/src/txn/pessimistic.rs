@@ -1,8 +1,8 @@
 //! The locks that a pessimistic transaction acquires before its commit.
 //!
 //! A lock request carries a `for_update_ts`, and is refused if the key has a later commit. If the
-//! lock is granted, the value at `for_update_ts` is therefore the key's latest value. A new
-//! timestamp is needed only after such a refusal.
+//! lock is granted, the value at `for_update_ts` is therefore the key's latest value. The
+//! transaction keeps using the same `for_update_ts`, and needs a new one only after a refusal.
 
 use super::attempts::Attempts;
 use super::heartbeat::{Heartbeat, Start};
@@ -67,8 +67,8 @@ impl Locks {
 
     /// Locks a key and returns its latest value.
     pub(super) async fn acquire_and_read(&mut self, key: &Bytes) -> TxnResult<Option<Bytes>> {
-        // If the key is already locked, read it without locking it again. If the lock has been lost
-        // in the meantime, the commit must detect that, and locking again would hide it.
+        // If the key is already locked, read it without locking it again. The lock may have been
+        // lost in the meantime, and a new lock would hide that loss from the commit.
         if let Some(version) = self.version(key) {
             return Snapshot::new(self.client.clone(), version).read(key).await;
         }
@@ -87,15 +87,15 @@ impl Locks {
     /// caller's future is dropped while the request is in flight.
     async fn prepare(&mut self, keys: &[Bytes]) -> TxnResult<()> {
         if self.primary.is_none() && !self.requested.is_empty() {
-            // Get a new timestamp. A failed request may have left locks that name another primary,
-            // and only a request with a later timestamp replaces them.
+            // Get a new timestamp. An earlier request has failed, and may have left locks that name
+            // another primary. A request replaces those locks only if it has a later timestamp.
             self.for_update_version = Attempts::new(&self.client).timestamp().await?;
         }
         self.requested.extend(keys.iter().cloned());
         Ok(())
     }
 
-    /// Locks the leading keys that fit in one request, and returns their number.
+    /// Locks as many keys from the start of the slice as fit in one request, and returns how many.
     async fn acquire_first(
         &mut self,
         keys: &[Bytes],
@@ -163,8 +163,8 @@ impl Locks {
     pub(super) fn hand_over(&mut self, mutations: &mut Vec<Mutation>) -> Option<Held> {
         let primary = self.primary.as_ref()?.0.clone();
         // Add the primary to the mutations if it is missing, because a commit must always include
-        // it. A `lock_keys` call that failed halfway may have locked the primary without buffering
-        // it.
+        // the primary. It can be missing if a `lock_keys` call locked it and then failed before
+        // adding it to the write buffer.
         if let Err(index) = mutations.binary_search_by(|mutation| mutation.key.cmp(&primary)) {
             let lock = Mutation {
                 op: Op::Lock.into(),
@@ -192,7 +192,7 @@ impl Locks {
         let client = self.client.clone();
         let (start, for_update) = (self.start.version, self.for_update_version);
         Some(async move {
-            // Ignore errors, because locks that are not released expire.
+            // Ignore errors: a lock that is not released expires eventually.
             let _ = client.release_pessimistic(&keys, start, for_update).await;
         })
     }

@@ -1,13 +1,13 @@
 //! Resolves the locks of other transactions that block a request.
 //!
-//! The primary key determines whether a transaction is committed, rolled back or alive. The
-//! primary's store rolls back an expired transaction. Async commit is the exception: such a
-//! transaction is committed if and only if all its keys were locked, so after it expires, its
-//! secondary keys are checked.
+//! The primary key determines whether a transaction is committed, rolled back or alive. If the
+//! primary lock has expired, its store rolls the transaction back. Async commit is the exception,
+//! because such a transaction is committed if and only if all its keys were locked. When its
+//! primary lock has expired, the client therefore checks the secondary keys.
 //!
 //! Locks are always resolved key by key, never for a whole transaction at once. The reason is that
-//! a pessimistic lock left over from a failed request may name a key that never became the primary.
-//! That key's status says nothing about the transaction's other locks.
+//! a failed request can leave behind a pessimistic lock that names the wrong key as the primary.
+//! The status of that key says nothing about the transaction's other locks.
 
 use super::attempts::Attempts;
 use super::{TxnClient, TxnError, TxnResult};
@@ -36,8 +36,8 @@ enum Status {
     },
     /// The primary key has no record of the transaction.
     NotFound,
-    /// The transaction has locked the supposed primary key, but that lock names a different
-    /// primary.
+    /// The key that was checked as the primary is locked by the transaction, but its lock names a
+    /// different key as the primary.
     NotPrimary(LockInfo),
 }
 
@@ -149,7 +149,8 @@ impl Resolver<'_> {
     }
 
     /// Resolves pessimistic locks. They hold no data, so removing them is safe whatever the
-    /// transaction's outcome: a prewrite that finds its lock gone checks for conflicts again.
+    /// transaction's outcome. If the transaction later prewrites a key whose lock was removed, the
+    /// prewrite checks for conflicts again.
     async fn resolve_pessimistic(&self, locks: &[LockInfo]) -> TxnResult<Resolution> {
         let alive = match self.status(&locks[0], false).await? {
             Status::Locked { primary, .. } => !self.is_expired(&primary),
@@ -221,8 +222,8 @@ impl Resolver<'_> {
             self.client.api.check(response.error.as_ref())?;
             if response.locks.len() < keys {
                 // A secondary is not locked, so the transaction has ended. If one response reports
-                // a commit and another finds no record, trust the commit: GC may have deleted the
-                // missing commit record after the primary was read.
+                // a commit and another finds no record, the transaction has committed. GC may have
+                // deleted the second response's commit record after the primary was read.
                 let known = decided.unwrap_or(0);
                 if known != 0 && ![0, known].contains(&response.commit_ts) {
                     return Err(TxnError::Malformed(format!(
@@ -246,7 +247,7 @@ impl Resolver<'_> {
         Ok(true)
     }
 
-    /// Commits or rolls back the keys of the lock's transaction.
+    /// Commits the lock's transaction on `keys`, or rolls it back there if `commit_version` is 0.
     async fn finish(&self, lock: &LockInfo, keys: &[Bytes], commit_version: u64) -> TxnResult<()> {
         let request = |keys: &[Bytes]| kvrpcpb::ResolveLockRequest {
             start_version: lock.lock_version,

@@ -1,7 +1,7 @@
 //! Scans and range deletion, which visit one region after another.
 //!
-//! A scan reads one page at a time. It keeps the rows before the page's first lock, resolves the
-//! page's locks, and continues after the last row that it kept.
+//! A scan reads one page at a time. If the page contains locks, the scan keeps only the rows before
+//! the first lock. It resolves the locks, and then continues after the last row that it kept.
 
 use super::attempts::Attempts;
 use super::backend::Position;
@@ -17,7 +17,7 @@ use strata_proto::kvrpcpb;
 const PAGE_ROWS_FIRST: usize = 256;
 /// Maximum number of rows in a page.
 const PAGE_ROWS_MAX: usize = 4096;
-/// Target size of later pages, in bytes.
+/// Target size of each page after the first, in bytes.
 const PAGE_BYTES: usize = 1 << 20;
 /// Maximum size of a page with several rows. Without this limit, large rows that follow small ones
 /// could produce a page of hundreds of megabytes.
@@ -33,8 +33,8 @@ impl KeyRange {
         }
     }
 
-    /// Splits this range into the part within the region at [`Self::position`], and the rest, if
-    /// any.
+    /// Splits this range at the boundary of the region in which its scan starts (see
+    /// [`Self::position`]). Returns the part within that region, and the remaining part, if any.
     fn split(&self, route: &Route, reverse: bool) -> TxnResult<(Self, Option<Self>)> {
         let region = &route.region;
         let boundary = if reverse {

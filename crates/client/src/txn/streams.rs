@@ -1,8 +1,8 @@
 //! One `BatchCommands` stream per store, on which concurrent small requests share messages.
 //!
 //! The stream is only an optimization. While it is opening, full or broken, callers make unary
-//! calls, which also reveal whether a store is unreachable. A request on the stream is sent at most
-//! once.
+//! calls instead. An unreachable store is detected by those unary calls. A request on the stream is
+//! sent at most once.
 
 use super::backend::{Request, Response};
 use futures::stream::{BoxStream, Map, ReadyChunks, StreamExt};
@@ -20,8 +20,8 @@ use tonic::Status;
 const IN_FLIGHT_MAX: usize = 1024;
 /// Maximum number of requests in one message.
 const MESSAGE_REQUESTS_MAX: usize = 128;
-/// Maximum size of a request on the stream, and maximum number of keys that it reads. A larger
-/// request would delay the other requests on the stream.
+/// Limits for a request on the stream: its size in bytes, and the number of keys that it reads. A
+/// larger request would delay the other requests on the stream.
 const REQUEST_BYTES_MAX: usize = 16 << 10;
 const READ_KEYS_MAX: usize = 16;
 
@@ -112,8 +112,8 @@ pub(super) async fn response(sent: oneshot::Receiver<Response>) -> Result<Respon
         .map_err(|_| Status::unavailable("the store did not report the outcome"))
 }
 
-/// Returns whether the request is suitable for a stream. If so, stores the timeout in its context,
-/// because the stream has no deadline.
+/// Returns whether the request is suitable for a stream. If so, stores the timeout in the request's
+/// context, because requests on a stream have no gRPC deadline.
 fn prepare(request: &mut Request, time: Duration) -> bool {
     if request.encoded_len() > REQUEST_BYTES_MAX {
         return false;
@@ -186,8 +186,8 @@ mod tests {
         })
     }
 
-    /// Asserts that the outcome is unknown. A "never sent" or final error could make a successful
-    /// commit look failed.
+    /// Asserts that the request fails with an unknown outcome. If it failed as "never sent" or with
+    /// a final error, the client could report a successful commit as failed.
     async fn assert_unknown(sent: oneshot::Receiver<Response>) {
         let status = response(sent).await.unwrap_err();
         assert!(!was_never_sent(&status) && !is_final(&status), "{status:?}");

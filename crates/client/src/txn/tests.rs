@@ -17,8 +17,8 @@ use tokio::time::Instant;
 
 type Reply = Result<Response, Failure>;
 
-/// The first timestamp that the backend allocates. By then, the short-lived locks of transaction 1
-/// have expired.
+/// The first timestamp that the backend allocates. The tests' locks with start timestamp 1 have
+/// already expired at this timestamp.
 const START: u64 = 1 << 40;
 
 /// A backend with two regions, split at the key `m`. Each request gets the next scripted reply.
@@ -206,7 +206,8 @@ fn lock(key: &'static str, use_async_commit: bool, min_commit_ts: u64) -> LockIn
     }
 }
 
-/// Reads `z`, which is locked on the first attempt. Returns the requests that follow that attempt.
+/// Reads `z`. The first attempt encounters a lock, and later requests get `replies`. Returns the
+/// requests that were sent after the first attempt.
 async fn read_past_lock(replies: Vec<Reply>) -> Vec<String> {
     let locked = key_error!(locked: Some(lock("z", true, 5)));
     let first = reply!(Get GetResponse, error: Some(locked));

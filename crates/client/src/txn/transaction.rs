@@ -16,9 +16,9 @@ use strata_proto::kvrpcpb::{Mutation, Op};
 /// until [`Self::commit`]. Dropping a transaction rolls it back.
 ///
 /// An optimistic transaction fails to commit if another transaction has written one of its keys
-/// since it began. A pessimistic transaction locks each key as it writes it, and does not fail
-/// because of earlier writes. It must therefore use [`Self::get_for_update`] to read a value that
-/// it is going to modify.
+/// since it began. A pessimistic transaction locks each key as it writes it, and does not fail if
+/// the key was written before it got the lock. To read a value that it is going to modify, a
+/// pessimistic transaction must therefore use [`Self::get_for_update`].
 pub struct Transaction {
     snapshot: Snapshot,
     start: Start,
@@ -204,9 +204,9 @@ impl Transaction {
     /// Writes a key that must not exist yet.
     ///
     /// # Errors
-    /// Same as [`Self::put`], plus [`TxnError::AlreadyExists`] if the key exists. An optimistic
-    /// transaction gets that error from [`Self::commit`] instead, unless it has written the key
-    /// itself.
+    /// Same as [`Self::put`], plus [`TxnError::AlreadyExists`] if the key exists. In an optimistic
+    /// transaction, this call detects only a key that the transaction itself has written. If the
+    /// key exists in the store, [`Self::commit`] returns the error.
     pub async fn insert(&mut self, user_key: &[u8], value: impl Into<Bytes>) -> TxnResult<()> {
         let (key, change) = (self.key(user_key)?, Change::Put(value.into()));
         if self.locks.is_none() && self.written(&key).is_none() {
@@ -254,11 +254,13 @@ impl Transaction {
         commit.run().await.map(Timestamp::from_version)
     }
 
-    /// Fails if a key that this transaction inserted and then deleted already exists in the
-    /// snapshot. If the key was written after the snapshot, the commit detects that as a conflict.
+    /// Checks the keys that this transaction inserted and then deleted, and fails if one of them
+    /// exists in the snapshot. A key that was written after the snapshot needs no check here,
+    /// because the commit reports it as a conflict.
     ///
-    /// The protocol's `CheckNotExists` mutation is not used, because it leaves no lock: an async
-    /// commit could be recovered as committed even though the check failed.
+    /// The protocol's `CheckNotExists` mutation is not used, because it leaves no lock. A client
+    /// that recovers an async commit sees only the locks, so it could commit the transaction even
+    /// though the check had failed.
     async fn check_deleted_inserts(&self) -> TxnResult<()> {
         let mut keys = Vec::new();
         for (key, entry) in &self.buffer {

@@ -3,15 +3,16 @@
 use std::time::Duration;
 
 const STEP: Duration = Duration::from_millis(1);
-/// Number of times that tasks are polled before the clock advances by one step. This leaves time
-/// for many round trips, so that a client that retries without backoff is caught by the test's
+/// Number of times that tasks are polled before the clock advances by one step. That is enough for
+/// many round trips per step. A client that retries without backoff therefore exceeds the test's
 /// request limit.
 const POLLS_PER_STEP: usize = 64;
 
-/// Advances Tokio's paused clock in small steps until the test ends, so a stalled thread causes no timeout.
+/// Advances Tokio's paused clock in small steps until the test ends. The clock stands still while
+/// the thread is stalled, so a stall causes no timeout.
 ///
-/// On its own, a paused clock jumps to the next timer whenever all tasks wait for a socket, which would
-/// time out every request.
+/// Without this task, a paused clock would jump to the next timer whenever all tasks wait for a
+/// socket, and every request would time out.
 pub fn drive() {
     tokio::spawn(async {
         loop {

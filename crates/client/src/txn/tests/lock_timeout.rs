@@ -3,13 +3,13 @@
 use super::*;
 use crate::Scan;
 
-/// Used as both lock timeout and operation timeout, as on the command line. Deliberately not a
-/// multiple of a store's maximum wait.
+/// Used as both lock timeout and operation timeout, as the command line does. It is deliberately
+/// not a multiple of the longest time that a store waits for a lock.
 const TIMEOUT: Duration = Duration::from_millis(2500);
 /// Latency of each request, excluding its wait for the lock.
 const LATENCY: Duration = Duration::from_millis(20);
-/// How long after the timeout a call may return. This covers the attempt in flight at the deadline,
-/// one more attempt, a status check for each, and a rollback.
+/// How long after the timeout a call may return. This allows for five requests: the attempt in
+/// flight at the deadline, one more attempt, a status check after each of the two, and a rollback.
 const LATE_MAX: Duration = LATENCY.saturating_mul(5);
 
 struct Store {
@@ -82,9 +82,9 @@ impl Backend for Store {
 /// Runs each kind of call against each kind of lock. `check` gets the result, the lock holder and
 /// the elapsed time.
 async fn each_wait(until: Duration, check: impl Fn(TxnResult<()>, u64, Duration)) {
-    // The last holder in this list has a start timestamp between those of the caller's first and
-    // second attempts. The first attempt's commit therefore meets a younger transaction and fails
-    // at once, whereas the second attempt's commit waits for the lock.
+    // The last holder in this list starts after the caller's first attempt, but before its second.
+    // To the first attempt, the holder is a younger transaction, so the commit fails at once. To
+    // the second attempt, the holder is older, so the commit waits for the lock.
     let holders = [
         (Op::PessimisticLock, START - 1),
         (Op::Put, START - 1),

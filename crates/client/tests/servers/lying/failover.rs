@@ -1,4 +1,4 @@
-//! Tests how long a client with default options needs to get past one failed node.
+//! Tests how long a client with default options takes to fail over when one node has failed.
 
 use super::*;
 use std::sync::OnceLock;
@@ -28,8 +28,8 @@ async fn frozen() -> Liar {
     server(|_, _| Some(Reply::Hang)).await
 }
 
-/// Starts a working node. Its scheduler lists the failed node's peer first in every region, and
-/// names that peer as the leader if `names_leader` is set.
+/// Starts a working node. In its responses to region lookups, the failed node's peer is the first
+/// peer of every region. If `names_leader` is set, that peer is also named as the leader.
 async fn beside(failed: &Liar, names_leader: bool) -> Liar {
     let address = failed.address.clone();
     server(move |path, request| match path {
@@ -137,7 +137,8 @@ async fn frozen_leader_of_several_regions_costs_one_timeout() {
     assert_eq!(failed.requests(), 3);
     freeze.set(()).unwrap();
     let begun = Instant::now();
-    // The frozen node may still execute this write, so it must not go to another replica.
+    // The frozen node may still execute this write, so the client must not retry it on another
+    // replica.
     let error = client.compare_and_swap(b"a", None, "v").await.unwrap_err();
     assert!(matches!(error, Error::Unknown { .. }), "{error:?}");
     for key in [b"a", b"i", b"q"] {

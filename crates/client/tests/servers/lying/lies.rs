@@ -179,7 +179,7 @@ async fn members_with_invalid_addresses_are_ignored() {
     );
 }
 
-/// Another cluster has taken over the same port.
+/// Another cluster has taken over the address of a known node.
 #[tokio::test(start_paused = true)]
 async fn members_of_another_cluster_are_refused() {
     crate::clock::drive();

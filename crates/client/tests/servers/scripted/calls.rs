@@ -188,7 +188,8 @@ async fn split_with_a_lost_response_is_confirmed_by_region_lookup() {
     let parts = split(&["p", "h"]).await.unwrap();
     let ids: Vec<u64> = parts.iter().map(|part| part.id).collect();
     assert_eq!(ids, [2, 3, 4]);
-    // No region starts at `q`, so the lost request cannot have split the region.
+    // The lookup finds no region that starts at `q`, which shows that the request whose response
+    // was lost did not split the region.
     server.plant([Fault::Lose]);
     let refused = split(&["h", "q"]).await;
     assert!(matches!(refused, Err(Error::Refused { .. })), "{refused:?}");

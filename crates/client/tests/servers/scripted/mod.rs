@@ -229,8 +229,8 @@ impl Pd for Scripted {
     }
 }
 
-/// Refuses every split, as if an earlier request whose response was lost had already split the
-/// region.
+/// Refuses every split. A real store does that when a split is retried after a lost response, and
+/// the first attempt has already split the region.
 #[tonic::async_trait]
 impl Strata for Scripted {
     async fn split_region(
