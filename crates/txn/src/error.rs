@@ -1,4 +1,4 @@
-//! Command errors, and key errors in the form that clients match on.
+//! Command errors, and constructors for the key errors whose form clients depend on.
 
 use bytes::Bytes;
 use strata_proto::kvrpcpb::write_conflict::Reason;
@@ -27,11 +27,13 @@ pub enum Refusal {
 }
 
 impl Refusal {
-    /// Converts the error of a call that needs a damaged file. Unless `is_final` returns true, the
-    /// result is a region error that the client retries. If the failure is final, a read gets an
-    /// abort. A write must not get one: TiKV's published clients would conclude that the write has
-    /// definitely failed, although an earlier attempt may have succeeded. A write therefore gets a
-    /// region error, which only StrataKV's client treats as final.
+    /// Converts the error of a call that needs a damaged file.
+    ///
+    /// * If `is_final` returns false, the result is a region error that the client retries.
+    /// * If the failure is final, a read gets an abort.
+    /// * If the failure is final, a write gets a region error that only StrataKV's client treats as
+    ///   final. An abort would make TiKV's published clients conclude that the write has definitely
+    ///   failed, although an earlier attempt may have succeeded.
     pub(crate) fn for_damage(self, is_read: bool, is_final: impl FnOnce() -> bool) -> Self {
         use strata_raftstore::Error::{Damaged, Unreadable};
         let Refusal::Store(error) = self else {

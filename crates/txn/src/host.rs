@@ -19,8 +19,9 @@ use strata_raftstore::{ReadClass, ReadJob, ReplyFn};
 /// The regions that a store leads, each with its term.
 pub type LedRegions = Arc<[(Arc<Region>, u64)]>;
 
-/// A node's clock, store and connections. Times and deadlines are those of the store's monotonic clock. A future
-/// that takes a deadline must complete soon after it.
+/// A node's clock, store and connections. All times and deadlines refer to the store's monotonic
+/// clock. If a method takes a deadline, its future must not stay pending for long after the
+/// deadline.
 pub trait Host: Send + Sync + 'static {
     /// Returns this store's ID.
     fn store_id(&self) -> u64;
@@ -53,7 +54,7 @@ pub trait Host: Send + Sync + 'static {
         false
     }
 
-    /// Returns the cluster level in use.
+    /// Returns the current cluster level.
     fn cluster_level(&self) -> u64;
 
     /// Returns a store whose version does not support transactions, if one can be found.

@@ -9,8 +9,9 @@ use crate::error::Result;
 use crate::mvcc::{Batch, Reader};
 use crate::timestamp::{SafePoints, Timestamp};
 
-/// Checks the transaction's keys. The response contains all their locks if all are prewritten, the
-/// commit timestamp if the transaction has committed, and neither if it is rolled back.
+/// Checks the transaction's keys. If all keys are prewritten, the response contains their locks. If
+/// the transaction has committed, it contains the commit timestamp. If the transaction is rolled
+/// back, it contains neither.
 pub(crate) fn check_secondary_locks(
     reader: &Reader<'_>,
     keys: &[Bytes],

@@ -39,10 +39,11 @@ fn check_lock(
         Timestamp(request.current_ts),
     );
     // The caller believes that this key is the primary, but the key's lock names another primary.
-    // Normally this means that the caller followed a leftover pessimistic lock, which still names a
-    // former primary. Rolling this key back could then undo part of a committed transaction. There
-    // is one exception: if this key's lock is pessimistic and the caller is resolving a prewritten
-    // lock, then this key's lock is the leftover, and may be rolled back.
+    // Normally the caller got this key from a leftover pessimistic lock, which still names a former
+    // primary. Rolling this key back could then undo part of a committed transaction.
+    //
+    // The exception is a pessimistic lock on this key while the caller is resolving a prewritten
+    // lock. In that case the lock on this key is the leftover, and may be rolled back.
     if lock.primary != key && (request.resolving_pessimistic_lock || !lock.is_pessimistic()) {
         if request.verify_is_primary || !request.resolving_pessimistic_lock {
             let lock_info = Some(lock.into_info(key.clone()));
@@ -52,8 +53,9 @@ fn check_lock(
             }
             .into());
         }
-        // Older clients do not understand `PrimaryMismatch`. Once the lock has expired, respond
-        // with an action that makes them release their pessimistic lock, which is always safe.
+        // Older clients do not understand `PrimaryMismatch`. Once this key's lock has expired,
+        // respond with an action that makes the client release the pessimistic lock that it is
+        // resolving. Releasing a pessimistic lock is always safe.
         return Ok(match lock.is_expired(current_ts) {
             true => decided(Action::LockNotExistDoNothing),
             false => live(request, lock, Action::NoAction),
@@ -69,9 +71,9 @@ fn check_lock(
             batch.unlock(key);
             return Ok(decided(Action::TtlExpirePessimisticRollback));
         }
-        // The caller claims that this async commit has fallen back to two-phase commit. Unless the
-        // caller is a store, return the lock to the service, which verifies the claim before the
-        // lock is rolled back.
+        // The caller claims that this async commit has fallen back to two-phase commit. Only a
+        // store is trusted with that claim. For any other caller, return the lock to the service,
+        // which verifies the claim before the lock is rolled back.
         if lock.use_async_commit && !request.strata_settles {
             return Err(Error::Unsettled(vec![lock.into_summary(key.clone())]));
         }
@@ -119,9 +121,9 @@ fn check_records(
             ..CheckTxnStatusResponse::default()
         }),
         TxnStatus::RolledBack => Ok(decided(Action::NoAction)),
-        // Report the transaction as not found, because the primary's prewrite may still arrive. If
-        // `start_ts` is at or below the safe point, such a prewrite would be rejected, so this arm
-        // does not apply.
+        // Report the transaction as not found, because the primary's prewrite may still arrive.
+        // That is possible only if `start_ts` is above the safe point, because an older prewrite is
+        // rejected.
         TxnStatus::NotFound if !request.rollback_if_not_exist && start_ts > safe.txn => {
             let txn_not_found = Some(TxnNotFound {
                 start_ts: start_ts.0,

@@ -2,8 +2,8 @@
 //! safe point can see.
 //!
 //! The scan runs backward, so it sees a key's versions oldest first. A put is deleted once a later
-//! change hides it. A delete marker is deleted only after all versions that it hides. The state is
-//! therefore correct wherever a slice ends.
+//! change hides it. A delete marker is deleted only after the older versions that it hides have
+//! been deleted. Reads therefore return correct results no matter where a slice ends.
 //!
 //! GC needs no latches, because no command writes a record at or before the safe point.
 
@@ -22,8 +22,8 @@ use crate::timestamp::Timestamp;
 const SLICE_RECORDS: usize = 4096;
 /// A slice ends once its deletions have this many bytes.
 const SLICE_BYTES: usize = 64 << 10;
-/// Maximum number of a key's versions after the safe point that the scan steps over. If the key has
-/// more, the scan seeks to the next key.
+/// The scan steps over a key's versions that are newer than the safe point. If there are more than
+/// this many, it seeks to the next key instead.
 const NEWER_STEPS_MAX: usize = 16;
 
 /// The progress of a pass over a region.
@@ -35,7 +35,7 @@ pub(crate) struct Pass {
     /// The current key, and its engine key without the timestamp.
     key: Bytes,
     prefix: Vec<u8>,
-    /// The key's newest put so far.
+    /// The newest put that the scan has seen for the current key.
     visible: Option<(Timestamp, Write)>,
     /// The timestamp of the oldest record after the safe point. Another pass would delete nothing
     /// until the safe point reaches this timestamp.
@@ -86,8 +86,8 @@ pub(crate) fn collect(
 
 impl Pass {
     /// Handles one of the key's records at or before the safe point. Records arrive oldest first.
-    /// Returns false if the record is corrupt. The caller then skips the key, because it is unknown
-    /// which versions are hidden.
+    /// Returns false if the record is corrupt. The caller then skips the rest of the key's records,
+    /// because it cannot tell which versions the corrupt record hides.
     fn visit(&mut self, batch: &mut Batch, ts: Timestamp, stored: &[u8]) -> bool {
         let Some(write) = Write::decode(stored) else {
             self.corrupt += 1;

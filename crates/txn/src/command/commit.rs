@@ -1,5 +1,5 @@
-//! KvCommit, the second phase: turns locks into write records. A two-phase transaction is committed
-//! as soon as its primary key is.
+//! KvCommit, the second phase: turns locks into write records. A two-phase transaction counts as
+//! committed as soon as its primary key is committed.
 
 use std::ops::ControlFlow::Continue;
 
@@ -48,8 +48,8 @@ pub(crate) fn commit_lock(
     commit_ts: Timestamp,
 ) -> Result<()> {
     if commit_ts < lock.min_commit_ts && !lock.is_pessimistic() {
-        // Reject a commit below `min_commit_ts`, because a reader has relied on the transaction
-        // committing later.
+        // Reject a commit below `min_commit_ts`. A reader may have ignored this lock because the
+        // transaction could not commit before that timestamp.
         let expired = CommitTsExpired {
             start_ts: lock.start_ts.0,
             attempted_commit_ts: commit_ts.0,
@@ -63,12 +63,12 @@ pub(crate) fn commit_lock(
         .into());
     }
     let existing = reader.write_at(key, commit_ts)?;
-    // Committing a leftover pessimistic lock changes no value, so skip its write record if that
-    // would overwrite another transaction's record.
+    // Skip the write record of a leftover pessimistic lock if another transaction already has a
+    // record at `commit_ts`. Nothing is lost, because committing such a lock changes no value.
     if !(lock.is_pessimistic() && existing.is_some()) {
-        // Remove rollback pointers that would hide this commit. A pessimistic lock always needs
-        // this check, because pointers can be written while it is held, and its `pointer_ts` does
-        // not reflect them.
+        // Remove the pointers in rollback records that would make reads skip this commit. For a
+        // prewritten lock, `pointer_ts` shows whether there can be any. For a pessimistic lock it
+        // does not, because pointers can still be written while that lock is held.
         if commit_ts < lock.pointer_ts || lock.is_pessimistic() {
             remove_pointers(reader, batch, key, commit_ts)?;
         }
@@ -80,9 +80,9 @@ pub(crate) fn commit_lock(
 }
 
 /// Removes the pointers that would make reads skip this commit. A pointer leads from a rollback
-/// record directly to the preceding commit. Only rollback records later than `commit_ts` can hide
-/// this commit. Such records exist only if `commit_ts` predates the prewrite, or if a rollback has
-/// a future timestamp.
+/// record directly to the preceding commit. Only a rollback record that is later than `commit_ts`
+/// can point past this commit. Such a record exists only if `commit_ts` was allocated before the
+/// prewrite, or if a rollback has a future timestamp.
 fn remove_pointers(
     reader: &Reader<'_>,
     batch: &mut Batch,

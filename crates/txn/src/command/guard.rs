@@ -2,10 +2,13 @@
 //!
 //! Clients can be wrong: they may roll back after a commit with an unknown outcome, or mistake a
 //! leftover pessimistic lock for proof of a rollback. A command therefore commits or rolls back a
-//! prewritten lock in only two cases: its snapshot shows the requested outcome at the primary key,
-//! or it resolves the primary key in the same batch. Otherwise the command fails and returns the
-//! locks. The service then settles their transactions, that is, determines their real outcomes
-//! (`service::settle`).
+//! prewritten lock in only two cases:
+//!
+//! * The command's snapshot shows that the primary key already has the requested outcome.
+//! * The command resolves the primary key in the same batch.
+//!
+//! Otherwise the command fails and returns the locks. The service then *settles* their
+//! transactions: it determines their real outcomes (`service::settle`).
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;

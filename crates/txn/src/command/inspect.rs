@@ -12,8 +12,8 @@ use crate::timestamp::Timestamp;
 
 /// Maximum number of write records in a response. The newest are returned.
 const WRITES_MAX: usize = 1024;
-/// No more long values are added once they total this many bytes. This keeps the response below the
-/// 4 MiB limit of TiKV's Rust client.
+/// Once the long values in a response total this many bytes, further long values are omitted. This
+/// keeps the response below the 4 MiB limit of TiKV's Rust client.
 const VALUE_BYTES_MAX: usize = 1 << 20;
 
 pub(crate) fn by_key(reader: &Reader<'_>, key: &[u8]) -> Result<MvccInfo> {

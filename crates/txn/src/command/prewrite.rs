@@ -5,12 +5,14 @@
 //! so far. [`Staged::finish`] writes the locks or, with 1PC, the commit records.
 //!
 //! Invariants
-//! * A transaction locks a key only if it has not been rolled back on that key, and no other
-//!   transaction has committed the key since its snapshot or pessimistic lock. A pessimistic client
-//!   may skip this check for some keys, and must then prevent conflicts on them itself.
+//! * A transaction cannot lock a key on which it has been rolled back.
+//! * A transaction cannot lock a key that has a commit later than the transaction's snapshot. If it
+//!   holds a pessimistic lock on the key, the lock's timestamp counts instead. A pessimistic client
+//!   may skip this check for some keys, and must then prevent conflicts on those keys itself.
 //! * A repeated request gets the same timestamps. The client derives an async commit's timestamp
 //!   from the responses, while lock resolvers derive it from the locks. Both must get the same
-//!   result, so the response carries exactly the highest `min_commit_ts` of the request's locks.
+//!   result. The response therefore carries exactly the highest `min_commit_ts` of the request's
+//!   locks.
 
 use bytes::Bytes;
 use prost::Message;
@@ -41,8 +43,8 @@ pub(crate) struct Staged {
     /// The timestamp of the newest existing commit on any of the staged keys. It can be later than
     /// the transaction's start only if a conflict check was skipped.
     pub last_commit_ts: Timestamp,
-    /// Set if an earlier attempt of this request has left locks: whether all of them use async
-    /// commit, and their highest `min_commit_ts`.
+    /// Describes the locks that an earlier attempt of this request has left, if any. The flag is
+    /// true if all of them use async commit. The timestamp is their highest `min_commit_ts`.
     earlier: Option<(bool, Timestamp)>,
     /// The commit timestamp, if the transaction has already committed after an earlier attempt.
     committed: Option<Timestamp>,
@@ -126,8 +128,8 @@ pub(crate) fn check(
             Err(other) => return Err(other),
         }
     }
-    // A repeated request must succeed regardless of its age and of what its checks find now,
-    // because its first attempt may have completed an async commit.
+    // A repeated request must succeed even if the transaction is too old by now, or if the checks
+    // above have found errors. Its first attempt may already have completed an async commit.
     let is_repeated = staged.earlier.is_some() && !adds_locks;
     if start_ts <= safe.txn && !is_repeated && !planted!(LockBelowSafePoint) {
         return Err(Error::too_old(start_ts, safe.txn));
@@ -139,11 +141,12 @@ pub(crate) fn check(
     }
 }
 
-/// Returns whether a mutation is a `CheckNotExists` that needs no lock. TiKV's Rust client lists
-/// such a key among the secondary keys of an async commit. A resolver that finds a secondary key
-/// without a lock rolls the transaction back, so for that client the key must be locked. The Go
-/// client does not list the key, and needs no lock. The two clients are told apart by
-/// `max_commit_ts`, which the Go client always sets.
+/// Returns whether a mutation is a `CheckNotExists` that needs no lock.
+///
+/// In an async commit, that depends on the client. TiKV's Rust client lists such a key among the
+/// secondary keys, so the key must be locked: a resolver rolls the transaction back if it finds a
+/// secondary key without a lock. The Go client does not list the key, and needs no lock. A request
+/// from the Go client is recognized by its `max_commit_ts`, which that client always sets.
 fn only_checks(request: &PrewriteRequest, mutation: &Mutation) -> bool {
     mutation.op() == Op::CheckNotExists && !(request.use_async_commit && request.max_commit_ts == 0)
 }
@@ -164,7 +167,7 @@ fn action_of(request: &PrewriteRequest, index: usize) -> Option<PessimisticActio
     (request.for_update_ts != 0).then(|| action.unwrap_or(PessimisticAction::DoPessimisticCheck))
 }
 
-/// The inputs for checking one key that the transaction has neither prewritten nor committed.
+/// The inputs for checking one key. The transaction has not yet prewritten or committed this key.
 struct KeyCheck<'a> {
     request: &'a PrewriteRequest,
     mutation: &'a Mutation,
@@ -236,9 +239,10 @@ impl KeyCheck<'_> {
         }))
     }
 
-    /// Computes [`Lock::pointer_ts`]. `history` covers only the records since the key's last
-    /// commit. Rollback records before that commit may have pointers too, so the commit's timestamp
-    /// is used as an upper bound for them.
+    /// Computes [`Lock::pointer_ts`], an upper bound for the timestamps of the key's rollback
+    /// records that have pointers. `history` covers only the records since the key's last commit.
+    /// Older rollback records may have pointers too, so the commit's timestamp serves as the bound
+    /// for those records.
     fn pointer_ts(&self) -> Timestamp {
         let newest = self.history.pointer_ts.max(self.history.last_commit_ts());
         match newest > self.start_ts() {
@@ -276,10 +280,10 @@ impl KeyCheck<'_> {
                 };
             }
             Some(_) if expects_lock => return lock_is_lost(),
-            // Report the lock with its real TTL. TiKV reports a TTL of 0 to a pessimistic
-            // transaction, which makes that transaction roll back the lock's holder. That is safe
-            // only with TiDB's row locks. Here the holder may be live, so the service checks for a
-            // deadlock instead.
+            // Report the lock with its real TTL. This differs from TiKV, which reports a TTL of 0
+            // to a pessimistic transaction, so that the transaction rolls back the lock's holder.
+            // Such a rollback is safe only with TiDB's row locks. Here the holder may be live, so
+            // the service checks for a deadlock instead.
             Some(other) => return Err(locked(other.into_info(key.clone())).into()),
             None => {}
         }
@@ -368,8 +372,9 @@ impl Staged {
             needs_space: true,
             ..Batch::new(api)
         };
-        // If this attempt writes no locks, derive the timestamp from the request alone. A computed
-        // timestamp would be stored in no lock, so a lock resolver could not learn it.
+        // If this attempt writes no locks, derive the timestamp from the request alone. A timestamp
+        // that the store computed would not be recorded in any lock, so a lock resolver could not
+        // arrive at the same value.
         let commit_ts = computed.unwrap_or(requested_floor(request));
         let fits = computed.is_none()
             || request.max_commit_ts == 0

@@ -1,9 +1,9 @@
 //! KvResolveLock and KVPessimisticRollback: commit or remove the locks of transactions whose
 //! outcome the caller claims to know.
 //!
-//! A request without keys covers the whole region. It then runs in steps that [`find`] locks and
-//! [`resolve`] them under their latches, so that entries stay small and other commands can run in
-//! between.
+//! A request without keys covers the whole region. Such a request runs in steps: each step calls
+//! [`find`] to get some locks, and [`resolve`] to resolve them under their latches. This keeps Raft
+//! entries small, and lets other commands run between the steps.
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow::{Break, Continue};
@@ -30,15 +30,15 @@ const STEP_KEY_BYTES: usize = 64 << 10;
 pub(crate) enum Resolution {
     Commit(Timestamp),
     Rollback,
-    /// Removes pessimistic locks up to this `for_update_ts`. No record is left, so the transaction
-    /// may continue.
+    /// Removes pessimistic locks up to this `for_update_ts`. No rollback record is written, so the
+    /// transaction may continue.
     Release(Timestamp),
 }
 
 /// Resolutions by the start timestamp of their transaction.
 pub(crate) type Resolutions = BTreeMap<Timestamp, Resolution>;
 
-/// Where resolutions come from, which determines how far they are trusted.
+/// Who requested the resolutions. This determines how far they are trusted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Source {
     /// This store, which has determined the outcomes itself.
@@ -87,8 +87,8 @@ pub(crate) fn find(
     Ok(found)
 }
 
-/// Returns how many of these keys fit both in one step and in a Raft entry of `entry_bytes`. The
-/// first key always counts as fitting.
+/// Returns how many keys from the start of `keys` one step can resolve without exceeding the step's
+/// size limit or a Raft entry of `entry_bytes`. The first key is always included.
 pub(crate) fn step_len(keys: &[Bytes], entry_bytes: usize) -> usize {
     let mut bytes = 0;
     let fits = |key: &&Bytes| {
@@ -100,7 +100,8 @@ pub(crate) fn step_len(keys: &[Bytes], entry_bytes: usize) -> usize {
     keys.iter().take(STEP_LOCKS).take_while(fits).count().max(1)
 }
 
-/// Resolves the locks on the sorted `keys`. Keys without a lock of these transactions are skipped.
+/// Resolves the locks on the sorted `keys`. A key is skipped unless it is locked by a transaction
+/// in `resolutions`.
 pub(crate) fn resolve(
     reader: &Reader<'_>,
     keys: &[Bytes],
@@ -132,15 +133,15 @@ pub(crate) fn resolve(
         if !is_allowed {
             continue;
         }
-        // Ignore `min_commit_ts` if the outcome is decided elsewhere: by the primary key, or by a
-        // committed secondary key of an async commit. Refusing the commit would leave this lock in
-        // place and block GC rounds forever.
+        // Ignore `min_commit_ts` if another key has already decided the outcome. That key is the
+        // primary or, in an async commit, a committed secondary. Refusing the commit would leave
+        // this lock in place and block GC rounds forever.
         if lock.use_async_commit || lock.primary != key {
             lock.min_commit_ts = Timestamp::ZERO;
         }
         match resolution {
-            // Release a pessimistic lock without a commit record. The transaction never prewrote
-            // this key, so such a record could be mistaken for its outcome.
+            // Release a pessimistic lock without writing a commit record. The transaction never
+            // prewrote this key, and a record here could be mistaken for the transaction's outcome.
             Resolution::Commit(_) if lock.is_pessimistic() => batch.unlock(key),
             Resolution::Commit(commit_ts) => commit_lock(reader, &mut batch, key, lock, commit_ts)?,
             Resolution::Rollback => rollback_lock(reader, &mut batch, key, &lock, safe)?,

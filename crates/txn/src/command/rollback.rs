@@ -3,8 +3,10 @@
 //!
 //! A prewrite may still be in flight, so a rollback leaves a record even where there is no lock.
 //! The record is kept until the safe point has passed it. From then on, a late prewrite is rejected
-//! as too old. In a long run of rollback records, some records get a pointer to the preceding
-//! commit, so that reads can skip the run.
+//! as too old.
+//!
+//! If a key has many consecutive rollback records (a *run*), some of them get a pointer to the
+//! preceding commit, so that reads can skip the run.
 
 use bytes::Bytes;
 use strata_planted::planted;
@@ -15,8 +17,8 @@ use crate::error::{Error, Result, locked, shown};
 use crate::mvcc::{Batch, Lock, Reader, TxnStatus, Write};
 use crate::timestamp::{SafePoints, Timestamp};
 
-/// A run of this many rollback records gets a pointer to the preceding commit. Stepping over this
-/// many records costs about as much as following the pointer.
+/// Once a key has this many consecutive rollback records, the newest gets a pointer to the
+/// preceding commit. Stepping over this many records costs about as much as following the pointer.
 const RUN_MAX: usize = 8;
 
 /// Rolls back a transaction on the sorted `keys`.
@@ -79,8 +81,8 @@ pub(crate) fn rollback_lock(
     record_rollback(reader, batch, key, lock.start_ts, safe)
 }
 
-/// Rolls back a key that the transaction has not locked. If it has committed the key, returns the
-/// commit timestamp instead.
+/// Rolls back a transaction on a key that it has not locked. If the transaction has committed the
+/// key, returns the commit timestamp instead.
 pub(crate) fn rollback_missing(
     reader: &Reader<'_>,
     batch: &mut Batch,
@@ -103,9 +105,9 @@ fn record_rollback(
     start_ts: Timestamp,
     safe: SafePoints,
 ) -> Result<()> {
-    // Write no record at or before the safe point. GC takes no latches, so it may be deleting the
-    // record at this timestamp concurrently. Rewriting that record with a rollback mark would bring
-    // it back.
+    // Write no record at or before the safe point. The key may have a commit record at `start_ts`,
+    // which the code below would rewrite with a rollback mark. GC takes no latches, so it may be
+    // deleting that record concurrently, and the rewrite would bring the record back.
     if start_ts <= safe.txn && !planted!(RollbackBelowSafePoint) {
         return Ok(());
     }
@@ -139,9 +141,9 @@ fn append_rollback(
         history => history.and_then(Result::ok).unwrap_or_default(),
     };
     // Write no pointer while another transaction has prewritten the key. That transaction may
-    // commit at a timestamp inside the run, and reads that follow the pointer would skip the
-    // commit. A later prewrite is safe: it records the pointer in its lock's `pointer_ts`, so that
-    // its commit can remove the pointer.
+    // commit at a timestamp between the rollback records, and reads that follow the pointer would
+    // skip the commit. A prewrite that arrives after the pointer is written is safe. It records the
+    // pointer in its lock's `pointer_ts`, so that its commit can remove the pointer.
     let may_commit = |lock: Lock| lock.start_ts != start_ts && !lock.is_pessimistic();
     if history.rollbacks >= RUN_MAX && !reader.lock(key)?.is_some_and(may_commit) {
         let newest_ts = history.newest_ts.max(start_ts);

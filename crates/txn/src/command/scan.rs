@@ -20,7 +20,7 @@ pub(crate) struct Scan {
     pub direction: Direction,
     pub limit: usize,
     pub key_only: bool,
-    /// If set, all other keys are skipped, and do not count towards the limit.
+    /// If set, keys outside these ranges are skipped, and do not count towards the limit.
     pub within: Option<KeyRanges>,
 }
 

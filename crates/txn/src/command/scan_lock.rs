@@ -1,4 +1,5 @@
-//! KvScanLock: lists the locks in a range whose start timestamp is at most `max_version`.
+//! KvScanLock: lists the locks in a range, for transactions that started at or before
+//! `max_version`.
 
 use std::ops::ControlFlow::{Break, Continue};
 

@@ -1,11 +1,12 @@
-//! Tracks `max_ts`, the highest read timestamp, and the in-flight locks, which a prewrite has
-//! prepared but which are not applied yet. Together they make async commit and 1PC safe.
+//! Tracks `max_ts` and the in-flight locks, which together make async commit and 1PC safe. `max_ts`
+//! is the highest timestamp of any read. A lock is in flight from when a prewrite prepares it until
+//! it is applied.
 //!
-//! These modes take their commit timestamp from the store, not from region 1. A read at `T` must
-//! not miss a commit at or before `T`. If the read comes first, it raises `max_ts`, and the
-//! prewrite gets a later timestamp. If the prewrite comes first, it adds its locks to this table,
-//! and the read waits until they are applied. One mutex protects both `max_ts` and the table, so
-//! either the read or the prewrite always comes first.
+//! Async commit and 1PC take their commit timestamp from the store, not from region 1. A read at
+//! `T` must not miss a commit at or before `T`. If the read comes first, it raises `max_ts`, and
+//! the prewrite gets a later timestamp. If the prewrite comes first, it adds its locks to the table
+//! of in-flight locks, and the read waits until they are applied. One mutex protects both `max_ts`
+//! and the table, so these two steps never interleave.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -87,8 +88,9 @@ impl InFlight {
         self.0.lock().max_ts
     }
 
-    /// Raises `max_ts` to `ts`, and returns the locks that the read must wait for: one from each
-    /// prewrite that may commit any of these keys at or before `ts`.
+    /// Raises `max_ts` to `ts`, and returns the locks that the read must wait for. A prewrite
+    /// blocks the read if it may commit any of these keys at or before `ts`. The result has one
+    /// lock for each such prewrite.
     pub(crate) fn begin_read(
         &self,
         (api, region_id): (Api, u64),
@@ -110,8 +112,9 @@ impl InFlight {
             for ((_, key, number), prewrite) in
                 later.take_while(|((of, key, _), _)| *of == api && contains(key))
             {
-                // Ignore locks of other regions, which a scan's range may reach into. That includes
-                // locks from before a split, because their prewrites have either been applied
+                // A scan's range may extend beyond its region, so ignore the locks of other
+                // regions. This also ignores locks that were added under the key's former region
+                // before a split. That is safe, because their prewrites have either been applied
                 // already or will be refused.
                 if prewrite.region_id == region_id && prewrite.lock.min_commit_ts <= ts.0 {
                     blockers.entry(*number).or_insert_with(|| Blocker {

@@ -1,5 +1,5 @@
-//! Latches serialize commands that write the same key of a region. They are held from before the
-//! snapshot until the changes are applied.
+//! Latches serialize commands that write the same key of a region. A command acquires its latches
+//! before it takes its snapshot, and holds them until its changes are applied.
 //!
 //! A command joins the queues of all its keys in one step. Commands therefore cannot deadlock, and
 //! conflicting commands run in the order of their arrival. A command on a whole region waits for
@@ -18,7 +18,8 @@ use parking_lot::Mutex;
 
 /// Maximum number of commands per store that hold or wait for latches.
 const COMMANDS_MAX: usize = 16 << 10;
-/// No more commands are admitted once their requests total this many bytes.
+/// Limit on the total size of the requests that hold or wait for latches. Once it is reached, new
+/// commands are rejected.
 const BYTES_MAX: usize = 64 << 20;
 
 /// What a command writes.

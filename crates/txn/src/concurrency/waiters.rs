@@ -1,9 +1,10 @@
 //! Pessimistic lock requests that wait for another transaction's lock.
 //!
 //! A waiter enqueues while it holds the key's latch, so it cannot miss the release of the lock. A
-//! release wakes the waiters one after another, oldest transaction first: each retries and then
-//! passes the [`Turn`] on. Every waiter retries even if an earlier one got the lock, because it
-//! then waits for a new holder, and must report that to deadlock detection.
+//! release wakes the waiters one after another, oldest transaction first. Each waiter retries its
+//! request, and then passes the [`Turn`] to the next. A waiter retries even if an earlier waiter
+//! has taken the lock. The lock then has a new holder, and the waiter must report that holder to
+//! deadlock detection.
 //!
 //! A client cannot withdraw a lock request, so it sends a rollback instead. The rollback first
 //! marks the request as cancelled, and only then queues for the latches. The request checks for
@@ -85,8 +86,8 @@ impl Waiters {
         }
     }
 
-    /// Cancels a transaction's requests that `matches` accepts, and ends their waits. Returns
-    /// whether there were any.
+    /// Cancels a transaction's lock requests for which `matches` returns true, and ends their
+    /// waits. Returns whether any request was cancelled.
     pub(crate) fn cancel(&self, start_ts: Timestamp, matches: impl Fn(&Wanted) -> bool) -> bool {
         let mut table = self.0.lock();
         let own = table

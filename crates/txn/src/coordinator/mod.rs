@@ -1,5 +1,5 @@
-//! The transaction duties of region 1's leader. The leader keeps one [`Coordinator`] per term; only
-//! the safe points are replicated.
+//! The work that region 1's leader does for transactions. The leader creates a new [`Coordinator`]
+//! for each term. Only the safe points are replicated, and all other state is kept in memory.
 //!
 //! * Sync: gives a store a timestamp and the safe points.
 //! * GC rounds: the stores' reports drive garbage collection (`rounds`).
@@ -115,8 +115,8 @@ impl Coordinator {
     }
 
     /// Returns how far the safe point can advance towards the point that a client has requested. If
-    /// a service or a live transaction holds it back, also returns a description of that service or
-    /// transaction.
+    /// a service or a live transaction prevents it from getting there, also returns a description
+    /// of that service or transaction.
     #[must_use]
     pub fn reachable_point(&self, now_ts: Timestamp, state: &GcState) -> (Timestamp, String) {
         let requested = Timestamp(state.requested);

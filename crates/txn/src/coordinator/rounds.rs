@@ -1,10 +1,11 @@
-//! Decides when the safe points move.
+//! Decides when the safe points advance. A GC round has two steps:
 //!
 //! 1. Begin: the transaction safe point advances to the current time minus the GC life time, or to
-//!    a point that a client has requested. Live transactions and services hold it back.
+//!    a point that a client has requested. It does not advance past a live transaction or a service
+//!    safe point.
 //! 2. Complete: the stores report the ranges in which they have resolved all locks up to the
-//!    transaction safe point. Once these ranges cover all keys, the GC safe point advances to that
-//!    point.
+//!    transaction safe point. Once these ranges cover all keys, the GC safe point advances to the
+//!    transaction safe point.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -16,10 +17,11 @@ use super::Coverage;
 use crate::gc::GcOptions;
 use crate::timestamp::{SafePoints, Timestamp};
 
-/// Maximum time for which heartbeats can hold the safe point back.
+/// Maximum time for which a transaction that sends heartbeats can keep the safe point from
+/// advancing.
 const HEARTBEAT_HOLD_MAX: Duration = Duration::from_secs(24 * 3600);
-/// A store's report stays valid for this many report intervals. A new leader waits equally long
-/// before its first round, so that it learns of all live transactions.
+/// A store's report stays valid for this many report intervals. A new leader also waits this many
+/// intervals before its first round, so that it learns of all live transactions.
 const REPORT_INTERVALS: u32 = 5;
 
 /// The state of garbage collection, for operators.
@@ -27,12 +29,13 @@ const REPORT_INTERVALS: u32 = 5;
 pub struct GcProgress {
     /// The safe points. Zero until a store has reported in this term.
     pub safe_points: SafePoints,
-    /// How long the open round has waited in this term, and the first key that no store has
-    /// reported as resolved.
+    /// If a round is in progress: how long it has been open in this term, and the first key that no
+    /// store has reported as resolved.
     pub open_round: Option<(Duration, Bytes)>,
     /// Why a store cannot resolve a region's locks. Empty if no store has failed.
     pub failure: String,
-    /// The service or transaction that held the last round back. Empty if none did.
+    /// The service or transaction that limited the safe point in the last round, or empty if there
+    /// was none.
     pub held_by: String,
 }
 
@@ -58,8 +61,9 @@ pub(super) struct Rounds {
     resolved: Coverage,
     opened: Duration,
     attempted: Option<Duration>,
-    /// The safe points that clients have requested: first the point in effect, then any newer point
-    /// with the time at which it takes effect.
+    /// The safe points that clients have requested. The first element is the request that is in
+    /// effect. The second is a newer request that is still waiting, if any, and the time at which
+    /// it takes effect.
     requested: (u64, Option<(u64, Duration)>),
     stores: BTreeMap<u64, StoreReport>,
     held_by: String,
@@ -155,8 +159,9 @@ impl Rounds {
         (point.0 > state.txn_safe_point).then_some(point)
     }
 
-    /// Returns how far the safe point can advance towards `point`, and a description of the service
-    /// or transaction that holds it back, if any.
+    /// Returns how far the safe point can advance towards `point`. If a service or transaction
+    /// prevents it from reaching `point`, also returns a description of that service or
+    /// transaction.
     pub(super) fn held_back(
         &self,
         mut point: Timestamp,
@@ -172,8 +177,8 @@ impl Rounds {
                 held_by = format!("transaction {start_ts}, which still sends heartbeats");
             }
         }
-        // Apply the service safe points. The state machine checks them again, because a service may
-        // register before the command that begins the round is applied.
+        // Apply the service safe points. Region 1's state machine checks them again when it applies
+        // the command that begins the round, because another service may register in the meantime.
         for service in &state.services {
             if service.expires_ms > now_ts.physical_ms() && service.safe_point < point.0 {
                 point = Timestamp(service.safe_point);
@@ -238,7 +243,8 @@ mod tests {
             (20, 20, "", "m", false),
             (20, 10, "m", "", false),
             (30, 30, "m", "", false),
-            // This report read the state before the round at 30 began.
+            // This report was handled with a GC state that was read before the round for safe point
+            // 30 began.
             (20, 20, "", "", false),
             (30, 30, "", "m", true),
         ] {
@@ -293,7 +299,7 @@ mod tests {
             rounds.next_point(Timestamp(60), &state),
             Some(Timestamp(29))
         );
-        // A store that has stopped reporting holds nothing back.
+        // Once a store has stopped reporting, its transactions no longer limit the safe point.
         rounds.on_report(started + 2 * max_wait, report(2, 0), &state);
         assert_eq!(
             rounds.next_point(Timestamp(60), &state),

@@ -1,7 +1,7 @@
 //! Detects deadlocks among the waits that all stores report.
 //!
-//! The graph is kept only in memory, and waits expire. That is sufficient because a waiter times
-//! out after a second, and its client then retries.
+//! The graph is kept only in memory, and its entries expire. That is sufficient because a lock
+//! request waits for at most a second. Its client then retries, and the wait is reported again.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -21,8 +21,8 @@ pub(super) struct WaitGraph {
 }
 
 impl WaitGraph {
-    /// Records a wait. If it would close a cycle, instead returns the waits that lead from the
-    /// holder back to the waiter.
+    /// Records a wait, unless it would complete a cycle. In that case, returns the chain of waits
+    /// that leads from the lock's holder back to the waiter.
     pub(super) fn begin(&mut self, now: Duration, entry: WaitForEntry) -> Vec<WaitForEntry> {
         if now >= self.next_sweep {
             self.waits.retain(|_, (_, expiry)| *expiry > now);

@@ -36,9 +36,9 @@ impl LiveTransactions {
             .saturating_add(ttl_ms)
             .saturating_sub(recent_ts.physical_ms());
         let mut live = self.0.lock();
-        // Add two report intervals to the TTL. The next heartbeat may go to a new leader on another
-        // store, so this store must keep reporting the transaction until that store has reported
-        // it.
+        // Add two report intervals to the TTL. After a leader change, the next heartbeat goes to
+        // another store. This store must keep reporting the transaction until the other store has
+        // reported it too.
         let hold = Duration::from_millis(left_ms) + options.report_interval() * 2;
         live.insert(start_ts, now + hold.min(HOLD_MAX));
         if live.len() > TRANSACTIONS_MAX {

@@ -4,14 +4,15 @@
 //!   the safe points.
 //! * Resolve: while a round is open, the store resolves the locks up to the transaction safe point
 //!   in each region that it leads (`resolve`).
-//! * Collect: the store deletes the versions that are hidden at the GC safe point, through the Raft
-//!   log. A compaction filter would be cheaper, but the data engine has no WAL, so log replay after
-//!   a crash would see data that depends on what the filter had dropped.
+//! * Collect: the store deletes the versions that no read at or after the GC safe point can see.
+//!   The deletions go through the Raft log. A compaction filter would be cheaper, but the data
+//!   engine has no WAL, so it replays the Raft log after a crash. The replayed commands would then
+//!   see different data, depending on what the filter had dropped.
 //! * Sweep: independently of the rounds, the store resolves expired locks (`sweep`).
 //!
-//! Invariant: versions are deleted only up to a timestamp before which no lock remains anywhere in
-//! the cluster. Otherwise a secondary lock could outlive the primary's commit record, and be
-//! wrongly rolled back.
+//! Invariant: versions up to a timestamp are deleted only once no older lock remains anywhere in
+//! the cluster. Otherwise GC could delete a primary's commit record while one of its secondary
+//! locks remains, and that lock would then be wrongly rolled back.
 
 mod live;
 mod pace;
@@ -67,8 +68,9 @@ impl GcOptions {
         (self.life_time / 360).clamp(Duration::from_millis(200), Duration::from_secs(30))
     }
 
-    /// Time between two searches for expired locks. The usual 15 seconds give a client time to send
-    /// its first heartbeat. The interval is shorter if the GC life time is below a minute.
+    /// Time between two searches for expired locks. It is normally 15 seconds, which gives a client
+    /// time to send its first heartbeat. The interval is shorter if the GC life time is below a
+    /// minute.
     #[must_use]
     pub fn sweep_interval(self) -> Duration {
         (self.life_time / 4).clamp(Duration::from_millis(200), Duration::from_secs(15))
@@ -190,8 +192,8 @@ impl TxnService {
             true => progress.lock().round,
             false => self.safe_points().gc,
         };
-        // The list omits regions whose leader has not synchronized with region 1 in its current
-        // term. Such a leader synchronizes when it resolves locks in the next round.
+        // `due` omits a region if its leader has not yet synchronized with region 1 in its current
+        // term. That leader synchronizes in the next round, when it resolves the region's locks.
         let due = match safe_point() {
             Timestamp::ZERO => Vec::new(),
             safe_point => self.synced.with_garbage(safe_point),

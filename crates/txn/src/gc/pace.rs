@@ -18,8 +18,8 @@ pub(super) struct Pace {
 }
 
 impl Pace {
-    /// Chooses a pace at which the given number of regions is visited within three quarters of the
-    /// time between GC rounds.
+    /// Chooses a pace that visits `regions` regions in at most three quarters of the interval
+    /// between GC rounds.
     pub(super) fn new(host: &dyn Host, options: GcOptions, regions: usize) -> Self {
         let batches = (options.round_interval() * 3 / 4).as_millis() / BATCH_TIME.as_millis();
         Pace {

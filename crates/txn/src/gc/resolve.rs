@@ -1,8 +1,8 @@
-//! Resolves a region's locks up to the transaction safe point, as a client would, except that the
-//! locks' TTLs are ignored.
+//! Resolves a region's locks whose start timestamp is at or before the transaction safe point. It
+//! works like a client's lock resolution, but ignores the locks' TTLs.
 //!
-//! A resolved range stays free of such locks, because every later leader learns the safe point
-//! before it serves requests, and rejects locks up to that point.
+//! No such lock can appear in a range after it is resolved. Every later leader learns the safe
+//! point before it serves requests, and rejects new locks up to that point.
 
 use bytes::Bytes;
 use strata_planted::planted;

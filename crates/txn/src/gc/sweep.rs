@@ -1,11 +1,13 @@
 //! Resolves abandoned locks soon after they expire, because they would otherwise slow reads down
 //! until a GC round removes them.
 //!
-//! A leader searches a region for locks once after each election or change of the region's range,
-//! and afterwards only while the region may hold locks. If two consecutive searches find the same
-//! transaction, the leader resolves that transaction's locks as a reader would: it compares the
-//! primary lock's TTL with a fresh timestamp. Waiting for the second search means that a short
-//! transaction is never checked, and that a long transaction has had time for its first heartbeat.
+//! A leader searches a region for locks once after each election, and once after each change of the
+//! region's range. It repeats the search only while the region may hold locks.
+//!
+//! If two consecutive searches find the same transaction, the leader resolves its locks as a reader
+//! would: it compares the primary lock's TTL with a fresh timestamp. Because the leader waits for
+//! the second search, it never checks a short transaction, and a long transaction has time to send
+//! its first heartbeat.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -24,12 +26,12 @@ use crate::mvcc::Api;
 use crate::service::{Snapshot, Target, Tenure, TxnService, groups, tenure};
 use crate::timestamp::Timestamp;
 
-/// Maximum number of transactions that a region remembers between searches. Further transactions
-/// are checked as soon as they are first seen.
+/// Maximum number of transactions per region that are remembered from one search to the next. Any
+/// further transactions are checked by the first search that finds them.
 const TRANSACTIONS_MAX: usize = 4096;
-/// Maximum number of regions searched at once, and of transactions settled at once in each region.
-/// The work is concurrent because a transaction whose records are unreachable takes seconds to
-/// fail, and must not delay the others.
+/// How many regions are searched at once, and how many transactions are resolved at once in each
+/// region. If a transaction's records are unreachable, resolving it takes seconds to fail. The work
+/// is concurrent so that such a transaction does not delay the others.
 const CONCURRENT_REGIONS: usize = 8;
 const CONCURRENT_TRANSACTIONS: usize = 64;
 
@@ -122,8 +124,9 @@ impl TxnService {
                 for group in groups(&mut found.locks) {
                     let (start_ts, has_space) =
                         (group[0].lock_version, left.len() < TRANSACTIONS_MAX);
-                    // Skip a transaction that is seen for the first time, or that this search has
-                    // already found alive. A large transaction thus gets only one status check.
+                    // Skip a transaction that the previous search did not find. Also skip one that
+                    // this search has already found alive, so that a transaction with many batches
+                    // of locks gets only one status check.
                     if left.contains(&start_ts) || (has_space && !seen.contains(&start_ts)) {
                         left.insert(start_ts);
                         continue;
