@@ -25,7 +25,7 @@ pub(crate) struct Cluster {
 /// Pairs in ascending order. A page may be empty.
 pub(crate) struct Page {
     pub(crate) pairs: Vec<StoredPair>,
-    /// The store's clock when it read the page. The page omits values that had expired by then.
+    /// The store's clock at the time of the read. The page omits values that had expired by then.
     pub(crate) clock_ms: u64,
 }
 
@@ -45,8 +45,8 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// Waits until the cluster level is at least `level`. If the wait fails, `too_old` builds the
-    /// error from the level in use.
+    /// Waits until the cluster level is at least `level`. If it does not get there, the error is
+    /// built by calling `too_old` with the current level.
     pub(crate) async fn await_level(&self, level: u64, too_old: fn(u64) -> Error) -> Result<()> {
         let deadline = Instant::now() + LEVEL_WAIT;
         loop {
@@ -59,8 +59,9 @@ impl Cluster {
                 .iter()
                 .filter(|store| store.last_report_ago_ms.is_some());
             let is_outdated = reporting.any(|store| (1..level).contains(&store.level));
-            // Fail if waiting cannot help. A status without the API v1 mode comes from an earlier
-            // release.
+            // Fail at the deadline, or immediately if some node runs an earlier release, because
+            // waiting cannot help then. Only an earlier release omits the API v1 mode from its
+            // status.
             if is_outdated || status.api_v1.is_none() || Instant::now() >= deadline {
                 return Err(too_old(status.level));
             }
@@ -68,8 +69,9 @@ impl Cluster {
         }
     }
 
-    /// Returns the keyspaces, users and grants. The policy is empty if the cluster level is too low
-    /// for access control, in which case the nodes may not even implement the call.
+    /// Returns the keyspaces, users and grants. If the cluster level is too low for access control,
+    /// returns an empty policy without asking for it, because the nodes may not implement that
+    /// call.
     pub(crate) async fn policy(&self) -> Result<AccessPolicy> {
         let admin = self.raw.admin();
         if admin.status().await?.level < ACCESS_LEVEL {
@@ -82,8 +84,8 @@ impl Cluster {
         Ok(self.raw.admin().status().await?.api_v1())
     }
 
-    /// Passes the pages of a key space to `visit` while it returns true. Transactional keys are
-    /// read at `timestamp`.
+    /// Passes the pages of a key space to `visit`, until `visit` returns false. Transactional keys
+    /// are read at `timestamp`.
     pub(crate) async fn read(
         &self,
         (space, scope): (Space, Scope<'_>),

@@ -1,6 +1,6 @@
-//! Backs up a live cluster. Pages are read sequentially, while a thread compresses and writes the
-//! earlier pages. A blocked output therefore stalls the reads, but not the renewal of the service
-//! safe point.
+//! Backs up a live cluster. Pages are read sequentially, while a separate thread compresses and
+//! writes the pages read so far. If the output blocks, the reads stall too, but the service safe
+//! point is still renewed.
 //!
 //! The header lists the keyspaces that exist when the backup starts. The data of keyspaces that are
 //! created later is omitted, because the archive would have no name for them.
@@ -31,7 +31,7 @@ const QUEUED_PAGES_MAX: usize = 2;
 pub struct CreateOptions {
     /// A random number that identifies the archive.
     pub archive_id: u64,
-    /// The name of the only keyspace to back up.
+    /// If set, only the keyspace with this name is backed up.
     pub keyspace: Option<String>,
     /// Only user keys with this prefix are backed up.
     pub prefix: Bytes,
@@ -98,16 +98,16 @@ pub async fn create(
     if let Some(name) = deleted_since(&cluster, &policy, scope).await?.pop() {
         return Err(Error::NoKeyspace(name));
     }
-    // The send fails only if the writer thread has exited. Its result, awaited below, gives the
-    // reason.
+    // The send fails only if the writer thread has exited. In that case, awaiting the thread below
+    // returns the reason.
     let _ = copy.queue.send(None).await;
     let written = writer.await;
     Ok(written.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))?)
 }
 
-/// Returns the names of the archive's keyspaces whose deletion has begun since the policy `start`
-/// was read. Deleting a keyspace removes all versions of its keys, including those that the
-/// backup's snapshot needs.
+/// Returns the names of the archive's keyspaces whose deletion began during the backup. `start` is
+/// the policy that was read when the backup began. Deleting a keyspace removes all versions of its
+/// keys, including those that the backup's snapshot needs.
 async fn deleted_since(
     cluster: &Cluster,
     start: &AccessPolicy,
@@ -137,8 +137,8 @@ async fn header(
         Some(_) => Version1Use::Undecided,
         None => cluster.api_v1().await?,
     };
-    // A deposed leader of region 1 may report the API v1 mode as undecided although it has been
-    // decided, so check for transactional data as well.
+    // A deposed leader of region 1 may still report the API v1 mode as undecided after it has been
+    // decided. So also check whether transactional data exists.
     if api_v1 == Version1Use::Undecided
         && cluster.has_data((Space::TxnV1, scope), timestamp).await?
     {
@@ -182,9 +182,10 @@ impl Included {
         unknown.dedup();
         unknown.retain(|id| !self.0.contains_key(id));
         if !unknown.is_empty() {
-            // An unknown ID either belongs to a new keyspace, whose data is omitted, or is used by
-            // clients without a name, and its data is included. An ID that already holds data is
-            // never given a name, so each ID needs to be checked only once.
+            // Read the policy again to classify the unknown IDs. An ID that now has a name belongs
+            // to a keyspace created during the backup, so its data is omitted. Any other ID is one
+            // that clients use without a named keyspace, so its data is included. An ID that
+            // already holds data is never given a name, so each ID needs to be checked only once.
             let named = Included::new(&cluster.policy().await?).0;
             for id in unknown {
                 self.0.insert(id, !named.contains_key(&id));

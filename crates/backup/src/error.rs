@@ -49,7 +49,7 @@ pub enum Error {
         "the restore of archive {0:016x} into this cluster is incomplete: repeat it with that archive, or run `strata backup abandon`"
     )]
     IncompleteRestore(u64),
-    /// A restore failed after it had recorded its marker.
+    /// A restore failed after it had recorded its marker in the target cluster.
     #[error("the restore is incomplete (repeat the command to resume it): {0}")]
     Unfinished(Box<Error>),
     /// Another run has resumed or abandoned the restore.

@@ -1,8 +1,8 @@
 //! Keeps a snapshot readable with a service safe point, called a hold here.
 //!
-//! The cluster's safe point only advances, and never passes an active hold. So if the hold is still
-//! valid after the last read, no version in the snapshot was garbage collected during any read,
-//! even if some renewals failed in between.
+//! The cluster's safe point only advances, and never passes an active hold. A hold that is still
+//! valid after the last read therefore proves that garbage collection removed nothing from the
+//! snapshot. This is true even if some renewals failed in between.
 
 use std::time::Duration;
 
@@ -12,7 +12,8 @@ use tokio::time::{Instant, sleep};
 use crate::cluster::{Cluster, RETRY_PAUSE};
 use crate::{Error, Result};
 
-/// TTL of the service safe point. A killed command blocks garbage collection for up to this long.
+/// TTL of the service safe point. If the command is killed, its hold blocks garbage collection for
+/// up to this long.
 const HOLD_TTL: Duration = Duration::from_secs(300);
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(5);
 /// Timeout for releasing the hold. A failed release is harmless, because the hold expires anyway.
@@ -53,8 +54,8 @@ impl Hold {
         };
         let result = match result {
             Ok(value) => self.confirm().await.map(|()| value),
-            // A store refuses reads below its safe point. The refusal may therefore mean that the
-            // hold has expired without a renewal noticing it yet, so check the hold.
+            // A store refuses reads below its safe point. A refusal may therefore mean that the
+            // hold has expired since the last renewal, so check the hold.
             Err(Error::Txn(strata_client::TxnError::Refused(_)))
                 if matches!(self.set(HOLD_TTL).await, Ok(false)) =>
             {
@@ -78,8 +79,8 @@ impl Hold {
             match self.set(HOLD_TTL).await {
                 Ok(true) => return Ok(()),
                 Ok(false) => return Err(Error::HoldLapsed),
-                // Retry every error, even a refusal, because a leader that is deposed during the
-                // call also responds with a refusal.
+                // Retry after any error, including a refusal. A refusal is not final, because a
+                // leader that is deposed during the call also returns one.
                 Err(_) if Instant::now() < deadline => sleep(RETRY_PAUSE).await,
                 Err(error) => return Err(error.into()),
             }

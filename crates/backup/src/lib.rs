@@ -15,8 +15,8 @@
 //!   rejected.
 //! * A restore records a marker in the target cluster before its first write. The marker stays
 //!   until the restored data has been compared with the archive and matches.
-//! * An archive holds no data of a deleted keyspace, and a restore writes no data to a keyspace
-//!   that the archive does not name.
+//! * An archive holds no data of a deleted keyspace. A restore writes no data to a keyspace that
+//!   the archive does not name, unless the archive is salvaged.
 //! * Memory use does not depend on the size of the data, except that restoring from a file needs a
 //!   few bytes per block.
 

@@ -1,6 +1,6 @@
 //! The part of the access policy that an archive's header holds: keyspaces, users and grants.
 //!
-//! It omits whether access control is enabled.
+//! The header does not record whether access control is enabled.
 
 use std::collections::BTreeSet;
 
@@ -11,7 +11,7 @@ use strata_proto::stratapb::{AccessPolicy, ArchiveHeader, Grant, Role, User};
 
 use crate::space::Scope;
 
-/// Returns whether a keyspace's deletion has not begun, that is, whether it is enabled or disabled.
+/// Returns whether a keyspace is enabled or disabled, as opposed to deleted or being deleted.
 pub(crate) fn is_live(keyspace: &KeyspaceMeta) -> bool {
     matches!(
         KeyspaceState::try_from(keyspace.state),
@@ -35,8 +35,9 @@ pub fn keyspace_name(header: &ArchiveHeader, id: u32) -> Option<&str> {
     Some(header.keyspaces[position.ok()?].name.as_str())
 }
 
-/// Adds to the header the keyspaces and grants that overlap its scope, and the users who hold those
-/// grants. If the archive covers all keys, all users and deleted keyspaces are added.
+/// Records the relevant part of the policy in the header: the keyspaces and grants that overlap the
+/// archive's scope, and the users who hold those grants. An archive of all keys records all users,
+/// and also the deleted keyspaces.
 pub(crate) fn record(header: &mut ArchiveHeader, policy: &AccessPolicy) {
     let (scope, deleted) = (Scope::of(header), deleted_ids(policy));
     let has_keyspace = |id: u32| scope.has_keyspace(id) && !deleted.contains(&id);

@@ -9,7 +9,7 @@ use strata_proto::stratapb::StoredPair;
 use super::frame::PAYLOAD_BYTES_MAX;
 use crate::Space;
 
-/// Maximum size of a block before compression, unless the block has a single pair.
+/// Maximum size of a block before compression. A block with a single pair may be larger.
 const BLOCK_BYTES_MAX: usize = 1 << 20;
 /// Maximum number of pairs in a block. This bounds the memory use for tiny pairs.
 const BLOCK_PAIRS_MAX: usize = 8192;
@@ -30,8 +30,8 @@ pub struct Block {
 }
 
 impl Block {
-    /// Returns the keyspace IDs of the block's keys, skipping `DEFAULT` and the IDs that no named
-    /// keyspace can have.
+    /// Returns the keyspace IDs of the block's keys. Skips `DEFAULT`, and IDs that are too high for
+    /// a named keyspace.
     pub(crate) fn keyspace_ids(&self) -> impl Iterator<Item = u32> {
         (self.pairs.iter()).filter_map(|pair| self.space.keyspace_id(&pair.key))
     }

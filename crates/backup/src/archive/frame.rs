@@ -15,15 +15,15 @@ const CHECKSUM_BYTES: usize = 8;
 /// Maximum size of a payload, and of a block before compression. It is twice the highest allowed
 /// value of `raft.max-entry-size`.
 pub(super) const PAYLOAD_BYTES_MAX: usize = 512 << 20;
-/// Maximum memory that is allocated for a payload before its bytes have arrived.
+/// Maximum memory to allocate for a payload in advance, before its bytes have been read.
 const ALLOCATED_AHEAD_MAX: usize = 2 << 20;
 
 pub(super) const HEADER: u8 = b'H';
 pub(super) const BLOCK: u8 = b'B';
 pub(super) const TRAILER: u8 = b'T';
 
-/// Returns the seed of a frame's checksums. The header (frame 0) uses seed 0 instead, because a
-/// reader learns the archive's id only from the header.
+/// Returns the seed of a frame's checksums. The header (frame 0) does not use this function: its
+/// seed is 0, because a reader does not know the archive's id until it has read the header.
 pub(super) fn seed(archive_id: u64, frame_number: u64) -> u64 {
     archive_id.wrapping_add(frame_number)
 }

@@ -1,9 +1,9 @@
-//! The archive: a header, blocks of ascending pairs, and a trailer with totals, each in a
-//! checksummed frame.
+//! An archive consists of a header, blocks of pairs in ascending key order, and a trailer with
+//! totals. Each of these parts is stored in a checksummed frame.
 //!
-//! It is written and read as a stream, with memory for one block. A frame's checksums depend on the
-//! archive and on the frame's position, so frames that are missing, repeated or from another
-//! archive are detected like corrupt ones.
+//! An archive is written and read as a stream, so only one block is in memory at a time. A frame's
+//! checksums are seeded with the archive's id and the frame's position. A checksum therefore also
+//! fails if a frame is missing, repeated, or copied from another archive.
 
 mod block;
 mod frame;
@@ -27,9 +27,9 @@ pub use write::Writer;
 /// The highest format version that this release reads and writes.
 pub const VERSION: u32 = 2;
 
-/// Returns the format version of an archive with this header. Format 1 is used unless the header
-/// has keyspace or user fields. Such a header needs format 2, because a release that reads only
-/// format 1 would silently ignore those fields.
+/// Returns the format version of an archive with this header: 2 if the header has keyspace or user
+/// fields, and 1 otherwise. The higher version makes older releases reject the archive, instead of
+/// silently ignoring those fields.
 #[must_use]
 pub fn version(header: &ArchiveHeader) -> u32 {
     let has_keyspaces = !header.keyspaces.is_empty() || !header.deleted_keyspaces.is_empty();

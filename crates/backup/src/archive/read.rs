@@ -89,7 +89,8 @@ impl<R: Read> Reader<R> {
         {
             return Err(corrupt("keys are out of order"));
         }
-        // A restore checks the target only within the header's range, so no key may lie outside it.
+        // Reject keys outside the header's range, because a restore checks only that range of the
+        // target cluster for existing data.
         let contradiction = || corrupt("a key contradicts the header");
         let range = block.space.range(Scope::of(&self.header));
         let (start, end) = range.ok_or_else(contradiction)?;

@@ -243,8 +243,8 @@ fn writer_rejects_unordered_keys_and_reports_write_errors() {
     }
 }
 
-/// Mutates frames before their checksums are computed, because the checksums would otherwise catch
-/// every mutation.
+/// Mutates the frames first and computes their checksums afterwards. Otherwise every mutation would
+/// just fail a checksum.
 #[test]
 fn fuzz_archive_reader() {
     let intact = frames(&write(header(1), &sample()));

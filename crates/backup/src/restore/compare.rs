@@ -1,9 +1,9 @@
 //! Compares the restored data with the archive, ignoring keys that expire during the restore.
 //!
 //! Which keys have expired is known only after the cluster has been read back. By then the archive
-//! cannot be read again, because it may come from a pipe. The keys of the archive and of the
-//! cluster are therefore both summed in buckets by expiry time, and only the buckets in which no
-//! key has expired are compared.
+//! cannot be read again, because it may come from a pipe. The keys are therefore grouped into
+//! buckets by expiry time, for both the archive and the cluster, and each bucket keeps only totals.
+//! The comparison then skips every bucket in which a key may have expired.
 
 use std::collections::BTreeMap;
 
@@ -16,9 +16,9 @@ use crate::pace::Pace;
 use crate::space::Scope;
 use crate::{Error, Result, Space};
 
-/// Precision of the expiry buckets. A bucket's width is at most `1 / 2^PRECISION_BITS` of the time
-/// between the start of the restore and the bucket. This gives fewer than 2,000 buckets per key
-/// space.
+/// Precision of the expiry buckets. Buckets get wider for later expiry times: a bucket that begins
+/// `t` ms after the start of the restore is at most `t / 2^PRECISION_BITS` ms wide, but at least 1
+/// ms. This gives fewer than 2,000 buckets per key space.
 const PRECISION_BITS: u32 = 5;
 
 /// Totals of pairs, grouped by key space and by expiry time.

@@ -1,5 +1,5 @@
-//! Records, advances and removes the marker that shows an incomplete restore in the target cluster.
-//! One run of the restore command owns the marker at a time.
+//! Records, advances and removes the restore marker. The marker is a record in the target cluster
+//! that shows that a restore is incomplete. One run of the restore command owns it at a time.
 
 use strata_client::{Admin, RawClient};
 use strata_proto::stratapb::update_restore::Action;
@@ -43,7 +43,7 @@ impl Marker {
         }
     }
 
-    /// Returns the number of leading blocks that earlier runs have written.
+    /// Returns how many blocks, counted from the start of the archive, earlier runs have written.
     pub(super) fn blocks_done(&self) -> u64 {
         self.record.blocks_done
     }

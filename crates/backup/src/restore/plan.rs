@@ -20,15 +20,16 @@ use crate::{Error, Result, keyspace_name};
 /// What a restore does with keyspaces.
 #[derive(Debug, Default)]
 pub(super) struct Keyspaces {
-    /// The changes that make the archive's keyspaces writable, and reserve the IDs of its deleted
-    /// ones.
+    /// The changes to make before any data is written. They make the archive's keyspaces writable,
+    /// and reserve the IDs of the keyspaces that the archive lists as deleted.
     pub(super) before: Vec<ChangeKeyspaceRequest>,
     /// The changes that disable keyspaces. They must follow the last write, because stores refuse
     /// writes to a disabled keyspace.
     pub(super) after: Vec<ChangeKeyspaceRequest>,
-    /// What the user must be told before the first change.
+    /// Warnings to show the user before the first change.
     pub(super) warnings: Vec<String>,
-    /// The names of the target's other keyspaces by ID, including deleted ones.
+    /// The names of the target's keyspaces that are not in the archive, by ID. Deleted keyspaces
+    /// are included.
     others: BTreeMap<u32, String>,
 }
 
@@ -88,8 +89,10 @@ impl Keyspaces {
                 }
                 Some(_) => {}
             }
-            // Outside the prefix, an enabled keyspace may be in use. A resumed restore cannot tell
-            // whether an earlier run has created or enabled it, so it leaves that one enabled too.
+            // An archive with a prefix covers only part of the keyspace, and clients may be using
+            // the rest. So if the keyspace is already enabled, do not disable it. This applies even
+            // if an earlier run of this restore created or enabled the keyspace, because a resumed
+            // restore cannot detect that.
             let may_be_in_use =
                 !header.prefix.is_empty() && matches!(known, Some((_, KeyspaceState::Enabled)));
             if is_disabled && may_be_in_use {
@@ -115,7 +118,10 @@ impl Keyspaces {
             if keyspace_name(header, id).is_some() {
                 continue;
             }
-            // A salvage may have lost a name, and an ID can get one only before it holds data.
+            // A salvaged archive may hold a keyspace's data but have lost its name. An ID can be
+            // named only before it holds data, so the user must create that keyspace before the
+            // restore. For a salvaged archive, such a keyspace is therefore a warning and not a
+            // conflict.
             if header.salvaged && keyspace.state() == KeyspaceState::Enabled {
                 plan.warnings.push(format!(
                     "keyspace {name:?} receives any data that the archive holds under ID {id}"
@@ -127,9 +133,9 @@ impl Keyspaces {
         Ok(plan)
     }
 
-    /// Checks that none of these IDs belongs to a keyspace of the target that is not in the
-    /// archive. Checking the header is not enough: clients may write under an ID that has no name,
-    /// and the header does not list such IDs.
+    /// Checks that the archive's data under these keyspace IDs would not be written into an
+    /// unrelated keyspace of the target. Checking the header is not enough, because clients may
+    /// write under an ID that has no name, and the header does not list such IDs.
     pub(super) fn check_data(&self, ids: impl IntoIterator<Item = u32>) -> Result<()> {
         match (ids.into_iter()).find_map(|id| self.others.get_key_value(&id)) {
             None => Ok(()),
@@ -140,7 +146,8 @@ impl Keyspaces {
     }
 }
 
-/// Returns the changes that add the archive's users and grants that `target` lacks.
+/// Returns the changes that add the archive's users and grants to `target`, skipping any that
+/// `target` already has.
 pub(super) fn users(header: &ArchiveHeader, mut target: AccessPolicy) -> Result<Vec<Change>> {
     let mut changes = Vec::new();
     for user in &header.users {
@@ -167,7 +174,8 @@ pub(super) fn users(header: &ArchiveHeader, mut target: AccessPolicy) -> Result<
 }
 
 /// Returns the change that adds a grant. Fails if the user already has a grant on these keys with
-/// different access, or if the grant's keyspace does not have the same name and ID in the target.
+/// different access. Also fails if the grant's keyspace has a different name or ID in the target,
+/// or is missing there.
 fn grant_change(
     header: &ArchiveHeader,
     target: &AccessPolicy,
@@ -250,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn a_prefix_never_disables_a_keyspace_that_was_enabled() {
+    fn restoring_a_prefix_leaves_an_enabled_keyspace_enabled() {
         let header = ArchiveHeader {
             keyspaces: vec![keyspace(2, "old", Disabled)],
             keyspace_id: Some(2),
@@ -283,7 +291,7 @@ mod tests {
     }
 
     #[test]
-    fn data_never_goes_to_another_keyspace() {
+    fn conflicting_keyspace_in_the_target_is_rejected() {
         for (known, reason) in [
             (keyspace(3, "shop", Enabled), "already exists, with ID 3"),
             (keyspace(1, "other", Enabled), "belongs to keyspace"),

@@ -1,8 +1,9 @@
 //! Feeds the blocks of an archive to a restore, from a thread that reads and decompresses them.
 //!
 //! Consecutive blocks belong to one region, so writing them in order would make that region's
-//! leader the bottleneck. If the archive is a file, verifying it has found the offset of every
-//! block, so blocks for several regions are read and written in turn.
+//! leader the bottleneck. If the archive is a file, the verification pass records the offset of
+//! every block. The restore then uses those offsets to alternate between the blocks of several
+//! regions.
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -36,7 +37,8 @@ pub(super) struct Source {
     file: Option<File>,
 }
 
-/// An archive that has been verified as far as possible before it is written to the cluster.
+/// An archive that is ready to be written to the cluster. A file has been verified completely, but
+/// a stream can be verified only while it is restored.
 pub(super) enum Verified {
     File(Box<Index>, File),
     Stream(Box<Reader<Box<dyn Read + Send>>>, Sums),

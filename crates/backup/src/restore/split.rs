@@ -19,8 +19,9 @@ const SPLIT_ATTEMPTS: usize = 3;
 
 /// Chooses region boundaries between the blocks of an archive.
 pub(super) struct Boundaries {
-    /// Whether the API v1 mode is raw, which allows unencoded keys as boundaries. In any other
-    /// mode, a split at such a key would either be refused or set the undecided mode to raw.
+    /// Whether the API v1 mode is raw. Only then may an unencoded key be a boundary. In
+    /// transactional mode, a split at such a key is refused. While the mode is undecided, such a
+    /// split would set it to raw.
     is_raw: bool,
     now_ms: u64,
     /// The last key seen and its key space. The key is encoded like a region boundary.
@@ -61,8 +62,8 @@ impl Boundaries {
     }
 }
 
-/// Splits at these boundaries and spreads the new regions' leaders. A split that is refused is
-/// skipped, because regions also split by size.
+/// Splits at these boundaries and spreads the new regions' leaders. A refused split is skipped,
+/// because the region will be split by size later anyway.
 pub(super) async fn split(client: &RawClient, mut boundaries: Vec<Bytes>) -> Result<()> {
     boundaries.sort();
     boundaries.dedup();
@@ -98,8 +99,9 @@ pub(super) async fn split(client: &RawClient, mut boundaries: Vec<Bytes>) -> Res
     Ok(())
 }
 
-/// Scatters the new regions. First waits for them to be reported, because the scheduler ignores
-/// unreported regions. If scattering fails, balancing spreads the regions later.
+/// Scatters the new regions. First waits until the scheduler has received a report of them, because
+/// it ignores regions that it does not know. If scattering fails, balancing spreads the regions
+/// later.
 async fn scatter(client: &RawClient, region_ids: &[u64]) {
     for _ in 0..SPLIT_ATTEMPTS {
         if client.scheduler().region_by_id(region_ids[0]).await.is_ok() {

@@ -22,8 +22,8 @@ use crate::{Error, Result};
 /// Maximum total size of the blocks in flight, in MiB. Each block counts as at least 1 MiB, and a
 /// block above the limit is written alone.
 const IN_FLIGHT_MIB_MAX: u32 = 12;
-/// How often the progress is recorded in the restore marker. The same call detects that another
-/// command has taken over the restore.
+/// How often the progress is recorded in the restore marker. Each update also detects whether
+/// another command has taken over the restore.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The blocks that have been written: all blocks before `leading`, and those in `later`.
@@ -57,7 +57,7 @@ pub(super) async fn write(
         leading: first,
         later: BTreeSet::new(),
     });
-    // The `capacity` semaphore bounds this queue.
+    // The channel is unbounded, but the `capacity` semaphore limits how many blocks it holds.
     let (admitted, blocks) = unbounded();
     let admit = async {
         let admitted = admitted;

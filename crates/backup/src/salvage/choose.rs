@@ -44,8 +44,8 @@ pub(super) struct Part<'a> {
 }
 
 /// Chooses the most advanced readable replica for each range. Returns the chosen parts in key
-/// order, and the ranges that are readable on no replica. A replica that has missed a split is
-/// still used for ranges that no newer replica covers.
+/// order, and the ranges that no replica can supply. A replica that has missed a split is still
+/// used for ranges that no newer replica covers.
 ///
 /// `unreadable` returns the damaged subranges of a range on one replica, disjoint and in key order.
 pub(super) fn choose(
@@ -54,9 +54,9 @@ pub(super) fn choose(
 ) -> (Vec<Part<'_>>, Vec<KeyRange>) {
     let mut replicas = Vec::from_iter(replicas);
     replicas.sort_by_key(|replica| (Reverse(replica.progress()), replica.quality));
-    // The ranges that have no chosen replica yet, by start key. Each value holds the end key and,
-    // if the range was unreadable on some replicas, how far the most advanced of them had
-    // progressed.
+    // The ranges that have no chosen replica yet, as a map from start key to `(end, failed)`.
+    // `failed` is the progress of the most advanced replica on which the range was unreadable, or
+    // `None` if there is no such replica.
     let mut gaps = BTreeMap::from([(Bytes::new(), (Bytes::new(), None))]);
     let mut chosen = Vec::new();
     for replica in replicas {

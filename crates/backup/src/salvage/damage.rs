@@ -1,9 +1,11 @@
 //! Finds the key ranges of a replica that cannot be read.
 //!
 //! A scan fails at the first damaged SST block, and the error does not say which keys that block
-//! holds. This module therefore searches for the next key at which a scan succeeds. A damaged block
-//! may hold the newest version or the tombstone of any key in its range, so the whole range counts
-//! as unreadable, even where other SST files have values.
+//! holds. This module therefore searches for the next key at which a scan succeeds.
+//!
+//! The whole range of a damaged block counts as unreadable, even if other SST files have values in
+//! that range. Those values may be outdated, because the block may hold a newer version or a
+//! tombstone of any key.
 
 use std::ops::ControlFlow::{Break, Continue};
 
@@ -41,8 +43,8 @@ pub(super) fn unreadable(
         let Err(error) = scanned else { break };
         let (mut lost_from, mut search_from) = (start.clone(), start);
         if !last.is_empty() {
-            // Check whether all versions of the last user key are readable on their own. Scans read
-            // ahead, so even this scan may reach the damaged block.
+            // Scan only the versions of the last user key that was read, to check that none of them
+            // is lost. Scans read ahead, so even this short scan may reach the damaged block.
             let (first, after) = versions_of(cf, &last);
             let is_whole = view
                 .scan_once(cf, &first, Some(&after), &mut |_, _| Continue(()))
@@ -55,8 +57,8 @@ pub(super) fn unreadable(
             (first, _) if first == resumed && resumed > lost_from => resumed,
             (_, after) => after,
         };
-        // Reading ahead may have hit damage beyond the end of the range. In that case, report the
-        // last user key as unreadable.
+        // A scan that reads ahead can fail on damage beyond the end of the range. In that case,
+        // report the range's last user key as unreadable.
         let lost_from = if lost_from < end {
             lost_from
         } else {
@@ -78,7 +80,8 @@ fn versions_of(cf: Cf, key: &[u8]) -> (Vec<u8>, Vec<u8>) {
     }
 }
 
-/// Returns the first key after all keys that start with `prefix`, which is a prefix of a data key.
+/// Returns the first key that sorts after all keys that start with `prefix`. `prefix` must be the
+/// beginning of a data key.
 fn after_prefix(prefix: &[u8]) -> Vec<u8> {
     let last = prefix
         .iter()
@@ -93,8 +96,8 @@ fn next_readable(from: &[u8], is_readable: impl Fn(&[u8]) -> bool) -> Vec<u8> {
     if is_readable(from) {
         return from.to_vec();
     }
-    // Shorten the prefix until a scan succeeds just after all keys with that prefix. The longest
-    // such prefix skips the fewest readable blocks.
+    // Find the longest prefix of `from` for which a scan succeeds if it starts just after all keys
+    // with that prefix. A shorter prefix would skip more readable blocks.
     let mut prefix = from.to_vec();
     while prefix.len() > 1 && !is_readable(&after_prefix(&prefix)) {
         prefix.pop();

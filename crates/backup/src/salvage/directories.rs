@@ -26,13 +26,13 @@ struct Directory {
     copy: PathBuf,
     dir: SalvagedDir,
     decisions: ClusterDecisions,
-    /// Whether the record of the cluster-wide decisions is unreadable, so that empty defaults are
-    /// used instead.
+    /// Whether the record of the cluster-wide decisions is unreadable. If so, `decisions` holds
+    /// empty defaults.
     lacks_decisions: bool,
 }
 
-/// Returns engine options with small memory limits, because every block is read only once and the
-/// engines of all directories are open at the same time.
+/// Returns engine options with small memory limits. The engines of all directories are open at the
+/// same time, and a large cache would not help, because every block is read only once.
 fn engine_options() -> EngineOptions {
     EngineOptions {
         block_cache_bytes: 4 << 20,
@@ -70,9 +70,9 @@ impl Directory {
         })
     }
 
-    /// Returns whether `other` belongs to another cluster. Clusters that were bootstrapped with the
-    /// same flags have the same id, so this also compares the random incarnations that stores
-    /// record for each other.
+    /// Returns whether `other` belongs to another cluster. The cluster id alone cannot decide this,
+    /// because clusters that were bootstrapped with the same flags have the same id. So this also
+    /// compares the incarnation of `other` with the one that this store has recorded for it.
     fn is_foreign(&self, other: &StoreIdent) -> bool {
         let listed = self
             .decisions
@@ -111,8 +111,8 @@ impl Directories {
     /// `scratch` is an empty directory, which the caller removes.
     ///
     /// # Errors
-    /// A directory is in use, is not a data directory, or belongs to another cluster; all
-    /// directories are too damaged to be opened; or `scratch` cannot be written.
+    /// A directory is in use, is not a data directory, or belongs to another cluster. Also fails if
+    /// all directories are too damaged to be opened, or if `scratch` cannot be written.
     pub fn open(paths: &[PathBuf], scratch: &Path) -> Result<Self> {
         let (mut opened, mut skipped) = (Vec::<Directory>::new(), Vec::new());
         for (number, path) in paths.iter().enumerate() {

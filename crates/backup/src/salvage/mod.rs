@@ -38,7 +38,7 @@ use choose::{Part, Quality, Replica, choose, merged};
 use damage::WithoutLocks;
 pub use directories::Directories;
 
-/// Suffix of every warning that a data directory has lost writes.
+/// The suffix of every warning about lost writes in a data directory.
 const OUTDATED: &str = "unless another directory has its latest writes, the archive may hold outdated or deleted values";
 
 /// The state of a stopped store.
@@ -55,8 +55,8 @@ pub struct Survivor<'a, E: SnapshotEngine> {
     pub snapshots: SnapshotManager<E::Files>,
 }
 
-/// Writes an archive of the stores' data. Marks `header` as salvaged, and adds to it the missing
-/// ranges, and the keyspaces and users from `access`.
+/// Writes an archive of the stores' data. `header` is marked as salvaged, and receives the list of
+/// missing ranges as well as the keyspaces and users from `access`.
 ///
 /// # Errors
 /// The output or a copy cannot be written, or a record is malformed although its checksum matches.
@@ -152,8 +152,8 @@ impl Source<'_> {
     }
 }
 
-/// Chooses the replicas from which a key space is read, adds possibly incomplete ranges to
-/// `missing`, and reports the damage.
+/// Chooses the replicas from which a key space is read, and warns about any damage. Ranges whose
+/// data may be incomplete are added to `missing`.
 fn plan<'a>(
     space: Space,
     replicas: &[Replica],
@@ -168,9 +168,9 @@ fn plan<'a>(
     };
     let mut candidates = replicas.to_vec();
     if matches!(space.api(), Api::Txn(_)) {
-        // As a fallback, also consider each replica without its lock column family. Few locks
-        // belong to a transaction that has already committed, so unreadable locks are no reason to
-        // drop the whole range.
+        // As a fallback, also consider each replica without its lock column family. Ignoring a lock
+        // loses a write only if its transaction has already committed, which is rare. Unreadable
+        // locks are therefore no reason to drop the whole range.
         let whole = replicas
             .iter()
             .filter(|replica| replica.quality == Quality::Whole);

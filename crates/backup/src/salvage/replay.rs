@@ -39,9 +39,10 @@ const BATCH_ENTRIES_MAX: usize = 1024;
 
 type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
 
-/// Replays the logs of `stores[place]`, and returns that store's replicas of user regions. Corrupt
-/// data does not fail the salvage, and affects as few replicas as possible, because this store may
-/// hold the last copy of its other regions.
+/// Replays the logs of `stores[place]`, and returns that store's replicas of user regions.
+///
+/// Corrupt data does not fail the salvage, and as few replicas as possible are skipped because of
+/// it. A store with one corrupt region may still hold the last copy of other regions.
 pub(super) fn replay<E: SnapshotEngine>(
     place: usize,
     stores: &[Survivor<'_, E>],
@@ -174,8 +175,8 @@ fn finish_install<E: SnapshotEngine>(
     Ok(())
 }
 
-/// Applies a replica's log. `replica` describes the resulting data even after an error. Regions
-/// that split off are added to `created`.
+/// Applies a replica's log. Keeps `replica` up to date, so that it matches the data even if the
+/// replay fails partway. Regions that are created by splits are added to `created`.
 fn replay_region<E: SnapshotEngine>(
     stores: &[Survivor<'_, E>],
     replica: &mut Replica,
@@ -185,8 +186,8 @@ fn replay_region<E: SnapshotEngine>(
     let (store, region_id) = (&stores[replica.store], replica.region.id);
     let raft = read_raft_state(store.raft, region_id)?.unwrap_or_default();
     let commit = raft.hard_state.unwrap_or_default().commit;
-    // A snapshot install writes the data engine before the Raft engine. If it was interrupted in
-    // between, the log predates the snapshot and must not be replayed.
+    // A snapshot install writes the data engine before the Raft engine. If the node stopped between
+    // those two writes, the log predates the snapshot and must not be replayed.
     let is_obsolete =
         commit < state.truncated_index && state.applied_index == state.truncated_index;
     let last_index = if is_obsolete { 0 } else { raft.last_index };
@@ -215,9 +216,10 @@ fn replay_region<E: SnapshotEngine>(
             return Err(format!("entry {next} is obsolete").into());
         }
         next += entries.len() as u64;
-        // Stop before an uncommitted entry that changes the epoch if a later leader may have
-        // replaced it. Applying it would raise this replica's epoch, so the salvage would prefer
-        // this replica to those that have the later leader's writes.
+        // If another store has entries of a later term, this replica's uncommitted entries may have
+        // been replaced. In that case, stop before the first uncommitted entry that changes the
+        // epoch. Applying it would raise this replica's epoch, and the salvage would then prefer
+        // this replica to the replicas that have the later leader's writes.
         let is_doubtful =
             |entry: &Entry| is_superseded && entry.index > commit && changes_epoch(entry);
         if let Some(doubtful) = entries.iter().position(is_doubtful) {
