@@ -8,10 +8,10 @@ use strata_client::txn::ApiVersion;
 use strata_client::{CertificateFiles, Options, RawClient, Scheduler, Security, TxnClient};
 use tokio::task::JoinSet;
 
-/// `--timeout` is divided by this number to get the timeout for the first response, so that a wrong
-/// endpoint is noticed quickly.
+/// The timeout for the cluster's first response is `--timeout` divided by this number, so that a
+/// wrong endpoint is noticed quickly.
 const CONNECT_SHARE: u32 = 5;
-/// Minimum timeout for the first response, unless `--timeout` is shorter.
+/// Lower bound of the timeout for the first response. A shorter `--timeout` overrides it.
 const CONNECT_TIMEOUT_MIN: Duration = Duration::from_secs(2);
 
 fn connect_timeout(timeout: Duration) -> Duration {
@@ -120,8 +120,8 @@ pub fn transactions(scheduler: &Scheduler, api: Api) -> TxnClient {
     })
 }
 
-/// Returns advice for when no node responds. With TLS, the nodes may be running but failing the
-/// handshake.
+/// Returns the advice to print when no node responds. With TLS the advice differs, because the
+/// nodes may be running and only the TLS handshake may be failing.
 pub fn advice(security: Option<&Security>, without_tls: &'static str) -> String {
     const WITH_TLS: &str = "check the certificates, the nodes' logs and --endpoints";
     match security.map(certificate_defect) {
@@ -132,17 +132,18 @@ pub fn advice(security: Option<&Security>, without_tls: &'static str) -> String 
 }
 
 /// Checks the client's certificate against the client's own CA file. Returns the reason why a node
-/// with that CA file would reject it, or `None` if it looks valid. The check is local, because a
-/// node sends only a TLS alert code, which a connection reset may discard. The result is only
-/// advice, because the nodes may trust other CAs.
+/// with that CA file would reject the certificate, or `None` if it looks valid.
+///
+/// The client must find the reason itself: a node sends only a TLS alert code, and a connection
+/// reset may discard even that. The result is only a hint, because the nodes may trust other CAs.
 pub fn certificate_defect(security: &Security) -> Option<String> {
     let now = UNIX_EPOCH.elapsed().unwrap_or_default();
     security.credentials.check(now).defect
 }
 
-/// Waits until one of the addresses is resolved, so that a slow resolver counts against `--timeout`
-/// and not against the short timeouts that detect a stopped node. Failed lookups are left for the
-/// connection attempt to report.
+/// Waits until at least one of the addresses is resolved. A slow DNS lookup thus has the whole
+/// `--timeout`, instead of using up the short timeouts that detect a stopped node. A failed lookup
+/// is ignored here, because the connection attempt reports it.
 ///
 /// # Errors
 /// If no address is resolved within `--timeout`.

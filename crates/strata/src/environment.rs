@@ -1,5 +1,5 @@
-//! Reads settings from environment variables, which flags override. It handles variables that are
-//! empty or not valid UTF-8, because shells and Compose files may create them.
+//! Reads settings from environment variables. Flags override these settings. Shells and Compose
+//! files can create variables that are empty or not valid UTF-8, so both cases are handled.
 
 use crate::args::{DEFAULT_ENDPOINTS, Global};
 use crate::exit::{Failure, Outcome};
@@ -37,8 +37,8 @@ pub fn with_flags(
     settings
 }
 
-/// Removes empty endpoints, such as the one after a trailing comma. An empty `STRATA_ENDPOINTS`,
-/// which Compose files often create, selects the default endpoints.
+/// Removes empty endpoints, such as the one after a trailing comma. If `STRATA_ENDPOINTS` is empty,
+/// as it often is in Compose files, the default endpoints are used.
 ///
 /// # Errors
 /// If `--endpoints` contains no endpoint.

@@ -20,7 +20,7 @@ pub enum Failure {
 }
 
 impl Failure {
-    /// Creates an error (exit code 3) from one line that says what to do.
+    /// Creates an error with exit code 3. `line` should tell the user what to do.
     pub fn error(line: impl Into<String>) -> Self {
         Failure::Error(line.into())
     }

@@ -34,11 +34,12 @@ pub async fn json_page(
     }
 }
 
-/// Like [`json_page`], for a page that removed stores and older versions do not serve.
+/// Like [`json_page`], but for a page that a node does not serve if its store was removed or its
+/// version is too old.
 ///
 /// # Errors
-/// Same as [`json_page`], but the message says so if the store was removed or its version is too
-/// old.
+/// Same as [`json_page`]. In the two cases above, the message names the cause instead of the HTTP
+/// status.
 pub async fn explained_page(
     address: &str,
     path: &str,

@@ -132,8 +132,8 @@ pub fn value_json(key: &[u8], value: Option<&Bytes>, hex: bool) -> serde_json::V
     json!({ "key": text::to_json(key, hex), "found": value.is_some(), "value": value })
 }
 
-/// Prints the result of a get. `exact_flags` names the command's flags for printing the exact
-/// bytes, and is used in a hint if the value is binary.
+/// Prints the result of a get. If the value is binary, a hint suggests `exact_flags`, which are the
+/// command's flags for printing the exact bytes.
 pub fn print_value(
     global: &Global,
     key: &[u8],

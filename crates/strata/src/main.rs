@@ -1,5 +1,5 @@
-//! The `strata` binary. All of its code is in the library, which the package in `packaging/strata`
-//! also uses.
+//! The `strata` binary. All of its code is in the library, so that the package in
+//! `packaging/strata` can share it.
 
 fn main() -> std::process::ExitCode {
     strata_strata::run_command_line()

@@ -1,5 +1,5 @@
-//! `strata completions` and `strata man`, which are generated from the same definitions as the
-//! parser.
+//! `strata completions` and `strata man`. Their output is generated from the same definitions as
+//! the command-line parser.
 
 use crate::args::{Cli, Global};
 use crate::exit::{Failure, Outcome};
@@ -17,8 +17,8 @@ pub fn completions(shell: clap_complete::Shell) -> Outcome {
     output::write_out(&script)
 }
 
-/// Prints the top-level manual page, or writes the pages of all commands to `dir`, creating it if
-/// necessary.
+/// Writes the manual pages of all commands to `dir`, and creates that directory if necessary.
+/// Without `dir`, prints only the top-level page.
 ///
 /// # Errors
 /// If a page cannot be written.

@@ -37,8 +37,9 @@ pub fn run(global: &Global, args: NodeArgs) -> Outcome {
 /// Restarts the node by re-executing the same command line in this process, so that no supervisor
 /// is needed. Returns only if the `exec` fails.
 fn restart() -> Failure {
-    // The binary may have been replaced or removed since the process started. Prefer the file that
-    // is at its path, and fall back to the running image if there is none.
+    // The binary may have been replaced or removed since the process started. Execute the file that
+    // is currently at the binary's path. If no file is there, execute the image of the running
+    // process.
     let path = std::env::current_exe().ok().filter(|path| path.exists());
     let mut command = Command::new(path.unwrap_or_else(|| "/proc/self/exe".into()));
     let mut args = std::env::args_os();

@@ -23,7 +23,7 @@ pub struct Nodes {
     pub reports: Vec<NodeView>,
     /// The diagnosis of each node that has sent one, sorted by store ID.
     pub diagnoses: Vec<Diagnosis>,
-    /// The errors from the user's endpoints that did not return a diagnosis.
+    /// An error for each of the user's endpoints that did not return a diagnosis.
     pub errors: Vec<String>,
     /// Whether some node runs an older version that does not list its replicas. If so, no diagnosis
     /// can be derived from `reports`.
@@ -60,9 +60,9 @@ impl Nodes {
         (self.diagnoses.iter()).filter(move |one| !(has_majority && one.lacks_majority()))
     }
 
-    /// Returns the diagnosis of the best informed node, regardless of which endpoints the user
-    /// listed. If no node knows the state of its links, all diagnoses are equally good, so the
-    /// order of `endpoints` decides.
+    /// Returns the diagnosis of the best informed node, even if the user did not list that node. If
+    /// no node knows the state of its links, all diagnoses are equally good. In that case, returns
+    /// the diagnosis of the first node in `endpoints` that sent one.
     pub fn best(&self, endpoints: &[String]) -> Option<&Diagnosis> {
         let at = |address: &String| self.diagnoses.iter().find(|one| one.address == *address);
         if self.diagnoses.iter().all(|one| one.connectivity.is_none()) {
@@ -80,9 +80,11 @@ impl Nodes {
         })
     }
 
-    /// Returns the worst finding across all nodes. `current` holds the findings derived from
-    /// `reports`, which are newer than the nodes' own findings. A node's finding about reachability
-    /// is therefore ignored unless `current` confirms it.
+    /// Returns the worst finding across all nodes.
+    ///
+    /// `current` holds the findings that the caller has just derived from `reports`. These are more
+    /// recent than the findings that the nodes sent. A node's finding about reachability is
+    /// therefore ignored unless it also appears in `current`.
     pub fn worst(&self, current: &[Finding]) -> Option<Finding> {
         let is_confirmed = |finding: &Finding| {
             let about = (finding.kind, finding.store_id);
@@ -101,8 +103,9 @@ impl Nodes {
         worst.min_by_key(|finding| finding.kind)
     }
 
-    /// Returns whether this store is silent according to every node that can reach a majority.
-    /// Returns `None` if none of those nodes knows the state of its links.
+    /// Returns whether all nodes agree that this store is silent. Only nodes that can reach a
+    /// majority and know the state of their links are considered. Returns `None` if there is no
+    /// such node.
     pub fn is_silent(&self, store_id: u64) -> Option<bool> {
         let witnesses = self.reports.iter().filter_map(NodeView::connectivity);
         let witnesses = witnesses.filter(|own| !own.is_cut_off);
@@ -167,8 +170,8 @@ pub async fn query(global: &Global, replicas: Replicas) -> Result<Nodes, Failure
             .cloned()
             .collect();
     }
-    // Exclude removed stores. Such a store may still be running, and would report the other stores
-    // as lost because they refuse its connections.
+    // Exclude removed stores. A removed store may still be running. The other stores refuse its
+    // connections, so it would wrongly report them as lost.
     let is_removed = |store_id: u64| {
         let id = store_id.to_string();
         let mut statuses = pages_by_address
@@ -178,8 +181,8 @@ pub async fn query(global: &Global, replicas: Replicas) -> Result<Nodes, Failure
             if let Some(removed) = status["removed"].as_array() {
                 return removed.contains(&store_id.into());
             }
-            // Older versions do not list removed stores. Their member list never grows, so a store
-            // that is missing from it has been removed.
+            // Older versions do not list removed stores. They cannot add members either, so a store
+            // that is missing from their member list must have been removed.
             let members = status["members"].as_object();
             let lacks =
                 members.is_some_and(|members| !members.is_empty() && !members.contains_key(&id));

@@ -6,8 +6,8 @@ use crate::output_file::{Stream, has_data};
 use serde_json::Value;
 use std::io::Write;
 
-/// Prints `json` on one line, or the result of `text`, depending on the format. Uses stderr if
-/// stdout is reserved for data, such as an export or an archive.
+/// Prints either `json` on one line or the result of `text`, depending on the format. Prints to
+/// stderr instead of stdout if stdout is reserved for data, such as an export or an archive.
 ///
 /// # Errors
 /// If stdout cannot be written. A closed pipe is not an error.
@@ -41,8 +41,8 @@ pub fn write_out(bytes: &[u8]) -> Outcome {
     }
 }
 
-/// Prints a line on stderr, unless stderr is reserved for data, such as an export or an archive. A
-/// closed terminal is ignored.
+/// Prints a line on stderr, unless stderr is reserved for data, such as an export or an archive.
+/// Write errors, as from a closed terminal, are ignored.
 pub fn note(line: &str) {
     if !has_data(Stream::Stderr) {
         alert(line);
@@ -55,9 +55,9 @@ pub fn alert(line: &str) {
     let _ = writeln!(std::io::stderr().lock(), "{line}");
 }
 
-/// Formats a table without a final newline. Each column is as wide as its widest cell. Control
-/// characters are replaced, because cells may hold text from a server, and a terminal would
-/// interpret them.
+/// Formats a table without a final newline. Each column is as wide as its widest cell. Cells may
+/// hold text from a server, so control characters are replaced to keep the terminal from
+/// interpreting them.
 pub fn table(head: &[&str], rows: &[Vec<String>]) -> String {
     let plain = |cell: &String| cell.replace(char::is_control, "\u{fffd}");
     let plain_row = |row: &Vec<String>| row.iter().map(plain).collect();

@@ -2,8 +2,8 @@
 //! has a unique temporary name, so an earlier file stays intact and concurrent commands do not mix
 //! their output.
 //!
-//! A path such as `/dev/stdout` may also refer to stdout or stderr. The data is then written to
-//! that stream, and the `output` module prints no summaries or notes there.
+//! The output path may refer to stdout or stderr, as `/dev/stdout` does. The data is then written
+//! directly to that stream, and the `output` module keeps its summaries and notes out of it.
 
 use std::fs::{self, File, Metadata, Permissions};
 use std::io::{self, ErrorKind};
@@ -23,7 +23,7 @@ const PRIVATE_MODE: u32 = 0o600;
 /// The mode of a new file, before the umask.
 const DEFAULT_MODE: u32 = 0o666;
 
-/// Whether each [`Stream`] is reserved for data, so that messages must not be printed to it.
+/// Whether each [`Stream`] is reserved for data. Messages must not be printed to a reserved stream.
 static HAS_DATA: [AtomicBool; 2] = [const { AtomicBool::new(false) }; 2];
 
 /// An output stream of the process.
@@ -42,8 +42,8 @@ impl Stream {
         handle.map(File::from)
     }
 
-    /// Returns whether this stream writes to `file`. A terminal or `/dev/null` does not count,
-    /// because no program reads the data back from it.
+    /// Returns whether this stream writes to `file`. Always returns false for a terminal or
+    /// `/dev/null`, because no program reads the data back from such a device.
     fn writes_to(self, file: &Metadata) -> bool {
         let own = self.duplicate().and_then(|own| own.metadata());
         !file.file_type().is_char_device()
@@ -167,9 +167,11 @@ fn directory_of(path: &Path) -> &Path {
         .unwrap_or(Path::new("."))
 }
 
-/// Syncs a file's directory to make its name durable. The sync is impossible if the directory is
-/// writable but not readable, or if its file system cannot sync directories. That is not an error,
-/// because the file itself is complete, but a warning is printed the first time.
+/// Syncs a file's directory to make the file's name durable.
+///
+/// A directory cannot be synced if it is writable but not readable, or if its file system does not
+/// support that. These cases are not errors, because the file itself is complete. A warning is
+/// printed the first time that one occurs.
 pub fn sync_directory_of(path: &Path) -> io::Result<()> {
     static WARNING: Once = Once::new();
     let directory = directory_of(path);

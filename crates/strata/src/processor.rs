@@ -4,7 +4,8 @@
 
 use crate::exit::Failure;
 
-/// Returns an error if the compiled code would crash with an illegal instruction.
+/// Returns an error if this CPU lacks instructions that RocksDB uses, which would crash the
+/// process.
 ///
 /// # Errors
 /// The message names the missing instructions and says what to do.

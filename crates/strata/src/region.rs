@@ -89,7 +89,8 @@ fn missing(id: u64) -> String {
     }
 }
 
-/// Prints the region as in `region list`, followed by the state that each replica's store reports.
+/// Prints the region as `region list` does, and then the state of each replica, as reported by its
+/// store.
 async fn show(global: &Global, scheduler: &Scheduler, region: &RegionInfo) -> Outcome {
     let replicas = replica::query_all(global, scheduler, region).await?;
     let mut json = to_json(region);

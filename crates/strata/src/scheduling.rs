@@ -134,7 +134,7 @@ pub fn summary(scheduling: &SchedulingResponse) -> Option<String> {
     })
 }
 
-/// Returns a paragraph that recommends merging if it would help, or an empty string.
+/// Returns a paragraph that recommends merging regions, or an empty string if none can be merged.
 pub fn merge_advice(status: &StatusResponse) -> String {
     match status.regions.map_or(0, |counts| counts.mergeable) {
         0 => String::new(),
@@ -145,7 +145,8 @@ pub fn merge_advice(status: &StatusResponse) -> String {
     }
 }
 
-/// Returns a clause that describes what is stuck, or an empty string.
+/// Returns the reason why scheduling is stuck, as a clause to append to a line. Returns an empty
+/// string if nothing is stuck.
 pub fn stuck(scheduling: &SchedulingResponse) -> String {
     match scheduling.stuck.as_str() {
         "" => String::new(),

@@ -1,8 +1,9 @@
 //! Handles the signals that stop a foreground process, and makes child processes exit with their
 //! parent.
 //!
-//! SIGHUP can mean that the terminal was closed, or that a daemon should reload its settings. If
-//! the process starts with SIGHUP ignored, as under `nohup`, the signal stays ignored.
+//! By convention, SIGHUP means either that the terminal was closed or that a daemon should reload
+//! its settings. If the process starts with SIGHUP ignored, as under `nohup`, the signal stays
+//! ignored.
 
 use crate::exit::{Failure, Outcome};
 use nix::sys::signal::Signal as SignalNumber;
@@ -12,13 +13,14 @@ use std::os::unix::process::CommandExt;
 use std::process::Command;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
-/// The effect of SIGHUP, unless it was ignored at startup.
+/// What SIGHUP does. This has no effect if the process started with SIGHUP ignored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Hangup {
     /// SIGHUP stops the process.
     Stops,
-    /// SIGHUP stops the process if stderr is a terminal, because it then means that the terminal
-    /// was closed. Otherwise it is ignored, because settings are read only at startup.
+    /// SIGHUP stops the process only if stderr is a terminal, where the signal means that the
+    /// terminal was closed. Otherwise the signal asks for a reload, and is ignored because settings
+    /// are read only at startup.
     StopsInTerminal,
 }
 
@@ -84,8 +86,8 @@ pub async fn until_stopped(interrupted: &str, command: impl Future<Output = Outc
 }
 
 /// Makes the kernel kill the child when this process ends, even if this process is killed by
-/// SIGKILL. The kernel treats the *thread* that spawns the child as its parent, so spawn it from
-/// the thread that exits last.
+/// SIGKILL. The kernel actually kills the child when the *thread* that spawned it exits, so spawn
+/// the child from the thread that exits last.
 pub fn end_with_parent(command: &mut Command) {
     let parent = Pid::this();
     // SAFETY: only async-signal-safe system calls are made between fork and exec.

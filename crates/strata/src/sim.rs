@@ -3,8 +3,8 @@
 //!
 //! * With many seeds, each thread claims the next seed in turn. Each failing seed prints the
 //!   command that reproduces it, and a table of counters over all seeds is printed at the end.
-//! * A single run that fails prints its violations, its last events, and the plan shrunk to the
-//!   fewest faults that still make it fail.
+//! * If a single run fails, it prints its violations and its last events. It then shrinks its plan
+//!   to the fewest faults that still cause the failure, and prints that plan.
 //! * A run's events can be written to a trace file, or compared with an existing trace.
 
 use crate::args::{Format, Global, SimArgs};
@@ -76,8 +76,8 @@ impl Seeds {
         }
     }
 
-    /// Claims the next seed, or returns `None` at the end. The counter stops at the end, because it
-    /// could otherwise wrap around after `u64::MAX`.
+    /// Claims the next seed, or returns `None` if none is left. The counter is never incremented
+    /// past `end`, so it cannot wrap around after `u64::MAX`.
     fn take(&self) -> Option<u64> {
         let following = |seed: u64| (seed < self.end).then(|| seed + 1);
         self.next

@@ -1,8 +1,8 @@
 //! `strata status`: the whole cluster at a glance.
 //!
-//! The nodes' pages and the scheduler are queried concurrently. If the nodes show that region 1,
-//! and hence the scheduler, cannot elect a leader, the command does not wait for the scheduler.
-//! Instead, it prints the state of the nodes and what to do.
+//! The nodes' pages and the scheduler are queried concurrently. The scheduler runs on region 1's
+//! leader. If the nodes show that region 1 cannot elect a leader, the command stops waiting for the
+//! scheduler. It prints the state of the nodes and what to do instead.
 
 mod health;
 mod regions;
@@ -44,8 +44,8 @@ async fn query_scheduler(
     Ok((status, regions, scheduling))
 }
 
-/// If the nodes show that the scheduler has no leader, returns the shorter timeout that then
-/// applies to the whole command. Otherwise returns `None`.
+/// Returns a shorter timeout for the whole command if the nodes show that the scheduler has no
+/// leader, and `None` otherwise.
 fn outage_timeout(nodes: &Nodes) -> Option<Duration> {
     if nodes.is_partial || nodes.reports.is_empty() {
         return None;
@@ -217,8 +217,8 @@ fn fewer_replicas(removed: &[u64]) -> String {
     }
 }
 
-/// Returns a paragraph about a silent store that blocks an upgrade because its version is unknown,
-/// or an empty string if there is none.
+/// Returns a paragraph that names the store for which an upgrade is waiting, or an empty string. A
+/// silent store blocks an upgrade because its current version is unknown.
 fn blocked_upgrade_text(status: &StatusResponse, observed: &Observed) -> String {
     let newest = status.stores.iter().map(|store| store.level).max();
     let is_away = |store: &&StoreStatus| matches!(observed.health(store), "silent" | "never seen");
@@ -233,7 +233,7 @@ fn blocked_upgrade_text(status: &StatusResponse, observed: &Observed) -> String 
     )
 }
 
-/// Prints the state of the nodes without the scheduler, and returns an error.
+/// Prints the state of the nodes when the scheduler is unavailable, and returns an error.
 fn print_outage(global: &Global, nodes: &Nodes, found: &[Finding]) -> Outcome {
     let health = |node: &NodeView| match node.summary {
         Ok(_) if is_cut_off(found, node.store_id) => "cut off",

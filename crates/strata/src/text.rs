@@ -51,8 +51,8 @@ pub fn show(bytes: &[u8], as_hex: bool) -> String {
     }
 }
 
-/// Formats bytes as a JSON string, in hexadecimal if `as_hex` is set. Otherwise, bytes that are not
-/// valid UTF-8 become `{"hex": "..."}`.
+/// Converts bytes to a JSON string, which is hexadecimal if `as_hex` is set. Without `as_hex`,
+/// bytes that are not valid UTF-8 become the object `{"hex": "..."}`.
 pub fn to_json(bytes: &[u8], as_hex: bool) -> Value {
     if as_hex {
         return json!(hex::encode(bytes));

@@ -13,10 +13,10 @@ use std::time::Duration;
 use strata_client::txn::{Snapshot, TxnResult};
 use strata_client::{Scan, Transaction, TxnClient, TxnError};
 
-/// Maximum size of a script, because a transaction is buffered in memory.
+/// Maximum size of a script. The limit exists because a transaction is buffered in memory.
 const SCRIPT_BYTES_MAX: u64 = 256 << 20;
 
-/// A result that a script's get or scan has read.
+/// One result of a get or scan in a script.
 enum Row {
     Get(Bytes, Option<Bytes>),
     Scanned(Bytes, Bytes),
@@ -104,7 +104,7 @@ struct Connection {
 }
 
 impl Connection {
-    /// Connects to a keyspace if one is named, and otherwise to `api`.
+    /// Connects to the keyspace if one is named. Otherwise uses the API version `api`.
     async fn open(
         global: &Global,
         api: Api,

@@ -53,7 +53,8 @@ pub fn run(global: &Global, args: UpArgs) -> Outcome {
     crate::block_on(watch(global, children, addresses, secured, started))
 }
 
-/// Reports readiness and exited children until a signal stops the cluster.
+/// Runs until a signal stops the cluster. Prints a line when the cluster becomes ready, and when a
+/// node exits.
 async fn watch(
     global: &Global,
     mut children: Children,
@@ -139,8 +140,8 @@ mod tests {
 
     #[test]
     fn port_in_use_is_reported_clearly() {
-        // Reserve a port: this socket keeps the kernel from assigning it to another process, but
-        // still permits a listener on it.
+        // Reserve a port. While this socket is bound, the kernel does not assign the port to
+        // another process, but the test can still listen on it.
         let reserved = tokio::net::TcpSocket::new_v4().unwrap();
         reserved.set_reuseaddr(true).unwrap();
         reserved.bind("127.0.0.1:0".parse().unwrap()).unwrap();

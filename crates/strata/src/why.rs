@@ -1,5 +1,5 @@
-//! `strata why`: prints the findings of the best informed node. Given a key, it prints the key's
-//! lock and a latency breakdown for its region instead.
+//! `strata why`: prints the findings of the best informed node. With a key argument, it instead
+//! prints the key's lock and a latency breakdown for the key's region.
 
 pub mod locks;
 
@@ -19,7 +19,7 @@ use crate::nodes::{self, Diagnosis, Nodes, Replicas};
 use crate::scheduling;
 use crate::{output, text};
 
-/// Timeout for a page, which nodes serve from memory.
+/// Timeout for fetching a page. It is short because nodes serve their pages from memory.
 const PAGE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Timeout for querying the scheduler.
 const SCHEDULER_TIMEOUT: Duration = Duration::from_secs(1);
@@ -63,8 +63,9 @@ async fn cluster(global: &Global) -> Outcome {
     print(global, why, moves)
 }
 
-/// If `finding` reports an unresponsive node, and that node reports itself as cut off, returns the
-/// node's own finding. The node is running, so advice to start or replace it would be wrong.
+/// Returns a better explanation for a `finding` that says a node is unresponsive. If that node
+/// itself reports that it is cut off, its own finding is returned. The node is then running, so the
+/// advice to start or replace it would be wrong.
 fn own_explanation<'a>(nodes: &'a Nodes, finding: &Value) -> Option<&'a Value> {
     let is_silent = finding["kind"] == Kind::NodeSilent.name();
     let mut all = nodes.diagnoses.iter().flat_map(Diagnosis::findings);
@@ -73,7 +74,8 @@ fn own_explanation<'a>(nodes: &'a Nodes, finding: &Value) -> Option<&'a Value> {
     })
 }
 
-/// Fetches the scheduling state. Returns `None` during an outage, which the findings explain.
+/// Fetches the scheduling state. Returns `None` if the scheduler is unavailable; the findings then
+/// explain why.
 async fn query_scheduler(
     global: &Global,
     address: &str,
@@ -143,7 +145,8 @@ fn ago(since_ms: u64) -> String {
     }
 }
 
-/// Prints the key's lock, and the calls and writes that the leader of its region has sampled.
+/// Prints the key's lock, and then the latencies of the calls and writes that were sampled on the
+/// leader of the key's region.
 async fn of_key(global: &Global, key: &[u8], hex: bool) -> Outcome {
     let client = connect(global).await?;
     let transactional = locks::inspect(&client, key).await;

@@ -23,8 +23,8 @@ use crate::signals::until_stopped;
 use crate::{connect, output, processor, text};
 use report::StageBar;
 
-/// A request is retried for up to this many times the duration of `--timeout`, so that a long
-/// backup survives a node restart.
+/// The backup commands retry a request for up to `--timeout` multiplied by this number, so that a
+/// long backup survives a node restart.
 const TIMEOUTS_PER_REQUEST: u32 = 6;
 
 impl From<strata_backup::Error> for Failure {
@@ -102,7 +102,7 @@ pub fn run(global: &Global, command: BackupCommand) -> Outcome {
 }
 
 async fn connect(global: &Global) -> Result<RawClient, Failure> {
-    // Connect with the normal options first, so that a wrong endpoint is reported within
+    // Connect with the normal timeouts first, so that a wrong endpoint is reported within
     // `--timeout`.
     let scheduler = connect::connect(global).await?.scheduler().clone();
     let usual = connect::options(global);

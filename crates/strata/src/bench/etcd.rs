@@ -5,8 +5,8 @@
 //!
 //! Requests are sent to the endpoints round-robin, as etcd's own client does. Connections, backoff
 //! and timeouts are the same as in StrataKV's client. A failed attempt is retried on the next
-//! endpoint until the operation times out. That is safe for puts, which are idempotent, and for
-//! conditional puts, whose condition fails the second time.
+//! endpoint until the operation times out. Retrying a put is safe because puts are idempotent.
+//! Retrying a conditional put is safe because its condition fails once it has been applied.
 
 use crate::exit::Failure;
 use bytes::Bytes;
@@ -179,8 +179,8 @@ impl EtcdClient {
         Ok(ranges.flat_map(|range| range.kvs).collect())
     }
 
-    /// Writes all pairs, unless any has been modified since it was read. Returns whether they were
-    /// written.
+    /// Writes all pairs, unless one of their keys has been modified since it was read. Returns
+    /// whether the pairs were written.
     ///
     /// # Errors
     /// Same as [`Self::put`].

@@ -1,8 +1,8 @@
 //! `strata bench iterator`: fills a temporary data engine and iterates over it on one thread.
 //!
-//! This shows the lowest possible cost of a scan. The engine and its encoding match a node with
-//! default settings, and the random start keys and verification match `bench scan`, but there is no
-//! server.
+//! This shows the lowest possible cost of a scan, because no server is involved. The engine and its
+//! encoding are the same as on a node with default settings. As in `bench scan`, each scan starts
+//! at a random key and its result is verified.
 
 use super::{Plan, command_line};
 use crate::args::{Global, IteratorArgs};

@@ -1,8 +1,8 @@
 //! The kinds of calls in a load.
 //!
-//! `choose` picks random keys for a call. The keys of a batch are in one region, so the batch is a
-//! single request, and the keys of a scan are adjacent. `call` sends the call and compares the
-//! whole response with the expected pairs.
+//! `choose` picks random keys for a call. For a batch, it picks keys in one region, so that the
+//! batch needs only one request. For a scan, it picks adjacent keys. `call` sends the call and
+//! compares the whole response with the expected pairs.
 
 use super::plan::Plan;
 use super::server::Server;
@@ -60,7 +60,7 @@ impl Kind {
         }
     }
 
-    /// Returns the key space if this kind needs a transactional client.
+    /// Returns the API version to use if this kind needs a transactional client.
     pub fn api(self) -> Option<Api> {
         match self {
             Kind::TxnGet(api) | Kind::TxnPut(api) | Kind::Transfer(api) => Some(api),
@@ -86,7 +86,7 @@ impl Kind {
     /// Refuses kinds that the target does not support.
     ///
     /// # Errors
-    /// A usage error for anything but puts, gets and transfers on etcd.
+    /// A usage error if the target is etcd and the kind is not a put, a get or a transfer.
     pub fn check_target(self, target: Target) -> Result<(), Failure> {
         match (self, target) {
             (Kind::Put | Kind::Get | Kind::Transfer(_), _) | (_, Target::Strata) => Ok(()),
@@ -153,8 +153,8 @@ impl Kind {
             }
             Kind::BatchPut { .. } => {
                 let pairs = chosen.iter().map(pair).collect();
-                // Box this future. Otherwise its size would add to the future of this function,
-                // which every kind of call uses.
+                // Box the large `batch_put` future. Otherwise it would enlarge this function's own
+                // future, which is created for every kind of call.
                 Box::pin(server.batch_put(pairs)).await.map(|()| true)
             }
             Kind::BatchGet { .. } => {

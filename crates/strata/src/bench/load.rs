@@ -23,8 +23,8 @@ const LATENCY_MAX_US: u64 = 60_000_000;
 pub struct Results {
     /// Time from the first request to the last response.
     pub elapsed: Duration,
-    /// Longest interval in which no client got a response. The time from the last response to the
-    /// end of the run counts too.
+    /// Longest interval in which no client got a response. This includes the interval between the
+    /// last response and the end of the run.
     pub longest_gap: Duration,
     /// Latency of the successful calls, in microseconds.
     pub latency: Histogram<u64>,
@@ -182,8 +182,8 @@ impl Worker {
         self.results.wrong += u64::from(!correct);
         let keys = self.kind.keys_per_call();
         self.results.operations += keys;
-        // Record only the region of the first key. Only a transfer spans two regions, and over a
-        // whole run the first keys of the transfers cover every region anyway.
+        // Record only the region of the first key. A transfer is the only call that can span two
+        // regions, and over a whole run the transfers' first keys reach every region anyway.
         let first = self.chosen.first().copied().unwrap_or_default();
         self.results.touched.insert(self.plan.region_index(first));
         if self.kind.is_write() {

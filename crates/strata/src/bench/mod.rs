@@ -1,5 +1,5 @@
-//! `strata bench`: a load generator, and a no-op server that shows the highest throughput that the
-//! generator can reach.
+//! `strata bench`: a load generator. It includes a no-op server, which is used to measure the
+//! generator's own maximum throughput.
 //!
 //! 1. `plan` spreads keys over all regions, and derives values from a seed.
 //! 2. `load` runs one task per client, each with one request in flight. `kind` defines the calls,
@@ -39,8 +39,8 @@ use usage::Usage;
 /// Number of keys that are read back after a run of puts.
 const SAMPLE: u64 = 1000;
 
-/// Default number of CPUs per load generator thread, the same as for a node's network threads. With
-/// one thread per CPU, the generator would compete with the servers for CPU time.
+/// By default, the load generator runs one thread per this many CPUs, as a node does for its
+/// network threads. With one thread per CPU, it would compete with the servers for CPU time.
 const PROCESSORS_PER_THREAD: usize = 2;
 
 /// Returns the number of load generator threads.

@@ -75,7 +75,7 @@ impl Drop for Child {
     }
 }
 
-/// Serves until killed; the first line on stdout is the address.
+/// Prints the server's address as the first line on stdout, and serves until the process is killed.
 pub fn run(args: NoopServerArgs) -> Outcome {
     let (config, _) = Config::load(None, crate::environment::settings()?)
         .map_err(|error| Failure::error(error.to_string()))?;

@@ -2,11 +2,11 @@
 //!
 //! The keys are divided into R partitions: one per region, or a single partition if the server has
 //! no regions. Key i is in partition i mod R. Its value is a slice of a pool of seeded random
-//! bytes, at an offset derived from i, so values need no extra memory and every reader knows what
-//! to expect.
+//! bytes, at an offset derived from i. Values therefore need no extra memory, and every reader can
+//! compute the value that it expects.
 //!
-//! A scan load uses its own key names, which include the number of regions. This ensures that keys
-//! left by other runs never sort between the keys that a scan expects.
+//! A scan load uses its own key names, which include the number of regions. Keys left by other runs
+//! therefore never appear in the middle of a scan's results.
 
 use super::kind::Kind;
 use super::server::Server;
@@ -19,9 +19,9 @@ use rand_chacha::ChaCha8Rng;
 use std::ops::Range;
 use strata_client::RegionInfo;
 
-/// Size of the pool of random bytes from which values are sliced, not counting one extra value at
-/// its end. The pool is large enough that the values in one SST block rarely overlap, and therefore
-/// do not compress.
+/// Size of the pool of random bytes from which values are sliced. The pool is padded by the size of
+/// one value, so that a value can start at any offset. It is large enough that the values in one
+/// SST block rarely share bytes, which keeps them incompressible.
 const POOL_BYTES: usize = 256 << 10;
 /// An odd multiplier that spreads bits: 2^64 divided by the golden ratio.
 const SPREAD: u64 = 0x9E37_79B9_7F4A_7C15;
@@ -100,7 +100,7 @@ impl Plan {
         }
     }
 
-    /// Rejects a load whose calls need more keys than a region has.
+    /// Rejects the load if a single call would need more keys than the plan puts in one region.
     fn check_calls(&self, kind: Kind) -> Result<(), Failure> {
         if matches!(kind, Kind::Transfer(_)) && self.keys() < 2 {
             return Err(Failure::CommandLine(
@@ -187,8 +187,8 @@ impl Plan {
         let from = if self.constant {
             0
         } else {
-            // Hash the index to get the offset. With a fixed stride, the values within a region
-            // would overlap for some numbers of regions.
+            // Hash the index to get the offset. If the offset were a fixed multiple of the index,
+            // some region counts would make the values within a region overlap.
             let spread = index.wrapping_mul(SPREAD);
             ((spread ^ spread >> 32).wrapping_mul(SPREAD) >> 32) as usize % POOL_BYTES
         };
@@ -222,8 +222,8 @@ fn name(index: u64) -> String {
     format!("strata-bench-{index:020}")
 }
 
-/// Returns the name of the key with this index. Accounts are named differently from other keys,
-/// because they hold balances instead of the plan's values.
+/// Returns the name of the key with this index. The accounts of a transfer load have their own
+/// names, because they hold balances instead of the plan's values.
 fn name_for(kind: Kind, index: u64) -> String {
     match kind {
         Kind::Transfer(_) => format!("strata-bench-account-{index:020}"),

@@ -2,9 +2,9 @@
 //! fixed rate.
 //!
 //! With a rate, call i is due i/rate seconds after the start. Each idle client claims the next
-//! call, and sends it immediately if it is overdue. Latency is measured from the due time, so a
-//! server stall shows up in the latency of all calls that it delays, not only those in flight.
-//! Calls that no client has claimed by the end remain unsent.
+//! call, and sends it immediately if it is overdue. Latency is measured from the due time. A server
+//! stall therefore increases the latency of the calls that are waiting to be sent, as well as of
+//! those in flight. Calls that no client has claimed by the end remain unsent.
 //!
 //! The runtime's timer has a resolution of a millisecond, so shorter latencies are not exact.
 
@@ -41,8 +41,8 @@ impl Schedule {
     /// `None` at the end of the load.
     pub async fn turn(&self) -> Option<Instant> {
         let Some(rate) = self.rate else {
-            // Always make the first call, however late, so that a stall does not leave the run
-            // empty.
+            // Always send the first call, even after the end of the run. Otherwise a stall at
+            // startup could produce a run without any calls.
             let is_first = self.next.load(Ordering::Relaxed) == 0;
             if is_first {
                 self.next.store(1, Ordering::Relaxed);
@@ -95,7 +95,7 @@ mod tests {
         assert_eq!(due_after(3, 0), Duration::ZERO);
         assert_eq!(due_after(3, 1), Duration::from_nanos(333_333_333));
         assert_eq!(due_after(3, 3), Duration::from_secs(1));
-        // The last call is due before the end, and the next one would not be.
+        // The last call is due before the end of the run, and one more call would be too late.
         assert!(due_after(7_919, calls(7_919, length) - 1) < length);
         assert!(due_after(7_919, calls(7_919, length)) >= length);
         assert_eq!(calls(u64::MAX, Duration::from_secs(86_400)), u64::MAX);

@@ -1,4 +1,4 @@
-//! Loads on transactional keys, and the transfer load that is also run against etcd.
+//! The loads on transactional keys. The transfer load can also run against etcd.
 
 use super::etcd::EtcdClient;
 use super::plan::Plan;
@@ -64,7 +64,8 @@ impl Transactions {
         written.await.map_err(|error| error.to_string())
     }
 
-    /// Gets a timestamp, and returns whether it is greater than all those received before the call.
+    /// Gets a timestamp, and returns whether it is greater than every timestamp that any client had
+    /// received before this call.
     pub async fn timestamp(&self) -> Result<bool, String> {
         let before = self.highest.load(Ordering::SeqCst);
         let timestamp = self.client.timestamp().await;

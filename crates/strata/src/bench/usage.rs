@@ -11,8 +11,8 @@ pub struct Usage {
     pub cpu_seconds: f64,
     /// Resident memory of each process, in bytes.
     pub resident_bytes: Vec<u64>,
-    /// Bytes that all processes caused to be written to disk (`write_bytes` in proc(5)), or `None`
-    /// if the kernel does not count them.
+    /// Total bytes that the processes have written to disk (`write_bytes` in proc(5)), or `None` if
+    /// the kernel does not count them.
     pub written_bytes: Option<u64>,
 }
 

@@ -1,14 +1,14 @@
 //! Checks during the load that each region has at most one leader in a term.
 //!
-//! 1. Each store is polled at `/debug/regions/ID` for its view of the term and leader of each
-//!    region under test.
+//! 1. Each store is polled at `/debug/regions/ID` for every region under test. The response names
+//!    the region's term and leader, as that store knows them.
 //! 2. A response counts only if the store returns it twice in a row. The handler does not read the
 //!    term and leader atomically, so a single response may show an old leader with a new term.
 //! 3. Two leaders for one region and term are a violation, whichever stores reported them.
 //!
-//! The check may miss a leader that lasts for fewer than two polls, and skips unresponsive stores.
-//! It does not look for decreasing indexes, because the responses do not show whether the
-//! process has restarted.
+//! The check may miss a leader that lasts for fewer than two polls, and it skips unresponsive
+//! stores. It does not verify that log indexes only increase: a restart can lower them, and the
+//! responses do not reveal a restart.
 
 use super::plan::Plan;
 use crate::http_get::http_get;
@@ -162,7 +162,8 @@ mod tests {
             leaders.add(2, 4, Some((7, (2, 12))));
         }
         assert_eq!(leaders.terms(), 3);
-        // A response read during a term change counts only if the next one repeats it.
+        // The store may have responded during a term change, so a response counts only if the next
+        // response is identical.
         leaders.add(3, 4, Some((7, (1, 11))));
         leaders.add(3, 4, None);
         leaders.add(3, 4, Some((7, (1, 11))));

@@ -4,7 +4,8 @@
 //! 1. Concurrent clients operate on shared keys (`workload`) and record their operations in one
 //!    history. Meanwhile, all stores are polled for their leaders (`leaders`).
 //! 2. Every key is read once more, to establish the final state.
-//! 3. The history is written to its file, before anything else can fail.
+//! 3. The history is written to its file immediately, so that it is saved even if a later step
+//!    fails.
 //! 4. The simulator's checker searches for an order that explains every response
 //!    ([`strata_sim::linearizability`]).
 //! 5. The replicas of each region must converge (`replicas`).
@@ -17,7 +18,7 @@
 //! Invariants
 //! * Violations are reported even if the cluster cannot be reached at the end.
 //! * Each step after the load has a time limit; together they take less than a minute.
-//! * If region ranges changed during the run, multi-key operations were not atomic, so only
+//! * Multi-key operations are not atomic if region ranges change during the run. In that case, only
 //!   single-key violations count.
 //!
 //! `--verify` checks a history from a file instead. `--txn` checks transactions (`txn`).
@@ -41,10 +42,10 @@ use strata_sim::history::History;
 use strata_sim::linearizability;
 use verdict::{Live, Report};
 
-/// Timeout of one operation, unless a large `--timeout` extends it. A write that times out may have
-/// an unknown outcome.
+/// Timeout of one operation. A large `--timeout` extends it. A write that times out may have an
+/// unknown outcome.
 const OPERATION_TIMEOUT: Duration = Duration::from_secs(3);
-/// Timeout for deleting the keys, unless a large `--timeout` extends it.
+/// Timeout for deleting the keys. A large `--timeout` extends it.
 const REMOVAL_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout for listing the regions at the end.
 const LIST_REGIONS_TIMEOUT: Duration = Duration::from_secs(5);

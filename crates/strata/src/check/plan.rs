@@ -7,8 +7,8 @@ use std::sync::Arc;
 use strata_client::{RawClient, RegionInfo};
 use strata_proto::metapb::Region;
 
-/// Maximum number of regions to use, spread over the key space. It is low so that clients compete
-/// for the same keys.
+/// Maximum number of regions to use. The chosen regions are spread over the key space. The limit is
+/// low so that clients compete for the same keys.
 const REGIONS_MAX: usize = 8;
 /// Number of keys in each region.
 const KEYS_PER_REGION: usize = 4;

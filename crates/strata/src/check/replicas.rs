@@ -6,9 +6,10 @@
 //! 2. Each replica returns checksums of the whole region, in both raw key spaces. Other clients may
 //!    be writing there, so this step is inconclusive for a region that is being written to.
 //!
-//! A difference counts only if the first replica returns the same checksum before and after the
-//! others are read, and several consecutive comparisons show the same difference. This rules out
-//! differences caused by a write between two reads.
+//! A write between two reads can make equal replicas look different. To rule that out, a difference
+//! counts only under two conditions. The first replica must return the same checksum before and
+//! after the other replicas are read. Several consecutive comparisons must also show the same
+//! difference.
 //!
 //! Replicas that do not respond are skipped. A region with fewer than two responses is not
 //! compared.
@@ -21,8 +22,8 @@ use strata_client::{Admin, Checksum, ReplicaRange};
 use strata_proto::kvrpcpb::ApiVersion;
 use strata_proto::metapb::Region;
 
-/// How long replicas may differ. Within this time, delayed writes expire and lagging replicas catch
-/// up.
+/// How long replicas may differ before it is a violation. This gives delayed writes time to expire,
+/// and lagging replicas time to catch up.
 const DIFFERENT_MAX: Duration = Duration::from_secs(10);
 /// How long to keep retrying an unresponsive replica.
 const SILENT_MAX: Duration = Duration::from_secs(5);
@@ -159,7 +160,7 @@ impl Streak {
             Comparison::Equal { silent: None } => return Some(comparison),
             Comparison::Equal { silent: Some(_) } | Comparison::Silent(_) => {
                 // The previous comparison may have found a difference in the replica that is now
-                // unresponsive. If so, keep trying for as long as replicas may differ.
+                // unresponsive. If so, keep retrying until `DIFFERENT_MAX` has elapsed.
                 if matches!(self.last, Some(Comparison::Different(_))) {
                     self.same = 0;
                     return (elapsed >= DIFFERENT_MAX).then_some(comparison);
@@ -193,7 +194,8 @@ async fn compare_once(admin: &Admin, group: &Group, parts: &[Part]) -> Compariso
             Err(error) => silent = Some(format!("store {}: {error}", peer.store_id)),
         }
     }
-    // A region with a single replica counts as equal.
+    // A comparison needs two responses. If the region has only one replica, one response is enough,
+    // and the result is `Equal`.
     if sums.len() < region.peers.len().min(2) {
         return Comparison::Silent(silent.unwrap_or_else(|| "no replica".into()));
     }

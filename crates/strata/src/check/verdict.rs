@@ -38,8 +38,8 @@ pub struct Live {
 
 impl Report {
     /// Returns whether the violation involves several keys. Such a violation does not count if
-    /// region ranges changed, because multi-key operations were then not atomic. Single-key
-    /// violations always count.
+    /// region ranges changed during the check, because a range change can make multi-key operations
+    /// non-atomic. Single-key violations always count.
     pub fn depends_on_ranges(&self) -> bool {
         self.violation().is_some_and(|found| found.keys.len() > 1)
     }
@@ -202,7 +202,7 @@ impl Live {
                 compared.whole
             ),
         ];
-        // Print each store only once, although it has replicas of many regions.
+        // A silent store has one entry for each of its regions. Print it only once.
         let mut silent = compared.silent.clone();
         silent.sort();
         silent.dedup();

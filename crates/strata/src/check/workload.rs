@@ -24,8 +24,8 @@ const MIX: &Mix = &[
     (Operation::Scan, 8),
     (Operation::DeleteRange, 2),
 ];
-/// The share of puts, deletes and swaps that use a session. It is high because writes with an
-/// unknown outcome slow the checker down.
+/// The fraction of puts, deletes and swaps that use a session. It is high because a write without a
+/// session more often has an unknown outcome, which slows the checker down.
 const SESSION_SHARE: f64 = 0.65;
 /// Maximum pause of a client between two operations.
 const PAUSE_MAX: Duration = Duration::from_millis(8);
@@ -36,8 +36,8 @@ const FINAL_READS_TIMEOUT: Duration = Duration::from_secs(10);
 /// The exit code that a shell reports for a process killed by SIGINT.
 const INTERRUPTED_EXIT_CODE: i32 = 130;
 
-/// Runs the clients of a check, then reads every key once more. Returns the history and the
-/// duration of the load, which Ctrl-C can shorten.
+/// Runs the clients of a check, then reads every key once more. Returns the history and how long
+/// the load ran. Ctrl-C ends the load early.
 pub(super) async fn run(check: &Run) -> (History, Duration) {
     let recorder = Arc::new(Recorder::default());
     let groups = Vec::from_iter(check.plan.groups.iter().map(|group| group.keys.clone()));

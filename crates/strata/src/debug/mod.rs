@@ -1,7 +1,8 @@
 //! `strata debug`: inspects the data directory of a stopped node.
 //!
-//! The directory is opened read-only, except by `convert`. A directory that a running node has
-//! locked is refused. Records are decoded and printed as they are stored on disk.
+//! Only `convert` modifies the directory; the other commands open it read-only. All commands refuse
+//! a directory that a running node has locked. Records are decoded and printed as they are stored
+//! on disk.
 
 mod checksum;
 mod data_dir;
@@ -103,8 +104,8 @@ fn no_region(region_id: u64) -> Failure {
     ))
 }
 
-/// Returns the region in a `RegionLocalState` record. Fails if the record is corrupt, that is, if
-/// it has no region or a different region than `requested`.
+/// Returns the region in a `RegionLocalState` record. Fails if the record has no region, or if its
+/// region is not the `requested` one. Both mean that the record is corrupt.
 fn checked_region(requested: Option<u64>, state: &RegionLocalState) -> Result<&Region, Failure> {
     let found = state.region.as_ref().filter(|region| region.id != 0);
     match (found, requested) {

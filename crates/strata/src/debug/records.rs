@@ -139,9 +139,9 @@ fn peer(peer: &Peer) -> Value {
     json!({ "peer_id": peer.id, "store_id": peer.store_id, "role": role })
 }
 
-/// Returns the requested region ID, or the IDs of all regions with a record in either engine. The
-/// Raft engine is searched too, because a replica that was created by a Raft message has no record
-/// in the data engine.
+/// Returns `region_id` if it is given, and otherwise the IDs of all regions that have a record in
+/// either engine. The data engine alone is not enough, because a replica that was created by a Raft
+/// message has records only in the Raft engine.
 fn ids(engines: &Engines<impl ReadView>, region_id: Option<u64>) -> Result<BTreeSet<u64>, Failure> {
     if let Some(id) = region_id {
         return Ok(BTreeSet::from([id]));

@@ -204,7 +204,7 @@ fn parse(args_text: &str) -> (crate::args::Global, crate::args::DebugArgs) {
     }
 }
 
-/// Extracts a command that can run on engines without a data directory.
+/// Extracts the subcommand, which must be one that needs only engines and no data directory.
 fn records_command(args: DebugArgs) -> RecordsCommand {
     match args.command {
         DebugCommand::Records(command) => command,
@@ -253,8 +253,8 @@ fn fuzz_debug_commands_on_damaged_engines() {
     }
 }
 
-/// Like `fuzz_debug_commands_on_damaged_engines`, but on a real data directory, so that the code
-/// that opens it is covered too.
+/// Like `fuzz_debug_commands_on_damaged_engines`, but on a real data directory. This also covers
+/// the code that opens the directory.
 #[test]
 fn fuzz_debug_commands_on_damaged_data_dirs() {
     run("looks at damaged folders", 8, |mutator| {

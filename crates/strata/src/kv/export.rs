@@ -34,8 +34,9 @@ const TTL_REQUESTS_MAX: usize = 64;
 /// Exports a range.
 pub async fn run(global: &Global, keyspace: Option<&str>, args: &ExportArgs, hex: bool) -> Outcome {
     let export = export(global, keyspace, args, hex);
-    // Keep the default signal handling if the output is a pipe: a blocked write would also block
-    // our handler, and there is no temporary file to clean up.
+    // Keep the default signal handling if the output is a pipe. A write that blocks on the pipe
+    // would keep our signal handler from running, and there is no temporary file to clean up
+    // anyway.
     match args.file == "-" || std::fs::metadata(&args.file).is_ok_and(|found| !found.is_file()) {
         true => export.await,
         false => until_stopped("interrupted", export).await,
@@ -48,7 +49,7 @@ async fn export(global: &Global, keyspace: Option<&str>, args: &ExportArgs, hex:
     check_range(&start, &end)?;
     let row_format = match (args.rows, rows::format_by_extension(&args.file)) {
         (Some(row_format), _) => row_format,
-        // CSV cannot represent all values, so it must be requested explicitly.
+        // CSV cannot represent all values, so a `.csv` extension alone does not select it.
         (None, Some(Rows::Csv)) => {
             output::note(&format!(
                 "{}: rows are written as JSON unless you specify --rows csv",

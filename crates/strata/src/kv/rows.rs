@@ -1,6 +1,6 @@
 //! The rows of `strata kv import` and `export`. Each row is a key with its value and TTL.
 //!
-//! Every format preserves all bytes that it accepts, with and without `--hex`.
+//! If a format accepts a row, it preserves the row's bytes exactly, with or without `--hex`.
 
 use crate::args::Rows;
 use crate::{output, text};
@@ -32,9 +32,9 @@ pub fn format_by_extension(file: &str) -> Option<Rows> {
     }
 }
 
-/// Returns whether a TSV line is blank. A line of only tabs, which a spreadsheet writes for an
-/// empty row, is blank. A line with spaces before its first tab is not, because the spaces are a
-/// key.
+/// Returns whether a TSV line is blank. A line of only tabs is blank, because that is how a
+/// spreadsheet writes an empty row. A line with spaces before its first tab is not blank, because
+/// those spaces form a key.
 pub fn is_blank(line: &[u8]) -> bool {
     line.trim_ascii().is_empty() && (line.starts_with(b"\t") || !line.contains(&b'\t'))
 }
@@ -244,8 +244,8 @@ pub fn write(row: &Row, row_format: Rows, hex: bool) -> Result<String, String> {
         }
         Rows::Tsv => {
             let (mut key, value) = (text::show(&row.key, hex), text::show(&row.value, hex));
-            // Escape a leading U+FEFF, which would be mistaken for a byte-order mark at the start
-            // of a file.
+            // Escape U+FEFF at the start of a key. In the first row of a file, it would be mistaken
+            // for a byte-order mark.
             if let Some(rest) = key.strip_prefix('\u{feff}') {
                 key = format!("\\xef\\xbb\\xbf{rest}");
             }

@@ -9,8 +9,8 @@ use strata_client::{Admin, Error};
 
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Changes the region's replicas, and waits until it has a replica on store `to` and none on store
-/// `from`.
+/// Changes the region's replicas. Waits until the region has a replica on store `to`, and no longer
+/// has one on store `from`.
 pub async fn run(
     global: &Global,
     admin: Admin,

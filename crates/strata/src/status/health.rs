@@ -1,8 +1,8 @@
 //! Decides whether a store is up.
 //!
-//! The two obvious sources can mislead. A store's last report to the scheduler may be seconds old,
-//! and a direct query from this machine may fail even though the node is serving. The pulses
-//! between the nodes give the true state in both cases. Older versions send no pulses.
+//! A store's last report to the scheduler can mislead, because it may be seconds old. A direct
+//! query can mislead too, because it may fail from this machine while the node is serving. The
+//! pulses between the nodes show the true state in both cases. Older versions send no pulses.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -17,7 +17,7 @@ use crate::args::Global;
 use crate::exit::Failure;
 use crate::nodes::{self, Nodes, Replicas};
 
-/// A store counts as silent after this long without a report, which is two report intervals.
+/// A store counts as silent if it has not reported for this long (two report intervals).
 const SILENT_AFTER_MS: u64 = 11_000;
 /// A store's report to the scheduler is recent if it is younger than this. By default, a store
 /// reports every 5 s.
@@ -25,9 +25,9 @@ const REPORT_MS: u64 = 6_000;
 /// How long the nodes need to notice a failure, with the default election timeout.
 const NOTICE_TIME: Duration = Duration::from_millis(1400);
 
-/// Queries the nodes. A node that does not respond, although the others still report it as
-/// reachable, may have just failed. The query is then repeated once the others have had time to
-/// notice.
+/// Queries the nodes. If a node does not respond but the other nodes still report it as reachable,
+/// it may have failed only a moment ago. In that case, waits until the other nodes have had time to
+/// notice, and queries again.
 pub(super) async fn query_nodes(global: &Global) -> Result<Nodes, Failure> {
     let noticed_at = Instant::now() + NOTICE_TIME;
     let nodes = nodes::query(global, Replicas::Listed).await?;
@@ -44,7 +44,7 @@ pub(super) fn is_cut_off(found: &[Finding], store_id: u64) -> bool {
     (found.iter()).any(|finding| (finding.kind, finding.store_id) == (Kind::CutOff, Some(store_id)))
 }
 
-/// What the nodes have shown about a store.
+/// A store's condition, as derived from the nodes' pages.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Seen {
     Silent,
@@ -53,14 +53,15 @@ enum Seen {
     OnCutLink,
 }
 
-/// What the nodes have shown about each store whose health cannot be derived from the scheduler's
-/// reports alone.
+/// The condition of stores, as derived from the nodes' pages. A store is listed only if its reports
+/// to the scheduler are not enough to determine its health.
 #[derive(Default)]
 pub struct Observed(BTreeMap<u64, Seen>);
 
 impl Observed {
-    /// Combines the nodes' pages with the scheduler's status. If this machine cannot reach a node
-    /// that is evidently up, the node is marked as responding in `nodes`.
+    /// Combines the nodes' pages with the scheduler's status. A node may be unreachable from this
+    /// machine although the cluster shows that it is up. Such a node is marked as responding in
+    /// `nodes`.
     pub(super) fn new(nodes: &mut Nodes, status: &StatusResponse) -> Self {
         let mut seen = BTreeMap::new();
         let diagnoses = nodes.reports.iter().filter_map(NodeView::connectivity);

@@ -8,9 +8,9 @@ use strata_proto::stratapb::StatusResponse;
 use super::store_id;
 use crate::exit::Failure;
 
-/// The largest number of regions for which the totals may be computed from a region listing. A
-/// listing is preferred while some regions have no leader, because it briefly waits for their
-/// elections.
+/// Maximum number of regions for which the totals may be computed by listing all regions. While
+/// some regions have no leader, a listing is better than the scheduler's totals, because it waits
+/// briefly for their elections.
 const LISTED_MAX: u64 = 2048;
 
 /// Totals over the user regions.
@@ -18,21 +18,22 @@ pub(super) struct Regions {
     pub(super) count: u64,
     pub(super) leaderless: u64,
     pub(super) leaders_by_store: BTreeMap<u64, u64>,
-    /// Whether `leaders_by_store` may still count regions under a store that led them before it
-    /// went down.
+    /// Whether `leaders_by_store` may be out of date, so that a store that is down still counts as
+    /// the leader of some regions.
     has_stale_leaders: bool,
 }
 
 impl Regions {
-    /// Omits the leaders of the stores that are down, as a listing of the regions does.
+    /// Removes the leader counts of the stores that are down. The totals then match what a listing
+    /// of the regions would show.
     pub(super) fn omit_leaders(&mut self, down: impl Iterator<Item = u64>) {
         for store_id in down.filter(|_| self.has_stale_leaders) {
             self.leaders_by_store.remove(&store_id);
         }
     }
 
-    /// Takes the totals from `status`. Lists the regions instead if the node's version sends no
-    /// totals, or if a small cluster has regions without a leader.
+    /// Takes the totals from `status`. In two cases, lists the regions and counts them instead: the
+    /// node's version sends no totals, or the cluster is small and some regions have no leader.
     pub(super) async fn query(
         client: &RawClient,
         status: &StatusResponse,

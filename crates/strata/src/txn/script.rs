@@ -5,7 +5,7 @@ use crate::text;
 use bytes::Bytes;
 use strata_client::Scan;
 
-/// Maximum number of bytes of a word to quote in an error message.
+/// An error message quotes at most this many bytes of a word.
 const QUOTED_BYTES_MAX: usize = 32;
 
 /// One line of a script.
@@ -20,7 +20,8 @@ pub enum Operation {
 /// Parses a whole script.
 ///
 /// # Errors
-/// If a line is invalid, with its number and the reason, or if the script has no operations.
+/// If the script has no operations, or if a line is invalid. For an invalid line, the message gives
+/// the line number and the reason.
 pub fn parse(input: &[u8], hex: bool) -> Result<Vec<Operation>, String> {
     let mut operations = Vec::new();
     for (number, line) in (1u64..).zip(input.split(|byte| *byte == b'\n')) {

@@ -1,7 +1,7 @@
 //! The certificates of a local cluster. They are created once, in the `tls` subdirectory.
 //!
-//! The CA signs one certificate for all nodes, which listen only on this machine, and one for
-//! clients. The CA's key is not kept.
+//! The CA signs one certificate for clients and one for the nodes. The nodes can share a
+//! certificate because they all listen only on this machine. The CA's key is not kept.
 
 use crate::exit::Failure;
 use std::path::{Path, PathBuf};
@@ -54,8 +54,8 @@ pub fn in_dir(root: &Path) -> Result<Option<Certificates>, Failure> {
     }))
 }
 
-/// Writes the certificates to a temporary directory and renames it, so that either all exist or
-/// none.
+/// Writes the certificates to a temporary directory and then renames that directory, so that `dir`
+/// never holds only some of them.
 fn create(root: &Path, dir: &Path) -> std::io::Result<()> {
     let temporary: PathBuf = root.join("tls.new");
     let authority = Authority::new("strata up").map_err(std::io::Error::other)?;
@@ -67,7 +67,7 @@ fn create(root: &Path, dir: &Path) -> std::io::Result<()> {
     std::fs::rename(temporary, dir)
 }
 
-/// Returns a line that lists the flags that clients need.
+/// Returns a message that tells the user which TLS flags to pass to client commands.
 pub fn for_clients(files: &CertificateFiles) -> String {
     format!(
         "clients need --ca-path {} --cert-path {} --key-path {}, or the variables \

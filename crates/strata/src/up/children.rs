@@ -1,7 +1,7 @@
 //! The node processes of a local cluster.
 //!
-//! They exit with this process, even if it is killed ([`end_with_parent`]). This requires starting
-//! them from the main thread.
+//! The nodes exit when this process ends, even if it is killed ([`end_with_parent`]). For that to
+//! work, they must be started from the main thread.
 
 use super::data_dir::ClusterDir;
 use crate::exit::{Failure, Outcome};
@@ -139,8 +139,8 @@ impl Children {
     }
 }
 
-/// Returns each node's share of the memory in bytes, or `None` if the user has set a limit or the
-/// system reports none.
+/// Returns each node's share of the memory in bytes. Returns `None` if the user has set a memory
+/// limit, or if the available memory is unknown.
 fn memory_share(nodes: u64) -> Option<u64> {
     if std::env::var(MEMORY_VARIABLE).is_ok_and(|text| !text.trim().is_empty()) {
         return None;
@@ -235,8 +235,8 @@ fn reason(status: ExitStatus, log: &Path) -> String {
     }
 }
 
-/// Returns the last line of a log without reading the whole file. Only the end of a very long line
-/// is returned.
+/// Returns the last line of a log without reading the whole file. If that line is very long, only
+/// its end is returned.
 fn last_line(log: &Path) -> Option<String> {
     const LINE_BYTES_MAX: u64 = 4096;
     let mut file = std::fs::File::open(log).ok()?;

@@ -18,7 +18,7 @@ const PAUSE: Duration = Duration::from_millis(20);
 const HEALTH_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long to wait for the cluster level before repeating all checks.
 const LEVEL_TIMEOUT: Duration = Duration::from_secs(2);
-/// How often the unmet condition is printed on stderr.
+/// While the cluster is not ready, the reason is printed on stderr at this interval.
 const REPORT_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Returns when the cluster is ready.
@@ -72,7 +72,8 @@ async fn check(
     await_level(addresses, security.as_deref()).await
 }
 
-/// Waits until every node has reached the highest cluster level that it is going to reach.
+/// Waits until every node uses the highest cluster level. Skips nodes whose level is not expected
+/// to rise.
 async fn await_level(addresses: &[String], security: Option<&Security>) -> Result<(), String> {
     let until = tokio::time::Instant::now() + LEVEL_TIMEOUT;
     for (id, address) in (1u64..).zip(addresses) {
@@ -94,8 +95,8 @@ async fn await_level(addresses: &[String], security: Option<&Security>) -> Resul
 }
 
 /// Returns whether a node's `/status` shows that its cluster level will still rise. Returns false
-/// for a removed node, and for a cluster with members that `up` did not start, which may run an
-/// older version.
+/// for a removed node. Also returns false if the cluster has members that `up` did not start,
+/// because they may run an older version.
 fn is_level_rising(status: &Value, addresses: &[String]) -> bool {
     let is_removed = status["removed"]
         .as_array()

@@ -1,7 +1,8 @@
 //! Inspects a key's lock and its waiters, for `strata why KEY` and the errors of `strata txn`.
 //!
 //! The key is looked up in API v1 and in the `DEFAULT` keyspace of API v2. An API version is
-//! skipped if the cluster has no transactions in it, or runs an older version.
+//! skipped if the cluster has no transactions in it, or if the nodes are too old to support the
+//! lookup.
 
 use std::time::Duration;
 
@@ -31,7 +32,7 @@ struct Records {
     region: RegionInfo,
     /// The key's lock, with the API prefix removed from its primary key.
     lock: Option<MvccLock>,
-    /// Age of the lock according to the cluster's clock, which is also used for the TTL.
+    /// Age of the lock. Like the lock's TTL, it is measured with the cluster's clock.
     lock_age_ms: u64,
     /// The requests that are waiting for the lock, sorted by wait time, longest first.
     waiters: Vec<WaitForEntry>,
@@ -54,8 +55,9 @@ pub async fn inspect(client: &RawClient, key: &[u8]) -> Inspected {
     Inspected(v1.into_iter().chain(v2).collect())
 }
 
-/// Describes the primary key and remaining TTL of the transaction that started at `holder`. Returns
-/// `None` if that transaction no longer locks `key`, or the lookup fails or times out.
+/// Describes the primary key and remaining TTL of the transaction whose start timestamp is
+/// `holder`. Returns `None` if that transaction no longer locks `key`, or if the lookup fails or
+/// times out.
 pub async fn describe_holder(
     client: &TxnClient,
     key: &[u8],

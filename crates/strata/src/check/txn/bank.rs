@@ -1,4 +1,5 @@
-//! The workload: transfers in every locking and commit mode, and audits with every kind of read.
+//! The bank workload. Transfers use every locking mode and commit mode, and audits read all
+//! accounts with every kind of read.
 
 use crate::args::Api;
 use crate::check::workload::{exit_on_interrupt, interrupted};
@@ -27,11 +28,11 @@ const FAILED_PAUSE: Duration = Duration::from_millis(50);
 const AUDIT_ONE_IN: u32 = 4;
 /// One in this many transfers writes values of [`PADDED_BYTES`].
 const PADDED_ONE_IN: u32 = 4;
-/// Size of a padded value. Two such values do not fit in one request, so their commit has several
-/// batches even within one region.
+/// Size of a padded value. Two padded values do not fit in one request, so a transfer that writes
+/// them commits in several batches, even within one region.
 const PADDED_BYTES: usize = 9 << 10;
-/// One in this many transfers is abandoned during its commit, so that others must resolve its
-/// locks.
+/// One in this many transfers is abandoned during its commit, so that other transactions must
+/// resolve its locks.
 const ABANDONED_ONE_IN: u32 = 50;
 /// Maximum time from the start of a commit until it is abandoned.
 const ABANDONED_WITHIN: Duration = Duration::from_millis(5);
@@ -41,10 +42,10 @@ const ABANDONED_TTL: Duration = Duration::from_millis(100);
 /// The accounts of one check.
 pub struct Bank {
     client: TxnClient,
-    /// One key prefix in each region, which no other check uses.
+    /// One key prefix in each region. No other check uses these prefixes.
     prefixes: Vec<Bytes>,
     keys: Vec<Bytes>,
-    /// The origin of the times in the history.
+    /// The instant from which the times in the history are measured.
     opened: Instant,
     /// The first error that was not a conflict.
     first_error: OnceLock<String>,
@@ -52,7 +53,8 @@ pub struct Bank {
 }
 
 impl Bank {
-    /// Chooses the keys. An account without a value has its opening balance.
+    /// Chooses the accounts' keys. No values are written, because a missing key counts as an
+    /// account with the opening balance.
     pub async fn open(scheduler: &Scheduler, api: Api) -> Result<Self, Failure> {
         let name = format!("strata-check-{}-", scheduler.alloc_ids(1).await?);
         let regions = scheduler.all_regions().await?;
@@ -87,8 +89,8 @@ impl Bank {
         self.first_error.get().map(String::as_str)
     }
 
-    /// Runs the clients and then a final audit. Returns the history and the duration of the load,
-    /// which Ctrl-C can shorten.
+    /// Runs the clients and then a final audit. Returns the history and how long the load ran.
+    /// Ctrl-C ends the load early.
     pub async fn run(
         self: &Arc<Self>,
         clients: u64,
@@ -260,13 +262,13 @@ impl Bank {
     }
 }
 
-/// Copies a value without its padding, which would make the history very large.
+/// Copies a value and strips its padding, because padded values would make the history very large.
 fn unpadded(value: &[u8]) -> Bytes {
     Bytes::copy_from_slice(value.trim_ascii_start())
 }
 
-/// Returns a scan over the accounts under a prefix. Account numbers are digits, which sort before
-/// `:`.
+/// Returns a scan over the accounts under a prefix. The scan ends at `:`, which sorts just after
+/// the digits of the account numbers.
 fn range(prefix: &Bytes) -> Scan {
     Scan {
         start: prefix.clone(),

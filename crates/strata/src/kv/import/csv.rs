@@ -33,8 +33,8 @@ pub struct Layout {
     is_spaced: bool,
 }
 
-/// Detects the layout of a file from its beginning, `head`. `is_all` is true if `head` is the whole
-/// file.
+/// Detects the layout of a file from `head`, which holds its first bytes. `is_all` is true if
+/// `head` is the whole file.
 ///
 /// # Errors
 /// If no layout fits, or more than one does. The message names the flag that the user must specify.
@@ -117,8 +117,7 @@ fn find(head: &[u8], is_all: bool, separator: u8, columns: &CsvColumns) -> Optio
             ttl,
             ttl_optional,
         } => {
-            // Skip title rows above the header, which are recognized by having at most one
-            // non-empty cell.
+            // Skip any title rows above the header. A title row has at most one non-empty cell.
             let titles = rows
                 .iter()
                 .take_while(|row| row.iter().filter(is_filled).count() < 2)
@@ -213,7 +212,8 @@ impl CsvRows {
                 Ok(Taken::Cells(count)) => {
                     let all = self.ends[..count].last().copied().unwrap_or(0);
                     let row = self.row(count, hex);
-                    // A row of only whitespace is skipped, unless it yields a valid key and value.
+                    // Return the row, unless it is both invalid and only whitespace. Such a row is
+                    // skipped as blank.
                     if row.is_ok() || !self.cells[..all].trim_ascii().is_empty() {
                         return Ok(Some((line, row)));
                     }
@@ -306,15 +306,15 @@ impl CsvRows {
     }
 }
 
-/// Validates the quotes in a row. The CSV reader does not do that, and would silently merge the
-/// following rows into one cell if a closing quote were missing.
+/// Validates the quotes in a row, which the CSV reader does not do. If a closing quote were
+/// missing, the reader would silently merge the following rows into one cell.
 struct Quotes {
     separator: u8,
     state: QuoteState,
     /// Whether a closing quote was followed by something other than a separator.
     is_broken: bool,
-    /// Whether an opening quote followed spaces. The reader treats such a quote as part of the
-    /// cell, which then ends at the next separator.
+    /// Whether a cell has spaces before its opening quote. The CSV reader treats such a quote as
+    /// ordinary text, so the cell ends at the next separator.
     is_spaced: bool,
 }
 

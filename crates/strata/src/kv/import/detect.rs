@@ -1,8 +1,8 @@
 //! Detects the row format of a file from its first bytes.
 //!
-//! If a file fits several formats and they would yield different rows, it is rejected before any
-//! row is written, because a wrong guess would store wrong data. The user must then specify the
-//! format.
+//! A file is rejected if it fits several formats that would yield different rows, because a wrong
+//! guess would store wrong data. This happens before any row is written. The user must then specify
+//! the format.
 
 use crate::args::{CsvColumns, Rows};
 use serde_json::Value;
@@ -54,8 +54,8 @@ pub fn guess(
     Ok((row_format, None))
 }
 
-/// Rejects a file whose beginning, `head`, is not UTF-8. If `may_be_bytes` is set, the error also
-/// suggests `--rows tsv`, which accepts any bytes.
+/// Rejects a file if its first bytes (`head`) are not UTF-8. If `may_be_bytes` is set, the error
+/// also suggests `--rows tsv`, which accepts any bytes.
 ///
 /// # Errors
 /// The message names the likely encoding and the flag that selects it.
@@ -147,8 +147,8 @@ fn cells(line: &[u8]) -> impl Iterator<Item = &[u8]> {
 enum Header {
     None,
     Likely,
-    /// The line looks like a header, but its key sorts before the next row's key. Exported rows are
-    /// sorted, so the line may be a row of an export.
+    /// The line looks like a header, but may be a data row written by `export`. Exports are sorted,
+    /// and this line's key sorts before the next row's key.
     Unlikely,
 }
 
@@ -165,8 +165,8 @@ fn header(lines: &[(usize, &[u8])]) -> Header {
     }
 }
 
-/// Detects lines that end with a bare `\r`, as old Mac programs write them. They would be read as a
-/// single line.
+/// Detects a file whose lines end with a bare `\r`, as written by old Mac programs. The whole file
+/// would otherwise be read as a single line.
 fn bare_carriage_returns(head: &[u8]) -> Option<String> {
     let trimmed = head.strip_suffix(b"\r").unwrap_or(head);
     let is_one = trimmed.contains(&b'\r') && !head.contains(&b'\n');
@@ -179,10 +179,10 @@ fn bare_carriage_returns(head: &[u8]) -> Option<String> {
 enum Quotes {
     /// The cell is not enclosed in quotes.
     Bare,
-    /// The cell is quoted, with no quotes inside. `comma` is set if it contains a comma, which CSV
-    /// must quote.
+    /// The cell is quoted, with no quotes inside. `comma` is set if the cell contains a comma, in
+    /// which case CSV requires the quotes.
     Plain { comma: bool },
-    /// The cell is quoted, with doubled quotes inside, which only spreadsheets write.
+    /// The cell is quoted, and has doubled quotes inside. Only spreadsheets write such cells.
     Doubled,
     /// The closing quote is not on this line.
     Open,
@@ -238,8 +238,8 @@ fn quotes(lines: &[(usize, &[u8])]) -> Option<String> {
                 Quotes::Bare if column == 1 && cell.iter().any(|byte| b",\"".contains(byte)) => {
                     bare = usize::MAX;
                 }
-                // An unquoted JSON number or object is not evidence of CSV, because a TSV file
-                // whose values are JSON commonly mixes such values with quoted JSON strings.
+                // An unquoted JSON number or object is no evidence of CSV. A TSV file with JSON
+                // values often has both unquoted numbers and quoted strings.
                 Quotes::Bare if column == 1 && serde_json::from_slice::<Value>(cell).is_ok() => {}
                 Quotes::Bare if column == 1 => bare = bare.saturating_add(1),
                 Quotes::Bare => {}
@@ -255,8 +255,8 @@ fn quotes(lines: &[(usize, &[u8])]) -> Option<String> {
         .and_then(found)
 }
 
-/// Returns a message if a line contains a Windows path, whose backslashes TSV would read as
-/// escapes.
+/// Returns a message if a line contains a Windows path, because TSV would read the path's
+/// backslashes as escapes.
 fn paths(lines: &[(usize, &[u8])]) -> Option<String> {
     let found = lines.iter().find(|(_, line)| has_path(line));
     found.map(|(number, _)| format!("line {number} {PATH}"))
@@ -272,7 +272,8 @@ pub fn has_path(line: &[u8]) -> bool {
 
 fn is_path(cell: &[u8]) -> bool {
     match cell {
-        // `\xNN` after a colon is not a path, but a hexadecimal escape as `export` writes it.
+        // A cell such as `a:\x00` is not a path. Its backslash starts a hexadecimal escape, as
+        // written by `export`.
         [_, b':', b'\\', b'x', high, low, ..]
             if high.is_ascii_hexdigit() && low.is_ascii_hexdigit() =>
         {

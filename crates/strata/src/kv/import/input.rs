@@ -1,5 +1,6 @@
-//! The input of an import: a file, a pipe or stdin, converted to UTF-8. Its first bytes, the head,
-//! can be inspected before rows are read, and a later run can resume from a saved position.
+//! The input of an import: a file, a pipe or stdin, converted to UTF-8. The first bytes of the
+//! input are called the head, and can be inspected before any rows are read. A later run can resume
+//! from a saved position.
 
 use crate::exit::{Failure, Outcome};
 use crate::progress;
@@ -21,8 +22,8 @@ pub struct Position {
     pub lines: u64,
     /// CRC-32 (IEEE) of everything before this position.
     pub crc32: u32,
-    /// Byte offset. Missing in checkpoints of version 0.1.0, whose positions are always at the end
-    /// of a line.
+    /// Byte offset. Checkpoints of version 0.1.0 have no offset. Their positions are always at the
+    /// end of a line, so `lines` is enough to find them.
     pub bytes: Option<u64>,
 }
 
@@ -40,8 +41,8 @@ pub struct Input {
 }
 
 impl Input {
-    /// Opens a file, or stdin for `-`. If `is_text` is set and no encoding is given, a byte-order
-    /// mark can select UTF-16.
+    /// Opens a file, or stdin for `-`. If `is_text` is set and no encoding is given, an input that
+    /// starts with a UTF-16 byte-order mark is decoded as UTF-16.
     pub fn open(
         name: &str,
         encoding: Option<&'static Encoding>,
@@ -210,8 +211,8 @@ impl Read for RetryInterrupted {
     }
 }
 
-/// Converts text from another encoding to UTF-8. Malformed text is an error, rather than being
-/// replaced.
+/// Converts text from another encoding to UTF-8. Malformed text causes an error instead of
+/// producing replacement characters.
 struct Decoded<R> {
     from: R,
     encoding: &'static Encoding,

@@ -2,20 +2,21 @@
 //!
 //! 1. Without `--rows`, the format is detected from the first 64 KiB. A file whose format is
 //!    ambiguous is rejected (`detect`).
-//! 2. Rows are parsed in order and collected into a batch, up to a row and size limit. A batch
-//!    never contains a key twice: the later row must win, but the parts of a batch are written
-//!    concurrently, in no fixed order.
+//! 2. Rows are parsed in order and collected into a batch, up to a row and size limit. The parts of
+//!    a batch are written concurrently, in no fixed order. A repeated key therefore starts a new
+//!    batch, which ensures that the later row wins.
 //! 3. Each batch is written before the next is read. Puts are idempotent, so a batch with an
 //!    unknown outcome may be retried.
 //! 4. After each batch, the checkpoint file `FILE.strata-import` records how much of the input has
-//!    been written, with a checksum. The checkpoint is synced and then renamed into place, and is
-//!    removed when the import completes. If it cannot be written, the import continues without it.
+//!    been written, with a checksum. The checkpoint is synced and then renamed into place. It is
+//!    removed when the import completes. If the checkpoint cannot be written, the import continues
+//!    without checkpoints.
 //!
 //! At an invalid row, the preceding rows are written and checkpointed, and the error names the
 //! line. If the store refuses a batch, the batch is retried row by row to find the offending row.
 //!
-//! `--resume` skips the checkpointed part of the file if its checksum still matches. Otherwise
-//! nothing is written.
+//! `--resume` skips the part of the file that the checkpoint covers. If that part no longer matches
+//! the checkpoint's checksum, the import fails without writing anything.
 
 mod checkpoint;
 mod csv;
@@ -226,7 +227,8 @@ impl Import {
         Ok(())
     }
 
-    /// Writes a batch row by row until the store refuses one, and returns the error with its line.
+    /// Writes a batch row by row until the store refuses a row. The returned error names that row's
+    /// line.
     async fn find_refused(&mut self, batch: Batch) -> Outcome {
         for (rows, (line, row)) in (self.written.rows..).zip(batch.rows) {
             let ttl_seconds = row.ttl_seconds;

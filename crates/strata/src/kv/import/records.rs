@@ -11,7 +11,8 @@ use crate::kv::rows::{self, Row};
 /// escaped.
 const ROW_BYTES_MAX: usize = 64 << 20;
 
-/// The number of a row's first line, and the row or the reason why it is invalid.
+/// The line number at which a row starts, and either the parsed row or the reason why it is
+/// invalid.
 pub type Found = (u64, Result<Row, String>);
 
 /// A row reader for one of the formats.
@@ -164,8 +165,8 @@ fn next_json(input: &mut Input, in_array: bool, hex: bool) -> Result<Option<Foun
     }
 }
 
-/// Consumes the rest of the line if it has only whitespace and commas, so that the position counts
-/// the line as complete.
+/// Consumes the rest of the line if it has only whitespace and commas. The input's position then
+/// includes the whole line.
 fn take_line_end(input: &mut Input) -> Result<(), Failure> {
     loop {
         let buffered = input.fill()?;

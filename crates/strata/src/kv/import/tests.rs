@@ -25,8 +25,8 @@ fn duplicate_key_or_size_limit_ends_an_import_batch() {
     assert!(batch.is_full_for(&row("c", 1)));
 }
 
-/// Returns each row of a file as `line: key=value/ttl` or as its error, with the position after
-/// each valid row.
+/// Returns each row of a file, formatted as `line: key=value/ttl` or as an error message. Each
+/// valid row is paired with the input position just after it.
 fn rows_of(
     name: &str,
     content: &[u8],
