@@ -270,17 +270,20 @@ mod tests {
         assert_eq!(files(), 1);
     }
 
-    /// The test writes through a symlink, so that a bug would replace only the link and not
-    /// `/dev/null`.
+    /// A pipe stands in for a device, so that a bug cannot replace a real one.
     #[test]
     fn export_to_a_device_does_not_replace_it() {
+        use std::os::unix::fs::FileTypeExt as _;
         let dir = tempfile::tempdir().unwrap();
-        let link = dir.path().join("null");
-        std::os::unix::fs::symlink("/dev/null", &link).unwrap();
-        let mut target = Target::open(link.to_str().unwrap()).unwrap();
+        let pipe = dir.path().join("pipe");
+        nix::unistd::mkfifo(&pipe, nix::sys::stat::Mode::S_IRWXU).unwrap();
+        let path = pipe.clone();
+        let reader = std::thread::spawn(move || std::fs::read(path).unwrap());
+        let mut target = Target::open(pipe.to_str().unwrap()).unwrap();
         target.write(b"a\t1\n").unwrap();
         assert!(target.finish().unwrap());
-        assert!(std::fs::symlink_metadata(&link).unwrap().is_symlink());
+        assert!(std::fs::metadata(&pipe).unwrap().file_type().is_fifo());
+        assert_eq!(reader.join().unwrap(), b"a\t1\n");
         assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 1);
     }
 
