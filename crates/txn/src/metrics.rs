@@ -16,7 +16,7 @@ pub struct TxnMetrics {
     pub write_conflicts: Counter,
     /// Requests that returned another transaction's lock.
     pub locks_met: Counter,
-    /// Waits of pessimistic lock requests.
+    /// Times that a pessimistic lock request has waited for a lock.
     pub lock_waits: Counter,
     /// Microseconds spent in lock waits.
     pub lock_wait_micros: Counter,
@@ -26,7 +26,7 @@ pub struct TxnMetrics {
     pub deadlocks: Counter,
     /// Reads that waited for an in-flight lock.
     pub in_flight_waits: Counter,
-    /// Abandoned locks that GC has resolved, in a round or after their expiry.
+    /// Abandoned locks that GC has resolved, either during a GC round or because their TTL expired.
     pub gc_resolved_locks: Counter,
     /// Write records that GC has deleted.
     pub gc_deleted_versions: Counter,

@@ -1,8 +1,8 @@
 //! Reads the latest committed values from the data of stopped stores.
 //!
-//! No client is left to finish the transactions that hold locks, so each lock is resolved from the
-//! records of its transaction, as a reader would resolve it. A lock is ignored unless these records
-//! prove that its transaction committed.
+//! No client is left to finish the transactions that hold locks. Each lock is therefore resolved
+//! from its transaction's records, in the same way as during a read. A lock is ignored unless these
+//! records prove that its transaction committed.
 
 use std::cell::Cell;
 use std::ops::ControlFlow::{self, Continue};
@@ -20,8 +20,9 @@ use crate::timestamp::Timestamp;
 /// The data that has survived: ascending, disjoint ranges, each with the engine that holds it.
 pub type SalvagedRanges<'a> = [(Region, &'a dyn ReadView)];
 
-/// Visits all keys of an API version with their values, in order, until `visit` breaks. Returns the number of
-/// locks that were ignored because the outcome of their transaction is in a lost range.
+/// Visits all keys of an API version with their values, in order, until `visit` breaks. Returns the
+/// number of locks that were ignored because the records that decide their outcome were in a lost
+/// range.
 ///
 /// # Errors
 /// An engine failed, or a record is corrupt.
@@ -98,8 +99,8 @@ impl Salvage<'_> {
             }
             state => return Ok(matches!(state, KeyState::Committed)),
         };
-        // An async commit transaction counts as committed once all its keys hold its async commit
-        // locks.
+        // An async commit transaction counts as committed once it has an async commit lock on each
+        // of its keys.
         let (mut all_prewritten, mut is_lost) = (true, false);
         for key in &primary.secondaries {
             match self.state(key, lock.start_ts)? {

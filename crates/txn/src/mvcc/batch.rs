@@ -20,8 +20,8 @@ pub(crate) struct Batch {
     /// The lowest timestamp of a new write record. GC has work in the region once the safe point
     /// reaches this timestamp.
     pub oldest_write_ts: Option<Timestamp>,
-    /// Whether the batch is refused on a nearly full disk. False for batches that only finish
-    /// transactions or remove data.
+    /// Whether the batch needs disk space, and is therefore refused on a nearly full disk. False
+    /// for batches that only finish transactions or remove data.
     pub needs_space: bool,
 }
 

@@ -22,18 +22,19 @@ pub(crate) struct Lock {
     /// Nonzero in a pessimistic transaction.
     pub for_update_ts: Timestamp,
     pub txn_size: u64,
-    /// The transaction commits at or after this timestamp. Readers can push this timestamp forward,
-    /// unless it is zero.
+    /// The lowest timestamp at which the transaction may commit. If it is nonzero, readers can push
+    /// it forward.
     pub min_commit_ts: Timestamp,
     pub use_async_commit: bool,
     /// The transaction's other keys. Set only in the primary lock of an async commit.
     pub secondaries: Vec<Bytes>,
     /// See [`Write::last_change_ts`](super::Write::last_change_ts).
     pub last_change_ts: Option<Timestamp>,
-    /// An upper bound on the timestamps of the key's rollback records that are later than
-    /// `start_ts` and have a pointer. A pointer lets reads skip from a rollback record to the
-    /// preceding commit. If this lock commits below the bound, reads could skip the new commit, so
-    /// the commit must remove the pointers that lead past it.
+    /// An upper bound on the timestamps of the key's pointers after `start_ts`.
+    ///
+    /// A pointer is a field of a rollback record that lets reads jump to the preceding commit. If
+    /// this lock commits below the bound, a pointer could make reads jump over the new commit. The
+    /// commit must therefore remove such pointers.
     pub pointer_ts: Timestamp,
 }
 
@@ -43,9 +44,10 @@ pub(crate) struct ReadAt {
     pub ts: Timestamp,
     /// Whether locks never block the read, as under read committed isolation.
     pub ignores_locks: bool,
-    /// Start timestamps of transactions that are rolled back, or commit after `ts`. Ascending.
+    /// Start timestamps of transactions that were rolled back or will commit after `ts`, in
+    /// ascending order.
     pub resolved: Vec<u64>,
-    /// Start timestamps of transactions that are committed at or before `ts`. Ascending.
+    /// Start timestamps of transactions that committed at or before `ts`, in ascending order.
     pub committed: Vec<u64>,
 }
 
@@ -56,7 +58,8 @@ pub(crate) enum Visibility {
     Ignored,
     /// The lock's transaction is committed, so the read returns the lock's value.
     Committed,
-    /// The lock may be committed at or before the read's timestamp.
+    /// The read is blocked, because the lock's transaction may commit at or before the read's
+    /// timestamp.
     Blocks,
 }
 
@@ -116,8 +119,8 @@ impl Lock {
 
     pub(crate) fn visibility(&self, key: &[u8], read: &ReadAt) -> Visibility {
         let lists = |transactions: &[u64]| transactions.binary_search(&self.start_ts.0).is_ok();
-        // While its primary key is locked, a two-phase transaction is uncommitted, so a read of the
-        // latest version can ignore it.
+        // A two-phase transaction is uncommitted as long as its primary key is locked. A read of
+        // the latest version can therefore ignore the primary lock.
         let is_uncommitted =
             read.ts == Timestamp::MAX && self.primary == key && !self.use_async_commit;
         if read.ignores_locks
@@ -151,8 +154,9 @@ impl Lock {
         }
     }
 
-    /// Like [`Lock::into_info`], but cheap to keep in bulk: it shares no memory with the record and
-    /// omits the secondary keys, which KvCheckTxnStatus returns when they are needed.
+    /// Like [`Lock::into_info`], but the result is cheap to keep in bulk. It shares no memory with
+    /// the record, and omits the secondary keys. A caller that needs those keys gets them from
+    /// KvCheckTxnStatus.
     pub(crate) fn into_summary(self, key: Bytes) -> LockInfo {
         LockInfo {
             primary_lock: Bytes::copy_from_slice(&self.primary),
@@ -162,7 +166,8 @@ impl Lock {
     }
 }
 
-/// Returns whether a lock's TTL has elapsed. The maximum timestamp expires every lock.
+/// Returns whether a lock's TTL has elapsed. If `current_ts` is `Timestamp::MAX`, every lock counts
+/// as expired.
 pub(crate) fn is_expired(start_ts: Timestamp, ttl_ms: u64, current_ts: Timestamp) -> bool {
     current_ts == Timestamp::MAX
         || start_ts.physical_ms().saturating_add(ttl_ms) < current_ts.physical_ms()

@@ -23,7 +23,8 @@ pub(crate) use write::{Write, WriteKind};
 
 use strata_proto::stratapb::ChangedFamily;
 
-/// Longest value that is stored in its lock and write records, which saves a lookup.
+/// Maximum size of a value that is stored inline in its lock and write records. An inline value
+/// saves a lookup in the `default` column family.
 pub(crate) const SHORT_VALUE_BYTES_MAX: usize = 255;
 
 /// The API version of a request. Each version has its own column families, so that a range request

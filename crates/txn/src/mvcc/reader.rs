@@ -14,8 +14,8 @@ use super::{Api, Batch, Lock, Write, WriteKind};
 use crate::error::{Error, Result, shown};
 use crate::timestamp::Timestamp;
 
-/// The number of consecutive `Lock` write records that a read steps over before it jumps to the
-/// last put or deletion.
+/// A read steps over at most this many consecutive write records of kind `Lock`. It then jumps
+/// directly to the last put or deletion.
 const LOCK_RUN_MAX: usize = 8;
 
 /// The engine keys in `[start, end)`.
@@ -26,7 +26,7 @@ pub(crate) struct Span {
 }
 
 impl Span {
-    /// Shrinks the span to the part that remains once a scan has passed all versions of `key`.
+    /// Removes `key` and all keys that precede it in the scan direction from the span.
     pub(crate) fn skip_past(&mut self, key: &[u8], direction: Direction) {
         match direction {
             Direction::Forward => self.start = after_versions(key),
@@ -34,7 +34,7 @@ impl Span {
         }
     }
 
-    /// Shrinks the span to the part that a scan covers up to and including `key`.
+    /// Removes all keys that follow `key` in the scan direction from the span.
     pub(crate) fn stop_at(&mut self, key: &[u8], direction: Direction) {
         match direction {
             Direction::Forward => self.end = after_versions(key),
@@ -43,7 +43,8 @@ impl Span {
     }
 }
 
-/// Returns an engine key after all records of `key`, and before those of the next key.
+/// Returns an engine key that sorts after all records of `key`, and before the records of the next
+/// key.
 fn after_versions(key: &[u8]) -> Vec<u8> {
     let mut after = mvcc_key(key, Some(0));
     after.push(0);
@@ -67,7 +68,7 @@ pub(crate) struct History {
     pub last_commit: Option<(Timestamp, Write)>,
     /// The timestamp of the newest rollback record that points back to `last_commit`, or zero.
     pub pointer_ts: Timestamp,
-    /// The number of rollback records after both `last_commit` and `pointer_ts`.
+    /// The number of rollback records that are newer than both `last_commit` and `pointer_ts`.
     pub rollbacks: usize,
 }
 
@@ -145,7 +146,7 @@ impl<'a> Reader<'a> {
         Ok(self.lock(key)?.filter(|lock| lock.start_ts == start_ts))
     }
 
-    /// Visits the locks of a span. A corrupt one is passed as an error.
+    /// Visits the locks in a span. For a corrupt lock, `visit` receives an error.
     pub(crate) fn locks(
         &self,
         span: &Span,
@@ -160,8 +161,8 @@ impl<'a> Reader<'a> {
         })
     }
 
-    /// Visits the write records of a span, passing the engine key without its timestamp, the
-    /// timestamp and the record.
+    /// Visits the write records in a span. `visit` receives the engine key without its timestamp,
+    /// the timestamp, and the record.
     pub(crate) fn writes(
         &self,
         span: &Span,
@@ -194,7 +195,8 @@ impl<'a> Reader<'a> {
         outcome
     }
 
-    /// Visits a key's write records from `from` back to `to`, both inclusive.
+    /// Visits a key's write records, newest first, from timestamp `from` down to `to`, both
+    /// inclusive.
     pub(crate) fn versions(
         &self,
         key: &[u8],
@@ -252,8 +254,8 @@ impl<'a> Reader<'a> {
         Ok(found)
     }
 
-    /// Like [`Reader::versions`] from the newest record, but follows pointers to skip runs of
-    /// rollbacks.
+    /// Like [`Reader::versions`], but starts at the newest record, and follows pointers to skip
+    /// runs of rollback records.
     fn follow_pointers(
         &self,
         key: &[u8],

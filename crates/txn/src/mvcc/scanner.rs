@@ -1,4 +1,4 @@
-//! Finds the version of each key in a span that a read sees. The caller must check for locks.
+//! Scans a span, and finds the visible version of each key. The caller must check for locks.
 //!
 //! Stepping to the next record is much cheaper than a seek. So the scanner steps through the
 //! versions of a key, and seeks past the key only if the key has many versions. After a run of N
@@ -98,7 +98,8 @@ pub(crate) fn scan_versions(
     }
 }
 
-/// Reads up to `keys` keys at the start of a span by seeking, and removes them from the span.
+/// Reads up to `keys` keys from the start of a span by seeking, and advances the span's start past
+/// them.
 fn seek_versions(
     reader: &Reader<'_>,
     span: &mut Span,

@@ -36,10 +36,10 @@ pub(crate) struct Write {
     pub start_ts: Timestamp,
     /// The value of a put, or `None` if the value is long and stored separately.
     pub short_value: Option<Bytes>,
-    /// Whether this commit record also stands for the rollback of the transaction that *started* at
-    /// this commit timestamp. Async commit and 1PC compute their commit timestamps, which may
-    /// therefore equal another transaction's start timestamp. The commit and the rollback then have
-    /// the same engine key.
+    /// Whether this commit record also serves as the rollback record of another transaction, whose
+    /// start timestamp equals this commit timestamp. The two timestamps can be equal because async
+    /// commit and 1PC compute their commit timestamps. The commit record and the rollback record
+    /// then have the same engine key.
     pub has_overlapped_rollback: bool,
     /// The timestamp to which a read can jump in order to skip a run of records that change
     /// nothing. In a `Lock` record, this is the commit timestamp of the last put or deletion, or
@@ -120,8 +120,8 @@ impl Write {
         .concat()
     }
 
-    /// Returns the timestamp of the preceding commit if this is a rollback record that points to
-    /// it.
+    /// Returns a rollback record's pointer, which is the timestamp of the preceding commit. Returns
+    /// `None` for any record without a pointer.
     pub(crate) fn pointer(&self) -> Option<Timestamp> {
         self.last_change_ts
             .filter(|_| self.kind == WriteKind::Rollback)

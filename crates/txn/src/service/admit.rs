@@ -26,8 +26,8 @@ const DECISION_POLL: Duration = Duration::from_millis(10);
 /// Maximum wait for region 1 to raise the cluster level or set the API v1 mode. The client then
 /// retries.
 const DECISION_WAIT: Duration = Duration::from_millis(1500);
-/// The highest value to which the key size limit can be set. Existing keys are checked against this
-/// value, because they may have been written under a higher limit than the current one.
+/// The highest possible setting of the key size limit. Existing keys are checked against this value
+/// instead of the current limit, because the limit may have been higher when they were written.
 const STORED_KEY_BYTES_MAX: usize = 64 << 10;
 /// The bytes that each change adds to a Raft entry, besides the client's key and value.
 const CHANGE_OVERHEAD_BYTES: usize = 24;
@@ -54,7 +54,7 @@ pub(crate) struct Target {
 }
 
 impl Target {
-    /// Creates a target for this store's own work, which accepts the region at any epoch.
+    /// Creates a target for this store's own work. The target matches the region at any epoch.
     pub(crate) fn local(region_id: u64, api: Api, deadline: Duration) -> Self {
         Target {
             header: RequestHeader {
@@ -142,8 +142,8 @@ impl TxnService {
     }
 
     /// Waits until the cluster level supports transactions. A new or just upgraded cluster reaches
-    /// that level quickly, so a timeout returns a retryable error. The error is permanent only if a
-    /// store runs an earlier version.
+    /// that level quickly, so a timeout returns a retryable error. The error is permanent only if
+    /// some store still runs an earlier release.
     async fn await_level(&self, deadline: Duration) -> Result<()> {
         let until = deadline.min(self.host.now() + DECISION_WAIT);
         if let Some(store_id) = self.host.outdated_store(until).await {
@@ -162,9 +162,9 @@ impl TxnService {
         }
     }
 
-    /// Ensures that the API v1 mode is transactional before an API v1 record is written, and asks
-    /// region 1 to set the mode if necessary. In this mode, every region boundary must be an
-    /// encoded key.
+    /// Ensures that the API v1 mode is transactional, and asks region 1 to set the mode if
+    /// necessary. Call this before writing an API v1 record. The transactional mode guarantees that
+    /// every region boundary is an encoded key.
     pub(super) async fn await_transactional_keys(&self, target: &Target) -> Result<()> {
         let is_decided = || self.host.v1_use() != Version1Use::Undecided;
         if target.api == Api::V2 {
@@ -203,9 +203,9 @@ impl TxnService {
         condition()
     }
 
-    /// Checks a key that does not exist yet against the current size limit. Existing keys are
-    /// exempt, because the limit may have been lowered since they were written, and transactions
-    /// that use them must still be able to finish.
+    /// Checks a new key against the current size limit. Existing keys are exempt, because the limit
+    /// may have been lowered since they were written. Transactions that use such keys must still be
+    /// able to finish.
     pub(super) fn check_new_key(&self, api: Api, key: &[u8]) -> Result<()> {
         self.check_size(key, self.options.max_key_bytes)?;
         self.check_key(api, key)
@@ -223,8 +223,8 @@ impl TxnService {
 
     pub(super) fn check_key(&self, api: Api, key: &[u8]) -> Result<()> {
         self.check_size(key, STORED_KEY_BYTES_MAX)?;
-        // Accept only keyspace IDs below 65536, because only in these keyspaces are region
-        // boundaries always encoded keys (`keys::may_be_boundary`).
+        // Accept only keyspace IDs below 65536. In higher keyspaces, a region boundary is not
+        // guaranteed to be an encoded key (`keys::may_be_boundary`).
         if api == Api::V2 && !matches!(key, [b'x', 0, _, _, ..]) {
             return Err(Error::abort(format!(
                 "{} is not an API v2 transactional key: it must start with `x` and a keyspace ID below 65536",

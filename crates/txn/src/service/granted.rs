@@ -17,7 +17,8 @@
 //!
 //! Invariants
 //! * No response names a key outside the grants.
-//! * Expiry is judged by a timestamp from region 1, never by one that a read-only user sends.
+//! * A lock's expiry is checked against a timestamp from region 1, never against a timestamp that a
+//!   read-only user sends.
 
 use std::time::Duration;
 
@@ -70,8 +71,8 @@ impl TxnService {
                     // Do not let this caller force a rollback, because this store cannot tell
                     // whether the primary key's prewrite is still in flight.
                     (check.rollback_if_not_exist, check.force_sync_commit) = (false, false);
-                    // Otherwise the check would roll back a secondary pessimistic lock, whose TTL
-                    // no heartbeat extends.
+                    // Without this flag, the check would roll back a secondary pessimistic lock.
+                    // Heartbeats do not extend the TTL of such a lock.
                     check.resolving_pessimistic_lock = true;
                     if is_future(check.caller_start_ts, current_ts) {
                         check.caller_start_ts = 0;
@@ -170,8 +171,8 @@ fn is_future(read_ts: u64, current_ts: Timestamp) -> bool {
     read_ts != u64::MAX && Timestamp(read_ts).physical_ms() > current_ts.physical_ms()
 }
 
-/// Fails if a client would commit a hidden lock, which may belong to a transaction that is later
-/// rolled back.
+/// Fails if a client tries to commit a hidden lock. The lock's transaction might still be rolled
+/// back later.
 pub(super) fn check_commit(
     reader: &Reader<'_>,
     grants: &Grants,
@@ -189,7 +190,8 @@ pub(super) fn check_commit(
     Ok(())
 }
 
-/// Returns the part of a write conflict that a command knows, if it is one that acquires locks.
+/// Prepares a write conflict error with the fields that are known from the request. Returns `None`
+/// if the request does not acquire locks.
 fn conflict_of(request: &Request) -> Option<WriteConflict> {
     let (start_ts, primary, for_update_ts) = match request {
         Request::Prewrite(of) => (of.start_version, &of.primary_lock, of.for_update_ts),
@@ -218,7 +220,8 @@ fn conflict_with(conflict: WriteConflict, lock: &LockInfo) -> Error {
     retryable_conflict(conflict, &cause).into()
 }
 
-/// Returns the key errors of a result. Only reads return them inside a response.
+/// Returns the key errors in a result. They are in `Error::Keys`, except that a read may also
+/// return them inside its response.
 fn key_errors(result: &mut Result<Response>) -> Vec<&mut KeyError> {
     let pairs = match result {
         Err(Error::Keys(errors)) => return errors.iter_mut().collect(),
@@ -247,8 +250,9 @@ fn hidden_locks(grants: &Grants, result: &mut Result<Response>) -> Vec<LockInfo>
 
 /// Removes the keys outside the grants from a result.
 fn conceal(grants: &Grants, result: &mut Result<Response>) {
-    // A client that acts on such a lock cannot do harm, because the store verifies a rollback at
-    // the real primary key (`command::guard`), and refuses a commit (`check_commit`).
+    // Disguise a hidden lock. A client that acts on the disguised lock cannot do harm: the store
+    // verifies a rollback at the real primary key (`command::guard`), and refuses a commit
+    // (`check_commit`).
     let conceal_lock = |lock: &mut LockInfo| {
         if is_hidden(grants, lock) {
             (lock.use_async_commit, lock.secondaries) = (false, Vec::new());
@@ -271,8 +275,8 @@ fn conceal(grants: &Grants, result: &mut Result<Response>) {
     match result {
         Ok(Response::CheckTxnStatus(status)) => status.lock_info.iter_mut().for_each(conceal_lock),
         Ok(Response::CheckSecondaryLocks(check)) => check.locks.iter_mut().for_each(conceal_lock),
-        // Replace the reason, because it may name another transaction's key if that key's region
-        // did not respond.
+        // Replace the error text. If a region did not respond, the text may name another
+        // transaction's key in that region.
         Err(Error::Refused(Refusal::Unavailable(reason))) => {
             *reason = "the command is waiting for a lock or for region 1: try again".to_owned();
         }

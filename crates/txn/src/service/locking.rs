@@ -1,11 +1,13 @@
-//! Acquires and waits for pessimistic locks, and detects deadlocks, including those between
-//! commits.
+//! Acquires pessimistic locks, waits for them, and detects deadlocks. Detection also covers
+//! transactions that block each other while they commit.
 //!
 //! When a waiting request is woken, the store retries it instead of returning an error, because
-//! TiKV's Rust client would not retry after that error. However, a lock may be granted this way
-//! only if the caller is certainly still waiting. The Go client cannot cancel a command on its
-//! stream, and does not always roll back after abandoning a command. A streamed request therefore
-//! gets a `locked` error when it is woken, and the client retries.
+//! TiKV's Rust client would not retry after that error.
+//!
+//! However, the store may grant the lock only if the caller is certainly still waiting. That is not
+//! certain for a streamed request: the Go client cannot cancel a command on its stream, and does
+//! not always roll back after abandoning a command. A streamed request therefore gets a `locked`
+//! error when it is woken, and the client retries.
 
 use std::hash::{DefaultHasher, Hasher};
 use std::pin::pin;
@@ -39,8 +41,8 @@ const DETECTION_DELAY: Duration = Duration::from_millis(20);
 /// Timeout for notifying region 1 that a wait has ended. If the call fails, region 1 expires the
 /// wait by itself.
 const END_WAIT_TIME: Duration = Duration::from_millis(100);
-/// Maximum time by which deadlock detection delays a blocked prewrite's response. The client then
-/// retries.
+/// How long a blocked prewrite waits for the result of deadlock detection. After this time, the
+/// store responds, and the client retries.
 const PREWRITE_DETECTION_TIME: Duration = Duration::from_millis(500);
 
 impl TxnService {
@@ -96,9 +98,9 @@ impl TxnService {
         result
     }
 
-    /// Cancels a transaction's pending lock requests that have a `for_update_ts` of at most `up_to`
-    /// and include any of the sorted `keys`. If `keys` is empty, requests for any key of the region
-    /// match. Returns whether a request was cancelled.
+    /// Cancels those pending lock requests of a transaction that include any of the sorted `keys`.
+    /// If `keys` is empty, requests for any key of the region match. Requests with a
+    /// `for_update_ts` above `up_to` are kept. Returns whether a request was cancelled.
     pub(super) fn cancel_lock_requests(
         &self,
         target: &Target,
@@ -267,11 +269,15 @@ impl TxnService {
         .into())
     }
 
-    /// Detects deadlocks that involve a blocked prewrite. If a prewrite fails only because of other
-    /// transactions' locks, the client keeps retrying it, and keeps its own locks alive with
-    /// heartbeats. A prewrite can therefore deadlock like a lock request, so its wait is reported
-    /// to region 1, where the entry later expires. A prewrite that closes a cycle gets a write
-    /// conflict instead of the locks, because clients expect no deadlock error from a commit.
+    /// Detects deadlocks that involve a blocked prewrite.
+    ///
+    /// If a prewrite fails only because of other transactions' locks, the client keeps retrying it.
+    /// Meanwhile, the client keeps its own locks alive with heartbeats. A prewrite can therefore
+    /// deadlock like a lock request, so the store reports it to region 1 as a wait. Region 1 later
+    /// expires that wait by itself.
+    ///
+    /// A prewrite that closes a cycle gets a write conflict instead of its `locked` errors. It gets
+    /// no deadlock error, because clients do not expect one from a commit.
     pub(super) async fn break_commit_deadlock(
         &self,
         target: &Target,
@@ -279,8 +285,8 @@ impl TxnService {
         errors: Vec<KeyError>,
     ) -> Vec<KeyError> {
         // Report only waits that can deadlock. An optimistic 1PC cannot deadlock, because it holds
-        // no lock. Any other optimistic commit aborts if a younger transaction blocks it. Reporting
-        // that as a wait could make the younger transaction fail too.
+        // no lock. Any other optimistic commit aborts instead of waiting if a younger transaction
+        // blocks it. Reporting a wait in that case could make the younger transaction fail too.
         let waits_for = |lock: &LockInfo| {
             request.for_update_ts != 0
                 || (!request.try_one_pc && lock.lock_version < request.start_version)

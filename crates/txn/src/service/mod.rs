@@ -6,8 +6,8 @@
 //!   the latches when the outcome is known (`writes`, `locking`, `ranges`). The shared steps are in
 //!   `steps`.
 //!
-//! A caller may drop a command's future at any point. State that must outlive the future, such as
-//! its latches, is therefore owned by the store's reply callback.
+//! A caller may drop a command's future at any point. The store's reply callback therefore owns any
+//! state that must outlive the future, such as the command's latches.
 //!
 //! Other modules validate requests (`admit`), synchronize with region 1 (`sync`), build error
 //! responses (`wire`), call other stores (`remote`), determine the outcome of other clients'
@@ -90,8 +90,9 @@ impl TxnService {
         }
     }
 
-    /// Executes a transactional command, that is, a request for which [`call_name`] returns a name.
-    /// Locks, conflicts and other protocol outcomes are returned in the response, not as errors.
+    /// Executes a transactional command. A request is transactional if [`call_name`] returns a name
+    /// for it. Locks, conflicts and other protocol outcomes are returned in the response, not as
+    /// errors.
     ///
     /// # Panics
     /// If the command is not transactional.
@@ -103,9 +104,9 @@ impl TxnService {
         self.execute_as(None, Call::Unary, request, deadline)
     }
 
-    /// Like [`TxnService::execute`], for a command that may have arrived in a stream, from a caller
-    /// that may be limited to `grants`. In that case, the command must have passed
-    /// [`Permissions::admit_txn`](strata_access::Permissions::admit_txn).
+    /// Like [`TxnService::execute`], with two more arguments: `grants` limits the caller's keys,
+    /// and `call` says whether the command arrived in a stream. If `grants` is set, the command
+    /// must already have passed [`Permissions::admit_txn`](strata_access::Permissions::admit_txn).
     ///
     /// # Panics
     /// If the command is not transactional.

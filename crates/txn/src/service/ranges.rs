@@ -73,8 +73,8 @@ impl TxnService {
         let keys = self.distinct_keys(target, request.keys)?;
         let has_cancelled = self.cancel_lock_requests(target, start_ts, &keys, up_to);
         if has_cancelled && keys.is_empty() {
-            // Wait for lock writes in flight, because the snapshot that is searched for locks below
-            // would miss them.
+            // Wait for in-flight lock writes. The search below uses a snapshot, which would
+            // otherwise not contain these locks.
             self.latch(target, Scope::Region, 0).await?;
         }
         let release = Resolutions::from([(start_ts, Resolution::Release(up_to))]);
@@ -83,9 +83,9 @@ impl TxnService {
         Ok(PessimisticRollbackResponse::default())
     }
 
-    /// Resolves the locks of these keys, or of the whole region if `keys` is empty. A failure may
-    /// leave some of them resolved. Returns true if the store had to determine a transaction's
-    /// outcome itself, and that outcome was a rollback.
+    /// Resolves the locks on `keys`, or in the whole region if `keys` is empty. After a failure,
+    /// some of the locks may already be resolved. Returns true if the store had to settle a
+    /// transaction itself, and the outcome was a rollback.
     async fn resolve(
         &self,
         target: &Target,
@@ -176,8 +176,8 @@ impl TxnService {
         request: DeleteRangeRequest,
     ) -> Result<DeleteRangeResponse> {
         check_range(&request.start_key, &request.end_key)?;
-        // Latch the whole region. Otherwise a prewrite that is computed before the deletion and
-        // applied after it would leave a lock without its value.
+        // Latch the whole region. Otherwise a prewrite could be computed before the deletion but
+        // applied after it, and would leave a lock without its value.
         let latched = self.latch(target, Scope::Region, 0).await?;
         let computed = self.compute(
             &latched.snapshot,
@@ -203,9 +203,9 @@ impl TxnService {
         })
     }
 
-    /// UnsafeDestroyRange: deletes a range region by region, through each region's leader and log.
-    /// Clients send it to every store and do not retry region errors, so this store retries them
-    /// until the deadline.
+    /// UnsafeDestroyRange: deletes a range region by region, through each region's leader and Raft
+    /// log. Clients send this request to every store, and do not retry region errors. This store
+    /// therefore retries region errors itself until the deadline.
     pub fn destroy_range(
         &self,
         request: UnsafeDestroyRangeRequest,

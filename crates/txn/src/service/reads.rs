@@ -24,8 +24,8 @@ use crate::mvcc::ReadAt;
 use crate::timestamp::Timestamp;
 
 impl TxnService {
-    /// Takes a snapshot for a read at `ts`. If a transaction later commits one of `keys` at or
-    /// before `ts`, the snapshot already contains its lock.
+    /// Takes a snapshot for a read at `ts`. A transaction may still commit one of `keys` at or
+    /// before `ts`, but only if its lock is already in the snapshot.
     async fn snapshot_at(
         &self,
         target: &Target,
@@ -262,8 +262,8 @@ impl TxnService {
         Box::pin(async { read.await.map_err(Error::into_refusal) })
     }
 
-    /// MvccGetByStartTs: returns the region's first key that a transaction has locked or written,
-    /// with its records.
+    /// MvccGetByStartTs: finds the first key in the region that the given transaction has locked or
+    /// written. Returns the key with its records.
     pub fn mvcc_by_start_ts(
         &self,
         request: MvccGetByStartTsRequest,

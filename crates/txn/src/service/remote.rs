@@ -1,4 +1,4 @@
-//! Calls to the leaders of other regions, as a client makes them.
+//! Sends requests to the leaders of other regions, in the same way as a client.
 
 use std::time::Duration;
 
@@ -18,8 +18,8 @@ const RETRY_PAUSE: Duration = Duration::from_millis(50);
 const ATTEMPT_TIME: Duration = Duration::from_secs(3);
 
 impl TxnService {
-    /// Sends a request to the leader of the region that holds `boundary`, and retries region errors until the deadline.
-    /// Returns the region whose range the request has covered.
+    /// Sends a request to the leader of the region that contains `boundary`, and retries region
+    /// errors until the deadline. Returns the region that served the request, and the response.
     pub(crate) async fn call_leader(
         &self,
         api: Api,

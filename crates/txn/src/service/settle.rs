@@ -1,18 +1,20 @@
 //! Settles the transaction of a lock: makes its outcome final, and then resolves the lock accordingly.
 //!
 //! The primary key decides the outcome. If the primary key holds an async commit lock, the
-//! secondary keys decide instead. These keys may be on other stores. A check that only read these
-//! keys would race with the commit, so the check also rolls the transaction back on them if it is
-//! still undecided. GC settles abandoned locks this way. Rollback and resolve requests also settle
-//! a lock if `command::guard` defers the decision on it.
+//! secondary keys decide instead. These keys may be on other stores. Merely reading them would race
+//! with the commit, so the status check also rolls back an undecided transaction on these keys.
+//!
+//! GC settles abandoned locks this way. Rollback and resolve requests also settle a lock if
+//! `command::guard` cannot confirm the requested outcome from its snapshot.
 //!
 //! Invariants
-//! * No latch is held while another key is checked, because the check may need that latch: the
-//!   other key may be in the same region, or a command on it may be waiting for the latched key.
+//! * The store holds no latch while it checks another key, because the check may need that latch.
+//!   The other key may be in the same region, or a command on the other key may be waiting for the
+//!   latch.
 //! * Requests that a store sends never trigger further settling, so calls between stores cannot
 //!   form a cycle.
-//! * If the records cannot be reached, the lock stays, and the caller gets a region error before
-//!   its deadline.
+//! * If the transaction's records are unreachable, the lock stays, and the caller gets a region
+//!   error before its deadline.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -36,7 +38,8 @@ use crate::timestamp::{SafePoints, Timestamp};
 /// Timeout for one call to a leader, including retries.
 const CALL_TIME: Duration = Duration::from_secs(5);
 
-/// Divides locks, which are in key order, into groups that one status check can decide.
+/// Divides locks into groups, so that one status check decides all locks of a group. `locks` must
+/// be in key order.
 pub(crate) fn groups(locks: &mut [LockInfo]) -> impl Iterator<Item = &[LockInfo]> {
     fn group_of(lock: &LockInfo) -> (u64, bool, &Bytes) {
         (lock.lock_version, is_pessimistic(lock), &lock.primary_lock)
@@ -47,9 +50,9 @@ pub(crate) fn groups(locks: &mut [LockInfo]) -> impl Iterator<Item = &[LockInfo]
 
 impl TxnService {
     /// Like [`TxnService::write_keys`], for a command that may fail with `Error::Unsettled`. After
-    /// that error, this function determines the outcomes of the unsettled transactions, judging
-    /// expiry at `current_ts`, and repeats the command. Also returns whether any of these outcomes
-    /// was a rollback.
+    /// that error, this function settles the transactions that the error lists, and repeats the
+    /// command. Lock expiry is checked against `current_ts`. The returned flag is true if any of
+    /// these transactions ended in a rollback.
     pub(super) async fn write_settled<T: Send + 'static>(
         &self,
         target: &Target,
@@ -79,9 +82,9 @@ impl TxnService {
         }
     }
 
-    /// Determines the outcome of the transaction that holds the locks in `group`, and resolves them
-    /// accordingly. `group` must come from [`groups`]. Returns `None` and changes nothing if the
-    /// transaction is alive at `current_ts`. Each step gets its deadline from `target`.
+    /// Determines the outcome of the transaction that holds the locks in `group`, and resolves the
+    /// locks accordingly. `group` must come from [`groups`]. Returns `None` and changes nothing if
+    /// the transaction is alive at `current_ts`. Each step calls `target` to get its deadline.
     pub(crate) fn settle<'a>(
         &'a self,
         group: &'a [LockInfo],
@@ -116,9 +119,9 @@ impl TxnService {
         if !is_pessimistic(lock) {
             return self.outcome(lock, current_ts, target).await;
         }
-        // Once the transaction has ended, release its pessimistic locks whatever the outcome is,
-        // because the primary key that they name may be out of date. Locks that the transaction has
-        // since acquired with a newer `for_update_ts` stay.
+        // Once the transaction has ended, release its pessimistic locks regardless of the outcome,
+        // because the primary key that they name may be out of date. If the transaction has since
+        // locked a key again with a newer `for_update_ts`, that lock stays.
         let newest = group.iter().map(|lock| lock.lock_for_update_ts).max();
         let release = Resolution::Release(Timestamp(newest.unwrap_or_default()));
         let has_ended =

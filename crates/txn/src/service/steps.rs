@@ -23,8 +23,8 @@ const INLINE_KEYS_MAX: usize = 16;
 /// Maximum number of records that a command's scans may visit on the calling thread.
 const INLINE_STEPS_MAX: usize = 256;
 
-/// A command with more keys than this latches its whole region instead. Adding and removing that
-/// many keys would hold the mutex of the store's latch table for too long.
+/// A command with more keys than this latches its whole region instead of each key. Adding and
+/// removing that many latches would hold the mutex of the store's latch table for too long.
 const LATCHED_KEYS_MAX: usize = 1024;
 
 /// A region's snapshot, taken on a leader that has synchronized with region 1 in its term.
@@ -32,8 +32,8 @@ const LATCHED_KEYS_MAX: usize = 1024;
 pub(crate) struct Snapshot {
     pub store: RegionSnapshot,
     pub api: Api,
-    /// The safe points. They are read after the snapshot is taken, so the snapshot still contains
-    /// every version that is visible at this GC safe point.
+    /// The safe points, which are read after the snapshot is taken. This order guarantees that the
+    /// snapshot still contains every version that is visible at the GC safe point.
     pub safe: SafePoints,
 }
 
@@ -129,7 +129,8 @@ impl TxnService {
         Ok(latched)
     }
 
-    /// Runs a command on a snapshot: on this thread if it is small and needs no disk, else on a reader thread.
+    /// Runs a command on a snapshot. A small command that needs no disk access runs on the calling
+    /// thread. Any other command runs on a reader thread.
     pub(crate) async fn compute<T: Send + 'static>(
         &self,
         snapshot: &Snapshot,
@@ -161,8 +162,8 @@ impl TxnService {
         result.map_err(|_| stopping())?
     }
 
-    /// Runs a typical write command: computes changes to sorted, distinct keys under their latches,
-    /// and replicates them.
+    /// Runs a typical write command: latches the keys, computes the changes, and replicates them.
+    /// `keys` must be sorted and distinct.
     pub(crate) async fn write_keys<T: Send + 'static>(
         &self,
         target: &Target,
@@ -182,8 +183,8 @@ impl TxnService {
         Ok(output)
     }
 
-    /// Replicates changes. In-flight locks and latches are held until the store reports the
-    /// outcome, even if that is long after the caller's deadline, because the entry may still be
+    /// Replicates changes, and holds the in-flight locks and latches until the store reports the
+    /// outcome. They are held even past the caller's deadline, because the entry may still be
     /// applied.
     pub(crate) async fn replicate_latched(
         &self,

@@ -1,9 +1,11 @@
 //! What a store learns from region 1: a recent timestamp and the safe points.
 //!
-//! A region's new leader does not know which reads earlier leaders have served, nor which safe
-//! points they have acted on. So before it serves requests, it synchronizes with region 1, using a
-//! request sent after its election. After a merge, a leader lacks the same knowledge about the
-//! absorbed region, so a leader also synchronizes whenever its range has changed.
+//! A region's new leader does not know which reads earlier leaders have served, or which safe
+//! points they have acted on. Before it serves requests, it therefore synchronizes with region 1.
+//! The sync request must be sent after the election.
+//!
+//! After a merge, the leader lacks the same information about the absorbed region. A leader
+//! therefore also synchronizes whenever its range has changed.
 
 use std::collections::BTreeMap;
 use std::pin::pin;
@@ -23,9 +25,9 @@ use crate::error::{Error, Result};
 use crate::host::within;
 use crate::timestamp::{SafePoints, Timestamp};
 
-/// How far a client's timestamp may be ahead of the newest one that the store has seen. A timestamp
-/// far in the future would raise `max_ts`, and make later async commits invisible until region 1's
-/// timestamps reach that value.
+/// How far a client's timestamp may be ahead of the newest timestamp that the store has seen. A
+/// timestamp far in the future would raise `max_ts`. Later async commits would then be invisible
+/// until region 1's timestamps reach that value.
 const AHEAD_MS_MAX: u64 = 1000;
 /// Maximum wait for region 1. The client then retries.
 const SYNC_TIME: Duration = Duration::from_secs(3);
@@ -46,15 +48,15 @@ pub(crate) struct Synced {
 struct State {
     newest_ts: Timestamp,
     safe: SafePoints,
-    /// The regions whose leader on this store has synchronized with region 1. The GC loop removes a
-    /// region's entry once this store no longer leads the region.
+    /// The regions that this store leads, and for which it has synchronized with region 1. The GC
+    /// loop removes a region's entry once this store no longer leads the region.
     regions: BTreeMap<u64, Led>,
-    /// No region has garbage while the GC safe point is before this timestamp.
+    /// The lowest GC safe point at which any region may have garbage.
     garbage_from: Timestamp,
 }
 
-/// A leader's term and the version of its region's range. What a leader knows about its region's
-/// data holds only while both are unchanged.
+/// A leader's term, and the `version` of its region's epoch. The leader's knowledge about the
+/// region's data is valid only while both are unchanged.
 pub(crate) type Tenure = (u64, u64);
 
 pub(crate) fn tenure(region: &Region, term: u64) -> Tenure {
@@ -64,7 +66,7 @@ pub(crate) fn tenure(region: &Region, term: u64) -> Tenure {
 
 struct Led {
     tenure: Tenure,
-    /// The region has no garbage while the GC safe point is before this timestamp.
+    /// The lowest GC safe point at which the region may have garbage.
     garbage_from: Timestamp,
 }
 
@@ -211,8 +213,9 @@ impl TxnService {
     }
 
     /// Like [`TxnService::sync`], but fails with a region error once this store no longer leads the
-    /// target. If the error only said that region 1 is unavailable, the client would retry at the
-    /// same store. It would then be stuck on an isolated store until the network heals.
+    /// target region. An error that only reports region 1 as unavailable would make the client
+    /// retry at the same store. If that store is isolated, the client would be stuck until the
+    /// network heals.
     async fn sync_while_leading(&self, target: &Target) -> Result<()> {
         let mut sync = pin!(self.sync(target.deadline()));
         loop {

@@ -1,4 +1,5 @@
-//! The names and contexts of commands, and the fields in which clients look for their errors.
+//! Maps each command to its name, its context, and the response fields in which clients expect
+//! errors.
 
 use strata_proto::errorpb;
 use strata_proto::kvrpcpb::*;
@@ -51,8 +52,9 @@ impl Refused {
     /// If the command is not transactional.
     pub fn later(request: &Request) -> impl FnOnce(Refusal) -> Refused + use<> {
         let respond = error_responder(request);
-        // Refuse KvCheckSecondaryLocks only with a region error. The Go client ignores this call's
-        // key error, and would mistake the response without locks for a rollback.
+        // Always use a region error to refuse KvCheckSecondaryLocks. The Go client ignores a key
+        // error in this call. It would see a response without locks, and conclude that the
+        // transaction was rolled back.
         let needs_region_error = matches!(request, Request::CheckSecondaryLocks(_));
         move |refusal| Refused {
             refusal: match refusal {
@@ -64,9 +66,9 @@ impl Refused {
     }
 }
 
-/// Builds the response to a command that access control has refused. It has both the region error
-/// and an `abort` with the same text, because the Java client retries a plain `abort`, and the Go
-/// client ignores it in KvCheckSecondaryLocks.
+/// Builds the response to a command that access control has refused. The response carries both the
+/// region error and an `abort` error with the same text. An `abort` alone is not enough: the Java
+/// client retries it, and the Go client ignores it in KvCheckSecondaryLocks.
 ///
 /// # Panics
 /// If the command is not transactional.

@@ -55,10 +55,11 @@ impl TxnService {
             }
             staged => staged?,
         };
-        // If the conflict check was skipped, the key's last commit may have a computed timestamp
-        // that is ahead of all timestamps that region 1 has allocated. In that case, make region 1
-        // allocate a timestamp first. Otherwise this transaction's commit could be invisible to the
-        // next transaction or, with two-phase commit, overwrite that last commit.
+        // Stores compute some commit timestamps themselves. If the conflict check was skipped, the
+        // key's last commit may therefore be newer than every timestamp that region 1 has
+        // allocated. In that case, fetch a new timestamp from region 1 first. Otherwise this
+        // transaction's commit could be invisible to the next transaction. A two-phase commit could
+        // also overwrite the key's last commit.
         if staged.last_commit_ts > read_ts && staged.last_commit_ts > self.synced.newest_ts() {
             self.current_ts(target).await?;
         }
@@ -182,8 +183,8 @@ impl TxnService {
         Ok(BatchRollbackResponse::default())
     }
 
-    /// Validates the timestamps of a status check, and raises `max_ts`, because the caller may then
-    /// read at any of them.
+    /// Validates the timestamps of a status check. Also raises `max_ts`, because the caller may
+    /// afterwards read at any of these timestamps.
     async fn observe(&self, target: &Target, lock_ts: u64, others: [u64; 2]) -> Result<()> {
         let highest = others
             .into_iter()
@@ -194,10 +195,10 @@ impl TxnService {
         Ok(())
     }
 
-    /// Returns the timestamp at which to judge a lock's expiry when a client sends
-    /// `Timestamp::MAX`. A client's GC sends that value for every lock that is older than its
-    /// proposed safe point. Only locks up to the actual safe point are certainly abandoned, so
-    /// later locks are judged at the current timestamp.
+    /// Returns the timestamp for a lock's expiry check when a client sends `Timestamp::MAX`. A
+    /// client's GC proposes a safe point, and sends `Timestamp::MAX` for every older lock. However,
+    /// only locks up to the cluster's actual safe point are certainly abandoned. Newer locks are
+    /// therefore checked against the current timestamp.
     async fn gc_expiry_ts(&self, target: &Target, start_ts: Timestamp) -> Result<Timestamp> {
         let is_abandoned =
             || start_ts <= self.safe_points().txn || planted!(MaximumExpiresLiveLock);
@@ -264,8 +265,8 @@ impl TxnService {
             check_txn_status::check_txn_status(reader, &request, safe)
         });
         let result = checked.await.map(|(status, _)| status);
-        // If the transaction may be alive, return an error, because nothing else stops a client's
-        // GC. If the response contained the lock, that GC would release or roll back the
+        // If the transaction may be alive, return an error, because only an error stops a client's
+        // GC. If the response contained the lock instead, the client would release or roll back the
         // transaction's other keys.
         let may_be_alive = match &result {
             Ok(status) => (status.lock_info.as_ref())

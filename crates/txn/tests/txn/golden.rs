@@ -2,7 +2,8 @@
 //! scripts, and use the commands of `harness::language`. Each line of a response starts with the
 //! verb and timestamp of its command.
 //!
-//! With `STRATA_REWRITE=1` in the environment the files are rewritten; read their diff line by line.
+//! If `STRATA_REWRITE=1` is set, the tests rewrite the files with the actual output. Review the
+//! resulting diff line by line.
 
 #[path = "../../../raft/tests/golden/script.rs"]
 mod script;

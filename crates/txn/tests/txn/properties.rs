@@ -1,4 +1,4 @@
-//! Random histories against a plain map of versions, and random requests.
+//! Checks random histories against a simple model, a map of versions. Also sends random requests.
 
 use std::collections::BTreeMap;
 
@@ -9,8 +9,8 @@ use strata_storage::Cf;
 
 use crate::harness::{CALL_TIME, Cluster, Line, bytes, ms};
 
-/// Test keys. Some are prefixes of others, and they are both shorter and longer than the eight-byte
-/// groups of the memcomparable encoding.
+/// Test keys. Some are prefixes of others. The memcomparable encoding works in groups of eight
+/// bytes, so the list has keys that are shorter and keys that are longer than one group.
 const KEYS: [&str; 6] = ["a", "aaaaaaaa", "a*9", "ab", "b", "c"];
 
 fn below(random: &mut Mutator, bound: u64) -> u64 {
@@ -27,8 +27,8 @@ struct Model {
 }
 
 impl Model {
-    /// Runs transactions on both the cluster and the model. Some keys get enough versions to make
-    /// scans and gets seek.
+    /// Runs transactions on both the cluster and the model. Some keys get so many versions that
+    /// scans and gets must seek instead of stepping.
     fn grow(&mut self, cluster: &Cluster, random: &mut Mutator) {
         for _ in 0..12 {
             let (key, kinds) = (
@@ -210,7 +210,8 @@ const REQUESTS: [&str; 22] = [
     "delete_range --start=b --end=c",
 ];
 
-/// Whatever clients have sent, each call ends by its deadline, and GC can resolve every lock that they have left.
+/// For any sequence of requests, each call ends by its deadline, and GC can resolve every lock that
+/// remains.
 #[test]
 fn fuzz_requests_neither_hang_nor_leave_unresolvable_locks() {
     let mut proposals = 0;

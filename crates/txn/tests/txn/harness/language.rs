@@ -26,9 +26,10 @@
 //! safe_points TXN GC                sets them, and starts new terms so that the leaders learn them
 //! dump [--raw]                      all column families with data
 //! ```
-//! A mutation is `KEY=VALUE`, `del:KEY`, `lock:KEY`, `insert:KEY=VALUE`, `absent:KEY` or `rollback:KEY`. The primary
-//! key is the first one, and a request goes to the region of its first key. A timestamp is a number, `max`, or
-//! `MILLISECONDSms+LOGICAL`. In keys and values, `''` is empty, `v*300` repeats a byte, and a leading `~` is the
+//! A mutation is `KEY=VALUE`, `del:KEY`, `lock:KEY`, `insert:KEY=VALUE`, `absent:KEY` or
+//! `rollback:KEY`. By default, a request's first key is its primary key, and also selects its
+//! region. A timestamp is a number, `max`, or `MILLISECONDSms+LOGICAL`. In keys and values, `''` is
+//! the empty string, `v*300` is the byte `v` repeated 300 times, and a leading `~` stands for the
 //! prefix of API v2.
 
 use std::collections::BTreeMap;
@@ -43,8 +44,8 @@ use strata_txn::{Request, Timestamp};
 use super::Cluster;
 
 pub const V2_PREFIX: &[u8] = b"x\0\0\0";
-/// Default lock TTL. It is short, so that tests can expire a lock without advancing the clock:
-/// stores accept timestamps up to one second ahead.
+/// Default lock TTL. Stores accept timestamps up to one second ahead. The TTL is shorter than that,
+/// so a test can expire a lock with a future timestamp instead of advancing the clock.
 const TTL_MS: u64 = 100;
 
 pub fn bytes(text: &str) -> Bytes {
@@ -131,7 +132,8 @@ impl<'a> Line<'a> {
         self.options.remove(name).is_some()
     }
 
-    /// Returns the caller's grants, whose prefixes are single letters.
+    /// Returns the caller's grants from `--read` and `--write`. Each prefix must be a single
+    /// letter.
     pub fn grants(&mut self) -> Option<Grants> {
         let range = |prefix: &str| (bytes(prefix), Bytes::from(vec![prefix.as_bytes()[0] + 1]));
         let (read, write) = (self.list("read", range), self.list("write", range));
@@ -360,7 +362,8 @@ impl<'a> Line<'a> {
             lock_ttl: self.number("ttl").unwrap_or(TTL_MS),
             for_update_ts: self.number("for-update").unwrap_or(start_version),
             is_first_lock: self.flag("first"),
-            // Unlike on the wire, a request waits only if `--wait` is given.
+            // A request waits only if `--wait` is given. In the real protocol, waiting is the
+            // default.
             wait_timeout: self.number("wait").map_or(-1, |wait_ms| wait_ms as i64),
             return_values: self.flag("values"),
             min_commit_ts: self.ts("min-commit"),

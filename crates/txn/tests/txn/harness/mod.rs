@@ -5,7 +5,8 @@
 //! * `language`: requests as text; its header lists the commands.
 //! * `render`: responses and stored records as text.
 //!
-//! A future is polled only when it has been woken, so a lost wake-up shows as a call that does not complete.
+//! A future is polled only after it has been woken. If a wake-up is lost, the call therefore never
+//! completes.
 
 mod language;
 mod render;
@@ -152,8 +153,8 @@ impl Cluster {
         self.pool.borrow_mut().run_until_stalled();
     }
 
-    /// Advances the clock by `time`, firing each timer on the way and running the futures that it
-    /// wakes.
+    /// Advances the clock by `time`. Fires each timer that becomes due, and runs the futures that
+    /// the timer wakes.
     pub fn advance(&self, time: Duration) {
         let until = self.now() + time;
         while self.world.fire_timer(until) {
@@ -209,8 +210,8 @@ impl Cluster {
         }
     }
 
-    /// Sends a request. An `Err` result is what a client would see as a region error, whereas an
-    /// abort is returned inside the response.
+    /// Sends a request. Region errors are returned as `Err`, and aborts are returned inside the
+    /// response.
     pub fn send(
         &self,
         store_id: u64,
@@ -225,7 +226,7 @@ impl Cluster {
         ))
     }
 
-    /// Starts a single-request command, written in the test language.
+    /// Starts a command of the test language. The command must consist of a single request.
     pub fn start(&self, text: &str) -> Call {
         let mut line = Line::parse(text);
         let time = line.number("timeout").map_or(CALL_TIME, ms);
@@ -293,8 +294,9 @@ impl Cluster {
         vec!["ok".to_owned()]
     }
 
-    /// Runs lines of the form `COMMAND => OUTPUT`. Without an arrow, the expected output is `ok`. A
-    /// line that starts with an arrow continues the output. `...` matches any text.
+    /// Runs lines of the form `COMMAND => OUTPUT`. If a line has no arrow, its expected output is
+    /// `ok`. A line that starts with an arrow adds a line to the previous command's expected
+    /// output. `...` matches any text.
     #[track_caller]
     pub fn script(&self, text: &str) {
         let mut steps: Vec<(&str, String)> = Vec::new();
@@ -313,8 +315,8 @@ impl Cluster {
         }
     }
 
-    /// Writes raw records directly to the engine, each with its key and timestamp, bypassing the
-    /// stores.
+    /// Writes records directly to the engine, bypassing the stores. Each item is a key, an optional
+    /// timestamp, and the encoded record.
     pub fn plant(&self, cf: Cf, records: impl IntoIterator<Item = (String, Option<u64>, Vec<u8>)>) {
         let mut batch = WriteBatch::default();
         for (key, ts, record) in records {
@@ -323,7 +325,8 @@ impl Cluster {
         self.world.engine.write(&batch, Durability::Synced).unwrap();
     }
 
-    /// Plants `count` puts of a key. Version `n` has the value `n`, starts at `2n - 1`, and is committed at `2n`.
+    /// Writes `count` versions of a key directly to the engine. Version `n` has the value `n`, the
+    /// start timestamp `2n - 1`, and the commit timestamp `2n`.
     pub fn plant_versions(&self, key: &str, count: u64) {
         let record = |n: u64| {
             [
@@ -363,13 +366,14 @@ impl Cluster {
             .reachable_point(now_ts, &self.state().gc)
     }
 
-    /// Advances the clock enough for a GC round and the pass after it.
+    /// Advances the clock far enough for one GC round, and for the pass that then deletes old
+    /// versions.
     pub fn advance_round(&self) {
         let gc = self.world.gc_options;
         self.advance(gc.round_interval() + 10 * gc.report_interval());
     }
 
-    /// Asks the running GC to advance to a safe point, and waits until it has.
+    /// Requests a safe point from the running GC, and waits until GC has reached it.
     #[track_caller]
     pub fn collect(&self, safe_point: u64) {
         self.state().gc.requested = safe_point;

@@ -1,7 +1,8 @@
 //! Renders responses and stored records as text. Zero and empty fields are omitted, and an error
 //! starts with the name of its field.
 //!
-//! Records are decoded here from the documented formats, so that a change of a format fails the tests.
+//! This module has its own decoder for the documented record formats, so the tests fail if a format
+//! changes.
 
 use std::ops::ControlFlow;
 

@@ -9,7 +9,7 @@ use strata_storage::{Cf, Direction, EngineError, MemSnapshot, ReadView, Visitor}
 /// Counts of engine reads.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Work {
-    /// Gets, and starts of scans.
+    /// The number of gets, plus the number of scans started.
     pub seeks: usize,
     /// Records that scans have visited.
     pub records: usize,

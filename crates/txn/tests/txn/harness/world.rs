@@ -1,9 +1,9 @@
 //! The fake environment of the services: regions, one engine for all replicas, region 1 and the
 //! clock.
 //!
-//! The fake provides the guarantees of `strata_raftstore::Changes`: changes are proposed only in
-//! the term of their snapshot and before their deadline, and are applied only if the region's epoch
-//! version is unchanged.
+//! The fake provides the guarantees of `strata_raftstore::Changes`. Changes are proposed only in
+//! the term of their snapshot, and only before their deadline. They are applied only if the
+//! region's epoch version is unchanged.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -74,7 +74,7 @@ pub struct State {
     pub raw_v1_bytes: u64,
     /// How often a store has asked to make API v1 transactional.
     pub v1_requests: usize,
-    /// Reads on the calling thread fail with `NotCached`.
+    /// If set, reads on the calling thread fail with `NotCached`.
     pub is_cold: bool,
     pub region_1_is_down: bool,
     pub gc: GcState,
@@ -212,8 +212,8 @@ impl World {
         self.state.lock().services[store_id as usize - 1].clone()
     }
 
-    /// Moves the clock to the next timer and fires it. If none is due by `until`, moves the clock
-    /// there and returns false.
+    /// Advances the clock to the next timer and fires it. If no timer is due by `until`, advances
+    /// the clock to `until` and returns false.
     pub fn fire_timer(&self, until: Duration) -> bool {
         let mut state = self.state.lock();
         let next = state
@@ -337,8 +337,8 @@ impl SystemHost for World {
         Box::pin(ready(Ok(self.state.lock().gc.clone())))
     }
 
-    /// Applies a GC update. Unlike the real scheduler, it does not cap a safe point that is too
-    /// high, so tests see what the coordinator requested.
+    /// Applies a GC update. The real scheduler caps a safe point that is too high. This fake keeps
+    /// the value, so that tests see what the coordinator requested.
     fn update_gc(&self, update: UpdateGc) -> BoxFuture<'_, Result<GcState, String>> {
         match update.change {
             Some(Change::BeginRound(point)) => self.state.lock().gc.txn_safe_point = point,

@@ -2,8 +2,8 @@
 
 use crate::harness::Cluster;
 
-/// Runs `steps` three times, replacing `TS` with 19, 20 and 21, or `MS` with 99, 100 and 101. In
-/// each run, the last step must produce the output that is expected for that value.
+/// Runs `steps` three times, replacing `TS` with 19, 20 and 21, or `MS` with 99, 100 and 101.
+/// `outputs` holds the expected output of the last step in each of the three runs.
 #[track_caller]
 fn around(steps: &str, outputs: [&str; 3]) {
     for (offset, output) in outputs.into_iter().enumerate() {

@@ -280,8 +280,8 @@ fn resolve_cannot_commit_an_incomplete_async_transaction() {
     );
 }
 
-/// If a secondary key is missing, the GC of TiKV's Rust client does not notice the fallback to
-/// two-phase commit, and requests a commit.
+/// If a secondary key is missing, the GC of TiKV's Rust client does not notice that the transaction
+/// has fallen back to two-phase commit. It then wrongly requests a commit.
 #[test]
 fn resolve_cannot_commit_an_incomplete_transaction_after_2pc_fallback() {
     for primary_is_resolved in ["", "rollback 10 a"] {

@@ -122,7 +122,8 @@ fn gc_neither_scans_nor_writes_a_region_without_garbage() {
         cluster.collect(point);
     }
     let work = cluster.take_work();
-    // The only work is one seek for locks per API version in each of the three rounds.
+    // The only work is the search for locks: one seek for each of the two API versions, in each of
+    // the three rounds.
     assert_eq!((work.seeks, work.write_scans, work.records), (3 * 2, 0, 0));
     assert!(cluster.state().proposals.is_empty());
     cluster.collect(91);

@@ -5,7 +5,8 @@
 use crate::harness::{Cluster, ms};
 
 const SPANNING: &str = "prewrite 10 a=1\nprewrite 10 n=1 --primary=a";
-/// An async commit whose primary key the client may use, but whose secondary key it may not.
+/// An async commit whose primary key `n` is inside the client's grants, and whose secondary key `a`
+/// is outside them.
 const ASYNC: &str = "prewrite 10 n=1 --async --secondaries=a --min-commit=15 => ok min_commit=15
                      prewrite 10 a=1 --async --primary=n --min-commit=20 => ok min_commit=20";
 
@@ -140,7 +141,7 @@ fn read_only_client_resolves_expired_locks_but_aborts_no_live_transaction() {
 }
 
 #[test]
-fn read_only_client_harms_no_transaction_through_a_secondary_lock_or_a_future_read() {
+fn read_only_client_cannot_roll_back_a_secondary_lock_or_push_with_a_future_read() {
     let cluster = cluster(
         "lock 10 n1 --ttl=9000
          lock 10 n2 --primary=n1
@@ -165,7 +166,7 @@ fn client_cannot_commit_its_part_of_a_transaction_that_spans_grants() {
 }
 
 #[test]
-fn commands_without_keys_leave_other_grants_alone() {
+fn region_wide_commands_do_not_touch_locks_outside_the_grants() {
     let cluster = cluster("lock 10 n\nlock 10 o\nlock 20 p");
     let waiter = cluster.start("lock 10 p --primary=o --wait=0");
     for command in ["unlock 10", "resolve 10 0", "resolve 0 0 --txns=10:0"] {

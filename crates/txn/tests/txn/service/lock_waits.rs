@@ -2,7 +2,8 @@
 
 use crate::harness::{Cluster, Gate, ms};
 
-/// Long enough for a wait to be reported, but much shorter than its timeout.
+/// Long enough for a lock wait to be reported to region 1, but much shorter than the wait's
+/// timeout.
 const DETECTION_MS: u64 = 50;
 
 #[test]
@@ -277,8 +278,8 @@ fn rollback_does_not_cancel_unrelated_lock_requests() {
 #[test]
 fn request_cancelled_at_any_stage_leaves_no_lock() {
     for rollback in ["unlock 20 a", "unlock 20"] {
-        // Cancel the request at three stages: woken but queued behind another waiter, taking its
-        // snapshot, and writing its lock.
+        // Cancel the request at each of three stages: when it is woken but queued behind another
+        // waiter, while it takes its snapshot, and while it writes its lock.
         for (gate, steps) in [(Gate::Snapshot, 0), (Gate::Snapshot, 1), (Gate::Apply, 0)] {
             let cluster = Cluster::new();
             cluster.script("prewrite 10 a=1");

@@ -17,7 +17,8 @@ pub(super) fn commit_after_a_merge_is_later_than_the_sources_reads() {
 #[test]
 pub(super) fn gc_round_searches_the_range_that_a_merge_adds_during_its_pass() {
     let cluster = Cluster::new();
-    // The source has no leader, so nothing resolves its secondary lock before the merge.
+    // The source region has no leader, so the secondary lock in it stays unresolved until the
+    // merge.
     cluster.script(
         "split m
          prewrite 10 n=1
@@ -77,8 +78,8 @@ fn gc_round_visits_many_regions_at_a_bounded_pace() {
         assert!(cluster.now() < HOUR, "the round has not ended");
         let before = cluster.state().snapshots;
         cluster.advance(ms(1000));
-        // Each region needs three snapshots, and at most eleven batches of eight regions start
-        // within one second.
+        // GC starts at most eleven batches per second. A batch has eight regions, and each region
+        // needs three snapshots.
         let taken = cluster.state().snapshots - before;
         assert!(taken <= 3 * 11 * 8, "{taken}");
     }

@@ -1,4 +1,4 @@
-//! Checks that the test of each ordering rule fails when a planted fault breaks that rule.
+//! Breaks each ordering rule with a planted fault, and checks that the rule's test then fails.
 
 use strata_planted::{Fault, plant};
 

@@ -19,7 +19,7 @@ fn age_of_safe_point(cluster: &Cluster) -> Duration {
     cluster.now() - ms(Timestamp(safe_points(cluster).1).physical_ms())
 }
 
-/// Keeps transaction 10 with the primary key `a` alive.
+/// Sends heartbeats for `time`, to keep transaction 10 alive. Its primary key is `a`.
 fn send_heartbeats(cluster: &Cluster, time: Duration) {
     let until = cluster.now() + time;
     while cluster.now() < until {
@@ -88,7 +88,7 @@ fn service_safe_point_holds_gc_back_until_it_expires() {
 }
 
 #[test]
-fn reachable_point_reports_what_holds_the_safe_point_back() {
+fn reachable_point_names_the_service_or_transaction_that_holds_gc_back() {
     let cluster = Cluster::new();
     cluster.state().gc.requested = 40;
     assert_eq!(cluster.reachable_point(), (Timestamp(40), String::new()));
@@ -304,8 +304,8 @@ fn requested_safe_point_waits_for_reports_of_live_transactions() {
     let cluster = Cluster::new();
     cluster.start_gc();
     cluster.advance(HOUR);
-    // The transaction is on store 2. Store 1 reports first and does not know of it, so a round must
-    // not begin yet.
+    // The transaction is on store 2. Store 1 reports first, and does not know about the
+    // transaction. A GC round must therefore wait for store 2's report.
     cluster.script("elect a 2\nprewrite 10 a=1");
     cluster.state().gc.requested = 40;
     send_heartbeats(&cluster, 5 * MINUTE);
@@ -342,9 +342,9 @@ fn gc_round_commits_an_async_primary_at_its_secondarys_commit_ts() {
     cluster.script("batch_get 40 a b --commit-ts => a=1 commit=20, b=1 commit=20");
 }
 
-/// A read at a timestamp slightly ahead of region 1 raises the `min_commit_ts` of the locks that an
-/// async commit writes afterwards. If the transaction then falls back to two-phase commit, its
-/// commit timestamp can be below that `min_commit_ts`.
+/// A read at a timestamp slightly ahead of region 1 raises the `min_commit_ts` of later async
+/// commit locks. If such a transaction falls back to two-phase commit, its commit timestamp can be
+/// below that `min_commit_ts`.
 #[test]
 fn gc_round_commits_a_secondary_lock_even_below_its_min_commit_ts() {
     let cluster = Cluster::new();

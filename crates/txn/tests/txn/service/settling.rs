@@ -104,7 +104,8 @@ fn a_rollback_waits_for_a_commit_that_is_being_replicated() {
         cluster.open(Gate::Apply);
         let rollback = cluster.start(request);
         assert!(rollback.is_pending());
-        // The waiting rollback holds no latch on `n`, unless it covers the whole region.
+        // The waiting rollback holds no latch on `n`. A request for the whole region is the
+        // exception, so skip the check for it.
         if !request.contains("--region") {
             cluster.script("lock 30 n => locked: n ...");
         }
@@ -224,8 +225,8 @@ fn client_gc_rolls_back_any_transaction_up_to_the_safe_point() {
     }
 }
 
-/// TiKV's Rust client sends `CheckNotExists` for a key that it has inserted and deleted (here `b`),
-/// but still lists that key as a secondary.
+/// If a transaction inserts a key and then deletes it (here `b`), TiKV's Rust client sends
+/// `CheckNotExists` for that key. It still lists the key as a secondary.
 #[test]
 fn async_commit_succeeds_with_a_check_not_exists_secondary_key() {
     Cluster::new().script(

@@ -119,8 +119,8 @@ fn sweep_checks_a_large_transaction_once_per_region() {
     cluster.advance(MINUTE);
     let before = cluster.state().snapshots;
     cluster.advance(MINUTE / 4);
-    // One sweep takes 40 snapshots for the large region's locks, three for the other region and for
-    // API v2, and two for status checks.
+    // One sweep takes 40 snapshots for the large region's locks, three snapshots for the other
+    // region and API v2 together, and two snapshots for status checks.
     assert_eq!(cluster.state().snapshots - before, 40 + 3 + 2);
     cluster.script("commit 10 20 z");
     cluster.advance(MINUTE / 4);

@@ -101,7 +101,7 @@ fn a_new_leader_serves_nothing_without_region_1() {
 }
 
 #[test]
-fn store_that_cannot_reach_region_1_redirects_its_callers_once_it_is_deposed() {
+fn deposed_leader_redirects_callers_that_are_waiting_for_region_1() {
     let cluster = Cluster::new();
     cluster.script("get 10 a => none");
     cluster.advance(ms(5000));
@@ -140,8 +140,9 @@ fn timestamp_raises_max_ts_only_after_it_is_validated() {
     cluster.script("prewrite 20 a=1 --1pc => ok one_pc_commit=21");
 }
 
-/// Here each timestamp from region 1 is only one higher than the last, as happens after a failover
-/// of region 1, until the new leader's clock catches up with the timestamps.
+/// In this test, each timestamp from region 1 is only one higher than the previous timestamp. A
+/// real cluster behaves like this after a failover of region 1, until the new leader's clock
+/// catches up with the timestamps.
 #[test]
 fn commit_without_a_conflict_check_is_visible_at_the_next_timestamp() {
     for unchecked in ["--for-update=START --actions=skip", "--skip-check"] {

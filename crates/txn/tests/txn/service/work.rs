@@ -90,7 +90,7 @@ fn reads_and_writes_jump_over_a_long_run_of_rollbacks() {
     for order in [ascending.iter().copied().rev().collect(), ascending] {
         let cluster = Cluster::new();
         cluster.script("write 1 2 a=1");
-        // The pessimistic lock on `b` must not keep its rollback records from getting pointers.
+        // Rollback records of `b` must get pointers even though the key has a pessimistic lock.
         cluster.script("lock 5 b");
         for start_ts in order {
             let work = work_of(&cluster, &format!("rollback {start_ts} a b"));
