@@ -49,8 +49,8 @@ impl Authority {
         })
     }
 
-    /// Signs a server and client certificate for `hosts`, which are names or IP addresses. It
-    /// expires on 1 January of `last_year`.
+    /// Signs a certificate that both servers and clients can use. It is valid for `hosts`, which
+    /// are names or IP addresses, and expires on 1 January of `last_year`.
     ///
     /// # Errors
     /// A host name is invalid.

@@ -1,13 +1,14 @@
 //! A socket that coalesces small writes.
 //!
-//! With HTTP/2, each call runs in its own task and wakes the connection's task when it has data to
-//! send. tokio runs a newly woken task before other ready tasks, so every request and response
-//! would be written separately. Each write costs a system call, a packet and a wake-up of the
-//! remote side, which together are a third of the cost of a get. This socket batches the writes:
+//! With HTTP/2, each call runs in its own task, and wakes the connection's task when it has data to
+//! send. The tokio runtime runs a newly woken task before other ready tasks, so every request and
+//! response would be written separately. Each write costs a system call, a packet and a wake-up of
+//! the remote side. Together, these make up a third of the cost of a get. This socket therefore
+//! batches the writes:
 //!
 //! * Read: after [`READ_BYTES_MAX`] bytes, the task yields to the other tasks on its thread.
-//!   Otherwise all concurrent calls would form one batch, and the client and the server would each
-//!   be idle while the other side processes that batch.
+//!   Otherwise all concurrent calls would form one batch, and the client and the server would take
+//!   turns: one side would be idle while the other processes the batch.
 //! * Write: small writes are buffered. A large write first drains the buffer, then goes directly to
 //!   the socket.
 //! * Flush: writes nothing, but returns the error of the last write.
@@ -19,8 +20,8 @@
 //!
 //! Invariants
 //! * Bytes are sent in the order in which they were written.
-//! * While the buffer is not empty, the connection's task is either scheduled or waiting for the
-//!   socket, provided that [`BufferedSocket::drive`] polls it.
+//! * If the buffer is not empty, the connection's task is either scheduled or waiting for the
+//!   socket. This holds only if the connection is polled through [`BufferedSocket::drive`].
 //! * The buffer holds at most [`BUFFER_BYTES_MAX`] plus one small write.
 
 use std::future::{Future, poll_fn};
@@ -39,8 +40,8 @@ use crate::Socket;
 const BUFFER_BYTES_MAX: usize = 64 << 10;
 /// Number of bytes to read before yielding to other ready tasks.
 ///
-/// Measured with one connection: throughput is the same from 1 byte to 4 KiB, and 30 % lower at 16
-/// KiB.
+/// In a measurement with one connection, throughput was the same for all values from 1 byte to 4
+/// KiB, and 30 % lower at 16 KiB.
 const READ_BYTES_MAX: usize = 4 << 10;
 /// Writes of at least this many bytes are not copied into the buffer.
 const LARGE_BYTES: usize = 16 << 10;
@@ -66,7 +67,7 @@ struct Shared {
     read: usize,
     /// Total bytes read on this connection.
     received: u64,
-    /// The error of a deferred write, until it is returned to the connection.
+    /// The error of a deferred write. It is kept here until it is returned to the connection.
     failed: Option<io::Error>,
 }
 

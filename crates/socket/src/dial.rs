@@ -1,8 +1,8 @@
 //! Opens and accepts connections, with TLS if certificates are configured.
 //!
-//! A cluster switches to TLS one node at a time. In the meantime, its nodes accept both kinds of
-//! connection. They dial with TLS first, and retry in plaintext if the remote side does not support
-//! it.
+//! A cluster switches to TLS one node at a time. During the switch, its nodes accept both TLS and
+//! plaintext connections. They dial with TLS first, and retry in plaintext if the remote side does
+//! not support TLS.
 
 use std::io;
 use std::sync::Arc;
@@ -56,8 +56,8 @@ impl Security {
 /// equally among the addresses.
 ///
 /// # Errors
-/// Returns the error of the last address that was tried, except that `ConnectionRefused` from any
-/// address takes precedence, because it is more informative than a timeout.
+/// Returns `ConnectionRefused` if any address refused the connection, because that error is more
+/// informative than a timeout. Otherwise returns the error of the last address that was tried.
 pub async fn dial(
     address: &str,
     time_limit: Duration,

@@ -65,8 +65,8 @@ async fn exchange(
     }
 }
 
-/// Converts an error into its most useful cause. This is needed because hyper wraps socket errors,
-/// such as a rejected certificate.
+/// Extracts the most useful cause of an error. The hyper library wraps socket errors, such as a
+/// rejected certificate, in its own error.
 fn explain(error: &(dyn Error + 'static)) -> io::Error {
     for cause in std::iter::successors(Some(error), |&error| error.source()) {
         if let Some(cause) = cause.downcast_ref::<io::Error>() {

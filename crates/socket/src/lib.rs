@@ -3,9 +3,9 @@
 //! [`dial`] opens a connection, with TLS (RFC 8446) if certificates are configured ([`Security`]).
 //! A [`Socket`] has the same interface with and without TLS. [`http_get`] fetches a page.
 //!
-//! An HTTP/2 connection (RFC 9113) can use a [`BufferedSocket`] like any other socket. It coalesces
-//! the writes of concurrently ready tasks into one system call, and yields between reads, so that
-//! both ends of a connection can work in parallel.
+//! An HTTP/2 connection (RFC 9113) can use a [`BufferedSocket`] like any other socket. This socket
+//! coalesces the writes of all ready tasks into one system call. It also yields between reads, so
+//! that both ends of a connection can work in parallel.
 
 #[cfg(any(test, feature = "authority"))]
 pub mod authority;

@@ -12,8 +12,8 @@
 //! Invariants
 //! * Bytes are encrypted and sent in the order in which they were accepted.
 //! * At most one encrypted write, of up to [`AHEAD_BYTES_MAX`] bytes, is waiting for the socket.
-//! * A reader never waits for a writer. If reading produces TLS control messages, the reader sends
-//!   as many of their bytes as the socket accepts, and the rest is sent with the next write.
+//! * A reader never waits for a writer. Reading may produce TLS control messages. The reader sends
+//!   as much of them as the socket accepts, and the next write sends the rest.
 
 use std::io::{self, BufRead, IoSlice, Write};
 use std::sync::Arc;
@@ -144,7 +144,8 @@ impl Secure {
     }
 
     /// Encrypts and sends bytes without blocking, and returns how many were accepted. Fails with
-    /// `WouldBlock` if the socket is too full to take the bytes of earlier writes.
+    /// `WouldBlock` if bytes from earlier writes are still buffered and the socket cannot take
+    /// them.
     pub(crate) fn try_write(&self, parts: &[IoSlice<'_>]) -> io::Result<usize> {
         let mut session = self.session.lock();
         if !session.send(&self.socket)? {
@@ -167,7 +168,7 @@ impl Secure {
         self.session.lock().send(&self.socket)
     }
 
-    /// Returns whether all accepted bytes are sent, without trying to send any.
+    /// Returns whether all accepted bytes have been sent. This call itself sends nothing.
     pub(crate) fn is_flushed(&self) -> bool {
         !self.session.lock().tls.wants_write()
     }

@@ -44,8 +44,8 @@ impl Socket {
         }
     }
 
-    /// Waits for the first byte and returns it without consuming it, or `None` if the remote side
-    /// has closed.
+    /// Waits for the first byte and returns it without consuming it. Returns `None` if the remote
+    /// side has closed the connection.
     ///
     /// # Errors
     /// The connection failed.
@@ -100,8 +100,8 @@ impl WriteHalf {
     /// Writes as many bytes as fit, without blocking. It can be called from any thread.
     ///
     /// # Errors
-    /// `WouldBlock` if the socket is full, until [`WriteHalf::writable`] returns. Any other error
-    /// means that the connection failed.
+    /// `WouldBlock` if the socket is full. Retry after [`WriteHalf::writable`] returns. Any other
+    /// error means that the connection failed.
     pub fn try_write(&self, bytes: &[u8]) -> io::Result<usize> {
         match self {
             WriteHalf::Plain(socket) => socket.try_write(bytes),

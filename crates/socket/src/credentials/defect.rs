@@ -88,8 +88,8 @@ impl From<&CertificateError> for Defect {
                 ExtendedKeyPurpose::ClientAuth => Defect::NoClientAuth,
                 _ => Defect::NoServerAuth,
             },
-            // A bad signature also means untrusted: it occurs when a different CA has the same name
-            // as a trusted CA.
+            // Report a bad signature as an untrusted CA too. This error occurs when the issuing CA
+            // is not trusted, but has the same name as a trusted CA.
             E::UnknownIssuer | E::BadSignature => Defect::Untrusted,
             E::UnsupportedSignatureAlgorithmContext {
                 signature_algorithm_id: id,

@@ -44,8 +44,8 @@ impl Lifetime {
 /// Returns the lifetimes of the first certificate in `chain` and of its issuers, or nothing if that
 /// certificate cannot be parsed.
 ///
-/// The CA's lifetime is included, because other TLS libraries check its dates even though rustls
-/// does not. Unrelated certificates in a bundle are excluded.
+/// The result includes the CA's lifetime. Although rustls ignores the CA's dates, other TLS
+/// libraries check them. Unrelated certificates in a bundle are excluded.
 pub(super) fn lifetimes(
     files: &CertificateFiles,
     chain: &[CertificateDer<'_>],

@@ -1,8 +1,8 @@
 //! Loads certificate files into TLS configurations.
 //!
-//! Servers request a client certificate but also accept connections without one; the caller limits
-//! what such connections may access. Clients present their certificate and verify the server's host
-//! name.
+//! Servers request a client certificate, but also accept connections without one. The code that
+//! uses this crate must limit what such connections may access. Clients present their certificate
+//! and verify the server's host name.
 //!
 //! Session resumption is disabled, because a resumed session could outlive its certificate.
 

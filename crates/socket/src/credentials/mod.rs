@@ -1,10 +1,11 @@
 //! The TLS certificates of a node or client, reloaded when their files change.
 //!
-//! The files are replaced one at a time, so certificate and key may briefly not match. The previous
-//! certificate and key then stay in use. They also stay in use if the new certificate has a kind of
-//! defect that the previous certificate does not have. A defect that both certificates share does
-//! not block a renewal, as it may be harmless: for example, a client's CA may be known only to the
-//! servers.
+//! The files are replaced one at a time, so the certificate and the key may briefly not match. The
+//! previous certificate and key then stay in use. They also stay in use if the new certificate
+//! introduces a new kind of defect.
+//!
+//! A defect that the previous certificate also has does not block a renewal, because it may be
+//! harmless. For example, a client's CA may be known only to the servers.
 
 mod defect;
 mod expiry;
@@ -55,7 +56,8 @@ struct Reloads {
 /// The state of the certificates at one point in time. Each message is one line that names the file.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct CertificateStatus {
-    /// Why a remote side with the same CA file would reject the certificate in use.
+    /// The reason why a remote side would reject the certificate in use, assuming that it trusts
+    /// the same CA file.
     pub defect: Option<String>,
     /// Why the files on disk have not replaced the certificate in use.
     pub rejected_renewal: Option<String>,
@@ -90,10 +92,11 @@ impl Credentials {
         })
     }
 
-    /// Marks these as the credentials of a server at `address` (`HOST:PORT`), so that checks also
-    /// verify the certificate for that host. The files are then reloaded only by
-    /// [`Credentials::check`], so that a hanging volume does not block the threads that serve
-    /// connections.
+    /// Marks these as the credentials of a server at `address` (`HOST:PORT`). Checks then also
+    /// verify that the certificate is valid for that host.
+    ///
+    /// A server's files are reloaded only by [`Credentials::check`]. This keeps a hanging volume
+    /// from blocking the threads that serve connections.
     #[must_use]
     pub fn serving_at(mut self, address: &str) -> Self {
         self.host = Some(crate::dial::host_of(address).to_owned());
@@ -123,8 +126,8 @@ impl Credentials {
         owner_name(self.loaded().chain.first()?)
     }
 
-    /// Returns the configurations for a new connection. A client has no reload thread, so it
-    /// reloads here.
+    /// Returns the configurations for a new connection. For a client, this call also reloads
+    /// changed files, because a client has no reload thread.
     pub(crate) fn current(&self) -> Configs {
         self.current_at(Instant::now())
     }

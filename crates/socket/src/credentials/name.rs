@@ -6,8 +6,8 @@ use x509_cert::ext::pkix::name::GeneralName;
 
 use super::expiry::parse;
 
-/// Returns the common name, or else the first URI or DNS name. Returns `None` if there is none, or
-/// if the common name cannot be decoded.
+/// Returns the common name, or else the first URI or DNS name. Returns `None` if the certificate
+/// has none of these names, or if the common name cannot be decoded.
 pub(crate) fn owner_name(certificate: &CertificateDer<'_>) -> Option<String> {
     let fields = parse(certificate)?;
     if let Some(name) = fields.subject().common_name().ok()? {

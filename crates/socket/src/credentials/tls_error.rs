@@ -6,8 +6,8 @@ use rustls::{AlertDescription, Error};
 
 use super::defect::Defect;
 
-/// Describes a TLS error in plain language. It deliberately has no `source`, because callers
-/// display only the innermost cause and would skip this description.
+/// Describes a TLS error in plain language. This type deliberately has no `source`. Callers display
+/// only the innermost cause of an error, so a source would hide this description.
 #[derive(Debug)]
 pub(crate) struct TlsError(pub(crate) Error);
 

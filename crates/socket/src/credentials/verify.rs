@@ -1,4 +1,4 @@
-//! Verifies the local certificate as a peer with the same CA file would.
+//! Verifies the local certificate in the same way as a remote side that trusts the same CA file.
 
 use std::time::Duration;
 
@@ -9,12 +9,12 @@ use rustls::server::ParsedCertificate;
 use super::defect::Defect;
 use super::files::Loaded;
 
-/// Returns the defects that the certificate has at `now` (Unix seconds) when it is used as a client
-/// certificate and, if `host` is given, as a server certificate.
+/// Returns the certificate's defects at `now` (Unix seconds). The certificate is always checked for
+/// use by a client. If `host` is given, it is also checked for use by a server.
 ///
 /// The dates, roles and host name are checked separately, because a rustls verifier stops at the
-/// first defect. A renewed certificate may keep a defect of the previous one, and that defect must
-/// not hide a new defect.
+/// first defect. If a renewed certificate still has an old defect, the verifier could miss a new
+/// defect.
 pub(super) fn defects(loaded: &Loaded, host: Option<&str>, mut now: u64) -> Vec<Defect> {
     let Some((leaf, intermediates)) = loaded.chain.split_first() else {
         return vec![Defect::Malformed];

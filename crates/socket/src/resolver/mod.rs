@@ -1,10 +1,11 @@
 //! Host name resolution that tolerates a slow resolver.
 //!
 //! If the first name server is down, every lookup takes five seconds, which is longer than the
-//! timeout of a connection attempt. A lookup therefore keeps running after the attempt that started
-//! it has timed out, and later attempts use its result if their own lookup is slow. Every attempt
-//! still starts a new lookup or joins a pending lookup, so that address changes take effect
-//! immediately when the resolver is fast.
+//! timeout of a connection attempt. A lookup therefore keeps running after its connection attempt
+//! has timed out. Later attempts fall back on that result if their own lookup is slow.
+//!
+//! Every attempt still starts a new lookup or joins a pending one. When the resolver is fast,
+//! address changes therefore take effect immediately.
 
 #[cfg(test)]
 mod tests;
@@ -52,8 +53,8 @@ struct Resolver {
 #[derive(Default)]
 struct Entry {
     is_pending: bool,
-    /// The latest result and when it arrived. Errors are kept too, so that callers report them
-    /// instead of a timeout.
+    /// The latest result and when it arrived. Errors are kept too, so that a caller reports the
+    /// lookup's error instead of a timeout.
     latest: Option<(Instant, io::Result<Addresses>)>,
 }
 
@@ -103,8 +104,8 @@ impl Resolver {
         let mut was_pending = false;
         entry.send_if_modified(|entry| {
             was_pending = std::mem::replace(&mut entry.is_pending, true);
-            // Return false so that setting the flag does not notify receivers, which wait only for
-            // results.
+            // Return false, so that setting the flag does not notify the receivers. They wait only
+            // for results.
             false
         });
         if was_pending {

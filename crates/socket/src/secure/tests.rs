@@ -98,7 +98,8 @@ async fn bad_input_misnamed_expired_or_untrusted_certificate_is_refused() {
     let why = server.map(drop).unwrap_err().to_string();
     assert!(why.contains("alert"), "{why}");
 
-    // A rejected client may only find out on its first read, after its part of the handshake.
+    // A client may complete its part of the handshake before the server rejects it. It then sees
+    // the error only on its first read.
     let unknown = Authority::new("unknown").unwrap();
     let unknown = side_of(&unknown, &authority, "client", VALID);
     for client in [&expired, &unknown] {
@@ -244,8 +245,8 @@ async fn bad_input_corrupt_tls_record_ends_the_connection() {
     assert_eq!(error.kind(), io::ErrorKind::InvalidData, "{error}");
 }
 
-/// Requests the TLS configurations, as a new connection would after the reload interval has passed.
-/// `changed` is a file that the test has just written.
+/// Triggers a reload by requesting the TLS configurations, as a new connection would after the
+/// reload interval. `changed` is a file that the test has just written.
 fn reload(credentials: &Credentials, changed: &Path) {
     // The kernel's timestamps may be too coarse to distinguish two quick writes.
     let file = std::fs::File::open(changed).unwrap();
@@ -307,8 +308,8 @@ async fn changed_files_are_used_once_certificate_and_key_match() {
     }
 }
 
-/// The client's certificate is signed by a CA that the servers trust but the client itself does
-/// not. The client must still load a renewed certificate.
+/// The servers trust the CA that signed the client's certificate, but the client's own CA file does
+/// not include that CA. The client must still load a renewed certificate.
 #[test]
 fn client_with_a_separate_ca_renews_its_certificate() {
     let [servers, clients] = ["servers", "clients"].map(|name| Authority::new(name).unwrap());
