@@ -31,9 +31,9 @@ impl Default for Recorder {
 }
 
 impl Recorder {
-    /// Creates a recorder for tests, which assumes that a failed write was not executed unless its
-    /// error is [`Error::Unknown`]. The default recorder also treats the outcome as unknown if the
-    /// response was malformed or too large.
+    /// Creates a recorder for tests. It treats a failed write as not executed, unless the error is
+    /// [`Error::Unknown`]. The default recorder is more cautious: it also treats the outcome as
+    /// unknown after a malformed or oversized response.
     pub fn strict() -> Self {
         Self {
             is_strict: true,
@@ -91,9 +91,10 @@ impl Recorder {
         self.record(number, steps, client.get(key), outcome).await
     }
 
-    /// Runs and records a call, which must send nothing before it is polled. `steps` holds the
-    /// call's keys and actions in each region. `outcome` extracts one key's outcome from the
-    /// response, or returns `None` if the response does not cover the key.
+    /// Runs and records a call. The `call` future must send nothing before it is polled. `steps`
+    /// has one item per region, with the call's keys and actions in that region. `outcome` extracts
+    /// one key's outcome from the response, or returns `None` if the response does not cover the
+    /// key.
     pub(crate) async fn record<T>(
         &self,
         client: u64,
@@ -115,8 +116,8 @@ impl Recorder {
                 }
                 self.responses.fetch_add(1, Ordering::Relaxed);
             }
-            // Keep a failed write to several regions in the history, because some of the regions
-            // may have executed it.
+            // Remove a failed read, or a failed write that certainly changed nothing. A write to
+            // several regions always stays, because some of them may have executed it.
             Err(error) if !writes || (ids.len() == 1 && self.changed_nothing(error)) => {
                 ids.into_iter().for_each(|id| history.retract(id));
             }
@@ -145,7 +146,7 @@ impl Recorder {
 mod tests {
     use super::*;
 
-    /// Records a call with two keys in each step, whose response does not cover key `b`.
+    /// Records a call with two keys in each step. The call's response does not cover key `b`.
     fn record(steps: usize, action: &Action, result: Result<(), Error>) -> Recorder {
         let step = |keys: &[&'static str; 2]| keys.map(|key| (key.into(), action.clone())).to_vec();
         let steps = [["a", "b"], ["x", "y"]][..steps].iter().map(step).collect();

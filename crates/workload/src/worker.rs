@@ -2,8 +2,8 @@
 //!
 //! Operations work on groups of keys. The keys of a group are in ascending order and in one region,
 //! and no other key lies between them. A scan, a batch or a range deletion is therefore one atomic
-//! step in each group that it touches, and that step includes the keys that the operation found
-//! absent.
+//! step in each group that it touches. The recorded step also includes the keys that the operation
+//! found absent.
 
 use crate::Recorder;
 use bytes::Bytes;
@@ -50,15 +50,16 @@ pub struct Worker {
     pub client: RawClient,
     /// The source of random choices.
     pub random: ChaCha8Rng,
-    /// The share of puts, deletes and swaps that use a session, which retries a write until it gets
-    /// a response. The default is 0.
+    /// The fraction of puts, deletes and swaps that use a session. In a session, a write is retried
+    /// until it gets a response. The default is 0.
     pub session_share: f64,
     /// Number of padding bytes in each value, except in appends. The default is 0.
     pub value_padding: usize,
     clerk: Clerk,
     recorder: Arc<Recorder>,
     values: u64,
-    /// The last known value of each key. Swaps expect this value, so that some succeed.
+    /// The last known value of each key. Swaps use it as their expected value, so that some of them
+    /// succeed.
     known: BTreeMap<Bytes, Option<Bytes>>,
 }
 
@@ -153,8 +154,8 @@ impl Worker {
         unreachable!("the drawn number is below the total weight")
     }
 
-    /// Picks the keys of a batch from the group `first` and, one time in three, from another group.
-    /// Most batches cover whole groups, which reveals the most about atomicity.
+    /// Picks the keys of a batch from the group `first`. One batch in three also takes keys from a
+    /// second group. Most batches cover whole groups, because such batches test atomicity best.
     fn draw_batch(&mut self, groups: &[Vec<Bytes>], first: usize) -> Vec<Vec<Bytes>> {
         let mut parts = vec![groups[first].clone()];
         if groups.len() > 1 && self.random.random_ratio(1, 3) {
