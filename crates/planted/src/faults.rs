@@ -19,7 +19,8 @@ macro_rules! faults {
         impl Fault {
             /// The faults that the simulator must detect.
             pub const ALL: &'static [Fault] = &[$(Fault::$fault),+];
-            /// The faults that the simulator must detect in a directed scenario.
+            /// The faults that the simulator must detect in a scenario that is written for the
+            /// fault.
             pub const DIRECTED: &'static [Fault] = &[$(Fault::$directed),+];
             /// The remaining faults, which the scripted tests of `strata-txn` must detect.
             pub const SCRIPTED: &'static [Fault] = &[$(Fault::$scripted),+];
@@ -42,7 +43,7 @@ faults! {
     AcknowledgeBeforeSync = "acknowledge before sync",
     /// A replica forgets its vote when it starts.
     VoteTwiceAfterRestart = "vote twice after restart",
-    /// A leader serves lease reads although it has told a transferee to campaign.
+    /// A leader keeps serving lease reads after it has asked another peer to take over leadership.
     LeaseReadAfterTransfer = "lease read after a transfer",
     /// A snapshot omits the region's sessions.
     SnapshotWithoutSessions = "skip the session table in a snapshot",
@@ -66,10 +67,10 @@ faults! {
     LeaseForgottenAfterRestart = "forget the lease after a restart",
     /// The lease starts when a quorum responds, instead of when the heartbeats were sent.
     LeaseFromResponse = "lease measured from the response time",
-    /// Missed ticks are replayed in a burst, and the period for which a replica withholds its vote
-    /// is measured in ticks instead of by the clock.
+    /// Missed ticks are replayed in a burst. In addition, a replica measures the period in which it
+    /// refuses to vote in ticks, instead of by the clock.
     TickBurst = "burst of missed ticks",
-    /// A replica campaigns at the request of a leader of an earlier term.
+    /// A replica obeys a `TimeoutNow` from a leader of an earlier term, and campaigns.
     LateTimeoutNow = "TimeoutNow accepted late",
     /// A read is not validated again after it takes its engine snapshot.
     ReadWithoutSecondCheck = "read without the second generation check",
@@ -91,7 +92,8 @@ faults! {
     AppliedAheadOfData = "applied index ahead of data after a flush",
     /// A snapshot's index is older than the data in it.
     SnapshotIndexFromMemory = "snapshot's index taken from memory",
-    /// A transfer resumes from another snapshot's partial files, and the result is not verified.
+    /// A snapshot transfer resumes from the partial files of a different snapshot, and does not
+    /// verify the result.
     ResumeOntoForeignParts = "resume from another snapshot's partial files",
     /// The region worker reports a range as cleared before it clears it.
     LateClear = "late clear deletes a new peer's data",
@@ -101,13 +103,12 @@ faults! {
     WipedStoreVotes = "a wiped store votes",
     /// Entries that were truncated stay in the entry cache.
     TruncatedKeptInMemory = "truncated entries stay in memory",
-    /// A region that is split off starts with its region clock at 0, instead of at its parent's.
+    /// After a split, the new region's clock starts at 0, instead of at the parent region's clock.
     ClockLostBySplit = "clock lost by a split",
     /// A message creates a peer although another region covers its range.
     CoveredRangeIgnored = "peer created in a covered range",
-    /// When a reported range overlaps only part of a region in the scheduler's directory, the
-    /// scheduler drops that whole region instead of keeping the part that the report does not
-    /// cover.
+    /// A reported range overlaps only part of a region in the scheduler's directory. The scheduler
+    /// drops that whole region, instead of keeping the part outside the reported range.
     UncoveredRangeDropped = "directory drops what a report does not cover",
     /// The scheduler promotes a learner without waiting for its snapshot.
     PromotedBeforeCatchUp = "promotion before catch-up",
@@ -150,12 +151,12 @@ faults! {
     FutureTimestampAccepted = "future timestamp accepted",
     /// A transaction that started before the safe point acquires a lock.
     LockBelowSafePoint = "lock below the safe point",
-    /// A leader starts the scan for old locks that precedes GC without waiting for earlier commands
-    /// to finish.
+    /// Before GC, a leader scans for old locks without first waiting for earlier commands to
+    /// finish.
     RoundWithoutBarrier = "locks resolved before earlier commands finish",
     /// Versions are deleted up to the safe point of an incomplete GC round.
     CollectedBeforeRoundEnds = "versions deleted before the round is complete",
-    /// A delete marker is removed while an older version is kept.
+    /// GC removes a key's delete marker, but keeps an older version of the key.
     MarkerDeletedFirst = "delete marker removed first",
     /// A read is served although its timestamp is below the GC safe point.
     ReadBelowSafePoint = "read below the safe point",
@@ -167,12 +168,13 @@ faults! {
     /// KvResolveLock rolls a prewritten lock back without checking whether its transaction has
     /// committed.
     ResolveTrustsCaller = "lock resolution trusts its caller",
-    /// A lock request keeps waiting after its transaction has rolled it back.
+    /// A lock request keeps waiting although a rollback of its transaction should have cancelled
+    /// it.
     WaiterSurvivesRollback = "waiter survives its rollback",
     /// A client's status check with the maximum timestamp expires a live transaction.
     MaximumExpiresLiveLock = "a client's GC expires a live lock",
     ;
-    /// A quiet leader, which has stopped sending periodic heartbeats, keeps its lease.
+    /// A sleeping leader keeps its lease, although it has stopped sending periodic heartbeats.
     QuietLeaderKeepsLease = "keep the lease while asleep",
     /// A peer without a leader falls asleep.
     LeaderlessPeerSleeps = "sleep without a leader",
@@ -181,10 +183,10 @@ faults! {
     /// A follower considers its leader alive even if the leader's store has restarted with a new
     /// boot number. In addition, vote requests do not wake the follower.
     BootNumberIgnored = "boot number ignored",
-    /// A link counts as working even if its pulses echo only old pulses. In addition, vote requests
-    /// wake no peer.
+    /// A link counts as working even if the other store echoes only outdated pulses. In addition,
+    /// vote requests wake no peer.
     EchoIgnored = "echo of a pulse ignored",
-    /// Balancing moves replicas to a store without considering the store's free space, or earlier
+    /// Balancing moves replicas to a store regardless of its free space. It also ignores earlier
     /// moves that the store's reports do not reflect yet. In addition, no replicas are moved off a
     /// full store.
     DiskSpaceIgnored = "disk space ignored by moves",
@@ -194,28 +196,31 @@ faults! {
     FrozenCheckedTooEarly = "freeze checked before the engine snapshot",
     /// A replica confirms a merge without flushing the data engine.
     ConfirmedBeforeFlush = "merge confirmed before the flush",
-    /// A replica of the source confirms a merge although the target's replica on the same store has
-    /// not applied `Expect`.
+    /// A replica of the source region confirms a merge too early: the target's replica on the same
+    /// store has not applied `Expect` yet.
     ConfirmedWithoutTarget = "merge confirmed without the target",
     /// The source of a merge applies `Thaw` although it has already applied `Seal`.
     ThawedAfterSeal = "thaw after the seal",
-    /// The target of a merge is released although the source has not ended the merge attempt.
+    /// The target of a merge stops expecting the source, although the source may still be sealed
+    /// for this merge attempt.
     ReleasedTooEarly = "target released too early",
-    /// The source of a merge is destroyed as soon as the range for the target's snapshot is
-    /// reserved, instead of after that snapshot is installed.
+    /// The source of a merge is destroyed before the target's snapshot is installed, as soon as the
+    /// snapshot's range is reserved.
     SourceRemovedBeforeInstall = "source removed before the install",
-    /// A snapshot omits the merge that its region expects.
+    /// A snapshot of a merge target omits the record of the expected merge.
     SnapshotWithoutExpectation = "snapshot without the expected merge",
-    /// Applying the seal rewrites the source's record.
+    /// Applying `Seal` rewrites the source's region record, although `Absorb` may already have
+    /// replaced that record with a tombstone.
     SealWritesRecord = "seal writes the region record",
     /// A target absorbs a source that was sealed for another version of the target.
     TargetVersionIgnored = "target version not compared",
     /// A merged source is destroyed although the target on its store has yet to absorb it.
     SourceRemovedWhileExpected = "source removed while it is expected",
-    /// Any newer region that overlaps a replica is taken as proof that the replica's region was
-    /// absorbed in a merge.
+    /// A replica's region is assumed to have been absorbed in a merge whenever any newer region
+    /// overlaps it.
     MergedByAnyOverlap = "any overlap proves a merge",
-    /// A frozen peer that has a leader never asks the scheduler whether its region was absorbed.
+    /// A frozen peer asks the scheduler whether its region was absorbed only if the peer has no
+    /// leader.
     OnlyLeaderlessPeersAsk = "only leaderless peers ask",
     /// The target keeps its client sessions when it absorbs the source.
     SessionsSurviveMerge = "sessions survive a merge",
@@ -234,8 +239,8 @@ faults! {
     /// A transactional command's writes are proposed even if the region's version has changed since
     /// it took its snapshot.
     ChangesInAnotherVersion = "changes proposed in another region version",
-    /// In-flight locks are removed when the writes that store them are proposed, instead of when
-    /// those writes are applied.
+    /// In-flight locks are removed when their Raft entry is proposed, instead of when it is
+    /// applied.
     InFlightRemovedBeforeApply = "in-flight locks removed before apply",
     /// Status checks, existence checks and pessimistic locks do not raise `max_ts`.
     ObservedWithoutMaxTs = "timestamp observed without raising max_ts",
@@ -248,8 +253,8 @@ faults! {
     RollbackBelowSafePoint = "rollback recorded below the safe point",
     /// A leader does not synchronize with region 1 again after its region has absorbed another.
     WidenedRegionNotSynced = "merged region served without a new timestamp",
-    /// If a merge widens a region during the search for locks, the GC round counts the added range
-    /// as resolved too.
+    /// A merge widens a region while GC searches it for locks. The GC round counts the added range
+    /// as resolved, although it has not searched that range.
     WidenedRangeResolved = "merged range reported as resolved without a search",
 }
 
@@ -288,8 +293,8 @@ pub fn is_planted(fault: Fault) -> bool {
     PLANTED.get() == Some(fault)
 }
 
-/// Makes the current store's wall-clock time available to planted faults, because the code that
-/// contains them normally has no access to that clock.
+/// Makes the current store's wall-clock time available to planted faults. The code that contains
+/// the faults normally has no access to that clock.
 pub fn show_wall_ms(wall_ms: u64) {
     WALL_MS.set(wall_ms);
 }

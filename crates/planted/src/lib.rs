@@ -1,7 +1,7 @@
-//! Deliberate bugs that verify that the checkers detect them.
+//! Deliberate bugs, which tests plant to verify that the checkers detect them.
 //!
 //! 1. A test plants one `Fault` and runs clusters in the simulator.
-//! 2. The code that enforces the rule checks [`planted!`], and breaks the rule if the fault is
+//! 2. The code that enforces a rule checks [`planted!`], and breaks the rule if the fault is
 //!    planted. A comment next to the check names the rule.
 //! 3. The simulator's standard checkers must report a violation within a few seeds.
 //!
@@ -10,10 +10,9 @@
 //! release builds contain neither the faults nor the checks for them.
 //!
 //! The planted fault is thread-local state, although the project otherwise avoids globals. The
-//! faults are so deep in the call stack that passing a switch down would change the code under
-//! test. The thread-local state is safe because it exists only in test builds, and because a
-//! simulated cluster runs on one thread, so a fault affects only the clusters of the thread that
-//! planted it.
+//! faults are deep in the call stack, so passing a switch down to them would change the code under
+//! test. The thread-local state is safe, because it exists only in test builds. Also, a simulated
+//! cluster runs on one thread, so a fault affects only the clusters of the thread that planted it.
 //!
 //! Faults outside the core, such as disks that ignore syncs, are in `planted` in `strata-sim`.
 
