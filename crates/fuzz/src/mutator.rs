@@ -171,8 +171,8 @@ impl Mutator {
     }
 
     /// Returns a corrupted copy of an encoded message. Usually the result is still well-formed, but
-    /// a field at some depth has a different value, number or position. Otherwise it is corrupted
-    /// as by [`Mutator::bytes`].
+    /// a field at some depth has a different value, number or position. Occasionally the raw bytes
+    /// are corrupted instead, with [`Mutator::bytes`].
     pub fn message(&mut self, encoded: &[u8]) -> Vec<u8> {
         if self.one_in(8) {
             return self.bytes(encoded);

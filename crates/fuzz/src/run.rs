@@ -11,8 +11,9 @@ const SEED_VARIABLE: &str = "FUZZ_SEED";
 /// Environment variable with a number that selects a different set of seeds for every test.
 const SALT_VARIABLE: &str = "FUZZ_SALT";
 
-/// Runs `case` with `cases` seeds that depend only on `name`. `FUZZ_CASES` changes the number of
-/// seeds, `FUZZ_SALT` selects other seeds, and `FUZZ_SEED` repeats a single case.
+/// Runs `case` once for each of `cases` seeds. The seeds depend only on `name`. `FUZZ_CASES`
+/// changes the number of seeds, `FUZZ_SALT` selects other seeds, and `FUZZ_SEED` repeats a single
+/// case.
 ///
 /// # Panics
 /// If the case panics (its seed is printed first), or if an environment variable is not a number.
@@ -46,8 +47,8 @@ pub fn seeds(name: &str, cases: u64) -> Vec<u64> {
     (0..cases).map(|case| first.wrapping_add(case)).collect()
 }
 
-/// Returns whether all `FUZZ_*` variables are unset, so that the default seeds are used. Only then
-/// may a test assert how often its cases reached certain code.
+/// Returns whether the run uses the default seeds, which means that no `FUZZ_*` variable is set. A
+/// test may assert how often its cases reached certain code only in such a run.
 #[must_use]
 pub fn is_whole_run() -> bool {
     [SEED_VARIABLE, CASES_VARIABLE, SALT_VARIABLE]

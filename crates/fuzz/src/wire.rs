@@ -97,8 +97,8 @@ pub fn write(fields: &[Field]) -> Vec<u8> {
     out
 }
 
-/// Returns whether the bytes parse as a message with small field numbers, which arbitrary bytes
-/// rarely do.
+/// Returns whether the bytes parse as a message with small field numbers. Arbitrary bytes rarely
+/// pass this check.
 #[must_use]
 pub fn looks_like_message(bytes: &[u8]) -> bool {
     parse(bytes)
