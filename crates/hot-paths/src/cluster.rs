@@ -1,11 +1,12 @@
 //! Three complete stores on one thread, with in-memory engines.
 //!
 //! The stores run the production core ([`StoreCore`]). Its effects are executed immediately, and
-//! the resulting events wait in an inbox until the store's next step. The simulator does the same,
-//! but its fault injection and checkers would dominate the instruction count.
+//! the resulting events wait in an inbox until the store's next step. The simulator works the same
+//! way, but is not used here, because its fault injection and checkers would dominate the
+//! instruction count.
 //!
-//! The clocks advance only in [`Cluster::tick`], so leases never expire, and no path's instruction
-//! count includes unrelated ticks.
+//! The clocks advance only in [`Cluster::tick`]. Leases therefore never expire, and unrelated ticks
+//! never add to a path's instruction count.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -237,8 +238,8 @@ impl Cluster {
             }
             StoreEffect::Apply(work) => store.inbox.push(StoreEvent::Apply(work)),
             StoreEffect::WriteData(write) => {
-                // If some apply tasks did not fit in this batch, they would have to run before the
-                // events that are already in the inbox. This driver does not support that.
+                // Fail if some apply tasks did not fit in this batch. They would have to run before
+                // the events that are already in the inbox, which this driver does not support.
                 ensure!(!write.has_rest(), "a batch of applied entries is full");
                 store
                     .engines

@@ -1,4 +1,4 @@
-//! Ticks of idle regions, of which a store may have thousands.
+//! Measures the cost of ticking idle regions. A store may have thousands of them.
 //!
 //! All stores of a cluster are ticked. The message count verifies that only region 1 is awake.
 
@@ -8,8 +8,8 @@ use strata_raftstore::StoreOptions;
 use crate::cluster::Cluster;
 use crate::paths::HotPath;
 
-/// Number of user regions. Every run's operation count must be a multiple of this number plus one
-/// (the system region).
+/// Number of user regions. With the system region, there are `REGIONS + 1` regions, and every run's
+/// operation count must be a multiple of that total.
 const REGIONS: u32 = 31;
 /// Followers of region 1. Each receives a heartbeat and responds to it.
 const FOLLOWERS: u64 = 2;

@@ -6,9 +6,9 @@
 //!
 //! * List: `hot-paths list` prints the paths ([`paths`]) and their operation counts.
 //! * Set up: `hot-paths run NAME` builds the path's state and runs the path once to warm up.
-//! * Measure: [`strata_hot_path_measured`] runs the path again. Callgrind collects only inside that
-//!   function and only on the calling thread, which excludes the set-up and RocksDB's background
-//!   threads.
+//! * Measure: [`strata_hot_path_measured`] runs the path again. Callgrind counts instructions only
+//!   inside that function, and only on the calling thread. The count therefore excludes the set-up
+//!   and RocksDB's background threads.
 //! * Check: verifies that the path did all its work, because a path that fails early would look
 //!   fast.
 //!
@@ -109,6 +109,7 @@ fn main() -> anyhow::Result<()> {
 #[inline(never)]
 fn strata_hot_path_measured(work: &mut dyn HotPath, operations: u64) -> anyhow::Result<()> {
     let done = work.run(operations);
-    // Prevents a tail call, which would leave this function before the work begins.
+    // Prevents a tail call. With a tail call, the work would run outside this function, and would
+    // not be counted.
     std::hint::black_box(done)
 }

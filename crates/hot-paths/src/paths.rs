@@ -216,8 +216,8 @@ pub fn find(name: &str) -> Option<&'static PathEntry> {
         .find(|path| path.name == name)
 }
 
-/// Runs each path for a few operations, and verifies that the path's `check` method accepts the
-/// actual number of operations and rejects a higher number.
+/// Runs each path for a few operations, and tests the path's `check` method. The method must accept
+/// the actual number of operations, and reject a higher number.
 ///
 /// # Errors
 /// A path fails. The error names the first such path.

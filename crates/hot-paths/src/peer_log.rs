@@ -49,8 +49,8 @@ impl PeerLog {
         })
     }
 
-    /// Handles one Ready: appends entries, commits the preceding ones, and reports the Ready as
-    /// synced. Returns the batch that would be written.
+    /// Handles one Ready: appends new entries, commits all earlier entries, and reports the Ready
+    /// as synced. Returns the batch that would be written.
     fn append(&mut self) -> WriteBatch {
         let last = self.storage.last().index;
         let entries: Vec<Entry> = (last + 1..=last + ENTRIES)

@@ -14,7 +14,7 @@ pub const PEERS: [u64; 3] = [1, 2, 3];
 /// out.
 const NOW: Duration = Duration::from_secs(1);
 /// Minimum number of entries that the log retains. The log is compacted when it reaches twice this
-/// length. The number of entries that are in flight or unapplied always stays below this minimum.
+/// length. Fewer entries than this are ever in flight or unapplied.
 const KEPT_ENTRIES: usize = 1024;
 
 /// A summary of the applied entries, to compare replicas.
@@ -44,7 +44,7 @@ impl Replica {
             max_inflight_messages: 1024,
             max_uncommitted_bytes: 16 << 20,
             max_committed_bytes_per_ready: 1 << 20,
-            // Same as in a store.
+            // A real store uses this setting too.
             lazy_commit: true,
             quiet_after_start: false,
             ..Config::default()

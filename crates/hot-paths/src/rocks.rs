@@ -15,8 +15,8 @@ const PUTS: u64 = 16;
 const VALUE_BYTES: usize = 256;
 /// Number of keys to read. They fit into the block cache.
 const KEYS_TO_READ: u64 = 8192;
-/// Distance between two successively read keys. It is odd, so that all keys are read, and larger
-/// than a block, so that successive reads use different blocks.
+/// Distance between two successively read keys. The stride is odd, so that every key is eventually
+/// read. It spans more than one block, so that successive reads use different blocks.
 const STRIDE: u64 = 3_571;
 
 fn open(dir: &Path) -> anyhow::Result<RocksEngine> {

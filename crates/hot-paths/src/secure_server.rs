@@ -1,8 +1,8 @@
 //! Calls to a whole node over TLS, with and without access control.
 //!
-//! The client runs on a separate thread that is not measured, so that its instructions do not make
-//! the relative cost of access control look smaller. Apart from that, the count covers the same
-//! parts of the node as in [`crate::server`].
+//! The client runs on a separate thread, which is not measured. Counting the client's instructions
+//! would make the relative cost of access control look smaller. On the node, the count covers the
+//! same parts as in [`crate::server`].
 
 use std::path::Path;
 use std::sync::Arc;
@@ -32,8 +32,8 @@ struct SecureCaller {
     node: Node,
 }
 
-/// Starts a node with its data in `dir`, and returns the path that repeats `call`. Unless `users`
-/// is 0, enables access control for that many clients, each with its own prefix.
+/// Starts a node with its data in `dir`, and returns the benchmark that repeats `call`. If `users`
+/// is nonzero, enables access control and creates that many clients, each with its own key prefix.
 ///
 /// # Errors
 /// The node fails to start, or a call has an unexpected result.

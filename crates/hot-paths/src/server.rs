@@ -1,7 +1,7 @@
 //! Calls to a whole node over a socket.
 //!
-//! The client and the node's network code run on the measured thread. So do the node's Raft shards
-//! and timers, which add a few instructions per second of run time. The store's other threads are
+//! The measured thread runs the client, and the node's network code, Raft shards and timers. The
+//! shards and timers add a few instructions per second of run time. The store's other threads are
 //! not counted.
 
 use std::collections::BTreeMap;
@@ -92,7 +92,8 @@ impl Node {
 }
 
 impl Drop for Node {
-    /// Waits for the node to stop: its threads must not use RocksDB while static destructors run.
+    /// Waits for the node to stop, because its threads must not use RocksDB while static
+    /// destructors run at process exit.
     fn drop(&mut self) {
         self.running = None;
         let _ = self.runtime.block_on(&mut self.task);
@@ -126,7 +127,7 @@ impl<C: Caller> HotPath for Calls<C> {
     }
 }
 
-/// Writes all keys, and returns the path that repeats `call`.
+/// Writes all keys, and returns the benchmark that repeats `call`.
 ///
 /// # Errors
 /// A put fails.
@@ -146,7 +147,7 @@ struct PlainCaller {
     context: kvrpcpb::Context,
 }
 
-/// Starts a node with its data in `dir`, and returns the path that repeats `call`.
+/// Starts a node with its data in `dir`, and returns the benchmark that repeats `call`.
 ///
 /// # Errors
 /// The node fails to start, or a put fails.
@@ -161,8 +162,8 @@ pub fn prepare(dir: &Path, call: Call) -> anyhow::Result<Box<dyn HotPath>> {
     load(caller, call)
 }
 
-/// Returns a configuration with long timeouts, so that on a slow machine no call fails, and timer
-/// ticks add little to the instruction count.
+/// Returns a configuration with long timeouts. They keep calls from failing on a slow machine, and
+/// keep timer ticks from adding much to the instruction count.
 pub fn config() -> Config {
     let mut config = Config::default();
     config.raft.tick_interval = Duration::from_millis(250);
