@@ -8,18 +8,19 @@ const SMALL_LIMIT_BYTES: u64 = 1 << 30;
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
-/// jemalloc's settings, which it reads from this symbol before `main`. They make a background
-/// thread return free pages to the system after two seconds instead of ten, which saves 15 MB on a
-/// loaded node at no measurable cost. The environment variable `_RJEM_MALLOC_CONF` overrides them.
+/// The settings of jemalloc, which reads them from this symbol before `main`. With these settings,
+/// a background thread returns free pages to the system after two seconds instead of ten. This
+/// saves 15 MB on a loaded node, at no measurable cost. The environment variable
+/// `_RJEM_MALLOC_CONF` overrides the settings.
 #[unsafe(export_name = "_rjem_malloc_conf")]
 static ALLOCATOR_SETTINGS: Option<&'static std::ffi::c_char> = Some(
     // SAFETY: the literal is static and read-only.
     unsafe { &*c"background_thread:true,dirty_decay_ms:2000,muzzy_decay_ms:0".as_ptr() },
 );
 
-/// If the memory limit is small, makes both allocators return freed memory immediately. With 1 MiB
-/// values they would otherwise keep about 200 MiB. Large writes become slower, because their pages
-/// must be mapped again.
+/// If the memory limit is small, makes both allocators return freed memory immediately. Otherwise
+/// they would keep about 200 MiB under a workload with 1 MiB values. The cost is that large writes
+/// become slower, because their pages must be mapped again.
 ///
 /// Call this before any thread starts. Errors are ignored, because a rejected setting only costs
 /// memory.

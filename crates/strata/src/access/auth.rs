@@ -40,8 +40,8 @@ fn summary(enabled: bool) -> String {
     format!("access control is {state}")
 }
 
-/// Returns the recent callers that any store has refused, or would refuse with access control
-/// enabled. Each item holds the caller's name and the reason.
+/// Returns the name of each caller that a store has recently refused, with the reason. While access
+/// control is disabled, returns the callers that would have been refused.
 fn refused(stores: &[StoreAccess]) -> BTreeSet<(&str, &str)> {
     let callers = stores.iter().flat_map(|store| &store.refused);
     callers
@@ -49,7 +49,7 @@ fn refused(stores: &[StoreAccess]) -> BTreeSet<(&str, &str)> {
         .collect()
 }
 
-/// Returns `name`, or `None` if it is empty, which means that the caller or node has no name.
+/// Returns `None` if `name` is empty. An empty name means that the caller or node has no name.
 fn known(name: &str) -> Option<&str> {
     (!name.is_empty()).then_some(name)
 }

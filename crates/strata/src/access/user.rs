@@ -50,8 +50,8 @@ pub async fn run(global: &Global, command: UserCommand) -> Outcome {
     report(global, json, line, &response.unconfirmed)
 }
 
-/// Parses the arguments of a grant. Returns the request, the grant as JSON, and a text that
-/// describes the keys that the grant covers.
+/// Parses the arguments of a grant. Returns the request, the grant as JSON, and a description of
+/// the granted keys.
 fn parse_grant(args: GrantArgs, read_only: bool) -> Result<(ChangeGrant, Value, String), Failure> {
     let keys = match args.keyspace {
         Some(name) => change_grant::Keys::Keyspace(name),
