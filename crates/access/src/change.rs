@@ -1,9 +1,9 @@
 //! Validates a change of the policy, and builds the next version.
 //!
 //! Invariants
-//! * Any two granted prefixes are equal or disjoint. A client's transaction stays within one grant,
-//!   so every key that its locks name is visible to all users of that grant.
-//! * A keyspace's ID never passes to a keyspace with another name.
+//! * Any two granted prefixes are equal or disjoint. A client's transaction stays within one grant.
+//!   Its locks therefore name only keys that every user of that grant can see.
+//! * A keyspace's ID is never reused for a keyspace with another name.
 //! * While access control is enabled, the last administrator cannot be removed.
 
 use prost::Message;
@@ -18,7 +18,7 @@ use crate::policy::{
     role_name, shown, user_position,
 };
 
-/// Maximum size of the encoded policy, which must fit in a handshake beside the store list.
+/// Maximum size of the encoded policy. A handshake must hold both the policy and the store list.
 const POLICY_BYTES_MAX: usize = 512 << 10;
 /// Maximum number of grants per user. A scan may visit each of them.
 const GRANTS_MAX: usize = 256;
@@ -142,7 +142,7 @@ fn remove_user(policy: &mut AccessPolicy, name: &str) -> Result<(), ChangeError>
     Ok(())
 }
 
-/// Returns the keys that a change names, in the form in which the policy records them.
+/// Returns the keys that a grant change refers to, converted to the form that the policy stores.
 fn recorded_keys(policy: &AccessPolicy, change: &ChangeGrant) -> Result<grant::Keys, ChangeError> {
     match &change.keys {
         Some(change_grant::Keys::Prefix(prefix)) if prefix.len() > PREFIX_BYTES_MAX => Err(

@@ -12,7 +12,7 @@
 //! | `policy` | names, limits and lookups |
 //!
 //! The server decides who may call each RPC (`server/src/security/rules.rs`). The transaction layer
-//! hides the locks that name other keys (`txn/src/service/granted.rs`).
+//! hides locks that name keys which the client may not write (`txn/src/service/granted.rs`).
 
 mod change;
 mod lockout;

@@ -1,12 +1,13 @@
-//! Refuses the changes that would lock out a store, or the caller who enables access control.
+//! Refuses policy changes that would lock out a store. Also keeps a caller from locking itself out
+//! by enabling access control.
 
 use strata_proto::stratapb::{AccessPolicy, Role, StoreAccess};
 
 use crate::policy::{find_user, role_name};
 
-/// Returns whether the stores must be asked for their names before `next` replaces `known`. That is
-/// the case if `next` enables access control, or removes a node's user while access control is
-/// enabled.
+/// Returns whether replacing `known` with `next` could lock out a store, in which case the stores
+/// must first be asked for their user names. Two changes carry that risk: enabling access control,
+/// and removing a user with the node role while access control is enabled.
 #[must_use]
 pub fn may_lock_out(known: &AccessPolicy, next: &AccessPolicy) -> bool {
     let nodes = |policy: &AccessPolicy| {

@@ -201,9 +201,10 @@ impl<'a> KeyChecks<'a> {
     }
 
     /// Returns the ranges to which a scan is limited. The requested range may extend beyond the
-    /// grants, because clients continue an unbounded scan through all regions. A scan is refused
-    /// only if the caller has no grant at all, so that revoked access does not look like an empty
-    /// result.
+    /// grants, because clients continue an unbounded scan through all regions.
+    ///
+    /// Refuses the scan only if the caller has no grant at all. Without that error, revoked access
+    /// would look like an empty result.
     pub(crate) fn scan(&self) -> Result<Option<&'a KeyRanges>, Denied> {
         match self.grants {
             Some(grants) if grants.readable.is_empty() => {
@@ -216,8 +217,9 @@ impl<'a> KeyChecks<'a> {
         }
     }
 
-    /// Refuses a scan that is confined to a keyspace without a grant. The clients of API v2 never
-    /// leave their keyspace, so they would take an empty page for the end of their data.
+    /// Refuses a scan whose range lies within one keyspace, if the caller has no grant for that
+    /// keyspace. API v2 clients scan only their own keyspace, so they would mistake an empty page
+    /// for the end of their data.
     pub(crate) fn check_keyspace(
         &self,
         start: &Bytes,

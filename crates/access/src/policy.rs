@@ -6,14 +6,15 @@ use strata_proto::stratapb::{AccessPolicy, Role, User};
 
 /// The keyspace with ID 0. It always exists, and is not recorded in the policy.
 pub const DEFAULT_KEYSPACE: &str = "DEFAULT";
-/// The highest ID of a keyspace. Region boundaries are encoded keys only for keyspace IDs below
-/// 65,536. A keyspace's end key is the start key of the next ID, so that ID must be below 65,536
-/// too.
+/// The highest ID of a keyspace. Region boundaries use the encoded key format only for keyspace IDs
+/// below 65,536. A keyspace ends at the start key of the next ID, so the next ID must also be below
+/// 65,536.
 pub const KEYSPACE_ID_MAX: u32 = 0xfffe;
 const USER_NAME_BYTES_MAX: usize = 255;
 const KEYSPACE_NAME_BYTES_MAX: usize = 64;
 
-/// Checks that a user's name is one line of text, which a certificate and an HTTP header can carry.
+/// Checks that a user's name is one line of text, so that it fits in a certificate and in an HTTP
+/// header.
 ///
 /// # Errors
 /// The name is invalid. The message describes a valid name.
@@ -66,7 +67,7 @@ pub fn find_user<'a>(policy: &'a AccessPolicy, name: &str) -> Option<&'a User> {
     Some(&policy.users[user_position(policy, name).ok()?])
 }
 
-/// Returns the keyspace with this name, which may be `DEFAULT`, unless it has been deleted.
+/// Returns the keyspace with this name, which may be `DEFAULT`. Ignores deleted keyspaces.
 #[must_use]
 pub fn find_keyspace(policy: &AccessPolicy, name: &str) -> Option<KeyspaceMeta> {
     if name == DEFAULT_KEYSPACE {

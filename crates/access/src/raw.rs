@@ -1,4 +1,5 @@
-//! The rule for each raw command. The matches are exhaustive, so a new command needs a rule.
+//! The access rule for each raw command. The `match` expressions are exhaustive, so a new command
+//! does not compile until it has a rule.
 
 use strata_proto::stratapb::data_command::Body;
 use strata_proto::stratapb::{DataCommand, RawSpace, Role};
@@ -7,8 +8,8 @@ use strata_raftstore::{ReadCommand, RequestBody};
 use crate::permissions::{Denied, KeyChecks, Permissions};
 
 impl Permissions {
-    /// Checks a raw request. Also modifies the request, so that a scan covers only the caller's
-    /// grants, and a session operation names the caller as the session's owner.
+    /// Checks a raw request, and modifies it in two cases. A scan is limited to the caller's
+    /// grants. In a session operation, the caller is recorded as the session's owner.
     ///
     /// # Errors
     /// The caller may not make the request.

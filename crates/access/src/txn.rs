@@ -1,4 +1,4 @@
-//! The rule for each transactional command. A command without a rule is for nodes only.
+//! The access rule for each transactional command. Only nodes may send a command that has no rule.
 
 use strata_proto::kvrpcpb::Mutation;
 use strata_proto::stratapb::Role;
@@ -7,10 +7,11 @@ use strata_proto::tikvpb::batch_commands_request::request::Cmd;
 use crate::permissions::{Denied, Permissions};
 
 impl Permissions {
-    /// Checks the keys that a transactional command names. If the caller has
-    /// [grants](Permissions::grants), this check is not enough, and the transaction layer must also
-    /// limit the command to those grants. The reason is that scans and commands without keys cover
-    /// whole ranges, and that a lock may name keys other than those in the command.
+    /// Checks the keys that a transactional command names.
+    ///
+    /// If the caller has [grants](Permissions::grants), the transaction layer must also limit the
+    /// command to those grants, for two reasons. First, scans and commands without keys cover whole
+    /// ranges. Second, a lock may name keys that are not in the command.
     ///
     /// # Errors
     /// The caller may not send the command.

@@ -151,7 +151,8 @@ fn keyspace_is_disabled_before_its_deletion_and_keeps_its_id() {
         key: KEY.into(),
         ..GetRequest::default()
     });
-    // Whether the client may read, the administrator may read, and the administrator may write.
+    // Returns three flags: the client may read, the administrator may read, and the administrator
+    // may write.
     let allowed = |policy: &AccessPolicy| {
         [
             ("app", &get),

@@ -2,8 +2,8 @@
 
 use super::*;
 
-/// Returns all keys of up to `length` bytes in order, from a small alphabet that includes 0x00 and
-/// 0xFF.
+/// Returns all keys of up to `length` bytes, in order. The keys use a small alphabet that includes
+/// 0x00 and 0xFF.
 fn keys_up_to(length: usize) -> Vec<Vec<u8>> {
     let mut keys = vec![Vec::new()];
     for byte in [0x00, 0x01, 0xfe, 0xff].into_iter().filter(|_| length > 0) {
@@ -13,11 +13,13 @@ fn keys_up_to(length: usize) -> Vec<Vec<u8>> {
     keys
 }
 
-/// Covers every pair of short prefixes with every pair of bounds, so it needs no random seed.
+/// Tests every pair of short prefixes against every pair of range bounds. The test is exhaustive,
+/// so it needs no random seed.
 #[test]
 fn ranges_hold_exactly_the_keys_with_a_granted_prefix() {
     let (short, mut keys) = (keys_up_to(2), keys_up_to(3));
-    // Add keys with a byte from outside the alphabet, so that no gap between two grants is empty.
+    // Add keys with a byte from outside the alphabet, so that every gap between two grants has a
+    // key.
     keys.extend(short.iter().map(|key| [&key[..], &[0x80]].concat()));
     keys.sort();
     let pairs =
