@@ -8,8 +8,8 @@ use strata_client::txn::ApiVersion;
 use strata_proto::stratapb::{ArchiveHeader, RawSpace};
 use strata_storage::memcomparable;
 
-/// A key space. Transactional data comes first in an archive, so that a backup blocks garbage
-/// collection no longer than necessary.
+/// A key space. Transactional data comes first in an archive. A backup blocks garbage collection
+/// while it reads that data, so this order ends the block as early as possible.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Space {
     /// Transactional keys of API v1.
@@ -79,8 +79,8 @@ impl Space {
         }
     }
 
-    /// Returns the range of a scope in this key space, or `None` if the scope excludes it. An empty
-    /// end is unbounded.
+    /// Returns the key range that `scope` covers in this key space, or `None` if `scope` excludes
+    /// this key space. An empty end is unbounded.
     pub(crate) fn range(self, scope: Scope<'_>) -> Option<(Bytes, Bytes)> {
         let [_, high, middle, low] = scope.keyspace_id.unwrap_or(0).to_be_bytes();
         let in_keyspace = |mode: u8| {
@@ -112,7 +112,7 @@ impl Space {
         (1..=KEYSPACE_ID_MAX).contains(&id).then_some(id)
     }
 
-    /// Encodes a key like a region boundary, so that the two can be compared.
+    /// Encodes a key in the format of region boundaries, so that it can be compared with them.
     pub(crate) fn compared(self, key: &Bytes) -> Bytes {
         match self {
             Space::RawV1 => key.clone(),

@@ -1,5 +1,5 @@
-//! Salvages simulated clusters after all their stores have lost power at once, while faults, splits,
-//! merges and replica moves were in progress.
+//! Tests salvage on simulated clusters. All stores lose power at once, while faults, splits, merges
+//! and replica moves are in progress.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
@@ -237,9 +237,9 @@ fn salvage_recovers_a_write_beyond_a_followers_commit_index() {
     assert!(unapplied > 0);
 }
 
-/// Cuts the power after each change of a replica's merge status, and after writes to the merged
-/// region. A follower may lack the latest writes, so the test first waits for the replicas to
-/// converge.
+/// Cuts the power at each stage of a merge: after each change of a replica's merge status, and
+/// after writes to the merged region. A follower may lack the latest writes, so the test first
+/// waits for the replicas to converge.
 #[test]
 fn salvage_of_any_store_keeps_both_regions_in_every_state_of_a_merge() {
     let mut reached = BTreeSet::new();
@@ -258,8 +258,8 @@ fn salvage_of_any_store_keeps_both_regions_in_every_state_of_a_merge() {
             assert!(cluster.run_until(limit, |cluster| cluster.why_unconverged().is_none()));
         };
         write(&mut cluster, "before");
-        // For each store: whether the target expects the merge and, if the source still exists,
-        // whether the source is frozen and whether it is sealed.
+        // Returns the merge state of each store. The first part says whether the target expects the
+        // merge. If the source still exists, the second says whether it is frozen and sealed.
         let states = |cluster: &Cluster| {
             [1, 2, 3].map(|id| {
                 let kv = &cluster.store(id).engines.kv;

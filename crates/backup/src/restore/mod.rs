@@ -113,8 +113,8 @@ pub async fn restore(
     }
 }
 
-/// Adds the archive's users and grants that the cluster lacks, and nothing else. This completes a
-/// restore that ran without [`RestoreOptions::users`].
+/// Adds only the users and grants of an archive, skipping those that the cluster already has. This
+/// completes a restore that ran without [`RestoreOptions::users`].
 ///
 /// # Errors
 /// The archive was salvaged and the options do not allow that, a user or grant conflicts with the
@@ -175,8 +175,8 @@ async fn complete(
     })
 }
 
-/// Checks that the archive can be restored into the target. Returns whether this run resumes an
-/// incomplete restore of the same archive, and the planned keyspace changes.
+/// Checks that the archive can be restored into the target. Returns a flag and the planned keyspace
+/// changes. The flag is true if this run resumes an incomplete restore of the same archive.
 async fn check(
     cluster: &Cluster,
     header: &ArchiveHeader,
