@@ -89,8 +89,8 @@ calls! {
     ChangeAccess(ChangeAccessRequest) -> ChangeAccessResponse;
     /// Returns the access policy.
     GetAccess(GetAccessRequest) -> GetAccessResponse;
-    /// Sends an access policy for a store to adopt. Unlike the other calls, this one is served by
-    /// the receiving store, not by the leader of region 1.
+    /// Sends an access policy to a store, which adopts it. This is the only call that the receiving
+    /// store serves itself, instead of forwarding it to the leader of region 1.
     SyncAccess(SyncAccessRequest) -> StoreAccess;
     /// Allocates unused IDs.
     AllocId(AllocIdRequest) -> AllocIdResponse;
@@ -153,8 +153,8 @@ pub enum CallError {
     /// The store cannot serve the call now, for example because region 1 has no quorum.
     #[error("{0}")]
     Unavailable(String),
-    /// The call is waiting for something that may outlast the call's timeout. The caller displays
-    /// the reason while it retries.
+    /// The call is waiting for something that may take longer than the call's timeout. The caller
+    /// displays the reason while it retries.
     #[error("{0}")]
     Pending(String),
     /// The request is invalid for this cluster.
@@ -166,7 +166,7 @@ pub enum CallError {
     /// The request exceeds a limit.
     #[error("{0}")]
     Exhausted(String),
-    /// The store runs a version without this call.
+    /// The store runs a version that does not support this call.
     #[error("{0}")]
     Unsupported(String),
 }

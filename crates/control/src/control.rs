@@ -33,8 +33,7 @@ use crate::store::{
     StoreReports, WallClocks,
 };
 
-/// Interval between the log lines that list the stores whose responses this store still needs to be
-/// admitted.
+/// How often a store that is waiting for admission logs which stores have not responded yet.
 const ADMISSION_LOG_INTERVAL: Duration = Duration::from_secs(5);
 /// Timeout for resolving a new node's address, connecting, and reading its incarnation.
 const PROBE_TIME: Duration = Duration::from_secs(7);
@@ -147,14 +146,14 @@ impl Control {
         host.send(StoreInput::Admitted);
     }
 
-    /// Begins a graceful shutdown: reports that the node is not serving, and transfers its leaders
-    /// to other stores for at most `time`. The node still responds to calls.
+    /// Begins a graceful shutdown. Reports that the node is not serving, and spends at most `time`
+    /// transferring its leaders to other stores. The node still responds to calls.
     pub async fn leave(&self, time: Duration) {
         (self.context.pulses).change_health(|health| health.stopping = true);
         store::evacuate(&self.context, &self.peers, self.context.now() + time).await;
     }
 
-    /// Stops acting as the scheduler's leader, which ends the streams that depend on it.
+    /// Stops acting as the scheduler's leader. This ends the streams that the leader serves.
     pub fn stop(&self) {
         self.locator.stop();
     }
@@ -174,9 +173,9 @@ impl Control {
         &self.reports
     }
 
-    /// Returns why the node is not serving, or `None` if it is. A node starts serving once its
-    /// store is admitted and knows the cluster ID. It stops when it shuts down, or withdraws
-    /// because of damage.
+    /// Returns why the node is not serving, or `None` if it is serving. A node starts serving once
+    /// its store is admitted and knows the cluster ID. It stops serving when it shuts down, or when
+    /// it withdraws because of damage.
     pub fn unready_reason(&self) -> Option<String> {
         if self.context.is_leaving() {
             return Some("this node is stopping".to_owned());
@@ -213,8 +212,8 @@ impl Control {
         self.disk.is_short()
     }
 
-    /// Returns how many milliseconds this machine's wall clock is ahead of most others, or `None`
-    /// if no other store has sent its clock.
+    /// Returns how many milliseconds this machine's wall clock is ahead of most other stores'
+    /// clocks. Returns `None` if no other store has sent its clock.
     pub fn wall_clock_ahead_ms(&self) -> Option<i64> {
         self.wall_clocks.ahead_ms()
     }
@@ -235,7 +234,7 @@ impl Control {
         self.context.pulses.connectivity()
     }
 
-    /// Returns the health of a store, which must be this store or a reachable one.
+    /// Returns the health of a store, or `None` if it is another store and is unreachable.
     pub fn health_of(&self, store_id: u64) -> Option<StoreHealth> {
         match store_id == self.cluster().store_id {
             true => Some(self.context.pulses.health()),
@@ -243,8 +242,8 @@ impl Control {
         }
     }
 
-    /// Returns the members and their addresses for clients, with the unreachable ones last. The Rust
-    /// and Python clients call the members in this order, without a timeout.
+    /// Returns the members and their addresses for clients. Unreachable members come last, because
+    /// the Rust and Python clients call the members in this order, without a timeout.
     pub fn members_for_clients(&self) -> Vec<(u64, String)> {
         let mut members = Vec::from_iter(self.cluster().client_addresses());
         members.sort_by_cached_key(|(id, _)| self.context.pulses.is_unreachable(*id));
@@ -281,13 +280,15 @@ impl Control {
         self.locator.wait_for_other_term(term).await;
     }
 
-    /// Waits until `leader` has been replaced as the leader of region 1, or is unreachable and no
-    /// longer known to lead. The caller can then stop waiting for its response.
+    /// Waits until the caller should stop waiting for a response from `leader`. That is when
+    /// another store is known to lead region 1, or when `leader` is unreachable and no leader is
+    /// known.
     pub async fn wait_until_replaced(&self, leader: u64) {
         self.locator.wait_until_replaced(leader).await;
     }
 
-    /// Finds the leader of region 1 for a stream, which cannot be retried like a call.
+    /// Finds the leader of region 1 on behalf of a stream. Unlike a call, a stream cannot be
+    /// retried.
     ///
     /// # Errors
     /// No store responded as the leader in time, or the stream must not be forwarded.
@@ -296,8 +297,8 @@ impl Control {
         self.locator.find_leader(origin, deadline).await
     }
 
-    /// Returns a store that has proved during this call that it leads region 1, waiting for an
-    /// election if necessary.
+    /// Returns the store that leads region 1. That store has proved its leadership during this
+    /// call. Waits for an election if necessary.
     pub async fn confirmed_leader(&self, time: Duration) -> Option<u64> {
         let deadline = self.context.now() + time;
         self.locator.confirmed_leader(deadline).await
@@ -418,8 +419,8 @@ impl Control {
     }
 
     /// Works on a keyspace change for at most `time`. If the change is incomplete, the response
-    /// says what it is waiting for, and repeating the request continues it. `caller` is the user's
-    /// name, for the log.
+    /// says what the change is waiting for. The client repeats the request to continue the change.
+    /// `caller` is the user's name, for the log.
     ///
     /// # Errors
     /// The change is refused, the cluster level is too low, or region 1 did not respond.
@@ -435,7 +436,8 @@ impl Control {
         changed.await
     }
 
-    /// Returns the keyspace with this name. Asks region 1 only if this store does not know it.
+    /// Returns the keyspace with this name. Asks region 1 only if the name is not in this store's
+    /// copy of the policy.
     ///
     /// # Errors
     /// The keyspace does not exist, or region 1 did not respond within `time`.
@@ -461,13 +463,14 @@ impl Control {
         rebuild::await_removal(&self.context, &self.repair, dialer, can_set_aside).await
     }
 
-    /// Waits until all replicas of the damaged store `old_id`, which this store replaces, are
-    /// rebuilt.
+    /// Waits until all replicas of the damaged store `old_id` are rebuilt. This store is the
+    /// replacement for that store.
     pub async fn await_rebuilt(&self, old_id: u64) {
         rebuild::await_rebuilt(&self.locator, &self.repair, old_id).await;
     }
 
-    /// Returns the state of the repair, or what the operator must do. Empty if there is no repair.
+    /// Returns the state of the repair, or instructions for the administrator. Empty if there is no
+    /// repair.
     pub fn repair_state(&self) -> String {
         self.repair.lock().clone()
     }
@@ -475,8 +478,8 @@ impl Control {
 
 /// The methods with which a node implements [`strata_txn::Host`].
 impl Control {
-    /// Returns a deadline for a lookup that is earlier than `deadline`, so that the lookup waits
-    /// only briefly for a leader and the caller has time left to use the result.
+    /// Returns the deadline for a lookup. It is earlier than the caller's `deadline`, so the lookup
+    /// waits only briefly for a leader, and the caller has time left to use the result.
     fn lookup_deadline(&self, deadline: Duration) -> Duration {
         let left = self.context.host.time_until(deadline);
         self.context.now() + self.options().forward_time.min(left * 3 / 4)
@@ -504,7 +507,7 @@ impl Control {
         });
         let found = self.locator.call(call, self.lookup_deadline(deadline));
         let stores = found.await.ok()?.stores;
-        // Skip stores without a version, which have not reported yet.
+        // Skip stores that have not reported yet. Their version is empty.
         let mut reported = stores.iter().filter(|store| !store.version.is_empty());
         let outdated = reported.find(|store| level_of(store) < TRANSACTION_LEVEL);
         outdated.map(|store| store.id)

@@ -44,7 +44,7 @@ pub trait Host: Clock + 'static {
     /// Returns the wall clock that the store uses. See [`StoreInput::MajorityClock`].
     fn wall_ms(&self) -> u64;
 
-    /// Runs a task that continues even if its creator is dropped.
+    /// Spawns a task. It keeps running even if the future that spawned it is dropped.
     fn spawn(&self, task: BoxFuture<'static, ()>);
 
     /// Runs a job on a thread that may wait for the disk.
@@ -65,7 +65,7 @@ pub trait Host: Clock + 'static {
     /// Takes the samples of the keys that clients have accessed since the last call.
     fn take_key_samples(&self) -> Vec<KeySample>;
 
-    /// Returns the oldest of the Raft shards' last tick times.
+    /// Returns the time of the last tick of the Raft shard that has gone longest without one.
     fn oldest_tick(&self) -> Option<Duration>;
 
     /// Returns the approximate size of the store's raw API v1 data.
@@ -87,8 +87,8 @@ pub trait Host: Clock + 'static {
     /// Returns the description of the data engine's recorded damage, which names the file.
     fn damage(&self) -> Option<String>;
 
-    /// Returns the node's name, whether it requires TLS, and the recent callers that the store's
-    /// policy would refuse with access control enabled.
+    /// Returns the node's name, whether the node requires TLS, and a list of recent callers. The
+    /// list has the callers that the store's policy would refuse if access control were enabled.
     fn access_state(&self) -> StoreAccess;
 
     /// Returns the statistics of the Raft log's syncs.
@@ -140,11 +140,11 @@ pub enum StoreInput {
     ReportAll,
     /// Start to take part in Raft.
     Admitted,
-    /// The stores that are running have changed.
+    /// The set of running stores has changed.
     Liveness(strata_raftstore::Liveness),
     /// A client is waiting for a region that has no known leader, and whose peers may be asleep.
     Wake(Box<strata_proto::metapb::Region>),
-    /// The stores that lack disk space have changed.
+    /// The set of stores that lack disk space has changed.
     Shortages(Shortages),
     /// The space that incoming snapshots may use.
     SnapshotSpace(SnapshotSpace),
@@ -154,7 +154,7 @@ pub enum StoreInput {
     WriteRate(Option<u64>),
     /// How the store behaves while it is damaged.
     Containment(strata_raftstore::Containment),
-    /// The wall clock of most stores, which the store uses if its own is far ahead.
+    /// The wall clock of most stores. The store uses this time if its own clock is far ahead.
     MajorityClock(Option<WallOffset>),
 }
 
@@ -177,7 +177,7 @@ pub enum Observation<'a> {
     LogSyncLatency(Duration),
     /// This machine's wall clock was compared with those of the other stores.
     WallClock {
-        /// How far the clock is ahead of most others, in milliseconds.
+        /// How far the clock is ahead of most other stores' clocks, in milliseconds.
         ahead_ms: i64,
         /// Whether the clock has jumped since the last comparison.
         has_jumped: bool,

@@ -1,5 +1,5 @@
-//! The control plane of a node: everything that it decides about its cluster, as opposed to a
-//! single region.
+//! The control plane of a node. It makes the node's decisions that concern the whole cluster rather
+//! than a single region.
 //!
 //! The code is asynchronous, but has no runtime of its own. It reaches clocks, the local store,
 //! disks and other stores only through a [`Host`], which both the server and the simulator

@@ -25,10 +25,10 @@ use crate::leader::Leader;
 
 /// Pause between two attempts to reach the leader.
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
-/// Timeout for a store to prove its leadership. A healthy leader responds immediately, and a hung
-/// one must not use up the time needed to try other stores.
+/// Timeout for a store to prove its leadership. It is short, because a healthy leader responds
+/// immediately, and a hung leader must not use up the time needed to try other stores.
 const CONFIRM_TIME: Duration = Duration::from_millis(500);
-/// How often to check which leader the local peer of region 1 knows.
+/// How often to ask the local peer of region 1 who the leader is.
 const LEADER_POLL: Duration = Duration::from_millis(50);
 
 /// Where the leader of region 1 runs.
@@ -46,7 +46,7 @@ pub(crate) struct Locator {
     leading_changed: Event,
     is_stopped: AtomicBool,
     /// The store that last responded as the leader of region 1. Used only if this store has no peer
-    /// of region 1, or that peer may be stale.
+    /// of region 1, or if its peer may be stale.
     last_responder: Mutex<Option<u64>>,
     doubts_own_peer: AtomicBool,
     turn: AtomicUsize,
@@ -172,8 +172,8 @@ impl Locator {
         }
     }
 
-    /// Returns a store that has proved during this call that it leads region 1, waiting for an
-    /// election if necessary.
+    /// Returns the store that leads region 1. That store has proved its leadership during this
+    /// call. Waits for an election if necessary.
     pub(crate) async fn confirmed_leader(&self, deadline: Duration) -> Option<u64> {
         let Context { host, cluster, .. } = &*self.context;
         loop {
@@ -195,10 +195,11 @@ impl Locator {
         }
     }
 
-    /// Serves a call if this store leads region 1, and otherwise sends it to the leader. Each
-    /// attempt takes at most `attempt_max`. Attempts are repeated until there is a response or the
-    /// deadline passes, so the call may be executed twice. Returns the store that served the call,
-    /// and its reply.
+    /// Serves a call if this store leads region 1, and otherwise sends it to the leader. Returns
+    /// the store that served the call, and its reply.
+    ///
+    /// Each attempt takes at most `attempt_max`. Attempts are repeated until there is a response or
+    /// the deadline passes, so the call may be executed twice.
     pub(crate) async fn forward(
         &self,
         call: Call,
@@ -227,8 +228,8 @@ impl Locator {
                     Some(Err(reason @ CallError::Unavailable(_))) => {
                         failure = Some((store_id, reason))
                     }
-                    // This store is a follower. Keep the earlier `Unavailable` error only if it
-                    // came from the store that this follower names as the leader.
+                    // The called store is a follower. Keep the earlier `Unavailable` error only if
+                    // it came from the store that the follower names as the leader.
                     Some(Err(CallError::NotLeader(hint))) => {
                         failure = failure.filter(|(id, _)| hint == Some(*id))
                     }

@@ -1,9 +1,10 @@
 //! Tracks which stores reach each other, and whether their disks work.
 //!
-//! Every store sends each other store a [`Pulse`] ten times a second. Each pulse echoes the last
-//! pulse that its sender got from its receiver, so a recent echo proves that the link works in both
-//! directions. While a store receives recent echoes from another store, it is said to *support*
-//! that store. A pulse also lists the stores that its sender does and does not support. These lists
+//! Every store sends each other store a [`Pulse`] ten times a second. A pulse from store A to store
+//! B echoes the last pulse that A got from B. A recent echo therefore proves that the link works in
+//! both directions. B *supports* A for as long as it receives recent echoes from A.
+//!
+//! A pulse also lists which stores its sender supports, and which it does not support. These lists
 //! distinguish a cut link from a store that is down: if only a link is cut, some store still
 //! supports both of its ends.
 //!
@@ -26,7 +27,8 @@ const SUPPORT_TIME_MIN: Duration = Duration::from_secs(1);
 /// several pulse intervals.
 const LATE_TIME_MIN: Duration = Duration::from_millis(400);
 
-/// The main reason why a store should not lead regions, from least to most severe.
+/// The main reason why a store should not lead regions. The variants are in order of increasing
+/// severity.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Impairment {
     None,
@@ -168,8 +170,8 @@ impl Pulses {
             }
         }
         *suspected = cut;
-        // When a store stops or starts, the others notice at different times, and meanwhile its
-        // links appear to be cut. So report only the cuts that last.
+        // Report only the cuts that last. When a store stops or starts, the other stores notice at
+        // different times, so its links briefly appear to be cut.
         let lasting = (suspected.iter()).filter(|(_, since)| now >= **since + self.support_time);
         let reached = own.supported.iter().filter(|id| active.contains(id));
         Connectivity {
@@ -215,9 +217,11 @@ impl Pulses {
             .collect()
     }
 
-    /// Returns whether the pulses show that this store cannot reach another one. Always returns
-    /// false while this store is cut off. A removed store gets no pulses and so appears to be cut
-    /// off, but it must still try the other stores to find the scheduler.
+    /// Returns whether the pulses show that this store cannot reach another store.
+    ///
+    /// Always returns false while this store is cut off from the majority. This matters for a
+    /// removed store: it gets no pulses and so appears to be cut off, but it must still try the
+    /// other stores to find the scheduler.
     pub(crate) fn is_unreachable(&self, store_id: u64) -> bool {
         let state = self.state.lock();
         let peer = state.peers.get(&store_id);
@@ -242,8 +246,8 @@ impl Pulses {
         self.impairment(self.own_id, self.health())
     }
 
-    /// Returns whether a store is to blame for a cut link. That is the end with more cut links, or
-    /// both ends if they have equally many.
+    /// Returns whether a store is to blame for a cut link. Of a link's two ends, the one with more
+    /// cut links is blamed. If they have equally many, both are blamed.
     fn is_poorly_connected(&self, store_id: u64) -> bool {
         let state = self.state.lock();
         let links = (state.connectivity.as_ref()).map_or(&[][..], |known| &known.cut_links);
@@ -259,7 +263,7 @@ impl Pulses {
 mod tests {
     use super::*;
 
-    /// Stores 1 to `n`, whose pulses arrive at once.
+    /// Simulates stores 1 to `n`. Their pulses arrive without delay.
     struct Stores {
         all: Vec<Pulses>,
         now: Duration,
@@ -304,7 +308,7 @@ mod tests {
     }
 
     #[test]
-    fn every_store_names_a_link_that_is_cut_in_one_direction() {
+    fn link_that_is_cut_in_one_direction_is_reported_by_every_store() {
         let mut stores = Stores::new(3);
         stores.run(25, |from, to| (from, to) == (3, 1));
         let expected = Connectivity {

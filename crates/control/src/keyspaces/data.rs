@@ -36,8 +36,8 @@ pub trait RegionLeaders: Sync {
 pub(super) struct Part {
     /// The store that leads the region.
     store_id: u64,
-    /// Carries the region's epoch, so that a command fails if the region has changed and may no
-    /// longer cover the whole part.
+    /// Carries the region's epoch. If the region has changed, it may no longer cover the whole
+    /// part, and the stale epoch makes the command fail.
     context: Context,
     is_raw: bool,
     start: Bytes,
@@ -52,10 +52,12 @@ pub(super) struct Data<'a> {
 }
 
 impl Data<'_> {
-    /// Returns whether a keyspace holds a raw value, a lock or a version. A deleted version counts,
-    /// because it stays readable at its timestamp until GC removes it. Raw keys have no versions,
-    /// so nobody can read a raw value that is deleted or has expired. Rollback records do not
-    /// count: a client whose prewrite is refused writes them even into a deleted keyspace.
+    /// Returns whether a keyspace holds a raw value, a lock or an MVCC version.
+    /// - A deleted version counts, because it stays readable at its timestamp until GC removes it.
+    /// - A deleted or expired raw value does not count, because raw keys have no older versions to
+    ///   read.
+    /// - A rollback record does not count. Clients write one after a refused prewrite, even in a
+    ///   deleted keyspace.
     pub(super) async fn exists(&self, id: u32) -> Result<bool, CallError> {
         let mut next = Bytes::new();
         while let Some(part) = self.part_from(id, &next).await? {
@@ -171,7 +173,8 @@ impl Data<'_> {
         self.send(part, command).await.map(drop)
     }
 
-    /// Sends a command to a part's leader, and returns whether it has found a record.
+    /// Sends a command to the leader of a part's region. Returns whether the command found a
+    /// record.
     async fn send(&self, part: &Part, command: Request) -> Result<bool, CallError> {
         let host = &*self.locator.context.host;
         let time = COMMAND_TIME.min(host.time_until(self.deadline));
@@ -185,8 +188,8 @@ impl Data<'_> {
     }
 }
 
-/// Returns whether a response reports a record, or else its error. For a command that deletes data,
-/// only the error is meaningful.
+/// Returns whether a response reports a record, or the error that the response carries. For a
+/// command that deletes data, only the error is meaningful.
 fn has_found(response: Response) -> Result<bool, String> {
     let of_key = |error: KeyError| match error.abort.is_empty() {
         true => "a key is being written".to_owned(),

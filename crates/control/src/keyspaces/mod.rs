@@ -4,12 +4,12 @@
 //! node can therefore continue a change.
 //!
 //! Invariants
-//! * A keyspace is created only after its ID was found to hold no data, not even deleted versions,
-//!   and regions were split at its bounds.
+//! * Two steps precede the creation of a keyspace. Its key ranges are checked to hold no data, not
+//!   even deleted versions, and regions are split at its bounds.
 //! * Data is deleted only while its keyspace is ARCHIVED, a state that leads only to TOMBSTONE.
 //!
-//! A write that a store accepted before the keyspace was disabled may still be pending when the
-//! keyspace's data in that region is deleted. Such a write survives the deletion. No other keyspace
+//! A store may accept a write just before the keyspace is disabled. If that write is still pending
+//! when the region's part of the keyspace is deleted, it survives the deletion. No other keyspace
 //! can see it, because IDs are never reused.
 
 mod data;
@@ -36,7 +36,7 @@ use crate::locator::Locator;
 use data::Data;
 pub use data::RegionLeaders;
 
-/// Maximum number of IDs that are checked for existing data when choosing the ID of a new keyspace.
+/// Maximum number of candidate IDs for a new keyspace. Each candidate is checked for existing data.
 const CANDIDATES_MAX: usize = 256;
 /// Pause before a failed step is retried.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
@@ -47,9 +47,9 @@ const RETRY_TIME_MIN: Duration = Duration::from_millis(500);
 /// Runs the changes of keyspaces that this node receives.
 #[derive(Default)]
 pub(crate) struct Keyspaces {
-    /// The progress of incomplete deletions, by keyspace ID: the keyspace's record when the
-    /// deletion began, and the key at which to continue. A deletion without an entry starts again
-    /// at the first region.
+    /// The progress of incomplete deletions, by keyspace ID. Each entry holds the keyspace's record
+    /// from the start of the deletion, and the key at which to continue. A deletion without an
+    /// entry starts again at the first region.
     deletions: Mutex<BTreeMap<u32, (KeyspaceMeta, Bytes)>>,
 }
 
@@ -102,7 +102,7 @@ pub(crate) async fn load(
     }
     match read_policy(locator, deadline).await {
         Ok(policy) => find_keyspace(&policy, name).ok_or_else(|| not_found(name)),
-        // The leader runs a version without keyspaces, so none can exist.
+        // The leader of region 1 runs a version without keyspace support, so no keyspace can exist.
         Err(CallError::Invalid(_)) => Err(not_found(name)),
         Err(error) => Err(error),
     }
@@ -227,8 +227,9 @@ impl Work<'_> {
         })
     }
 
-    /// Records the keyspace's new state in region 1, whose leader sends it to all stores. Fails if
-    /// the ID has left the state in which it was `found`. Returns the keyspace's newest record.
+    /// Records the keyspace's new state in region 1, whose leader sends it to all stores. `found`
+    /// is the state that the caller last saw. The call fails if the keyspace has since moved to a
+    /// state other than `state`. Returns the keyspace's newest record.
     async fn put(
         &mut self,
         id: u32,
@@ -276,7 +277,7 @@ impl Work<'_> {
         self.put(id, found, KeyspaceState::Enabled).await.map(drop)
     }
 
-    /// Records an ID as that of a deleted keyspace, so that no new keyspace takes it.
+    /// Reserves an ID by recording it as a deleted keyspace, so that no new keyspace takes it.
     async fn reserve(&mut self, policy: &AccessPolicy) -> Result<(), CallError> {
         let id = (self.id).ok_or_else(|| CallError::invalid("a reservation needs an ID"))?;
         self.response.keyspace = record(policy, id).cloned();
@@ -287,7 +288,7 @@ impl Work<'_> {
     }
 
     /// Returns the lowest ID that has neither a keyspace record nor data. Clients choose their own
-    /// key prefixes, so an ID may hold data although it has never had a name.
+    /// key prefixes, so an ID may hold data even if no keyspace was ever created with it.
     async fn free_id(&self, policy: &AccessPolicy) -> Result<u32, CallError> {
         let unrecorded = (1..=KEYSPACE_ID_MAX).filter(|id| record(policy, *id).is_none());
         let candidates = Vec::from_iter(unrecorded.take(CANDIDATES_MAX));
@@ -351,9 +352,9 @@ impl Work<'_> {
         Ok(())
     }
 
-    /// Archives a keyspace, and checks that every running store has confirmed the change and so
-    /// refuses writes to the keyspace. A silent store need not confirm: it cannot commit a write,
-    /// and it gets the policy in the handshakes when it reconnects.
+    /// Archives a keyspace, and checks that every running store has confirmed the change. A store
+    /// that has confirmed refuses writes to the keyspace. A silent store need not confirm, because
+    /// it cannot commit a write, and it gets the policy in the handshakes when it reconnects.
     async fn archive(&mut self, keyspace: &KeyspaceMeta) -> Result<KeyspaceMeta, CallError> {
         let (id, found) = (keyspace.id, Some(keyspace.state()));
         let archived = self.put(id, found, KeyspaceState::Archived).await?;

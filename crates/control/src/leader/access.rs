@@ -23,21 +23,24 @@ use crate::host::{Host, Observation, within};
 const SYNC_TIME: Duration = Duration::from_secs(3);
 /// Maximum number of stores that are called concurrently.
 const CONCURRENT_SYNCS: usize = 64;
-/// How often the leader checks for a version that has committed but has not been sent.
+/// How often the leader checks whether a proposed version has committed and must be sent.
 const PUSH_POLL: Duration = Duration::from_millis(500);
 
 /// The highest versions of the policy that a leader has handled.
 #[derive(Default)]
 pub(super) struct Pushes {
-    /// Proposed to region 1, whatever the outcome.
+    /// The highest version proposed to region 1, whether or not it committed.
     proposed: u64,
-    /// Confirmed by all stores.
+    /// The highest version that all stores have confirmed.
     confirmed: u64,
 }
 
-/// Sends a version of the policy to all stores after it has committed, unless they have all
-/// confirmed it. The call that proposes a version may time out or be cancelled before it sends it.
-/// The task sends at most once, and ends with the leader's term at the latest.
+/// Waits until `version` of the policy has committed, and then sends the policy to all stores. This
+/// task is needed because the call that proposed the version may time out or be cancelled before it
+/// sends the policy.
+///
+/// The task sends at most once. It ends without sending if all stores have confirmed the version,
+/// or if the leader's term is over.
 async fn push_once_committed(host: Arc<dyn Host>, leader: Weak<Leader>, version: u64) {
     loop {
         host.sleep(PUSH_POLL).await;
@@ -56,7 +59,7 @@ async fn push_once_committed(host: Arc<dyn Host>, leader: Weak<Leader>, version:
 }
 
 impl Leader {
-    /// Starts [`push_once_committed`], unless an earlier attempt to write this version has.
+    /// Starts [`push_once_committed`], unless an earlier attempt to write this version started it.
     fn ensure_push(self: &Arc<Self>, version: u64) {
         let before = std::mem::replace(&mut self.pushes.lock().proposed, version);
         if before != version {
@@ -80,8 +83,8 @@ impl Leader {
         known.clone()
     }
 
-    /// Reads the policy linearizably. It may be newer than the one in memory, because a write that
-    /// timed out can still commit.
+    /// Reads the policy linearizably. The result may be newer than the copy in memory, because a
+    /// write that timed out can still commit.
     async fn read_access(&self, deadline: Duration) -> Result<Arc<AccessPolicy>, CallError> {
         let view = self.read(deadline).await.map_err(CallError::unavailable)?;
         Ok(self.remember(read_access(&*view).map_err(CallError::unavailable)?))
@@ -117,7 +120,7 @@ impl Leader {
         let turn = within(host, deadline, self.changing_access.lock()).await;
         let turn = turn.ok_or_else(|| CallError::unavailable("another change is in progress"))?;
         let known = self.read_access(deadline).await?;
-        // The node that received the call may have an older policy.
+        // Check the role again, because the node that received the call may have an older policy.
         let permissions = Permissions::new(known.clone(), &caller);
         (permissions.check_role(Role::Admin)).map_err(CallError::invalid)?;
         let next = apply(&known, &change, (host.wall_ms() / 1000) as i64);
@@ -155,7 +158,8 @@ impl Leader {
             access: self.access_newer_than(0),
             ..self.decisions()
         };
-        // This store's address book may not have the stores that have just joined.
+        // Also use the store list, because this store's address book may lack stores that have just
+        // joined.
         let listed = decisions.stores.iter().flat_map(|list| &list.records);
         let listed = listed.filter_map(|record| Some(record.store.as_ref()?.id));
         let mut store_ids = Vec::from_iter(listed.chain(cluster.addresses().into_keys()));

@@ -55,8 +55,8 @@ impl SystemHost for Leader {
 
     fn update_gc(&self, update: UpdateGc) -> BoxFuture<'_, Result<GcState, String>> {
         Box::pin(async {
-            // Wait until all stores are upgraded, because an earlier version would stop when
-            // applying this command.
+            // Refuse until all stores are upgraded, because a store with an older binary would exit
+            // when it applies this command.
             if self.context.cluster.level_in_use().get() < TRANSACTION_LEVEL {
                 return Err(InvalidRequest::TransactionsNotYet.to_string());
             }

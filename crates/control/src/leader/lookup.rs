@@ -13,7 +13,7 @@ use strata_scheduler::{LeaderState, RegionDirectory};
 use super::{Leader, response};
 use crate::host::{StoreInput, within};
 
-/// How often a waiting lookup rechecks which leader the region's local peer knows.
+/// How often a waiting lookup asks the region's local peer who the leader is.
 const OWN_PEER_POLL: Duration = Duration::from_millis(20);
 /// Maximum number of reports that are copied while the state is locked.
 const REPORTS_IN_PAGE: usize = 1024;
@@ -49,8 +49,8 @@ impl Lookup {
 }
 
 impl Leader {
-    /// Returns regions with their leaders. Waits until each has a leader that is not known to be
-    /// dead. After `deadline`, a region may be returned without a leader.
+    /// Returns regions with their leaders. Waits until every region has a leader, ignoring leaders
+    /// that are known to be dead. After `deadline`, a region may be returned without a leader.
     async fn look_up(
         &self,
         deadline: Duration,
@@ -77,8 +77,8 @@ impl Leader {
         }
     }
 
-    /// Wakes the regions that have no reachable leader, so that their elections skip the queue of
-    /// idle regions.
+    /// Wakes the regions that have no reachable leader. They then hold elections immediately,
+    /// instead of waiting in the election queue for idle regions.
     fn wake_leaderless<'a>(&self, found: impl Iterator<Item = &'a (Region, Option<Peer>)>) {
         let is_lost = |leader: Peer| self.context.pulses.is_unreachable(leader.store_id);
         let leaderless = found.filter(|(_, leader)| leader.is_none_or(is_lost));
@@ -180,7 +180,7 @@ impl Leader {
 /// Builds the response to `request` from the results of [`Lookup::all_of`].
 ///
 /// # Panics
-/// Unless there is one result for each lookup.
+/// If the number of results differs from the number of lookups.
 #[must_use]
 pub fn query_response(
     cluster_id: u64,

@@ -5,8 +5,8 @@
 //! * It serves the [calls](crate::calls) of all stores (`serve`).
 //! * The stores' reports go to the [`LeaderState`], which decides what to replicate and which
 //!   replicas to move (`scheduling`).
-//! * Every change to region 1 is a command of the scheduler's state machine, which only
-//!   `Leader::execute` proposes.
+//! * Every change to region 1 is a command of the scheduler's state machine. Only `Leader::execute`
+//!   proposes these commands.
 
 mod access;
 mod coordinate;
@@ -62,7 +62,8 @@ pub struct Leader {
     restore: Mutex<Option<RestoreMarker>>,
     /// The newest access policy that this leader has read or written.
     access: Mutex<Arc<AccessPolicy>>,
-    /// Held while the access policy is changed, so that concurrent changes do not fail each other.
+    /// Held while the access policy is changed. It serializes concurrent changes, which would
+    /// otherwise conflict and fail.
     changing_access: futures::lock::Mutex<()>,
     pushes: Mutex<access::Pushes>,
     verifications: Mutex<replace::Verifications>,
@@ -126,10 +127,11 @@ impl Leader {
         inspect(&self.state.lock())
     }
 
-    /// Returns whether the local peer of region 1 is still in this leader's term. If it returns
-    /// true after a successful read or write of region 1, that operation happened in this term:
-    /// terms never decrease, and the peer publishes a new term before it responds to any request in
-    /// that term.
+    /// Returns whether the local peer of region 1 is still in this leader's term.
+    ///
+    /// A true result after a successful read or write of region 1 proves that the operation
+    /// happened in this term. The reason is that terms never decrease, and the peer publishes a new
+    /// term before it responds to any request in that term.
     fn is_in_current_term(&self) -> bool {
         self.context.system_term() == self.term
     }
@@ -138,8 +140,8 @@ impl Leader {
         self.context.cluster.client_cluster_id()
     }
 
-    /// Reads region 1 linearizably, which proves that this store led it at some point during the
-    /// call.
+    /// Reads region 1 linearizably. Success proves that this store led region 1 at some point
+    /// during the call.
     pub(crate) async fn read(&self, deadline: Duration) -> Result<Arc<dyn SystemView>, Error> {
         read(&self.context, deadline).await
     }
@@ -171,8 +173,8 @@ impl Leader {
         self.oracle.lock().ahead(self.clocks())
     }
 
-    /// Allocates `count` timestamps, and returns the last. Requests that were pending at the same
-    /// time may pass the same `round`, so that they share one read of region 1.
+    /// Allocates `count` timestamps, and returns the highest. Requests that were pending at the
+    /// same time may pass the same `round`, so that they share one read of region 1.
     ///
     /// # Errors
     /// The count is invalid, or the term has ended.

@@ -18,12 +18,13 @@ use crate::pulses::Impairment;
 /// How long a successful verification stays valid. All results must be valid at once, so the
 /// slowest store must finish at most this long after the fastest.
 const VERIFIED_TIME: Duration = Duration::from_secs(24 * 3600);
-/// The minimum pause before a failed verification is repeated. If the verification ran for longer
-/// than this, the pause is as long as that run.
+/// The minimum pause before a failed verification is repeated. If the failed attempt took longer
+/// than this, the pause equals that attempt's duration.
 const RETRY_PAUSE: Duration = Duration::from_secs(5);
 
 /// The result of each verification and its expiry time, keyed by the IDs of the damaged store and
-/// the verifying store. A verification that preceded the damaged store's request does not count.
+/// the verifying store. The key includes the damaged store because a verification counts only if it
+/// started after that store's request.
 pub(super) type Verifications = BTreeMap<(u64, u64), (Integrity, Duration)>;
 
 impl Leader {

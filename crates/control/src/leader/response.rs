@@ -57,8 +57,8 @@ pub(super) fn region(
     }
 }
 
-/// If the response names no leader, substitutes one. This runs on the store that the client called.
-/// See [`substitute_leader`].
+/// Fills in a substitute leader if the response names no leader. This function runs on the store
+/// that the client called. See [`substitute_leader`].
 #[must_use]
 pub fn with_leader(mut found: GetRegionResponse, own_store: u64) -> GetRegionResponse {
     if let (Some(region), None) = (&found.region, found.leader) {
@@ -101,8 +101,9 @@ pub(super) fn regions(
     }
 }
 
-/// Finds a store by ID. If it does not exist, the header carries the message by which clients
-/// recognise a permanently removed store.
+/// Builds the response to a store lookup. If the store does not exist, the header carries a
+/// specific error message. Clients take that message to mean that the store was permanently
+/// removed.
 pub(super) fn store(
     cluster_id: u64,
     stores: Vec<Store>,

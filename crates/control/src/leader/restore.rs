@@ -12,8 +12,8 @@ impl Leader {
         &self,
         update: UpdateRestore,
     ) -> Result<UpdateRestoreResponse, CallError> {
-        // Wait until all stores are upgraded, because an earlier version would stop when applying
-        // this command.
+        // Refuse until all stores are upgraded, because a store with an older binary would exit
+        // when it applies this command.
         if self.decisions().in_use < RESTORE_LEVEL {
             return Err(CallError::unavailable(InvalidRequest::BackupsNotYet));
         }

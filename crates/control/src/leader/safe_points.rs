@@ -1,5 +1,5 @@
-//! PD's calls for GC safe points. Garbage collection runs by itself; these calls only advance it or
-//! hold it back.
+//! PD's calls for GC safe points. Garbage collection runs automatically. These calls only advance
+//! the safe point or hold it back.
 
 use bytes::Bytes;
 use strata_proto::pdpb::*;
@@ -66,9 +66,9 @@ impl Leader {
         })
     }
 
-    /// Advances the safe point towards `target`, and returns the point reached. The safe point
-    /// never passes a service safe point or a running transaction, because the caller goes on to
-    /// remove all locks up to the returned point.
+    /// Advances the safe point towards `target`, and returns the point reached. The caller then
+    /// removes all locks up to the returned point. The safe point therefore never passes a service
+    /// safe point or a running transaction.
     pub(super) async fn advance_safe_point(
         &self,
         target: u64,

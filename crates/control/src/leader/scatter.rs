@@ -9,7 +9,7 @@ impl Leader {
     /// Starts scattering the given regions.
     ///
     /// # Errors
-    /// There are more regions than one split call can create.
+    /// The number of regions exceeds the limit, which is the same as for split keys.
     pub(super) fn scatter(&self, ids: &[u64]) -> Result<ScatterRegionResponse, CallError> {
         if ids.len() > SPLIT_KEYS_MAX {
             return Err(CallError::Invalid(format!(
@@ -20,8 +20,8 @@ impl Leader {
         let (cluster_id, now) = (self.cluster_id(), self.context.now());
         let mut state = self.state.lock();
         let accepted = ids.iter().filter(|id| state.scatter(now, **id)).count();
-        // Return RegionNotFound, on which clients retry. They often call before a new region has been
-        // reported to the scheduler.
+        // Clients often call before a new region has been reported to the scheduler. Return
+        // RegionNotFound in that case, so that they retry.
         let header = match ids
             .iter()
             .find(|id| state.directory().by_id(**id).is_none())

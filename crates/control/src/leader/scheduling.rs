@@ -1,6 +1,6 @@
 //! Passes the stores' reports and the current time to the
-//! [`LeaderState`](strata_scheduler::LeaderState), which makes all decisions, and replicates the
-//! updates that it returns.
+//! [`LeaderState`](strata_scheduler::LeaderState), and replicates the updates that it returns. The
+//! `LeaderState` makes all decisions.
 
 use std::sync::Arc;
 
@@ -32,8 +32,8 @@ impl Leader {
         self.state.lock().decisions(members, &known)
     }
 
-    /// Processes the reports of one store. The response carries the next steps of the operators
-    /// whose regions that store leads.
+    /// Processes the reports of one store. The response carries the next operator steps for the
+    /// regions that the store leads.
     pub(super) fn on_reports(self: &Arc<Self>, reports: RegionReports) -> RegionReportsReply {
         let (now, members) = (self.context.now(), self.members());
         let known = self.context.cluster.decisions();

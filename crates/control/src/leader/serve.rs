@@ -12,7 +12,7 @@ use crate::calls::{Call, CallError, Reply};
 use crate::host::within;
 
 impl Leader {
-    /// Serves a call. The future is boxed, because it must be large enough for every kind of call.
+    /// Serves a call. The future is boxed because it is large: it has room for every kind of call.
     pub(crate) fn serve(
         self: Arc<Self>,
         call: Call,
@@ -70,8 +70,8 @@ impl Leader {
             Call::SplitAndScatterRegions(call) => {
                 let split = self.split(call.split_keys.clone(), call.retry_limit, deadline);
                 let split = split.await?;
-                // Scatter the regions that end at any of the split keys, not only those that this
-                // attempt created. An earlier attempt of this call may have created the others.
+                // Scatter every region that ends at a split key, even if this attempt did not
+                // create it. An earlier attempt of this call may have created some of the regions.
                 let scattered = self.scatter(&self.ending_at(&call.split_keys))?;
                 Reply::SplitAndScatterRegions(SplitAndScatterRegionsResponse {
                     header: split.header,
@@ -99,7 +99,8 @@ impl Leader {
         })
     }
 
-    /// Allocates `count` consecutive unused IDs, at least one. The response contains the last.
+    /// Allocates `count` consecutive unused IDs, or one ID if `count` is 0. The response contains
+    /// the highest ID.
     async fn allocate_ids(
         &self,
         count: u32,

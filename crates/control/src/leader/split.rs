@@ -1,7 +1,8 @@
 //! PD's SplitRegions, which sends each key to the leader of the region that contains it.
 //!
-//! Keys are encoded like region boundaries. A key counts as done once a region in the directory
-//! starts at it, so lost responses and client retries need no special handling.
+//! Keys are encoded like region boundaries. The split at a key counts as done once the directory
+//! has a region that starts at that key. Lost responses and client retries therefore need no
+//! special handling.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -110,7 +111,8 @@ impl Leader {
         by_region
     }
 
-    /// Splits one region at ascending keys, and waits for the directory to show the parts.
+    /// Splits one region at `keys`, which are in ascending order. Then waits until the directory
+    /// shows the resulting regions.
     async fn split_one(&self, region_id: u64, keys: Vec<Bytes>, deadline: Duration) {
         let step_deadline = || deadline.min(self.context.now() + STEP_TIME);
         let (mut done, mut failure) = (Vec::new(), None);

@@ -20,8 +20,9 @@ const RETRY_PAUSE: Duration = Duration::from_millis(10);
 
 impl Leader {
     /// Returns all stores. Each member is listed with the address that it last reported, or else
-    /// with its address in this node's address book. Both take precedence over the address stored
-    /// in region 1, which still points to the original cluster if the data directories were copied.
+    /// with its address in this node's address book. The address stored in region 1 is the last
+    /// resort: if the data directories were copied from another cluster, it still points to that
+    /// cluster.
     fn stores(&self) -> Vec<Store> {
         let (now, wall_ms) = (self.context.now(), self.context.host.wall_ms());
         let state = self.state.lock();
@@ -88,7 +89,7 @@ impl Leader {
             level: decisions.in_use,
             api_v1: Some(decisions.v1),
             scheduler_store_id: self.context.cluster.store_id,
-            // The marker is only displayed, so it is read without a quorum.
+            // The restore marker is only for display, so read it from memory without a quorum.
             restore: *self.restore.lock(),
             regions: Some(state.region_counts(now)),
         }
@@ -114,9 +115,9 @@ impl Leader {
         deadline: Duration,
     ) -> Result<JoinResponse, CallError> {
         let (store, incarnation) = (request.store.unwrap_or_default(), request.incarnation);
-        // This call may be delayed, and its sender may have restarted since. Before replacing the
-        // record of another join attempt, probe the address again to see which incarnation is
-        // listening there.
+        // Another join attempt may have left a record for the same address. This call may be the
+        // older of the two, if it was delayed and its sender has restarted since. Before replacing
+        // that record, probe the address again to see which incarnation is listening there.
         let mut outlived = None;
         loop {
             let mut rival = None;
@@ -140,7 +141,8 @@ impl Leader {
             outlived = rival;
         }
         info!(self.context.logger, "a store joined"; "address" => &store.address);
-        // The new store must enforce the access policy from its first request.
+        // Include the access policy, because the new store must enforce it from its first request
+        // on.
         let decisions = ClusterDecisions {
             access: self.access_newer_than(0),
             ..self.decisions()

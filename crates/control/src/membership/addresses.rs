@@ -28,9 +28,9 @@ impl Member {
 }
 
 impl Cluster {
-    /// Updates the address book from the store list. The list learns of a node's new address with a
-    /// delay, so it may be older than an address from the command line or a handshake. A listed
-    /// address therefore replaces the known one only when the listed address itself changes.
+    /// Updates the address book from the store list. The list records a node's new address only
+    /// after a delay, so an address from the command line or a handshake may be more recent. A
+    /// known address is therefore replaced only when the store's address in the list changes.
     pub(super) fn follow_store_list(&self, known: &ClusterDecisions) {
         let mut members = self.members.lock();
         let records = known.stores.iter().flat_map(|list| &list.records);
@@ -106,7 +106,7 @@ impl Cluster {
         members.get(&store_id).map(|member| member.address.clone())
     }
 
-    /// Returns the store at `address`, which clients may write as a URL.
+    /// Returns the ID of the store at `address`. Clients may give the address as a URL.
     pub fn store_at(&self, address: &str) -> Option<u64> {
         let address = ["http://", "https://"]
             .iter()

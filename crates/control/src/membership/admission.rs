@@ -2,8 +2,8 @@
 //!
 //! A store with a new data directory could be an old store that lost its data. It therefore does
 //! not vote, campaign or acknowledge entries until every other initial store has recorded its
-//! incarnation. Once the last of those stores has responded, the admission is synced and is
-//! permanent.
+//! incarnation. Once all of them have responded, the store syncs its admission to disk. The
+//! admission is permanent.
 
 use std::collections::BTreeSet;
 
@@ -24,8 +24,8 @@ impl Cluster {
             self.admission.lock().is_admitted = true;
             Ok(())
         } else if initial.len() == 1 || !initial.contains(&self.store_id) {
-            // This store needs no handshakes: either it bootstrapped the cluster alone, or it
-            // joined, and region 1 has already recorded its incarnation.
+            // This store needs no handshakes. Either it bootstrapped the cluster alone, or it
+            // joined the cluster, in which case region 1 has already recorded its incarnation.
             self.admit()
         } else {
             self.admission.lock().awaited = self.others().into_iter().collect();
@@ -33,9 +33,9 @@ impl Cluster {
         }
     }
 
-    /// Records that a store has responded to the handshake, and so has synced this store's
-    /// incarnation. Blocks while the admission is synced. If that fails, the next response triggers
-    /// a retry.
+    /// Records that a store has responded to the handshake, which means that it has synced this
+    /// store's incarnation. After the last awaited response, blocks while the admission is synced.
+    /// If that sync fails, the next response triggers a retry.
     pub(super) fn on_recorded_by(&self, store_id: u64) -> Result<(), String> {
         if self.is_admitted() {
             return Ok(());
@@ -63,7 +63,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Returns the stores whose responses this store needs to be admitted.
+    /// Returns the stores that must still respond before this store is admitted.
     pub(crate) fn awaited_stores(&self) -> Vec<u64> {
         self.admission.lock().awaited.iter().copied().collect()
     }

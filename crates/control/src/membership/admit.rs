@@ -1,4 +1,5 @@
-//! Checks the calls with which other nodes join the cluster or act as its members.
+//! Checks the calls from other nodes: requests to join the cluster, and calls that only members may
+//! make.
 
 use strata_proto::stratapb::coordinate_request::Body;
 use strata_proto::stratapb::{
@@ -51,9 +52,9 @@ impl Cluster {
         )))
     }
 
-    /// Responds to a node that restarts with `--join`, and records its address. If this node's
-    /// address has changed too, the caller learns the new address when this node connects to the
-    /// caller.
+    /// Responds to a node that restarts with `--join`, and records the caller's address. The
+    /// response does not announce a change of this node's own address. The caller learns of such a
+    /// change when this node connects to it.
     pub(crate) fn on_restart(&self, request: &JoinRequest) -> JoinResponse {
         if let Some(store) = &request.store
             && self.listed_incarnation(store.id) == Some(request.incarnation)

@@ -1,6 +1,6 @@
-//! The cluster ID that this node reports to clients. A node of a new cluster has no ID until it has
-//! persisted the first store list, and until then it serves no call that carries a cluster ID. See
-//! [`strata_scheduler::client_cluster_id`].
+//! The cluster ID that this node reports to clients. A node of a new cluster has no such ID until
+//! it has persisted the first store list. Until then, it serves no call that carries a cluster ID.
+//! See [`strata_scheduler::client_cluster_id`].
 
 use std::time::Duration;
 

@@ -1,17 +1,21 @@
-//! This store's copy of region 1's cluster-wide decisions: the cluster level, the store list with
-//! the client-facing cluster ID, the removed stores, whether API v1 keys are raw or
-//! transactional, and the access policy.
+//! This store's copy of region 1's cluster-wide decisions:
+//! - the cluster level
+//! - the store list, with the client-facing cluster ID
+//! - the removed stores
+//! - whether API v1 keys are raw or transactional
+//! - the access policy
 //!
 //! Decisions arrive in handshakes with other stores, and in the scheduler's responses to this
 //! store's reports. The level only increases, and a removed store stays removed.
 //!
-//! Decisions are synced to the data engine before they take effect, so that after a restart this
-//! store does not accept a store that the others refuse.
+//! Decisions are synced to the data engine before they take effect. Otherwise, after a restart,
+//! this store might accept a store that the rest of the cluster refuses.
 //!
 //! The transport refuses stores that were removed or whose binary does not support the level.
 //! Commands of a new level may be sent once all stores have adopted that level.
 //!
-//! Invariant: the level in use never exceeds the level, and this binary supports both.
+//! Invariant: the level in use (`in_use`) never exceeds the cluster level (`level`), and this
+//! binary supports both.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -64,9 +68,11 @@ impl Cluster {
     }
 
     /// Returns whether this store must stop, because the store list assigns its ID to another data
-    /// directory. This applies only to a store that bootstrapped its cluster alone. Any other store
-    /// was admitted by its cluster before it served, so a store list with a different directory for
-    /// its ID must come from another cluster.
+    /// directory.
+    ///
+    /// This applies only to a store that bootstrapped its cluster alone. Every other store was
+    /// admitted by its cluster before it began to serve. For such a store, a conflicting store list
+    /// must come from another cluster.
     pub fn is_superseded(&self) -> bool {
         self.superseded.load(Ordering::Relaxed) && self.ident.initial_stores == [self.store_id]
     }
@@ -78,7 +84,8 @@ impl Cluster {
         Some(record.incarnation).filter(|incarnation| *incarnation != 0)
     }
 
-    /// Returns the API v1 mode to request from region 1, as long as the mode is undecided.
+    /// Returns the API v1 mode to request from region 1. Nothing is requested once the mode is
+    /// decided.
     pub(crate) fn requested_v1(&self) -> Version1Use {
         match self.decisions().v1() {
             Version1Use::Undecided => {
@@ -128,7 +135,7 @@ impl Cluster {
         let access_version = access.version;
         *self.access.lock() = access;
         self.access_version.store(access_version, Ordering::Release);
-        // Publish the decisions last, so that whoever sees them also sees their effects.
+        // Publish the decisions last, so that a thread that sees them also sees their effects.
         self.follow_decisions(&next);
         *self.decisions.lock() = Arc::new(next);
         self.changed.notify(usize::MAX);
@@ -197,7 +204,8 @@ pub(super) fn standing(remote: &ClusterDecisions, store_id: u64, incarnation: u6
     }
 }
 
-/// Returns whether the two store lists must belong to different clusters.
+/// Returns whether the two store lists conflict, which proves that they belong to different
+/// clusters.
 pub(super) fn contradict(known: &ClusterDecisions, remote: &ClusterDecisions) -> bool {
     let lists = known.stores.as_ref().zip(remote.stores.as_ref());
     if lists.is_some_and(|(own, other)| own.client_cluster_id != other.client_cluster_id) {

@@ -1,7 +1,10 @@
 //! The handshake between two stores: what each side sends and checks.
 //!
-//! A handshake must name this cluster and this store, and come from a member with its known
-//! incarnation. The sender must also have the same election timeout and support the cluster level.
+//! A store accepts a handshake only if all of these conditions hold:
+//! - The handshake names this cluster and this store.
+//! - The sender is a member, and has the incarnation that is recorded for it.
+//! - The sender has the same election timeout, and supports the cluster level.
+//!
 //! Otherwise the stream is refused, and both sides log the reason. The response is sent only after
 //! the sender's incarnation has been synced locally.
 
@@ -11,8 +14,8 @@ use strata_scheduler::find_record;
 
 use super::Cluster;
 
-/// Part of the error message with which a removed store is refused. The refused node looks for this
-/// text to recognize that error.
+/// Part of the error message that a removed store gets when it is refused. The refused node
+/// recognizes the error by this text.
 const REMOVED_MARKER: &str = "was left out of this cluster";
 
 /// Why a handshake failed.
@@ -78,7 +81,7 @@ impl Cluster {
     }
 
     /// Like [`Cluster::check_reply`], for the stream of Raft messages. Also records whether the
-    /// handshake succeeded, which decides whether calls are forwarded to the store's address.
+    /// handshake succeeded. That result decides whether calls are forwarded to the store's address.
     ///
     /// # Errors
     /// The stream must be closed.
@@ -141,9 +144,9 @@ impl Cluster {
     ) -> Result<(), HandshakeError> {
         let check =
             || (self.check_incarnation(store_id, incarnation)).map_err(HandshakeError::Rejected);
-        // Check a known store's incarnation before trusting its decisions. A store that has just
-        // joined can be checked only after its decisions are merged, because the store list in them
-        // is what proves its membership.
+        // Check a known store's incarnation before trusting its decisions. For a store that has
+        // just joined, reverse the order: its decisions contain the store list that proves its
+        // membership, so they must be merged first.
         let known = self.decisions();
         let is_joining = (known.stores.as_ref())
             .and_then(|list| find_record(list, store_id))
@@ -180,8 +183,8 @@ impl Cluster {
         })
     }
 
-    /// Refuses a handshake that is from another cluster or for another store, or whose sender has a
-    /// different election timeout, which would make leader leases unsafe.
+    /// Refuses a handshake that is from another cluster or for another store. Also refuses a sender
+    /// with a different election timeout, because that would make leader leases unsafe.
     fn check_hello(&self, hello: &StoreHello) -> Result<(), String> {
         if hello.cluster_id != self.cluster_id {
             return Err(format!(

@@ -13,9 +13,9 @@ use strata_proto::stratapb::StoreIncarnation;
 use super::{Cluster, records};
 
 impl Cluster {
-    /// Checks a store's incarnation against the store list or, if it is not listed, against the
-    /// incarnation recorded at first contact. If this is the first contact, records the incarnation
-    /// and blocks until the record is synced.
+    /// Checks a store's incarnation against the store list. A store that is not listed is checked
+    /// against the incarnation recorded at first contact. If this is the first contact, records the
+    /// incarnation and blocks until the record is synced.
     pub(super) fn check_incarnation(&self, store_id: u64, found: u64) -> Result<(), String> {
         let known = match self.listed_incarnation(store_id) {
             Some(listed) => listed,
@@ -32,7 +32,8 @@ impl Cluster {
         ))
     }
 
-    /// Returns the recorded incarnation of a store, after recording `incarnation` if there is none.
+    /// Returns the recorded incarnation of a store. If there is none, records and returns
+    /// `incarnation`.
     fn first_incarnation(&self, store_id: u64, incarnation: u64) -> Result<u64, String> {
         // The lock is held during the write, so that two handshakes with the same ID cannot both be
         // recorded as the first.

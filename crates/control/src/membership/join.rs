@@ -8,10 +8,12 @@
 //! 4. The node syncs its identity and the list, and starts without replicas. Its first report marks
 //!    it as up.
 //!
-//! A node that is interrupted before step 4 calls `Join` again. Once the leader has confirmed that
-//! this node is the one listening at the address, the node takes over its earlier record in the
-//! store list. A node that restarts with `--join` uses the same call to check that its data
-//! directory belongs to that cluster.
+//! A node that is interrupted before step 4 calls `Join` again. The leader confirms that this node
+//! is the one listening at the address, and then lets it take over its earlier record in the store
+//! list.
+//!
+//! A node that restarts with `--join` uses the same call to check that its data directory belongs
+//! to that cluster.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -76,8 +78,8 @@ pub struct Joiner<D> {
     pub process: Process,
     /// The hash of `--cluster-token`.
     pub token_hash: u64,
-    /// Timeout of a call from a node that is already a member. It is short, because the other nodes
-    /// may be starting too.
+    /// Timeout of `Join` if this node is already a member. It is short, because the other nodes may
+    /// be starting too, and so may not respond.
     pub restart_time: Duration,
     /// The node's logger.
     pub logger: Logger,
@@ -85,8 +87,8 @@ pub struct Joiner<D> {
 
 impl<D: Dialer> Joiner<D> {
     /// Calls `Join` on the other nodes. `own` and `known` are the identity and the decisions found
-    /// in the data directory. Returns `None` if no node responds but `known` has a store list,
-    /// which is enough to start.
+    /// in the data directory. If no node responds but `known` has a store list, returns `None`: the
+    /// node can start with that list.
     ///
     /// # Errors
     /// Why the node must exit: it was refused, or no node responded in time.
@@ -147,8 +149,9 @@ impl<D: Dialer> Joiner<D> {
         ))
     }
 
-    /// Announces a running store's address to the other nodes. The announcement is repeated until
-    /// the store has caught up, because all addresses in its store list may be outdated.
+    /// Announces a running store's address to the other nodes. The caller repeats this until the
+    /// store has caught up, because all addresses in the store's copy of the store list may be
+    /// outdated.
     pub async fn announce(&self, cluster: &Cluster) {
         let request = JoinRequest {
             store: Some(cluster.process.store.clone()),
@@ -179,8 +182,8 @@ impl<D: Dialer> Joiner<D> {
 
     fn merged(&self, joined: Joined, known: &ClusterDecisions) -> Result<Joined, String> {
         let decisions = ClusterDecisions {
-            // Take this flag from the cluster. The merge would clear it, because a joining store's
-            // own decisions are still empty.
+            // Take this flag from the cluster's response. `merge_decisions` would clear it, because
+            // a joining store's own decisions are still empty.
             is_new_cluster: joined.decisions.is_new_cluster,
             ..merge_decisions(known, &joined.decisions, self.process.level())?
         };
@@ -204,9 +207,10 @@ fn accept(
     );
     let ident = own.unwrap_or(&remote_ident).clone();
     let standing = standing(&decisions, ident.store_id, incarnation);
-    // If the cluster was bootstrapped by a single node, and the response contradicts the known
-    // store list, that node may have lost its data. Do not treat this as fatal: this node must
-    // start, because its handshake is what makes the wiped node stop.
+    // Handle a cluster that a single node bootstrapped. If the response contradicts the known store
+    // list, that first node may have lost its data and started a new cluster. Do not treat this as
+    // fatal. This node must start, because the wiped node stops only when it gets this node's
+    // handshake.
     if let [first] = ident.initial_stores[..]
         && first != ident.store_id
         && contradict(known, &decisions)

@@ -1,4 +1,4 @@
-//! Which stores belong to the cluster, and how a store proves that it does.
+//! Tracks which stores belong to the cluster, and how a store proves its membership.
 //!
 //! | module | responsibility |
 //! |---|---|
@@ -74,7 +74,8 @@ pub struct Cluster {
     /// Serializes changes to `decisions` and `admission` while they are synced. Network threads lock
     /// those two fields, so neither may stay locked during a sync.
     writing: Mutex<()>,
-    /// The decisions without the access policy, which is too large to copy with them.
+    /// The decisions without the access policy. The policy is kept separately, because it is too
+    /// large to copy whenever the decisions are copied.
     decisions: Mutex<Arc<ClusterDecisions>>,
     access: Mutex<Arc<AccessPolicy>>,
     /// The version of `access`, kept separately so that every call can read it without a lock.
@@ -83,7 +84,7 @@ pub struct Cluster {
     /// The API v1 mode that this store asks region 1 to adopt.
     requested_v1: AtomicI32,
     client_id: OnceLock<u64>,
-    /// The known stores by ID, excluding other stores that were removed.
+    /// The known stores by ID. Removed stores are left out, except for this store itself.
     members: Mutex<BTreeMap<u64, Member>>,
     incarnations: Mutex<BTreeMap<u64, u64>>,
     admission: Mutex<Admission>,

@@ -23,7 +23,8 @@ pub trait Records: Send + Sync {
     /// Writes to the data engine.
     fn write(&self, batch: &WriteBatch) -> Result<(), String>;
 
-    /// Marks the directory's format with a cluster level, so that earlier versions refuse it.
+    /// Marks the directory's format with a cluster level, so that older binaries refuse to open the
+    /// directory.
     fn mark_level(&self, level: u64) -> Result<(), String>;
 
     /// Records in the store's identity that it is admitted.
@@ -81,9 +82,9 @@ pub fn write_decisions(records: &dyn Records, known: &ClusterDecisions) -> Resul
     records.write(&batch)
 }
 
-/// Marks a store that has just been bootstrapped, so that its cluster chooses a random ID for
-/// clients. If the node crashes before this write, the whole cluster uses the hashed ID instead, so
-/// all nodes still agree on one ID.
+/// Marks a store that has just been bootstrapped, so that its cluster chooses a random
+/// client-facing cluster ID. If the node crashes before this write, the whole cluster falls back to
+/// the ID that is hashed from the bootstrap flags. Either way, all nodes agree on one ID.
 ///
 /// # Errors
 /// The engine failed.

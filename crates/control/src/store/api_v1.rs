@@ -37,8 +37,8 @@ pub(crate) async fn set_api_v1(
                     "API v1 is already transactional, which is permanent",
                 ));
             }
-            // The mode is permanent, so request it only after the upgrade, when the nodes can no
-            // longer be rolled back.
+            // The mode is permanent, so request it only once the cluster is upgraded. From then on,
+            // the nodes can no longer be downgraded.
             Version1Use::Undecided if is_upgraded => cluster.request_v1(wanted),
             Version1Use::Undecided => {}
         }
@@ -53,8 +53,10 @@ pub(crate) async fn set_api_v1(
 }
 
 /// Estimates the size of the cluster's raw API v1 data. If there is such data, a stray transaction
-/// must not set the mode to transactional. The estimate uses the sizes of all stores, because this
-/// store may have just joined, so its own size is only a lower bound.
+/// must not set the mode to transactional.
+///
+/// The estimate uses the sizes of all stores. This store's own size is only a lower bound, because
+/// the store may have just joined.
 pub(crate) fn raw_v1_bytes(context: &Context, peers: &PeerConditions) -> u64 {
     let (stores, known) = (context.cluster.addresses(), context.cluster.decisions());
     let listed = known.stores.as_ref().map(|list| list.replicas);

@@ -1,7 +1,8 @@
 //! Decides whether a store with a corrupt or missing file continues to serve.
 //!
 //! The store reports the damage in its pulses, so its leaders move to other stores. It withdraws if
-//! each of its regions has a healthy majority without it, and otherwise serves what it can read.
+//! each of its regions has a majority on other, healthy stores. Otherwise it serves whatever data
+//! it can still read.
 //!
 //! The first decision assumes that all other stores are healthy, because a restarted store has not
 //! received their pulses yet. Afterwards, the store switches between withdrawing and serving only
@@ -39,7 +40,7 @@ pub(crate) async fn contain_damage(context: &Context, decision: &Mutex<Containme
     context.pulses.change_health(|health| health.damaged = true);
     let has_pulses = context.cluster.level_in_use().get() >= PULSE_LEVEL;
     let mut is_withdrawn = has_pulses && others_suffice(context, |_| true);
-    // The last inputs and result of `others_suffice`, which visits every region.
+    // Cache the last inputs and result of `others_suffice`, because it visits every region.
     let (mut checked, mut is_enough) = (None, false);
     loop {
         let (containment, delay) = match is_withdrawn {
@@ -61,7 +62,8 @@ pub(crate) async fn contain_damage(context: &Context, decision: &Mutex<Containme
         let mut confirmed_at = context.now();
         while context.now() < confirmed_at + delay {
             host.sleep(CHECK_INTERVAL).await;
-            // Stores at the ends of a cut link may be unable to elect each other.
+            // Count only unimpaired stores as healthy. Even a cut link matters, because the stores
+            // at its ends may be unable to elect each other.
             let mut reachable = context.pulses.reachable();
             reachable
                 .retain(|id, health| context.pulses.impairment(*id, *health) == Impairment::None);
@@ -88,8 +90,8 @@ fn others_suffice(context: &Context, is_healthy: impl Fn(u64) -> bool) -> bool {
         .all(|local| has_majority(&local.region, counts))
 }
 
-/// Returns whether the stores for which `counts` returns true hold a majority of the voters. During
-/// joint consensus, they must do so in both the old and the new configuration.
+/// Returns whether a majority of the region's voters is on stores that `counts` accepts. During
+/// joint consensus, this must hold in both the old and the new configuration.
 fn has_majority(region: &Region, counts: impl Fn(u64) -> bool) -> bool {
     [PeerRole::IncomingVoter, PeerRole::DemotingVoter]
         .into_iter()

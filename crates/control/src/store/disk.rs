@@ -8,8 +8,9 @@
 //! * Below the *floor*, which is half of the reserve, the store's replicas pause.
 //!
 //! The space below the floor is left for deletions, and for flushes and compactions of earlier
-//! writes. It may not be enough, because a compaction or another program may need more. Deleted
-//! values free their space only when their SST files are compacted, so this module starts
+//! writes. That space may still run out, because a compaction or another program may need more.
+//!
+//! Deleted values free their space only when their SST files are compacted, so this module starts
 //! compactions while space is low.
 //!
 //! The free space above the reserve also limits how much log the store retains for followers that
@@ -83,8 +84,9 @@ impl Threshold {
         available.saturating_sub(self.bytes)
     }
 
-    /// Records a measurement. If the state changed, returns whether space is now low. Space stays
-    /// low until 1.25 times the threshold is free, so that the state does not flap with each file.
+    /// Records a measurement. Returns `Some(true)` if space has just become low, and `Some(false)`
+    /// if it has just recovered. Space stays low until 1.25 times the threshold is free, so that
+    /// the state does not flap whenever a file is created or deleted.
     fn measured(&mut self, available: u64) -> Option<bool> {
         let needed = match self.short {
             true => self.bytes.saturating_add(self.bytes / 4),
@@ -103,7 +105,7 @@ pub fn space_floor(reserve_bytes: u64) -> u64 {
 
 /// Keeps the store informed about its own disk space and that of the other stores.
 pub(crate) async fn watch_space(context: &Context, disk: &DiskCondition) {
-    // The two run separately, because a measurement blocks while the disk hangs.
+    // Measure and send in separate loops, because a measurement blocks while the disk hangs.
     join(measure_space(context, disk), send_shortages(context, disk)).await;
 }
 
@@ -159,7 +161,8 @@ async fn measure_space(context: &Context, disk: &DiskCondition) {
     }
 }
 
-/// Notifies the store whenever the last measurement or the pulses change which stores lack space.
+/// Notifies the local store whenever the set of stores that lack space changes. The set is derived
+/// from the last measurement and from the pulses.
 async fn send_shortages(context: &Context, disk: &DiskCondition) {
     let (host, mut sent) = (&*context.host, Shortages::default());
     loop {
@@ -191,7 +194,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn low_space_state_ends_only_a_quarter_above_the_reserve() {
+    fn space_counts_as_low_until_it_exceeds_the_reserve_by_a_quarter() {
         let mut reserve = Threshold::new(1000);
         let measured = [1000, 999, 1000, 1249, 1250, 1249, 1000, 999];
         let changes = measured.map(|available| reserve.measured(available));

@@ -1,5 +1,5 @@
-//! Transfers this store's leaders to other stores before it stops, so that clients wait for
-//! milliseconds instead of an election.
+//! Transfers this store's leaders to other stores before it stops. Clients then wait only a few
+//! milliseconds, instead of waiting for an election.
 //!
 //! 1. Check the health of the other stores. A store that is down or stopping gets no leaders, so
 //!    nothing moves when the whole cluster stops.
@@ -26,8 +26,8 @@ use crate::context::Context;
 use crate::host::within;
 use crate::pulses::Impairment;
 
-/// Delay before checking the health of the other stores. If the whole cluster is being stopped,
-/// they have begun to shut down by then, and so receive no leaders.
+/// Delay before checking the health of the other stores. If the whole cluster is being stopped, the
+/// delay gives them time to begin their own shutdown, so they receive no leaders.
 const HEALTH_CHECK_DELAY: Duration = Duration::from_millis(50);
 /// Minimum timeout of a health check. A long `server.shutdown-time` extends it.
 const HEALTH_CHECK_TIMEOUT: Duration = Duration::from_millis(500);
@@ -37,8 +37,8 @@ const CONCURRENT_TRANSFERS: usize = 64;
 const PASSES: usize = 2;
 
 /// Transfers as many leaders as possible until `end`. A store that lags or has an impaired disk
-/// gets leaders only if no other store is available, because it would then win the elections
-/// anyway.
+/// gets leaders only if no other store is available. In that case, it would win the elections
+/// anyway once this store stops.
 pub(crate) async fn evacuate(context: &Context, peers: &PeerConditions, end: Duration) {
     let host = &*context.host;
     if led_regions(context).is_empty() || context.cluster.others().is_empty() {

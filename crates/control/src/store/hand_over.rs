@@ -1,14 +1,15 @@
 //! Moves the leaders of an impaired store to stores that are less impaired.
 //!
-//! Raft replaces a leader only if a majority cannot hear it. A leader stays in place if it cannot
-//! reach the scheduler or one of its followers, or if its disk is slow, full or damaged. Each store
-//! detects these conditions from the [pulses](crate::pulses). It transfers its own leaders, because
-//! the fault may keep the scheduler from reaching it.
+//! Raft replaces a leader only if a majority cannot hear it. Raft does not replace a leader that
+//! cannot reach the scheduler or one follower, or whose disk is slow, full or damaged. Each store
+//! detects these conditions from the [pulses](crate::pulses). It transfers its leaders itself,
+//! because the fault may keep the scheduler from reaching the store.
 //!
-//! A transfer always goes to a less impaired store, so leaders cannot move in a cycle. There is one
-//! exception: a store that is paused for lack of space also hands over a region if most of the
-//! region's voters have disks that are slow but not full. Leaders return by ordinary balancing once
-//! the store has recovered.
+//! A transfer goes to a less impaired store, so leaders cannot move in a cycle. Leaders return by
+//! ordinary balancing once the store has recovered.
+//!
+//! A store that is paused for lack of space may also hand over a region to a store with a slow
+//! disk. It does so if most of the region's voters have disks that are slow but not full.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -122,8 +123,10 @@ struct Situation {
 }
 
 /// Transfers each leader to the least impaired store that can take it. Returns false if a transfer
-/// has failed. `settled` remembers the last situation in which no leader was left to move, so that
-/// the work is skipped until the situation changes.
+/// has failed.
+///
+/// `settled` remembers the last situation in which no leader was left to move. This function does
+/// nothing until the situation changes.
 async fn transfer_to_healthier(
     context: &Context,
     own: Impairment,
@@ -172,8 +175,8 @@ async fn transfer_to_healthier(
     }
     if is_paused {
         // A leader on a paused store accepts no writes that store values, so even a store with a
-        // slow disk is a better leader. That store will not hand the region back, because an
-        // ordinary transfer needs a majority of working disks.
+        // slow disk is a better leader. The new leader will not hand the region back: the ordinary
+        // transfer above needs a majority of working disks, which these regions lack.
         let with_space = reachable.iter().filter(|(id, health)| {
             !health.disk_short && pulses.impairment(**id, **health) <= Impairment::DiskSlow
         });
@@ -193,7 +196,7 @@ async fn transfer_to_healthier(
     is_complete
 }
 
-/// Transfers the leaders of the `selected` regions. Returns whether none of them is left, or
+/// Transfers the leaders of the `selected` regions. Returns whether all of them have moved, or
 /// `None` if the time ran out first.
 async fn transfer_all(
     context: &Context,
@@ -201,8 +204,8 @@ async fn transfer_all(
     selected: impl Fn(&LocalRegion) -> bool,
     end: Duration,
 ) -> Option<bool> {
-    // Once the node stops, leave its leaders to the evacuation, which checks whether the targets
-    // are stopping too.
+    // Once the node begins to shut down, select no more regions. The evacuation moves the remaining
+    // leaders, and it also checks whether the targets are shutting down.
     let selected = |local: &LocalRegion| !context.is_leaving() && selected(local);
     let pass = transfer_leaders(context, targets, &selected, end).await;
     let regions = context.host.local_regions();

@@ -1,6 +1,6 @@
-//! Monitors the latency of Raft log syncs. A slow disk delays all writes. If the disk hangs,
-//! regions led by this store complete no writes, while their heartbeats continue and prevent an
-//! election.
+//! Monitors the latency of Raft log syncs. A slow disk delays all writes. If the disk hangs, the
+//! regions that this store leads complete no writes. Their heartbeats continue, however, so their
+//! followers start no election.
 //!
 //! A slow disk is logged once, and again when it recovers.
 //!
@@ -8,10 +8,11 @@
 //! [hands over its leaders](super::hand_over).
 //!
 //! A cluster with older nodes has no pulses, so a store does not know which other disks work. A
-//! store whose disk hangs then transfers its leaders in two steps. First it moves the regions in
-//! which a majority has committed a write without this disk. The stores that take over those
-//! regions have thereby shown that they are healthy. Then it moves every other region that has a
-//! majority on those stores, because the region's next write would hang on this store.
+//! store whose disk hangs then transfers its leaders in two steps:
+//! - First, it moves the regions in which a majority has committed a write without this disk. A
+//!   store that takes over such a region has shown that it is healthy.
+//! - Then it moves every other region that has a majority on those healthy stores. Otherwise the
+//!   region's next write would hang on this store.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -33,8 +34,8 @@ const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 const SAMPLES: usize = 20;
 /// Minimum number of syncs for a meaningful average.
 const SYNCS_MIN: u64 = 5;
-/// Average latency at which the disk counts as slow. It recovers when the average falls below half
-/// of this.
+/// Average latency at which the disk counts as slow. The disk counts as recovered when the average
+/// falls below half of this value.
 pub const SLOW_SYNC: Duration = Duration::from_millis(100);
 /// A sync that takes this long counts as hanging.
 pub const HANGING_SYNC: Duration = Duration::from_secs(3);
@@ -70,8 +71,8 @@ impl PendingSync {
     }
 }
 
-/// Syncs a probe while the log is idle. Otherwise a disk that hangs in a read could go unnoticed:
-/// writes would be stuck behind that read, and never reach a sync.
+/// Syncs a probe while the log is idle. Without the probe, a disk that hangs during a read could go
+/// unnoticed. Writes would be stuck behind that read, so no sync would ever start.
 pub(crate) async fn probe_idle_disk(context: &Context, pending: &PendingSync) {
     let host = &context.host;
     loop {
@@ -122,8 +123,8 @@ pub(crate) async fn watch_log_syncs(
 async fn transfer_stuck_leaders(context: &Context) {
     let others: BTreeSet<u64> = context.cluster.others().into_iter().collect();
     let end = context.now() + TRANSFER_TIME;
-    // Select regions with committed but unapplied entries. Such an entry waits for this disk, so a
-    // majority must have synced it on working disks.
+    // Select regions with committed but unapplied entries. Such an entry is still waiting for the
+    // sync on this disk. It was committed regardless, so a majority has synced it on working disks.
     let waits = |local: &LocalRegion| !local.view.is_applied_to_commit();
     let pass = transfer_leaders(context, &others, waits, end).await;
     let healthy = pass.new_leaders;
@@ -154,8 +155,8 @@ struct SyncTimes {
     /// transfers, in case other stores have recovered.
     quiet_samples: usize,
     is_impaired: bool,
-    /// A score that grows with each sample that contradicts `is_impaired`, which is flipped when
-    /// the score reaches `EVIDENCE`. A sample that confirms `is_impaired` resets the score.
+    /// A score that grows with each sample that contradicts `is_impaired`. When the score reaches
+    /// `EVIDENCE`, `is_impaired` flips. A sample that confirms `is_impaired` resets the score.
     evidence: usize,
 }
 

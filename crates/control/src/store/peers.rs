@@ -16,8 +16,8 @@ pub struct PeerCondition {
     pub is_disk_impaired: bool,
     /// The approximate size of the store's raw API v1 data.
     pub raw_v1_bytes: u64,
-    /// The stores that need a snapshot, or lack [`LAG_ENTRIES`] entries, in a region that the
-    /// sender leads.
+    /// The stores whose replicas lag in a region that the sender leads. A replica lags if it needs
+    /// a snapshot, or lacks [`LAG_ENTRIES`] entries.
     pub lagging_stores: Vec<u64>,
 }
 

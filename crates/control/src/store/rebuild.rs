@@ -29,9 +29,9 @@ use crate::membership::Dialer;
 const POLL: Duration = Duration::from_secs(1);
 /// Timeout of one request. It allows for an election in region 1.
 const CALL_TIME: Duration = Duration::from_secs(5);
-/// How long a node that cannot start keeps asking while the leader considers its replacement
-/// unsafe. The other nodes may be starting too, and the scheduler may not have noticed yet that the
-/// store is down.
+/// How long a node that cannot open its store keeps asking to be replaced, while the leader refuses
+/// the request as unsafe. The refusal may be temporary: the other nodes may be starting too, or the
+/// scheduler may not have noticed yet that the store is down.
 const PATIENCE: Duration = Duration::from_secs(30);
 
 /// A store that asks to be replaced.
@@ -44,14 +44,15 @@ pub struct DamagedStore<'a> {
     pub usage: DiskUsage,
     /// The setting `store.reserve-space`.
     pub reserve_bytes: u64,
-    /// Whether the data directory can hold the old files beside the new ones, given enough space.
+    /// Whether the old files can be moved aside within the data directory, provided that there is
+    /// enough free space.
     pub can_set_aside: bool,
     /// The damaged file and the error.
     pub damage: &'a str,
 }
 
 impl DamagedStore<'_> {
-    /// Waits until region 1 has removed this store, which cannot be opened.
+    /// Waits until region 1 has removed this store. Used when the store cannot be opened.
     ///
     /// # Errors
     /// Why the store is not replaced.
@@ -111,8 +112,8 @@ impl DamagedStore<'_> {
         Err(failure)
     }
 
-    /// Returns the reason, other than a lack of free space, why the node cannot rebuild its data in
-    /// place.
+    /// Returns why the node cannot rebuild its data in place, if it cannot. Does not check free
+    /// space.
     fn obstacle(&self) -> Option<&'static str> {
         match self.can_set_aside {
             _ if self.damage.contains("Input/output error") => {
@@ -144,8 +145,8 @@ pub(crate) type RepairState = Mutex<String>;
 /// Waits until this store is damaged.
 pub(crate) async fn await_damage(context: &Context) {
     let (host, cluster) = (&context.host, &context.cluster);
-    // Also check for a removal, because a crash may lose both the record of the damage and the
-    // response that granted the replacement.
+    // Also check whether the store was already replaced. A crash may have lost both the record of
+    // the damage and the response that granted the replacement.
     let is_removed = || was_replaced(cluster.decisions().stores.as_ref(), cluster.store_id);
     while host.damage().is_none() && !is_removed() {
         host.sleep(POLL).await;
@@ -161,7 +162,7 @@ pub(crate) async fn await_removal(
 ) -> Vec<String> {
     let (host, cluster) = (&context.host, &context.cluster);
     loop {
-        // Pause first, so that the store hands over its leaders and reports its damage.
+        // Pause first, so that the store has time to hand over its leaders and report its damage.
         host.sleep(POLL).await;
         let damage = host.damage().unwrap_or_default();
         let mut addresses = cluster.client_addresses();
@@ -193,17 +194,20 @@ pub(crate) async fn await_removal(
     }
 }
 
-/// Waits until no region lists the damaged store `old_id`, which this store replaces.
+/// Waits until no region has a replica on the damaged store `old_id`. This store is the replacement
+/// for that store.
 pub(crate) async fn await_rebuilt(locator: &Locator, state: &RepairState, old_id: u64) {
     let host = &locator.context.host;
     loop {
         let call = calls::Scheduling(SchedulingRequest::default());
-        // Even a deposed leader's response is usable if it shows the removal, because that leader
-        // then also knows every region of the old store.
+        // Use a response only if it shows the removal of the old store. It may then even come from
+        // a deposed leader, because a leader that knows of the removal also knows every region of
+        // the old store.
         let response = locator.call(call, host.now() + CALL_TIME).await.ok();
         let response = response.filter(|known| was_replaced(known.stores.as_ref(), old_id));
         let left = response.map(|known| known.replicas.get(&old_id).copied().unwrap_or(0));
-        // If this store is damaged too, do not overwrite the state of that more urgent repair.
+        // If this store is damaged too, `state` describes its own, more urgent repair. Do not
+        // overwrite it.
         if let Some(left) = left.filter(|_| host.damage().is_none()) {
             *state.lock() = match left {
                 0 => String::new(),

@@ -1,5 +1,5 @@
-//! Runs the store's [`Agent`](strata_scheduler::Agent): sends its reports to the leader of region
-//! 1, adopts the decisions in the responses, and executes their steps.
+//! Runs the store's [`Agent`](strata_scheduler::Agent). Sends its reports to the leader of region
+//! 1, and then adopts the decisions and executes the operator steps in the responses.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -67,8 +67,8 @@ impl Reporter<'_> {
         let own = context.cluster.store_id;
         match self.locator.leading() {
             Some(leader) => Some((own, leader.term)),
-            // If the known leader is this store, it has not loaded the scheduler's state yet, so
-            // return `None`.
+            // If this store itself is the leader, it has not loaded the scheduler's state yet.
+            // Return `None` in that case.
             None => Some((
                 self.locator.leader().filter(|id| *id != own)?,
                 context.system_term(),
@@ -76,9 +76,11 @@ impl Reporter<'_> {
         }
     }
 
-    /// Returns the next message to send, if any. `led_nothing_at` holds the stamp that the local
-    /// regions had when this store last found that it leads none of them. While the stamp is
-    /// unchanged, the regions need not be scanned again.
+    /// Returns the next message to send, if any.
+    ///
+    /// `led_nothing_at` caches the result of a scan of the local regions. If the scan finds that
+    /// this store leads no region, the regions' current stamp is saved there. The scan is skipped
+    /// until the stamp changes.
     fn next_message(&self, led_nothing_at: &mut Option<RegionsStamp>) -> Option<RegionReports> {
         let context = &*self.locator.context;
         let cluster = &context.cluster;

@@ -23,7 +23,7 @@ pub struct StoreReports {
 }
 
 impl StoreReports {
-    /// Keeps balancing from moving a region's leader for a while. See [`Agent::pin`].
+    /// Temporarily prevents leader balancing from moving a region's leader. See [`Agent::pin`].
     pub fn pin(&self, now: Duration, region_id: u64) {
         self.agent.lock().pin(now, region_id);
         self.ready.notify(usize::MAX);
@@ -34,7 +34,7 @@ impl StoreReports {
         self.agent.lock().lag()
     }
 
-    /// Returns the busy region that is not being split, if there is one.
+    /// Returns the store's busy region, if it has one and that region is not being split.
     pub fn busy_region(&self) -> Option<BusyRegion> {
         self.splits.lock().hot_range().cloned()
     }

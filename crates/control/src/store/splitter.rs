@@ -53,8 +53,8 @@ impl Splitter {
         self.drive(Split::new(header, keys, limit)).await
     }
 
-    /// Like [`Splitter::split`], but protects the new boundaries from automatic merges only for as
-    /// long as those of a size-based split.
+    /// Like [`Splitter::split`], but the new boundaries are only temporarily protected from
+    /// automatic merges. The protection lasts as long as after a size-based split.
     pub(crate) async fn split_temporarily(
         &self,
         header: RequestHeader,

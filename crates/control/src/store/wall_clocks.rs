@@ -2,7 +2,7 @@
 //!
 //! Handshakes and pings carry the sender's wall clock. If this machine's clock is a minute ahead of
 //! most stores, this store uses their time instead. A fast clock would expire values and sessions
-//! early and issue timestamps that are too high, which cannot be undone.
+//! early, and issue timestamps that are too high. Neither can be undone.
 //!
 //! Jumps of the local clock and its offset from the other stores are logged and exported as
 //! metrics.
@@ -59,8 +59,8 @@ impl WallClocks {
         self.context.host.send(majority);
     }
 
-    /// Returns how many milliseconds this machine's wall clock is ahead of most others, or `None`
-    /// if no other store has sent its clock.
+    /// Returns how many milliseconds this machine's wall clock is ahead of most other stores'
+    /// clocks. Returns `None` if no other store has sent its clock.
     pub(crate) fn ahead_ms(&self) -> Option<i64> {
         self.comparison.lock().ahead(self.own_offset())
     }
@@ -117,21 +117,25 @@ struct Comparison {
 struct ClockCheck {
     /// How far the clock jumped since the last check, if the jump was large.
     stepped_ms: Option<i64>,
-    /// How far the clock is ahead of most others.
+    /// How far the clock is ahead of most other stores' clocks.
     ahead_ms: Option<i64>,
     /// `Some(true)` if the clock just became skewed, `Some(false)` if it just recovered.
     skew_changed: Option<bool>,
 }
 
 impl Comparison {
-    /// Number of consecutive checks after which a clock counts as skewed. One is not enough: after
-    /// this machine was paused, the other stores' offsets are stale.
+    /// Number of consecutive checks after which a clock counts as skewed. A single check is not
+    /// enough, because the other stores' offsets are stale just after this machine resumes from a
+    /// pause.
     const SKEWED_CHECKS: u32 = 2;
 
-    /// Returns the offset of the reference clock, which is chosen so that any later clock is ahead
-    /// of a majority of the stores. If too few clocks are known to choose one, uses the latest
-    /// known clock, provided that the known stores and this store form a majority. When in doubt,
-    /// an earlier time is safer, because a value that expires too early is lost.
+    /// Returns the offset of the reference clock. A clock that is ahead of the reference is ahead
+    /// of a majority of the stores.
+    ///
+    /// If too few clocks are known to choose such a reference, uses the known clock that is
+    /// furthest ahead. Returns `None` if this store and the stores with known clocks are not a
+    /// majority. When in doubt, an earlier time is safer, because a value that expires too early is
+    /// lost.
     fn majority_offset(&self) -> Option<WallOffset> {
         let mut offsets: Vec<_> = self.others.values().copied().collect();
         offsets.sort_unstable();
