@@ -73,8 +73,8 @@ impl Connections {
         })
     }
 
-    /// Returns a node's address as a URL for clients. The scheme remains `http` as long as
-    /// plaintext connections are allowed.
+    /// Returns a node's address as a URL for clients. The scheme is `http` if plaintext connections
+    /// are allowed, even when TLS is configured.
     pub(crate) fn url(&self, address: &str) -> String {
         let secure = self
             .connector
@@ -91,9 +91,9 @@ impl Connections {
         Some(self.channels(store_id)?.for_calls)
     }
 
-    /// Returns the channel for forwarded client calls. It is separate from the channel for the
-    /// node's own calls, because a client that does not read its response would fill the HTTP/2
-    /// connection window and block the node's own calls.
+    /// Returns the channel for forwarded client calls. These calls have their own channel, because
+    /// a client that does not read its response can fill the HTTP/2 connection window. On a shared
+    /// channel, that would block the node's own calls.
     pub(crate) fn channel_for_clients(&self, store_id: u64) -> Option<Channel> {
         Some(self.channels(store_id)?.for_clients)
     }
@@ -195,7 +195,8 @@ pub(crate) fn root_cause(status: &Status) -> String {
 
 #[cfg(test)]
 impl Connections {
-    /// Returns the connections of an admitted store of cluster 9, whose records are in memory.
+    /// Creates `Connections` for tests. The store is admitted, belongs to cluster 9, and keeps its
+    /// records in memory.
     pub(crate) fn in_memory(
         store_id: u64,
         addresses: BTreeMap<u64, String>,

@@ -17,8 +17,8 @@ const PARTS: [&str; 4] = [
     strata_storage::snapshot::SNAPSHOT_DIR,
 ];
 
-/// Measures the disk of a data directory. Clones share the last measurement, so that only the
-/// measuring thread blocks on a hung disk.
+/// Measures the disk of a data directory. Clones share the last measurement, so readers never touch
+/// the disk. If the disk hangs, only the measuring thread blocks.
 #[derive(Debug, Clone)]
 pub(crate) struct DiskSpace {
     dir: PathBuf,
@@ -86,8 +86,10 @@ impl DiskSpace {
     }
 
     /// Returns the lowest free space among the data directory's disks, or `None` if it is unknown.
-    /// Blocks while the disk hangs. It also updates the last measurement, so that the finding about
-    /// a full disk does not show the free space from before the disk filled.
+    /// Blocks while the disk hangs.
+    ///
+    /// Also updates the last measurement. Otherwise a `disk-full` finding could show an outdated
+    /// amount of free space.
     pub(crate) fn available(&self) -> Option<u64> {
         let free = |dir: PathBuf| {
             let stat = nix::sys::statvfs::statvfs(&dir).ok()?;

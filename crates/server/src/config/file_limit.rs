@@ -1,8 +1,8 @@
 //! Divides the process's open file limit between the engines and the connections.
 //!
 //! 1. The soft limit is raised to the hard limit before an engine is opened. The log engine keeps
-//!    all its files open, and no setting bounds their number. The limit must be high enough to
-//!    reopen, after a restart, a log that grew while a follower was down.
+//!    all its files open, and no setting bounds their number. The log grows while a follower is
+//!    down, and a restarted node must be able to open all those files again.
 //! 2. A share of the limit is reserved for log files. If that share is small, less log is retained
 //!    for followers that recover from a snapshot.
 //! 3. If too few descriptors remain, the connection limit is lowered. The process exits when an
@@ -18,11 +18,11 @@ use crate::config::Config;
 const LOG_PARTS: u64 = 4;
 /// Maximum ratio of the size of the log files to their live data.
 const LOG_SPACE_AMPLIFICATION: u64 = 2;
-/// Number of files in a typical Raft log, excluding the log retained for followers that recover
-/// from a snapshot.
+/// Number of files in a typical Raft log. This excludes the extra log that is retained while
+/// followers recover from a snapshot.
 const ORDINARY_LOG_FILES: u64 = 256;
-/// Descriptors needed besides those of engines and connections: open logs, snapshots, streams to
-/// other stores, and the async runtime.
+/// Number of descriptors that are needed in addition to those of the engines and connections. They
+/// are for open logs, snapshots, streams to other stores, and the async runtime.
 const OTHER_FILES: u64 = 512;
 
 /// Raises the soft open file limit to the hard limit, and returns the new limit. Call this before
@@ -44,8 +44,8 @@ fn log_files(limit: u64, file_bytes: u64) -> u64 {
     (limit / LOG_PARTS).min(held + ORDINARY_LOG_FILES)
 }
 
-/// Returns how many bytes of Raft log may be retained for followers that recover from a snapshot,
-/// given an open file `limit`.
+/// Returns how many bytes of Raft log may be retained while followers recover from a snapshot.
+/// `limit` is the open file limit.
 fn held_log_bytes_of(limit: u64, file_bytes: u64) -> u64 {
     let files = log_files(limit, file_bytes);
     (files / LOG_SPACE_AMPLIFICATION)
@@ -53,10 +53,10 @@ fn held_log_bytes_of(limit: u64, file_bytes: u64) -> u64 {
         .min(HELD_LOG_BYTES_MAX)
 }
 
-/// Returns how many bytes of Raft log may be retained for followers that recover from a snapshot,
-/// given this process's open file limit.
+/// Returns how many bytes of Raft log may be retained while followers recover from a snapshot. Uses
+/// this process's open file limit.
 pub(crate) fn held_log_bytes(config: &Config) -> u64 {
-    // A system that does not report a limit enforces none.
+    // If the system does not report a limit, assume that there is none.
     let limit = getrlimit(Resource::RLIMIT_NOFILE).map_or(u64::MAX, |(soft, _)| soft);
     held_log_bytes_of(limit, config.storage.log_file_size.0)
 }

@@ -7,8 +7,8 @@ pub(crate) fn processors() -> usize {
     std::thread::available_parallelism().map_or(1, usize::from)
 }
 
-/// Returns the machine's memory in bytes, or the lowest limit of the process's cgroup and its
-/// ancestors if that is less.
+/// Returns the memory available to this process, in bytes. That is the lowest of the machine's
+/// memory and the limits of the process's cgroup and its ancestors.
 #[must_use]
 pub fn memory_limit() -> Option<u64> {
     memory_limit_in(|path| std::fs::read_to_string(path).ok())

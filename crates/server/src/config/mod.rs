@@ -32,10 +32,11 @@ pub use value::{ApiV1, LogFormat, LogLevel, RaftEngine, ReadMode, Setting, Size,
 /// Prefix of the environment variables that override settings.
 pub const ENVIRONMENT_PREFIX: &str = "STRATA_";
 
-/// Variables of the CLI and the build scripts, which have the same prefix as settings.
+/// Environment variables that have the settings' prefix, but belong to the CLI or the build
+/// scripts.
 const OTHER_VARIABLES: &[&str] = &["STRATA_ENDPOINTS", "STRATA_BIN", "STRATA_CACHE"];
 
-/// Maximum number of bytes that the commands batched into one Raft entry may write or return.
+/// Maximum number of bytes that one Raft entry may write or return, summed over its commands.
 const REWRITES_MAX_BYTES: u64 = 1 << 30;
 
 /// Why the settings were rejected. Each message is one line that says what to do.
@@ -183,7 +184,8 @@ impl Config {
             .into_iter()
             .filter(|(name, _)| name.starts_with(ENVIRONMENT_PREFIX))
             .filter(|(name, _)| !OTHER_VARIABLES.contains(&name.as_str()))
-            // Compose files expand unset variables to empty strings.
+            // Treat an empty variable as unset, because Docker Compose expands unset variables to
+            // empty strings.
             .filter(|(_, text)| !text.trim().is_empty())
             .collect();
         ours.sort();
@@ -323,9 +325,9 @@ impl Config {
                 snapshot.give_up_time.render()
             ));
         }
-        // The rate limit is shared, so a chunk may wait for one chunk of every other snapshot. If
-        // that takes longer than stall-time, the receiver closes the stream, and no transfer ever
-        // makes progress.
+        // All transfers share the rate limit, so a chunk may have to wait for one chunk of every
+        // other snapshot. If that wait exceeds `stall-time`, the receiver closes the stream, and no
+        // transfer ever makes progress.
         let round_bytes = u128::from(snapshot.chunk_size.0) * u128::from(snapshot.max_concurrent);
         let bytes_per_stall_time =
             u128::from(snapshot.rate_limit.0) * snapshot.stall_time.as_millis() / 1000;

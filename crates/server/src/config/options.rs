@@ -1,7 +1,7 @@
 //! A node's command-line options, and the errors with which it refuses to start.
 //!
 //! Options are validated before anything is written. Checks that depend on the data directory run
-//! when it is opened; all others are here.
+//! when the directory is opened. This module has all the other checks.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -10,8 +10,8 @@ use strata_proto::metapb::StoreLabel;
 
 use crate::config::Config;
 
-/// Minimum number of user regions. Bootstrap always splits at a few fixed keys, which yields this
-/// many.
+/// Minimum number of user regions. Bootstrap always splits at a few fixed keys, which creates this
+/// many regions.
 pub const REGIONS_MIN: u32 = 6;
 /// Maximum number of user regions created at bootstrap.
 pub const REGIONS_MAX: u32 = 10_000;
@@ -35,7 +35,7 @@ pub struct NodeOptions {
     pub data_dir: PathBuf,
     /// `--initial-cluster 1=HOST:PORT,2=...`: addresses by store id.
     pub initial_cluster: BTreeMap<u64, String>,
-    /// `--join`: nodes of a running cluster, instead of `initial_cluster`.
+    /// `--join`: the addresses of nodes in a running cluster. Used instead of `initial_cluster`.
     pub join: Vec<String>,
     /// `--labels`: the store's labels.
     pub labels: Vec<StoreLabel>,
@@ -144,7 +144,7 @@ impl NodeOptions {
     /// are fewer than three stores.
     ///
     /// # Errors
-    /// [`NodeError::Usage`] when the given number is not 1, 3 or 5 or exceeds the stores.
+    /// [`NodeError::Usage`] if the given number is not 1, 3 or 5, or exceeds the number of stores.
     pub fn replica_count(&self) -> Result<u32, NodeError> {
         let stores = self.initial_cluster.len();
         let Some(replicas) = self.replicas else {

@@ -1,7 +1,7 @@
 //! Converts the node's settings into options for the store and the engines.
 //!
-//! With `store.raft-shards` set to 0, a machine with more than 256 CPUs can get more than the 64
-//! shards that can be configured explicitly.
+//! An explicit `store.raft-shards` is limited to 64. The value 0 derives the number from the CPUs,
+//! without that limit, so a machine with more than 256 CPUs can get more shards.
 
 use strata_raftstore::{ClusterLevel, StoreOptions, TransferOptions};
 use strata_storage::{EngineOptions, RaftEngineKind};
@@ -24,8 +24,8 @@ pub fn network_threads(config: &Config) -> usize {
     threads(configured, PROCESSORS_PER_NETWORK_THREAD, processors())
 }
 
-/// Returns the configured number of threads or, if that is 0, one per `processors_each` CPUs and at
-/// least one.
+/// Returns the configured number of threads. If that is 0, returns one thread per `processors_each`
+/// CPUs, but at least one thread.
 fn threads(configured: u64, processors_each: usize, processors: usize) -> usize {
     match configured {
         0 => (processors / processors_each).max(1),
@@ -33,9 +33,9 @@ fn threads(configured: u64, processors_each: usize, processors: usize) -> usize 
     }
 }
 
-/// Ratio of the rate limit for generating snapshots to the limit for sending them. With equal
-/// rates, a follower would wait twice as long for its snapshot, while the leader retains the log
-/// for it. Without any limit, generation would take a CPU away from writes.
+/// Snapshots may be generated this many times faster than they may be sent. With equal rates, a
+/// follower would wait twice as long for its snapshot, and the leader would retain the log for all
+/// that time. Without any limit, generation would take a CPU away from writes.
 const GENERATION_RATE_FACTOR: u64 = 4;
 
 /// Returns the rate limit for generating snapshots, in bytes per second. 0 means no limit.
@@ -62,7 +62,7 @@ pub(crate) fn store_options(
         election_ticks_max: raft.election_ticks as usize * 2,
         sleep: true,
         sweep_interval: StoreOptions::default().sweep_interval,
-        // Round up, because a shorter lease is safer.
+        // Round up, because a larger drift gives a shorter lease, which is safer.
         max_clock_drift_percent: (raft.max_clock_drift * 100.0).ceil() as u32,
         lease_reads: raft.read_mode == ReadMode::Lease,
         park_time: config.server.park_time,
@@ -124,9 +124,9 @@ pub(crate) fn engine_options(config: &Config) -> EngineOptions {
     let storage = &config.storage;
     EngineOptions {
         kv_wal: storage.data_log == Switch::On,
-        // Flush atomically in both modes. Without a WAL, a crash must leave all column families at
-        // the same point in time (rule `atomic-flush`). With a WAL, RocksDB recovers from a damaged
-        // log only if no column family has SST files newer than the damage.
+        // Flush atomically, with or without a WAL. Without a WAL, a crash must leave all column
+        // families at the same point in time (rule `atomic-flush`). With a WAL, RocksDB can recover
+        // from a damaged WAL only if no column family has SST files newer than the damage.
         kv_atomic_flush: true,
         block_cache_bytes: storage.block_cache_size.bytes(),
         kv_memtable_bytes: storage.write_buffer_size.bytes(),

@@ -13,15 +13,15 @@ const KIB: u64 = 1 << 10;
 const MIB: u64 = 1 << 20;
 const GIB: u64 = 1 << 30;
 
-/// The lowest memory limit that a node can stay within under load, in bytes.
+/// The lowest supported memory limit, in bytes. A node under load needs this much.
 pub const MEMORY_MIN: u64 = 256 * MIB;
-/// The limit if it is neither set nor detected.
+/// The memory limit to assume if none is configured or detected.
 const MEMORY_UNKNOWN: u64 = 4 * GIB;
-/// Memory that is reserved for other uses, and subtracted from the limit before the block cache is
-/// sized.
+/// Memory that the block cache must leave for other uses. It is subtracted from the limit before
+/// the cache is sized.
 const MEMORY_BASE: u64 = 192 * MIB;
 
-/// The settings that [`fit`] derives unless they are set.
+/// The settings that [`fit`] derives, unless the user has set them.
 pub(super) const DERIVED_KEYS: &[&str] = &[
     "raft.max-inflight-messages",
     "storage.background-threads",
@@ -58,7 +58,7 @@ impl Machine {
 pub(crate) struct Budgets {
     /// Budget for large client requests that are being read or executed.
     pub(crate) requests: u64,
-    /// Budget for data buffered by unary requests that are waiting for the `requests` budget.
+    /// Budget for the data that unary requests buffer while they wait for the `requests` budget.
     pub(crate) waiting_requests: u64,
     /// How much a client may send on one HTTP/2 stream before the node reads it.
     pub(crate) stream_window: u64,
@@ -132,8 +132,8 @@ fn derive(config: &mut Config, processors: u64, is_disk_small: bool) {
     } = config;
     let limit = server.memory_limit.0;
     let share = |parts: u64, most: u64| (limit / parts).min(most) / MIB * MIB;
-    // Limit threads to one per 128 MiB, because each may hold a large response, batch or compaction
-    // buffer.
+    // Allow at most one thread per 128 MiB of memory, because each thread may hold a large
+    // response, batch or compaction buffer.
     let threads = |wanted: u64| wanted.min(limit / (128 * MIB));
     let set = |key: &str, setting: &mut u64, value: u64| {
         assert!(DERIVED_KEYS.contains(&key), "{key} is not listed");

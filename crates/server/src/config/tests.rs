@@ -23,7 +23,8 @@ fn defaults_are_consistent_and_inside_their_bounds() {
 
 #[test]
 fn sample_file_lists_every_key_with_its_default() {
-    // Read at run time, because several checkouts may share one target directory.
+    // Read the variable at run time, not at compile time, because several checkouts may share one
+    // target directory.
     let package = std::env::var_os("CARGO_MANIFEST_DIR").expect("run by cargo");
     let path = Path::new(&package).join("../../config/strata.toml");
     let text = std::fs::read_to_string(&path).unwrap();

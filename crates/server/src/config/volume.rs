@@ -1,9 +1,10 @@
 //! Settings for small disks.
 //!
-//! The default reserve of 512 MiB may exceed a small disk, so that all writes would be rejected.
-//! The default memtable and log sizes also assume a large disk. Below a threshold, all these
-//! settings therefore shrink in proportion to the disk, and the reserve still covers one flush of
-//! all memtables. Settings that differ from their default are not changed.
+//! The default reserve of 512 MiB may exceed the size of a small disk, and all writes would then be
+//! rejected. The default memtable and log sizes also assume a large disk. On a disk below a
+//! threshold size, all these settings therefore shrink in proportion to the disk. The smaller
+//! reserve still covers one flush of all memtables. Settings that differ from their default are not
+//! changed.
 
 use std::time::Duration;
 

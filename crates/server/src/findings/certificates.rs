@@ -35,7 +35,8 @@ pub(super) fn add(nodes: &[NodeView], found: &mut Vec<Finding>) {
             found.push(finding(Kind::CertificateExpiring, Some(id), cause));
         }
     }
-    // A bad certificate makes running nodes appear to be down, so advise fixing it first.
+    // A bad certificate makes running nodes appear to be down, so advise fixing the certificate
+    // first.
     if let Some(id) = first_defective {
         for finding in found {
             if matches!(

@@ -222,8 +222,8 @@ impl Kind {
         }
     }
 
-    /// Returns whether the problem is derived from which nodes are reachable. Such a finding
-    /// depends on which node observes the cluster, and when.
+    /// Returns whether this kind of finding is derived from which nodes are reachable. Such
+    /// findings can differ between the nodes that observe the cluster, and over time.
     #[must_use]
     pub fn is_about_reach(self) -> bool {
         matches!(

@@ -1,7 +1,7 @@
 //! Findings about the network: cut links, and nodes that are cut off from the majority.
 //!
-//! A node that is cut off sees all other nodes as unresponsive, although they may be serving. The
-//! findings must therefore not blame those nodes based on what the cut-off node sees.
+//! A node that is cut off sees all other nodes as unresponsive, although they may be serving. Its
+//! view alone is therefore no reason to report the other nodes as down.
 
 use std::collections::BTreeSet;
 
@@ -37,8 +37,8 @@ fn is_majority_hidden(nodes: &[NodeView]) -> bool {
     hidden.count() > nodes.len() / 2 && nodes.iter().any(NodeView::lacks_majority)
 }
 
-/// Returns the nodes that run but are cut off from the majority. A node that lacks a majority only
-/// because the other nodes are down is not one of them.
+/// Returns the nodes that are running but are cut off from the majority. Excludes a node that lacks
+/// a majority only because the other nodes are down.
 pub(super) fn cut_off(nodes: &[NodeView]) -> impl Iterator<Item = &NodeView> {
     let is_hidden = is_majority_hidden(nodes);
     let responds =
@@ -49,8 +49,8 @@ pub(super) fn cut_off(nodes: &[NodeView]) -> impl Iterator<Item = &NodeView> {
     (nodes.iter()).filter(move |node| node.connectivity().is_some_and(is_cut_off))
 }
 
-/// Adds the findings about links, and removes the findings that blame unreachable nodes if those
-/// nodes may be a serving majority.
+/// Adds the findings about links. If the unreachable nodes may be a majority that is still serving,
+/// also removes the findings that blame them.
 pub(super) fn add(nodes: &[NodeView], found: &mut Vec<Finding>) {
     if is_majority_hidden(nodes) {
         found.retain(|finding| !finding.kind.is_about_reach());

@@ -34,7 +34,7 @@ const GROUPS_MAX: usize = 200;
 /// Maximum number of region IDs listed in a group.
 pub(crate) const REGIONS_NAMED: usize = 8;
 
-/// A lag finding mentions how many snapshots were sent once there are at least this many.
+/// If at least this many snapshots were sent to a lagging replica, its finding mentions the number.
 const REPEATED_SNAPSHOTS: u64 = 3;
 /// Raft log sync latency at which the disk counts as slow.
 const SLOW_SYNC_SECONDS: f64 = 0.1;
@@ -52,8 +52,8 @@ const FILES_SHARE: f64 = 0.9;
 const STALLED_SHARE: f64 = 0.3;
 /// Share of a busy region's requests above which a single key is reported as the cause.
 const SINGLE_KEY_SHARE: f64 = 0.5;
-/// Number of elections per region in five minutes above which leaders count as unstable. For
-/// comparison, restarting all nodes causes three elections per region.
+/// Leaders count as unstable if there are more than this many elections per region in five minutes.
+/// For comparison, restarting all nodes causes three elections per region.
 const ELECTIONS_PER_REGION: u64 = 6;
 
 /// A replica, as reported by its store.
@@ -185,9 +185,9 @@ pub(crate) fn merge_groups(parts: impl IntoIterator<Item = ReplicaGroup>) -> Vec
 pub enum Freshness {
     /// All nodes were just queried, so a leader that did not respond is down.
     Now,
-    /// The summaries are a few seconds old. A leader that other nodes report counts as alive even
-    /// if this node cannot reach it, because those nodes would forget a dead leader within an
-    /// election timeout.
+    /// The summaries are a few seconds old. A leader counts as alive if other nodes still report
+    /// it, even if this node cannot reach it. If the leader were dead, those nodes would stop
+    /// reporting it within an election timeout.
     Lately,
 }
 
@@ -271,8 +271,8 @@ struct VoterGroup {
     named: Vec<u64>,
 }
 
-/// Finds regions without a majority or without a leader. Returns, for each unresponsive store, the
-/// number of its regions that would lose their majority if one more store failed.
+/// Finds regions without a majority or without a leader. Returns a count for each unresponsive
+/// store: how many of its regions would lose their majority if one more store failed.
 fn check_regions(
     nodes: &[NodeView],
     freshness: Freshness,
@@ -423,8 +423,9 @@ fn check_node(node: &NodeView, summary: &NodeSummary, found: &mut Vec<Finding>) 
     }
 }
 
-/// Finds a region that receives most of the cluster's calls and that splitting does not relieve. A
-/// busy region is not a bottleneck if other nodes are equally busy.
+/// Finds a region that receives most of the cluster's calls, if splitting does not reduce its load.
+/// The comparison is with the whole cluster, because a busy region is not a bottleneck if other
+/// nodes are equally busy.
 fn hot_range<'a>(
     summaries: impl Iterator<Item = (u64, &'a NodeSummary)> + Clone,
 ) -> Option<Finding> {
@@ -478,7 +479,7 @@ fn check_disk(id: u64, figures: &NodeFigures, add: &mut impl FnMut(Kind, String)
     }
 }
 
-/// Returns whether a replica lags so far that it could not soon stand in for a failed replica.
+/// Returns whether a replica lags too far to take over quickly if another replica fails.
 #[must_use]
 pub fn is_behind(lag: &LaggingReplica) -> bool {
     lag.needs_snapshot || lag.entries >= LAG_ENTRIES

@@ -98,8 +98,8 @@ fn two_unresponsive_nodes_leave_no_majority() {
     assert_eq!(found[0].regions, [1, 2, 3, 4, 5, 6]);
 }
 
-/// Returns a node that knows no leader, and is cut off from the majority because it cannot reach
-/// the `silent` nodes.
+/// Returns a node that cannot reach the `silent` nodes. It is cut off from the majority, and knows
+/// no leader.
 fn isolated(store_id: u64, silent: &[u64]) -> NodeView {
     let mut node = node(store_id, None);
     node.summary.as_mut().unwrap().connectivity = Some(Connectivity {
@@ -129,7 +129,7 @@ fn isolated_node_gets_the_same_finding_on_both_sides_of_the_partition() {
 }
 
 #[test]
-fn majority_is_reported_as_lost_if_it_cannot_be_serving() {
+fn majority_is_reported_as_lost_if_the_unreachable_nodes_cannot_form_one() {
     let down = |store_id| NodeView {
         summary: Err("Connection refused (os error 111)".into()),
         ..silent(store_id)

@@ -8,8 +8,8 @@ use crate::findings::key_text::{boundary_shown, shown};
 
 /// Garbage collection is reported as late once its delay exceeds this many GC intervals.
 const LATE_ROUNDS: u64 = 3;
-/// A delay of garbage collection up to this value is never reported. With a short GC life time, GC
-/// rounds are so frequent that a single election delays several of them.
+/// Garbage collection is never reported as late unless its delay exceeds this value. With a short
+/// GC life time, GC rounds are so frequent that a single election delays several of them.
 const LATE_MS_MIN: u64 = 10_000;
 /// Largest timestamp offset that a normal failover can cause: the maximum
 /// `scheduler.timestamp-window` plus the tolerated clock skew.
@@ -64,7 +64,7 @@ pub(super) fn gc_held_up(gc: &GcSummary) -> Option<Finding> {
 }
 
 /// Reports timestamps that are ahead of the wall clock. The finding concerns the whole cluster,
-/// because the offset outlasts a change of the scheduler's leader.
+/// because timestamps stay ahead even if another node becomes the scheduler's leader.
 pub(super) fn timestamps_ahead<'a>(
     summaries: impl Iterator<Item = (u64, &'a NodeSummary)>,
 ) -> Option<Finding> {
@@ -94,8 +94,8 @@ pub(super) fn oversized<'a>(summaries: impl Iterator<Item = &'a NodeSummary>) ->
     })
 }
 
-/// Extends the advice for a full disk: a transaction deletes a key by writing a version, so a full
-/// disk rejects transactional deletes too.
+/// Extends the advice for a full disk if transactions are in use. A transaction deletes a key by
+/// writing a new version, so a store with a full disk also rejects transactional deletes.
 pub(super) fn amend_disk_advice<'a>(
     mut summaries: impl Iterator<Item = &'a NodeSummary>,
     found: &mut [Finding],

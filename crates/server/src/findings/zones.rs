@@ -4,8 +4,8 @@ use strata_proto::stratapb::NodeSummary;
 
 use super::{Finding, Kind, finding, have, named};
 
-/// Returns the finding about badly placed regions, if the summary lists any. Only the summary of
-/// the scheduler's leader does.
+/// Returns the finding about badly placed regions, if the summary lists any. Only the scheduler's
+/// leader lists such regions in its summary.
 pub(super) fn badly_placed(summary: &NodeSummary) -> Option<Finding> {
     let scheduling = summary.scheduling.as_ref()?;
     let placed = scheduling.badly_placed.as_ref()?;

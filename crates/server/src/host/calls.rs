@@ -22,8 +22,8 @@ use crate::rpc::forwarding::{call_error, forwarding};
 const RESPONSE_BYTES_MAX: usize = 64 << 20;
 /// Maximum number of concurrent lookups for one QueryRegion request.
 const CONCURRENT_LOOKUPS: usize = 16;
-/// Timeout of each such lookup. If the region has no leader, the scheduler waits this long for it
-/// to elect one.
+/// Timeout of each lookup in a QueryRegion request. If the region has no leader, the scheduler
+/// waits this long for an election.
 const LOOKUP_TIME: Duration = Duration::from_millis(200);
 /// How long a store may take to verify one file.
 const VERIFY_FILE_TIME: Duration = Duration::from_secs(300);
@@ -67,8 +67,8 @@ pub(super) async fn send(
                     let response = $client().$method(forwarding(message, time)).await;
                     Reply::$call(response.map_err(failed)?.into_inner())
                 })+
-                // Earlier versions do not serve this stream, so look up each region with a separate
-                // call.
+                // Earlier versions do not serve the QueryRegion stream, so look up each region with
+                // a separate call.
                 Call::QueryRegion(request) => {
                     let found = stream::iter(Vec::from_iter(Lookup::all_of(&request)))
                         .map(|lookup| look_up(pd(), lookup))

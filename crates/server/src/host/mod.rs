@@ -36,7 +36,8 @@ use crate::security::Callers;
 use crate::transport::RaftTransport;
 use crate::wall_clock::wall_clock_ms;
 
-/// Distributes the reports that the scheduler's leader receives to the watchers of regions.
+/// A broadcast channel that passes region reports from the scheduler's leader to the watchers of
+/// regions.
 pub(crate) type Watchers = broadcast::Sender<Arc<Vec<RegionHeartbeatRequest>>>;
 
 /// The [`Host`] of a real node.
@@ -172,8 +173,8 @@ impl Host for NodeHost {
             match store.compact_deleted(free_bytes) {
                 Ok(true) => info!(logger, "compacted SST files with deleted values"),
                 Ok(false) => {}
-                // Only warn: if the cause was a failed disk write, the next write terminates the
-                // process.
+                // A warning is enough. If the cause was a failed disk write, the next write
+                // terminates the process.
                 Err(error) => warn!(logger, "failed to compact deleted values"; "reason" => %error),
             }
             drop(permit);

@@ -136,9 +136,10 @@ async fn by_id(State(state): Shared, Path(id): Path<String>) -> Outcome {
 
 /// Returns the caller and the body of a request for a change.
 ///
-/// A web page must not change keyspaces through its visitor's browser (see [`crate::protocol`]).
-/// Browsers add `Origin` to every POST and PUT, even after DNS rebinding, and an HTML form cannot
-/// send the JSON content type.
+/// A web page must not be able to change keyspaces through its visitor's browser (see
+/// [`crate::protocol`]). The request must therefore have the JSON content type, which an HTML form
+/// cannot send. It must also have no `Origin` header, which browsers add to every POST and PUT,
+/// even after DNS rebinding.
 async fn receive<T: DeserializeOwned>(request: Request) -> Result<(Arc<Caller>, T), Failure> {
     let (parts, body) = request.into_parts();
     if parts.headers.contains_key(header::ORIGIN) {
@@ -184,8 +185,8 @@ async fn set_state(State(state): Shared, Path(name): Path<String>, request: Requ
             ));
         }
     };
-    // With PD, users delete a keyspace by setting ARCHIVED and then TOMBSTONE. Here the first
-    // request already completes the deletion, so the second must succeed without a change.
+    // With PD, users delete a keyspace in two requests, which set ARCHIVED and then TOMBSTONE. In
+    // StrataKV, the first request completes the deletion, so the second must succeed as a no-op.
     if action == Action::Delete {
         let mut named = all(&state).await?;
         named.retain(|keyspace| keyspace.name == name);

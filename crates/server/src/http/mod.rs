@@ -127,7 +127,8 @@ fn refuse(code: StatusCode, reason: &str) -> Response {
     (code, [(header::CONTENT_TYPE, "application/json")], body).into_response()
 }
 
-/// Returns 200 from the time the store participates in its cluster until it begins to stop.
+/// Returns 200 once the store has started to participate in its cluster, and until it begins to
+/// stop.
 async fn health(State(state): Shared) -> Response {
     match state.control.unready_reason() {
         None => response(json!({ "health": "ok" })),

@@ -1,5 +1,5 @@
-//! Endpoints for TiKV and PD tools, in the formats that they expect: version, health, and the
-//! settings that have the same meaning in StrataKV.
+//! Endpoints for TiKV and PD tools, in the formats that those tools expect. They serve the version,
+//! the health, and the TiKV and PD settings that have an equivalent in StrataKV.
 
 use axum::extract::State;
 use axum::http::StatusCode;

@@ -17,7 +17,8 @@ pub(crate) fn truncate_key(key: &[u8]) -> Bytes {
     Bytes::copy_from_slice(&key[..key.len().min(KEY_BYTES_MAX)])
 }
 
-/// Ranges by their first key. No range starts before the last key of the previous range.
+/// Ranges, keyed by their first key. Each range starts at or after the last key of the previous
+/// range.
 pub(crate) type KeyCounts = BTreeMap<Bytes, RangeCounts>;
 
 /// The read and write counts of one range.

@@ -1,7 +1,7 @@
 //! Aggregates the store's samples of accessed keys for the key heat map.
 //!
-//! The node's summary contains the reads and writes of the last complete period by key range, and
-//! names any busy region that is not being split.
+//! The node's summary contains the reads and writes of the last complete period, by key range. If a
+//! region is busy but is not being split, the summary names it too.
 
 mod counts;
 

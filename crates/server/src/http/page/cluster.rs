@@ -1,4 +1,4 @@
-//! The cluster page, with the most urgent information first, and the node page.
+//! The cluster page and the node page. The cluster page shows the most urgent information first.
 
 use std::time::Duration;
 
@@ -20,7 +20,8 @@ use crate::wall_clock::wall_clock_ms;
 const NODES_SHOWN: usize = 100;
 /// Maximum number of events shown.
 const EVENTS_SHOWN: usize = 20;
-/// Minimum number of points in a plot. In the plot of the last hour, they cover five minutes.
+/// Minimum number of points in a plot. In the plot of the last hour, this many points cover five
+/// minutes.
 const MOMENTS_MIN: usize = 30;
 
 /// Serves `GET /`.

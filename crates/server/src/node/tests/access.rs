@@ -85,8 +85,8 @@ impl Secured {
         cluster
     }
 
-    /// Starts a cluster with access control. The user "app" may write the prefix "a/" and the
-    /// keyspace DEFAULT, and "reader" may read them. "idle" has no grant.
+    /// Starts a cluster with access control enabled. The user "app" may write the prefix "a/" and
+    /// the keyspace DEFAULT. The user "reader" may read both, and the user "idle" has no grant.
     async fn start_enabled(stores: u64) -> Secured {
         let cluster = Secured::start(stores).await;
         cluster.add_users().await;
@@ -167,7 +167,7 @@ impl Secured {
         }
     }
 
-    /// Returns the context for a key that is compared with region boundaries in its encoded form.
+    /// Returns the request context for a key. The key is encoded before its region is looked up.
     async fn context(&self, key: &[u8], api_version: ApiVersion) -> Context {
         let (node, boundary) = (&self.nodes[0], Bytes::from(memcomparable::encode(key)));
         let found = until(async || {

@@ -256,7 +256,7 @@ async fn new_keyspace_takes_no_id_that_holds_deleted_versions() {
     let deleted = key(b'x', 1, b"deleted");
     commit(&nodes, &deleted, Op::Put).await;
     commit(&nodes, &deleted, Op::Del).await;
-    // At least two of the nodes must ask another node, which leads the key's region.
+    // Only one node leads the key's region, so at least two nodes must check it remotely.
     for node in &nodes {
         let refusal = change(node, Action::Create, "new", Some(1)).await;
         assert!(refusal.unwrap_err().contains("holds data"));
@@ -270,8 +270,9 @@ async fn new_keyspace_takes_no_id_that_holds_deleted_versions() {
     for action in [Action::Disable, Action::Delete] {
         change(&nodes[1], action, "new", Some(2)).await.unwrap();
     }
-    // An application that is still running rolls back its refused prewrites. The rollback records
-    // must neither block the restore nor hide a version that follows them.
+    // Simulate an application that is still running, and rolls back its refused prewrites. Its
+    // rollback records must not block the restore. They must also not hide a version at a later
+    // key.
     for id in [1, 2] {
         roll_back(&nodes, &key(b'x', id, b"a")).await;
     }
@@ -325,7 +326,7 @@ async fn deletion_empties_every_region_of_a_keyspace_and_no_other() {
     }
 }
 
-/// Leaders that no command reaches.
+/// A `RegionLeaders` stub for which every command fails, as if the leader were unreachable.
 struct Unreachable;
 
 impl RegionLeaders for Unreachable {
@@ -356,7 +357,7 @@ async fn interrupted_deletion_is_completed_by_another_node_while_a_store_is_down
         id: Some(1),
     };
     let (control, mut time) = (nodes[2].control.clone(), Duration::ZERO);
-    // The call retries until its time is up, so start with little time.
+    // The call retries until it times out, so start with a short timeout and increase it.
     until(async || {
         time += Duration::from_millis(500);
         let begun = control.change_keyspace(&Unreachable, "", request.clone(), time);

@@ -11,8 +11,8 @@ use tokio_stream::StreamExt as _;
 use super::*;
 use crate::transport::{FrameReader, PREFACE, put_frame};
 
-/// Returns a put that names no region. A store that lets it pass the access check responds with
-/// `RegionNotFound`.
+/// Returns a put request that names no region. If it passes the access check, the store responds
+/// with `RegionNotFound`.
 fn put(key: &'static str) -> RawPutRequest {
     RawPutRequest {
         key: key.into(),
@@ -125,7 +125,8 @@ async fn call_whose_body_is_held_back_ends_when_its_caller_loses_the_role() {
     let held = grpc.streaming(Request::new(tokio_stream::pending::<Bytes>()), path, Raw);
     let mut held = std::pin::pin!(held);
     assert!(held.as_mut().now_or_never().is_none());
-    // The node reads the headers of a connection's calls in order.
+    // The node reads the headers of a connection's calls in order. Once this later call returns,
+    // the node has therefore started the held call.
     let later = call(
         &channel,
         "/pdpb.PD/GetClusterInfo",
@@ -150,8 +151,8 @@ async fn change_reaches_the_stores_although_its_call_ends_before_the_commit() {
         change: Some(add_user("second", Role::Client)),
     });
     let mut change = Box::pin(node.control.call(request, Origin::Direct, TIMEOUT).fuse());
-    // Advance the call only until its write has committed. Read region 1 directly, so that the
-    // scheduler's leader does not learn of the commit.
+    // Poll the call only until its write has committed. To detect the commit, read region 1
+    // directly, so that the scheduler's leader does not learn of it.
     until(async || {
         let read = strata_raftstore::Request {
             header: RequestHeader {
@@ -177,7 +178,8 @@ async fn change_reaches_the_stores_although_its_call_ends_before_the_commit() {
     cluster.stop().await;
 }
 
-/// Opens a stream of Raft messages to store 1, with store 2's handshake. Returns the refusal.
+/// Opens a stream of Raft messages to store 1, with store 2's handshake. Returns the refusal, which
+/// is empty on success, and both halves of the stream.
 async fn handshake(cluster: &Secured, user: &str) -> (String, FrameReader<ReadHalf>, WriteHalf) {
     let hello = StoreHello {
         // This test sends no pings, so use a long keepalive to keep the stream from being closed as

@@ -1,4 +1,5 @@
-//! Every data command, unary and batched, inside and outside the caller's grants.
+//! Tests every data command, both unary and batched, on keys inside and outside the caller's
+//! grants.
 
 use prost::Message;
 use strata_proto::kvrpcpb::KeyRange;
@@ -67,7 +68,7 @@ fn raw_commands(context: &Context, key: &Bytes) -> Vec<Command> {
 }
 
 /// Returns every transactional command, for one key and the transaction that started at `ts`. The
-/// first two commit a value.
+/// first two commands together commit a value.
 #[rustfmt::skip]
 fn txn_commands(context: &Context, key: &Bytes, ts: u64) -> Vec<Command> {
     let (k, end) = (|| key.clone(), || Bytes::from([&key[..], b"\0"].concat()));
@@ -122,7 +123,7 @@ impl User {
     /// Repeats a command until its response has no error.
     async fn execute(&mut self, command: &Command) {
         until(async || match self.send(command, false).await.unwrap() {
-            // Errors have the field numbers 1 and 2.
+            // A response with an error starts with the protobuf tag of field 1 or 2.
             response if matches!(response.first(), Some(0x0a | 0x12)) => Err(response),
             _ => Ok(()),
         })
@@ -131,7 +132,7 @@ impl User {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn commands_outside_the_grants_are_refused_and_change_and_reveal_nothing() {
+async fn commands_outside_the_grants_are_refused_without_changing_or_revealing_data() {
     use ApiVersion::{V1, V2};
     let cluster = Secured::start_enabled(1).await;
     let mut admin = User::connect(&cluster, "admin").await;
@@ -210,7 +211,8 @@ async fn removed_user_gets_the_same_final_refusal_whatever_it_sends() {
     cluster.change(Change::RemoveUser("app".to_owned())).await;
     let reconnected = User::connect(&cluster, "app").await;
     let valid = cluster.context(b"a/", ApiVersion::V1).await;
-    // A user would learn the cluster's ID, the region or the limit for keys from these requests.
+    // These requests are invalid. Their usual errors would reveal the cluster ID, the region, or
+    // the key size limit.
     let mut invalid = [valid.clone(), valid.clone(), valid.clone()];
     (invalid[0].cluster_id, invalid[1].region_epoch) = (1, None);
     let keys = [2, 2, 20_000].map(|length| Bytes::from("a".repeat(length)));
@@ -332,7 +334,8 @@ async fn session_serves_only_its_owner_and_its_owners_keys() {
         &swap("app", "a/k", 1).await.encode_to_vec(),
         SECRET
     ));
-    // Neither the retained response nor the next sequence number is available to another user.
+    // Another user can neither read the retained response (sequence 1) nor continue the session
+    // (sequence 2).
     for sequence in [1, 2] {
         let expired = execute_response::Outcome::SessionExpired(SessionExpired {});
         assert_eq!(swap("idle", "b/k", sequence).await.outcome, Some(expired));

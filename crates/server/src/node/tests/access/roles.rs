@@ -1,5 +1,5 @@
-//! Tests that call every RPC and page with every role, and tests of the checks that precede a
-//! change of the access policy.
+//! Tests every RPC and page with every role. Also tests the checks that precede a change of the
+//! access policy.
 
 use strata_proto::stratapb::GetAccessRequest;
 use strata_socket::http_get;
@@ -38,7 +38,8 @@ fn lowest_role(path: &str) -> Option<Role> {
     }
 }
 
-/// Returns whether a call is refused inside its response, which the tests in `keys` check.
+/// Returns whether a call reports a refusal in its response body instead of its gRPC status. The
+/// tests in `keys` cover these calls.
 fn names_keys(path: &str) -> bool {
     let kinds = ["Raw", "Kv", "KV", "UnsafeDestroyRange", "BatchCommands"];
     path.strip_prefix("/tikvpb.Tikv/")
@@ -86,7 +87,7 @@ async fn each_call_and_page_needs_its_role() {
             );
         }
     }
-    // A caller without a valid name, which includes a plaintext caller, reaches no handler.
+    // A caller without a valid name reaches no handler. Plaintext callers have no name either.
     let nameless = cluster.channel(&"n".repeat(256), 1).await;
     let refusal = call(&nameless, "/tikvpb.Tikv/RawGet", Request::new(Vec::new())).await;
     assert_eq!(refusal.unwrap_err().code(), Code::PermissionDenied);
