@@ -1,10 +1,10 @@
 //! Distinguishes gRPC calls from page requests, and rejects calls that violate the gRPC protocol.
 //!
-//! tonic executes any request for the path of a method, so a web page could call a node on its
-//! visitor's loopback address. Checking the content type is not enough: a browser sends only simple
-//! types such as `text/plain` to other origins, but any type to a host name that an attacker points
-//! at the node (DNS rebinding). Calls must therefore also use HTTP/2, which browsers never do
-//! without TLS.
+//! tonic executes any HTTP request whose path names a method. A web page could therefore call a
+//! node on its visitor's loopback address. Checking the content type stops cross-origin requests,
+//! because a browser limits those to simple types such as `text/plain`. However, an attacker can
+//! point the page's own host name at the node (DNS rebinding), and the browser then allows any
+//! content type. Calls must therefore also use HTTP/2, which browsers never use without TLS.
 
 use http_body_util::Full;
 use tonic::Status;

@@ -1,7 +1,8 @@
 //! Verifies the checksums of the store's SST files and manifests, in the background and on request.
 //!
-//! The background scrub reads one file at a time, from the newest to the oldest, so a round ends
-//! however fast new files appear. The file `SCRUB` records its position across restarts.
+//! The background scrub reads one file at a time, from the newest to the oldest. With this order, a
+//! round always ends, even if new files keep appearing. The file `SCRUB` records the scrub's
+//! position across restarts.
 //!
 //! The Raft engine's logs are verified only at startup, because they are overwritten or deleted
 //! while the store runs.
@@ -21,15 +22,16 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 /// The time that one round of the background scrub takes to read all files.
 const ROUND_TIME: Duration = Duration::from_secs(7 * 24 * 3600);
-/// The longest pause between two files. A small store is therefore scrubbed more often.
+/// The longest pause between two files. Because of this cap, a small store completes its rounds in
+/// less than `ROUND_TIME`.
 const PAUSE_MAX: Duration = Duration::from_secs(3600);
 /// The pause after startup, when the disk is busy with recovery.
 const FIRST_PAUSE: Duration = Duration::from_secs(600);
 /// The shortest pause between two verifications of the manifests.
 const MANIFEST_PAUSE: Duration = Duration::from_secs(3600);
-/// The limit on the average read rate of all verifications together.
+/// Maximum average read rate, shared by all verifications.
 const BYTES_PER_SECOND_MAX: f64 = (128 << 20) as f64;
-/// The file with the name of the last table that the background scrub has read.
+/// The file that records which table the background scrub read last.
 const POSITION_FILE: &str = "SCRUB";
 /// The directory that holds the scratch files while a table is verified.
 const SCRATCH_DIR: &str = "scrub.tmp";
@@ -96,9 +98,9 @@ impl Scrubber {
         self.verify(next).await.map(|()| pause)
     }
 
-    /// Verifies the manifests and all current tables, and yields the progress after each table. It
-    /// ends at the first damage, including any that is already recorded. Dropping the stream cancels
-    /// the verification.
+    /// Verifies the manifests and all current tables, and yields the progress after each table. The
+    /// stream ends as soon as the store has damage, even if that damage was recorded earlier.
+    /// Dropping the stream cancels the verification.
     pub(crate) async fn verify_all(
         self: Arc<Self>,
     ) -> Result<impl Stream<Item = Result<VerifyStoreResponse, VerifyError>>, VerifyError> {
@@ -187,7 +189,8 @@ fn position(path: &Path) -> String {
     format!("{engine}/{name:0>24}")
 }
 
-/// Returns the item with the highest position below `last`, or else the highest of all.
+/// Returns the item with the highest position below `last`. If there is no such item, wraps around
+/// to the item with the highest position overall.
 fn next_after<T>(items: Vec<T>, last: &str, position: impl Fn(&T) -> String) -> Option<T> {
     items.into_iter().min_by_key(|item| {
         let position = position(item);
@@ -195,8 +198,8 @@ fn next_after<T>(items: Vec<T>, last: &str, position: impl Fn(&T) -> String) -> 
     })
 }
 
-/// Returns the pause after a table: a share of the round's time in proportion to the table's size,
-/// up to `PAUSE_MAX`.
+/// Returns the pause after a table. Each table gets a share of `ROUND_TIME` that is proportional to
+/// its size, but at most `PAUSE_MAX`.
 fn pause_after(bytes: u64, total_bytes: u64) -> Duration {
     let share = bytes as f64 / total_bytes.max(1) as f64;
     ROUND_TIME.mul_f64(share).min(PAUSE_MAX)

@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 /// Minimum time between two warnings of one kind.
 const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Allows one warning per interval, by remembering the time of the last one.
+/// Allows one warning per interval, by remembering when the last warning was logged.
 #[derive(Default)]
 pub(crate) struct WarningLimit(Mutex<Option<Instant>>);
 

@@ -29,7 +29,7 @@ const RELEASED_HELP: &str = "Request latency, by method and result.";
 pub(crate) enum Outcome {
     /// The call was executed.
     Served,
-    /// The client must try another replica, or look up the region again.
+    /// The client was told to try another replica, or to look up the region again.
     Redirected,
     /// The node had no capacity for the call, so the client retries later.
     Busy,

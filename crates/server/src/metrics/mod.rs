@@ -105,13 +105,13 @@ pub(crate) struct ServerMetrics {
     samples: Samples<CallSample>,
     /// Bytes that this process has written to disk.
     pub(crate) disk_written: prometheus::Counter,
-    /// Time for which each engine has stalled writes.
+    /// Total time that each engine has spent in write stalls.
     pub(crate) engine_stalled: CounterVec,
     /// Node-wide gauges, in the order of [`NODE_GAUGES`].
     node: Vec<Gauge>,
     /// Per-engine gauges, in the order of [`ENGINE_GAUGES`].
     engines: Vec<GaugeVec>,
-    /// 1 for each kind of finding that is currently present.
+    /// One gauge per kind of finding, which is 1 while such a finding is present.
     findings: IntGaugeVec,
     /// Raft messages dropped because the queue to a store was full.
     pub(crate) transport_dropped_full: IntCounter,
@@ -139,24 +139,24 @@ pub(crate) struct ServerMetrics {
     pub(crate) connections_refused: IntCounter,
     /// Calls that access control refused.
     pub(crate) access_refusals: IntCounter,
-    /// Changes of the access policy that this node has made as the scheduler's leader.
+    /// Access policy changes that this node has made while it was the scheduler's leader.
     pub(crate) access_changes: IntCounter,
-    /// Requests that waited for memory before they were read.
+    /// Requests that had to wait for memory before the node could read them.
     pub(crate) request_memory_waits: IntCounter,
-    /// Reads that waited for memory for their responses.
+    /// Reads that had to wait until memory was available for their responses.
     pub(crate) response_memory_waits: IntCounter,
     /// The write rate limit in bytes per second, or 0 if writes are not throttled.
     pub(crate) write_rate_limit: Gauge,
     /// Wall clock jumps of more than a minute.
     pub(crate) wall_clock_steps: IntCounter,
-    /// How far the wall clock is ahead of most other stores, in seconds.
+    /// How far this node's wall clock is ahead of the clocks of most other stores, in seconds.
     pub(crate) wall_clock_ahead: Gauge,
     /// Latency of Raft log syncs, in seconds.
     pub(crate) log_sync_seconds: Gauge,
-    /// When the TLS certificate expires. It is a vector without labels, so that the series is
-    /// absent, rather than 0, on a node without TLS.
+    /// When the TLS certificate expires. This is a `GaugeVec` without labels, so that a node
+    /// without TLS exports no series. A plain gauge would export 0.
     pub(crate) certificate_expiry: GaugeVec,
-    /// Log lines dropped because their reader was slow.
+    /// Log lines dropped because the reader of the log was too slow.
     pub(crate) log_lines_dropped: Arc<Counter>,
 }
 
@@ -404,8 +404,8 @@ fn encode(families: &[MetricFamily]) -> String {
     String::from_utf8(bytes).unwrap_or_default()
 }
 
-/// Returns a copy of a legacy counter, renamed with the conventional `_total` suffix that its name
-/// lacks. Returns `None` for all other metrics.
+/// If `family` is a legacy counter whose name lacks the conventional `_total` suffix, returns a
+/// copy that has the suffix. Returns `None` for all other metrics.
 fn total_alias(family: &MetricFamily) -> Option<MetricFamily> {
     if family.get_field_type() != MetricType::COUNTER || family.name().ends_with("_total") {
         return None;

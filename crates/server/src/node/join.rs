@@ -1,4 +1,4 @@
-//! Connects a node that was started with `--join` to the nodes that it lists.
+//! Connects a node that was started with `--join` to the nodes listed in that option.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -68,8 +68,8 @@ pub(super) fn joiner(
     }
 }
 
-/// Runs [`Joiner::join`]. Meanwhile, a new node responds to probes on its port, which it has bound
-/// but does not serve yet.
+/// Runs [`Joiner::join`]. The node's port is already bound, but is not served yet. While a new node
+/// is joining, it responds to every connection with its incarnation, so that a member can probe it.
 pub(super) async fn join(
     joiner: &Joiner<GrpcDialer>,
     listener: &TcpListener,

@@ -1,8 +1,8 @@
-//! Structured log lines, written to standard error by their own thread.
+//! Structured log lines, which a dedicated thread writes to standard error.
 //!
 //! A slow reader of the log must not stall the node, so lines that do not fit in the queue are
-//! dropped and counted. The exception is a critical line: the process aborts after it, so its
-//! caller waits until it is written.
+//! dropped and counted. Critical lines are the exception. The process aborts after logging a
+//! critical line, so the caller waits until that line is written.
 
 use std::io::{BufWriter, Write};
 use std::sync::Arc;
@@ -43,8 +43,8 @@ enum Task {
     Confirm(Sender<()>),
 }
 
-/// A bounded log queue. `slog_async::Async` is not used, because it can neither wait until a line
-/// is written nor report a dropped line to its caller.
+/// A bounded log queue. It is used instead of `slog_async::Async`, which can neither wait until a
+/// line is written nor tell the caller that a line was dropped.
 struct Queue {
     tasks: Sender<Task>,
     dropped: Arc<Counter>,
@@ -68,8 +68,8 @@ impl Queue {
         std::thread::spawn(move || {
             for task in queued {
                 match task {
-                    // Keep logging after an error, because space may become available on a full
-                    // disk.
+                    // Keep logging after an error. If the disk is full, space may become available
+                    // later.
                     Task::Write(line) => line.log_to(&drain).unwrap_or_else(|_| failed.increment()),
                     Task::Confirm(written) => drop(written),
                 }

@@ -7,10 +7,10 @@
 //! The node runs until the caller's `shutdown` future completes. A broken invariant in the store or
 //! a disk failure terminates the process. A damaged store is replaced (`rebuild`).
 //!
-//! Shutdown has two stages, within `server.shutdown-time`. In the first, which takes at most half
-//! of that time, the node reports that it is not serving and transfers its leaders, but still
-//! responds to all calls. In the second, streams are closed, in-flight calls complete, and the
-//! store stops and makes its engines durable.
+//! Shutdown has two stages, which together must fit in `server.shutdown-time`. The first stage
+//! takes at most half of that time. The node reports that it is not serving and transfers its
+//! leaders, but still responds to all calls. In the second stage, the node closes its streams and
+//! lets in-flight calls complete. The store then stops and makes its engines durable.
 
 mod join;
 pub(crate) mod logging;
@@ -76,8 +76,8 @@ pub async fn run(
     run_until(options, Box::pin(shutdown)).await
 }
 
-/// A non-generic version of `run` with boxed futures. Otherwise, every binary that calls `run`
-/// would compile the whole node again.
+/// A non-generic version of `run` that uses boxed futures. If this code were generic, every binary
+/// that calls `run` would compile the whole node again.
 fn run_until(
     options: NodeOptions,
     shutdown: BoxFuture<'static, ()>,
@@ -107,8 +107,8 @@ async fn open_and_serve(
         let expiry = metrics.certificate_expiry.clone();
         Arc::new(CertificateMonitor::new(security, expiry, logger.clone()))
     });
-    // Keep checking the certificate files during startup, because a defective certificate blocks
-    // joining until it is replaced. After startup, the overview takes over these checks.
+    // Keep checking the certificate files during startup, because the node cannot join until a
+    // defective certificate is replaced. After startup, the `overview` module runs these checks.
     let mut early_checks = JoinSet::new();
     if let Some(monitor) = certificates.clone() {
         monitor.check(Duration::from_millis(wall_clock_ms()));

@@ -1,8 +1,8 @@
-//! Opens the data directory. A new directory is bootstrapped or joins a cluster.
+//! Opens the data directory. If the directory is new, the node bootstraps or joins a cluster.
 //!
-//! An initialised directory holds the store's identity and layout. The command line must name the
-//! same store and the same initial store IDs; only the stores' addresses are taken from the command
-//! line.
+//! An initialised directory holds the store's identity and layout. The store ID and the initial
+//! store IDs on the command line must match those in the directory. Only the stores' addresses are
+//! taken from the command line.
 
 use std::fs::File;
 use std::io::Read;
@@ -35,7 +35,8 @@ pub(crate) struct Opened<E: SnapshotEngine> {
     pub(crate) ident: StoreIdent,
     /// The kind of Raft engine in use.
     pub(crate) raft_engine: RaftEngineKind,
-    /// Where the Raft engine's log was truncated, if a crash left an incomplete write at its end.
+    /// The position at which the Raft engine's log was truncated. It is set only if a crash left an
+    /// incomplete write at the end of the log.
     pub(crate) truncated_at: Option<WalDamage>,
     /// The cluster's initial regions, including region 1.
     pub(crate) layout: Vec<Region>,
@@ -68,9 +69,11 @@ impl Records for DirectoryRecords {
     }
 }
 
-/// Opens the data directory, and bootstraps it if it is new. Blocks. For `small_disk_bytes`, see
-/// [`EngineOptions`](strata_storage::EngineOptions). With `--join`, the `join` callback contacts
-/// the cluster. It receives the identity and the cluster decisions found in the directory.
+/// Opens the data directory, and bootstraps it if it is new. This function blocks. For
+/// `small_disk_bytes`, see [`EngineOptions`](strata_storage::EngineOptions).
+///
+/// With `--join`, the `join` callback is called to contact the cluster. Its arguments are the
+/// identity and the cluster decisions that were found in the directory.
 ///
 /// # Errors
 /// The directory cannot be used, or the join failed.
@@ -144,7 +147,8 @@ pub(super) fn expected_identity(options: &NodeOptions) -> ExpectedIdentity {
     }
 }
 
-/// Converts an error from reading the store's [`Records`], which report errors as text.
+/// Converts an error from the store's [`Records`] to a `NodeError`. The error is only available as
+/// text, so corruption is recognised by its message.
 pub(super) fn unreadable_records(reason: String) -> NodeError {
     match reason.contains("Corruption: ") && !reason.contains("IO error") {
         true => NodeError::Damaged(reason),

@@ -1,8 +1,9 @@
 //! Carries out the repair of a damaged store. The decisions are made in `strata_control`.
 //!
-//! Once the cluster has removed the store, the node records that and restarts its process. At
-//! startup, it sets the files aside and joins as a new store. Because every repair includes a
-//! restart, recovery from a crash at any point runs the same code as a normal repair.
+//! Once the cluster has removed the store, the node records the removal and restarts its process.
+//! At startup, the node moves the damaged files aside and joins the cluster as a new store. Because
+//! every repair includes a restart, recovery from a crash at any point runs the same code as a
+//! normal repair.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -26,12 +27,12 @@ use crate::disk::DiskSpace;
 pub(super) struct Rebuilt {
     /// The hash of the cluster token, which the command line may omit after the first start.
     pub(super) token_hash: Option<u64>,
-    /// The damaged stores whose files have not been deleted yet.
+    /// The IDs of the damaged stores whose files have not been deleted yet.
     pub(super) copies: Vec<u64>,
 }
 
 /// Continues a repair, if one is in progress. If the command line names a store that was replaced,
-/// adjusts `options` to start its replacement instead. Blocks.
+/// this function adjusts `options` so that the replacement store starts instead. The call blocks.
 pub(super) fn resume(options: &mut NodeOptions) -> Result<Rebuilt, NodeError> {
     let path = options.data_dir.clone();
     let Some(record) = resume_rebuild(&path).map_err(refused)? else {
@@ -67,8 +68,8 @@ pub(super) fn resume(options: &mut NodeOptions) -> Result<Rebuilt, NodeError> {
     })
 }
 
-/// Asks the cluster to remove a store that cannot be opened because of `damage`. Returns the error
-/// with which the node restarts or exits.
+/// Asks the cluster to remove a store that cannot be opened because of `damage`. The returned error
+/// tells the node whether to restart or to exit.
 pub(super) async fn replace_unopened(
     options: &NodeOptions,
     dialer: &GrpcDialer,
@@ -112,8 +113,8 @@ pub(super) async fn replace_unopened(
     }
 }
 
-/// Waits until the running store is damaged, and the cluster has removed it. Returns the error with
-/// which the node restarts or exits.
+/// Waits until the running store is found to be damaged and the cluster has removed it. The
+/// returned error tells the node whether to restart or to exit.
 pub(super) async fn replace_running(
     control: &Control,
     dialer: GrpcDialer,
@@ -150,7 +151,7 @@ pub(super) async fn delete_copies(
             Ok(()) => {
                 info!(logger, "the repair is complete: deleted the damaged copy"; "damaged" => id)
             }
-            // The next start tries again.
+            // The deletion is retried at the next startup.
             Err(error) => warn!(logger, "cannot delete the damaged copy"; "reason" => %error),
         }
     }

@@ -1,8 +1,10 @@
-//! Prevents a wiped bootstrap node from serving an empty cluster under its old cluster's ID.
+//! Handles a bootstrap node whose data directory was wiped. Such a node must not serve a new, empty
+//! cluster under the ID of its old cluster.
 //!
 //! If a cluster was bootstrapped with a single node, that node serves without contacting other
-//! stores. It therefore learns that it was wiped only when another store connects. A marker file
-//! then makes it refuse to start when its supervisor restarts it.
+//! stores. The node therefore learns that it was wiped only when another store connects. It then
+//! writes a marker file and exits. If a supervisor restarts the node, the marker file prevents it
+//! from starting.
 
 use std::path::Path;
 
@@ -12,7 +14,7 @@ const MARKER: &str = "SUPERSEDED";
 
 /// Writes the marker file into the data directory, and returns the error with which the node exits.
 pub(crate) fn mark(data_dir: &Path) -> NodeError {
-    // If this fails, the next start detects the problem again from a handshake.
+    // If the write fails, a handshake reveals the problem again after the next start.
     let _ = std::fs::write(data_dir.join(MARKER), "");
     refusal(data_dir)
 }

@@ -62,8 +62,8 @@ fn panics() -> u64 {
     PANICS.load(Ordering::Relaxed)
 }
 
-/// Returns whether this is a soak run, which runs tests one at a time and so can rely on wall-clock
-/// bounds.
+/// Returns whether this is a soak run. A soak run executes one test at a time, so its tests can
+/// rely on timing.
 fn is_soak() -> bool {
     std::env::var_os("STRATA_SOAK").is_some()
 }
@@ -76,7 +76,8 @@ fn stable_connections() -> Config {
     config
 }
 
-/// Like [`stable_connections`], but requests also wait for a leader as long as the settings allow.
+/// Like [`stable_connections`], but also sets the maximum allowed time for requests to wait for a
+/// leader.
 fn long_timeouts() -> Config {
     let mut config = stable_connections();
     config.server.park_time = Duration::from_secs(10);
@@ -84,7 +85,7 @@ fn long_timeouts() -> Config {
     config
 }
 
-/// A running node and the means to stop it.
+/// A running node, with a handle for stopping it.
 struct TestNode {
     address: String,
     cluster_id: u64,

@@ -1,7 +1,7 @@
 //! A heat map of the last hour's reads and writes on all nodes, by time and key.
 //!
-//! For each period, nodes send counts for a few key ranges. The map uses the same rows for all
-//! periods, with boundaries picked evenly from the start keys of those ranges.
+//! For each period, nodes send counts for a few key ranges. All periods share the same rows in the
+//! map. The row boundaries are an evenly spaced selection of the ranges' start keys.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -11,7 +11,7 @@ use strata_proto::stratapb::KeyLoad;
 
 use crate::load::{COUNT_MAX, KeyCounts, PERIOD, RangeCounts, thin, truncate_key};
 
-/// Maximum number of periods in the map, which covers an hour.
+/// Maximum number of periods in the map. This many periods cover an hour.
 const PERIODS_MAX: usize = 120;
 /// Maximum number of key ranges in the map.
 const ROWS_MAX: usize = 256;
@@ -25,8 +25,8 @@ pub(crate) struct BusyKeys {
     last: u64,
     /// The counts of each period, oldest first.
     periods: VecDeque<KeyCounts>,
-    /// For each node: the node's own number for the last period that it sent, and the number of the
-    /// local period to which those counts were added.
+    /// Two period numbers for each node. The first is the last period that the node sent, in the
+    /// node's own numbering. The second is the local period to which its counts were added.
     nodes: BTreeMap<u64, (u64, u64)>,
     /// Whether `map` needs to be rebuilt.
     is_stale: bool,
@@ -174,8 +174,8 @@ mod tests {
         let mut keys = BusyKeys::default();
         let seconds = Duration::from_secs;
         keys.add(seconds(29), 1, &one(1, "a", "a", 5));
-        // One summary arrives a second after a period begins, and the next just before that period
-        // ends.
+        // The first summary arrives one second into a local period, and the second summary arrives
+        // just before the same period ends.
         keys.add(seconds(61), 1, &one(2, "a", "a", 6));
         keys.add(seconds(89), 1, &one(3, "a", "a", 7));
         keys.add(seconds(121), 1, &one(4, "a", "a", 8));

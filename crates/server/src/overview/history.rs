@@ -73,7 +73,7 @@ impl Ring {
         }
     }
 
-    /// Returns one sample per step of the span, oldest first and ending at `now`.
+    /// Returns one sample for each step of the span, oldest first. The last sample covers `now`.
     fn until(&self, span: &Span, now: Duration) -> Vec<Moment> {
         let step = (now.as_millis() / span.step.as_millis()) as u64;
         let silent = step.saturating_sub(self.last).min(span.moments as u64) as usize;

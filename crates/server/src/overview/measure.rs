@@ -15,8 +15,8 @@ use crate::config::machine::memory_limit;
 use crate::disk::DiskSpace;
 use crate::metrics::ServerMetrics;
 
-/// Engine pressure, in percent, from which write throttling counts as a stall. At this pressure the
-/// throttle allows at most 16 MiB/s.
+/// Write throttling counts as a stall once the engine pressure reaches this percentage. At this
+/// pressure, the throttle allows at most 16 MiB/s.
 const THROTTLED_PERCENT: u64 = 50;
 
 /// One set of process measurements.

@@ -6,8 +6,9 @@
 //! * The `share` task sends this node's summary to every other node.
 //!
 //! Requests are served from memory, so they never wait for another node or a disk. This state is
-//! only for display: no decision depends on it. However, the control plane takes a few measurements
-//! from the summaries of other nodes, as its [`PeerCondition`](strata_control::PeerCondition)s.
+//! only for display, and no decision depends on it. The summaries themselves have one other use:
+//! the control plane copies a few of their measurements into a
+//! [`PeerCondition`](strata_control::PeerCondition) for each other node.
 
 mod busy_keys;
 mod history;
@@ -48,7 +49,7 @@ pub(crate) use replicas::{Replicas, report};
 pub(crate) use state::{KnownNode, State};
 use summary::SummaryBuilder;
 
-/// Pause between two iterations of each thread.
+/// Pause between two iterations of each background thread.
 const TICK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The plotted measurements, in the order of a [`Moment`].
@@ -97,8 +98,8 @@ pub(crate) struct Overview {
     state: Mutex<State>,
     /// This node's summary, as sent to the other nodes.
     own: Mutex<NodeSummary>,
-    /// Notified when one of this node's problems begins or ends, so that the other nodes report it
-    /// without waiting for the next regular summary.
+    /// Notified when a problem on this node begins or ends. The summary is then sent immediately,
+    /// so that the other nodes can report the change without delay.
     has_news: Notify,
     /// The rendered cluster page.
     page: Mutex<Arc<str>>,
@@ -165,14 +166,14 @@ impl Overview {
         state.on_summary(now, at_ms, summary.clone());
         let cluster = &self.connections.cluster;
         let mut addresses = cluster.addresses();
-        // If this store was removed, the other nodes ignore it. Drop those nodes from this node's
-        // view, so that they are not reported as unresponsive.
+        // If this store was removed, the other nodes ignore it. Stop tracking those nodes, so that
+        // they are not reported as unresponsive.
         addresses.retain(|id, _| *id == cluster.store_id || !cluster.is_removed());
         let problems = state.own_problems.clone();
         state.tick(now, at_ms, addresses);
         let has_news = state.own_problems != problems;
-        // Export the findings only once the state is ready; zeros would wrongly say that nothing is
-        // wrong.
+        // Export the findings only once the state is ready. Before that, all gauges would be zero,
+        // which would wrongly indicate a healthy cluster.
         for kind in Kind::ALL.into_iter().filter(|_| state.is_ready) {
             let is_present = state.is_present(kind, now);
             builder.sources.metrics.set_finding(kind.name(), is_present);

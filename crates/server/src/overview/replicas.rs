@@ -1,7 +1,8 @@
-//! Totals over this store's replicas, which are counted again only after a change.
+//! Totals over this store's replicas. The totals are cached until a replica changes.
 //!
-//! A sleeping replica is slow to notice that its leader's store or its majority is gone. The totals
-//! are therefore corrected with the pulses, which show at once which stores are running.
+//! A sleeping replica is slow to notice that its leader's store is down, or that its region has
+//! lost its majority. Pulses show immediately which stores are running, so they are used to correct
+//! the totals.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -16,8 +17,9 @@ use crate::findings::{REGIONS_NAMED, ReplicaReport, is_behind, merge_groups};
 
 /// Maximum number of lagging replicas in a summary.
 const LAGGING_MAX: usize = 20;
-/// Up to this many regions, a request recounts the replicas itself. With more regions, it uses the
-/// last count of the `overview` thread, because requests share their threads with Raft.
+/// If the store has at most this many regions, a request handler recounts the replicas itself.
+/// Otherwise the handler uses the `overview` thread's last count, because a long count would delay
+/// Raft, which runs on the same threads as the handlers.
 const COUNTED_IN_REQUEST_MAX: usize = 4096;
 
 /// The replicas of a store, including that of region 1.
@@ -27,13 +29,15 @@ pub(crate) struct Replicas {
     pub(crate) leaders: u64,
     /// Like `leaders`, but without region 1.
     pub(crate) user_leaders: u64,
-    /// The replicas that lag the most in the regions that this store leads, worst first.
+    /// The followers that lag the most, across all regions that this store leads. The worst is
+    /// first.
     pub(super) lagging: Vec<LaggingReplica>,
     /// Number of replicas that [lag too far](is_behind).
     pub(super) behind: usize,
     /// The largest number of log entries by which any replica lags.
     pub(super) lag_entries: u64,
-    /// Each group's leader is taken from the peers' views, and is not checked against the pulses.
+    /// The replicas, grouped by their region's voters and leader. The leader comes from each peer's
+    /// view, and has not been checked against the pulses.
     groups: Vec<ReplicaGroup>,
 }
 
@@ -86,7 +90,8 @@ impl Replicas {
         all
     }
 
-    /// Iterates over the groups. A leader counts only if its store and a majority are running.
+    /// Iterates over the groups. A group's leader is reset to 0 unless both the leader's store and
+    /// a majority of the voters are running.
     fn checked(&self, stores: Option<&Connectivity>) -> impl Iterator<Item = ReplicaGroup> {
         let is_running = move |id: &&u64| stores.is_none_or(|stores| !stores.silent.contains(id));
         self.groups.iter().cloned().map(move |mut group| {

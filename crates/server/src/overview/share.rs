@@ -16,11 +16,11 @@ use crate::connections::root_cause;
 
 /// Timeout for sending a summary to a node.
 const SHARE_TIME: Duration = Duration::from_secs(3);
-/// Maximum size of an accepted summary, which is ten times what nodes send.
+/// Maximum size of an accepted summary. This is ten times the size that nodes send.
 const SUMMARY_BYTES_MAX: usize = 256 << 10;
 
-/// Sends this node's summary to all other nodes periodically and when it has news, until the node
-/// stops.
+/// Sends this node's summary to all other nodes until this node stops. The summary is sent
+/// periodically, and also whenever a problem on this node begins or ends.
 pub(super) async fn share(overview: Arc<Overview>, mut stopping: watch::Receiver<bool>) {
     loop {
         tokio::select! {

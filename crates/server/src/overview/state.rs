@@ -1,12 +1,12 @@
-//! A node's knowledge of all nodes. It is a state machine without I/O, which turns summaries and
-//! clock ticks into findings and events.
+//! What this node knows about all nodes of the cluster. This is a state machine without I/O. It
+//! turns summaries and clock ticks into findings and events.
 //!
 //! It records the summaries of all nodes, and whether the other nodes accepted this node's summary.
 //! Once a second, it detects unresponsive nodes and other problems, and tracks when each began.
 //!
-//! Nodes of earlier versions send no summary. They respond to this node's summary, so they count as
-//! alive, but their measurements are unknown. The same holds for a node that only other nodes can
-//! reach, because its link to this node is cut.
+//! Nodes of earlier versions send no summary. They still respond to this node's summary, so they
+//! count as alive, but their measurements are unknown. If the link to a node is cut but other nodes
+//! can reach it, that node also counts as alive with unknown measurements.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -19,8 +19,8 @@ use crate::findings::{Finding, Freshness, Kind, NodeView, findings};
 
 /// Interval at which a node sends its summary.
 pub(super) const SHARE_INTERVAL: Duration = Duration::from_secs(5);
-/// Time without a summary after which a node counts as unresponsive. It has missed two summaries by
-/// then.
+/// A node counts as unresponsive if no summary has arrived from it for this long. By then, two of
+/// its summaries are overdue.
 const SILENT_AFTER: Duration = Duration::from_secs(12);
 const _: () = assert!(SILENT_AFTER.as_millis() > 2 * SHARE_INTERVAL.as_millis());
 /// A finding that recurs within this time counts as the same finding.
@@ -50,7 +50,7 @@ pub(crate) struct KnownNode {
     reached: Option<Duration>,
     /// Whether the node's version does not support summaries.
     is_outdated: bool,
-    /// Why sending the last summary to the node failed.
+    /// The error from the last attempt to send this node's summary to that node.
     share_error: Option<String>,
     pub(crate) history: History,
 }
@@ -94,7 +94,8 @@ pub(super) enum Shared {
 pub(crate) struct State {
     own_id: u64,
     started: Duration,
-    /// Regions of the bootstrap layout, for nodes that have not sent a summary yet.
+    /// The regions of the bootstrap layout. They are used for any node that has not sent a summary
+    /// yet.
     layout: Vec<ReplicaGroup>,
     /// Whether every node has shown a sign of life since startup, or has had enough time to do so.
     pub(crate) is_ready: bool,
@@ -102,7 +103,8 @@ pub(crate) struct State {
     pub(crate) findings: Vec<Finding>,
     pub(crate) busy_keys: BusyKeys,
     since: BTreeMap<(Kind, Option<u64>), (Since, String)>,
-    /// The kinds of this node's own problems at the last tick, including those not reported yet.
+    /// The kinds of problems that this node itself had at the last tick. This includes problems
+    /// that have not been reported yet.
     pub(super) own_problems: BTreeSet<Kind>,
     /// Recent events, oldest first.
     pub(crate) events: VecDeque<Event>,
@@ -201,7 +203,8 @@ impl State {
         own.connectivity.as_ref()
     }
 
-    /// Counts both ends of a cut link as alive, because other nodes reach them.
+    /// Marks the nodes at both ends of each cut link as alive, because other nodes can still reach
+    /// them.
     fn follow_connectivity(&mut self, now: Duration) {
         let links = self
             .own_connectivity()
@@ -215,7 +218,8 @@ impl State {
     }
 
     /// If this node is cut off from the majority, returns the nodes that it cannot reach. The list
-    /// is empty until one of them has timed out, so that a brief interruption causes no finding.
+    /// stays empty until at least one of those nodes counts as unresponsive. A brief interruption
+    /// therefore causes no finding.
     fn lost_with_majority(&self, now: Duration) -> &[u64] {
         let has_timed_out =
             |id| (self.nodes.get(id)).is_some_and(|known| !known.is_responsive(now));
@@ -255,8 +259,8 @@ impl State {
                     (None, None) => "no report since this node started".to_owned(),
                 }),
             };
-            // Use only this node's diagnosis of the links. That diagnosis covers all links, and is
-            // newer than those of the other nodes.
+            // Ignore the link status in the summaries of other nodes. This node's own diagnosis
+            // covers all links, and is more recent.
             if let Ok(summary) = &mut summary {
                 summary.connectivity.take_if(|_| !self.is_own(*id));
                 if let Some(own) = &mut summary.connectivity {
@@ -315,9 +319,9 @@ impl State {
         (self.findings.iter()).any(|finding| finding.kind == Kind::CutOff)
     }
 
-    /// Returns the value of the findings metric. A node that is cut off cannot know whether the
-    /// others are serving, so it also reports `no-majority`. The alert fires only if most nodes
-    /// report that finding.
+    /// Returns the value of the findings metric for `kind`. A node that is cut off cannot know
+    /// whether the other nodes are serving, so it also reports `no-majority`. The alert for
+    /// `no-majority` fires only if most nodes report it.
     pub(super) fn is_present(&self, kind: Kind, now: Duration) -> bool {
         let since = self.since.get(&(Kind::CutOff, Some(self.own_id)));
         let has_lasted = since.is_some_and(|(since, _)| now >= since.at + grace_period(kind));
@@ -342,7 +346,7 @@ fn grace_period(kind: Kind) -> Duration {
         Kind::LinkCut => 5,
         // Reported immediately, because these problems do not resolve themselves within seconds.
         Kind::DataDamaged | Kind::GcHeldUp | Kind::RegionOversized => 0,
-        // Certificate and key briefly do not match while they are being replaced.
+        // While the certificate and key files are being replaced, they briefly do not match.
         Kind::CertificateUnusable => 3,
         // If this machine was paused, the other nodes seem unresponsive until their next summaries
         // arrive, so wait longer than one summary interval.

@@ -22,8 +22,8 @@ use crate::wall_clock::wall_clock_ms;
 const RATE_TIME: Duration = Duration::from_secs(10);
 /// Window over which elections are counted.
 const ELECTIONS_TIME: Duration = Duration::from_secs(300);
-/// A summary is reused for the time that it took to build, multiplied by this factor. This bounds
-/// the CPU cost.
+/// A summary is cached for this many times as long as it took to build. This bounds the CPU time
+/// spent on building summaries.
 const IDLE_FACTOR: u32 = 50;
 /// Maximum number of operators in a summary.
 const OPERATORS_MAX: usize = 16;
@@ -65,8 +65,8 @@ impl SummaryBuilder {
     }
 
     /// Returns the latest summary. On a store with many regions, building a summary is slow if any
-    /// region has changed, so the summary is cached for [`IDLE_FACTOR`] times as long as it took to
-    /// build.
+    /// region has changed. The summary is therefore cached for [`IDLE_FACTOR`] times its build
+    /// time.
     pub(super) fn current(&mut self, counter: &ReplicaCounter) -> NodeSummary {
         let begun = Instant::now();
         if begun >= self.next {
@@ -221,7 +221,8 @@ impl SummaryBuilder {
     }
 }
 
-/// Appends `entry`. Of the entries that are older than `time`, keeps only the newest.
+/// Appends `entry`, and removes the entries that are older than `time`, except for the newest such
+/// entry.
 fn keep<T>(queue: &mut VecDeque<T>, entry: T, time: Duration, at: impl Fn(&T) -> Instant) {
     let now = at(&entry);
     queue.push_back(entry);

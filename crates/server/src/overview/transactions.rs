@@ -12,8 +12,9 @@ use crate::load::truncate_key;
 
 /// Maximum number of oversized regions in a summary.
 const OVERSIZED_MAX: usize = 8;
-/// Length of the key prefix shown for an oversized region. Raw keys that share this many bytes have
-/// no encoded key between them, so the region cannot be split there.
+/// Length of the key prefix that is shown for an oversized region. If two raw keys share a prefix
+/// of this length, no encoded key sorts between them. The region therefore cannot be split between
+/// those keys.
 const SHARED_PREFIX_BYTES: usize = 8;
 /// Maximum length of a failure message or service name in a summary, in characters.
 const TEXT_MAX: usize = 400;
@@ -43,8 +44,8 @@ impl TxnTotals {
     }
 }
 
-/// Returns the rates between two totals that are `seconds` apart, or `None` if no transaction has
-/// written on this node.
+/// Returns the rates computed from the totals `first` and `last`, which were taken `seconds` apart.
+/// Returns `None` if no transaction has written on this node.
 pub(super) fn figures(
     txn: &TxnService,
     first: TxnTotals,

@@ -54,8 +54,8 @@ impl FoundRegions {
     }
 }
 
-/// Returns whether some key of `range` is in none of the regions. `cut` means that the scan stopped
-/// at its limit.
+/// Returns whether `range` contains a key that no region in `found` covers. `cut` means that the
+/// scan stopped at its limit.
 fn leaves_gap(range: &KeyRange, found: &[Region], cut: bool) -> bool {
     let mut covered = &range.start_key[..];
     for region in found.iter().filter_map(|found| found.region.as_ref()) {

@@ -40,8 +40,9 @@ impl Kv for EtcdService {
     ) -> Result<Response<RangeResponse>, Status> {
         let (metadata, extensions, RangeRequest { key }) = request.into_parts();
         let mut kvs = Vec::new();
-        // Until the cluster level supports transactions, the scheduler's leader may lack
-        // `GetGCState`, so return no value. Clients treat a missing key as zero.
+        // Until the cluster level supports transactions, the scheduler's leader may not implement
+        // `GetGCState`. In that case, return no value. Clients treat a missing key as a safe point
+        // of zero.
         if key.ends_with(SAFE_POINT_KEY)
             && self.pd.control.cluster().level_in_use().get() >= TRANSACTION_LEVEL
         {

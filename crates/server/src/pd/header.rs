@@ -8,7 +8,8 @@ use tonic::Status;
 
 use crate::rpc::forwarding::status;
 
-/// Waits until this node knows its cluster ID, checks the header against it, and returns it.
+/// Waits until this node knows its cluster ID, and checks the header against that ID. Returns the
+/// cluster ID.
 pub(super) async fn await_cluster_id(
     control: &Control,
     header: Option<RequestHeader>,
@@ -18,8 +19,8 @@ pub(super) async fn await_cluster_id(
     check_header(header, cluster_id).map(|()| cluster_id)
 }
 
-/// Refuses a call for another cluster, with the message that clients match on. A call without a
-/// header or a cluster ID is accepted.
+/// Refuses a call for another cluster. The error has the exact text that clients look for. A call
+/// without a header or without a cluster ID is accepted.
 pub(super) fn check_header(header: Option<RequestHeader>, cluster_id: u64) -> Result<(), Status> {
     match header.map_or(0, |header| header.cluster_id) {
         0 => Ok(()),

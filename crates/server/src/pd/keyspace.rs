@@ -1,8 +1,9 @@
 //! Resolves the names of keyspaces. API v2 clients load their keyspace first, and fail if they
 //! cannot.
 //!
-//! Like PD, this returns a disabled keyspace with its state. The Go client then refuses to connect.
-//! The Rust client ignores the state, and the stores refuse its writes.
+//! Like PD, this service also returns a keyspace that is disabled, and includes its state. The Go
+//! client then refuses to connect. The Rust client ignores the state, but the stores refuse its
+//! writes.
 
 use std::sync::Arc;
 use std::time::Instant;

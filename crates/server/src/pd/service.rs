@@ -33,8 +33,9 @@ const SPLIT_TIME_MAX: Duration = Duration::from_secs(60);
 /// Maximum duration of a call for safe points, which may write to region 1.
 const SAFE_POINT_TIME_MAX: Duration = Duration::from_secs(3);
 
-/// A client that cannot reach the leader sets this header to allow forwarding. Its value, the
-/// leader's address, is ignored: it may be outdated, and this node knows the leader.
+/// A client that cannot reach the leader sets this header to allow forwarding. The header's value
+/// is the leader's address. This node ignores the value, because it may be outdated and the node
+/// already knows the leader.
 const FORWARDED_HOST: &str = "pd-forwarded-host";
 
 /// Serves `pdpb.PD`.
@@ -70,8 +71,9 @@ impl PdService {
         forwarding::serve(&self.control, request, call, left).await
     }
 
-    /// Looks up one region, and fills in a missing leader for a published client. StrataKV's own
-    /// callers need to see that the leader is unknown.
+    /// Looks up one region. If the region's leader is unknown, the response to a published client
+    /// names a substitute leader. StrataKV's own callers get no substitute, because they need to
+    /// see that the leader is unknown.
     async fn look_up<Q, C: SystemCall<Response = GetRegionResponse>>(
         &self,
         header: Option<RequestHeader>,
@@ -89,8 +91,8 @@ impl PdService {
         }))
     }
 
-    /// Reads the safe points. This call replaces an update from a caller that is not allowed to
-    /// move them.
+    /// Reads the safe points. If a caller is not allowed to move the safe points, this read is
+    /// executed instead of the caller's update.
     async fn read_gc_state<Q>(
         &self,
         header: Option<RequestHeader>,
@@ -120,8 +122,8 @@ impl PdService {
         }))
     }
 
-    /// Fails if this store was removed. On that error, clients call GetMembers and learn the
-    /// addresses of the remaining nodes.
+    /// Fails if this store was removed. When clients get this error, they call GetMembers and learn
+    /// the addresses of the remaining nodes.
     fn check_not_removed(&self) -> Result<(), Status> {
         match self.control.cluster().is_removed() {
             true => Err(Status::unavailable(
@@ -183,9 +185,9 @@ impl PdService {
     }
 }
 
-/// Returns whether the caller may move the safe points, which only an administrator may. All
-/// applications share the safe points, so one client could otherwise cause GC to delete versions
-/// that the others still need.
+/// Returns whether the caller may move the safe points. This is restricted to administrators,
+/// because all applications share the safe points. Otherwise, one client could make GC delete
+/// versions that other clients still need.
 fn may_move_safe_points<Q>(request: &Request<Q>) -> Result<bool, Status> {
     Ok((Caller::of(request.extensions())?.permissions()).has_role(Role::Admin))
 }

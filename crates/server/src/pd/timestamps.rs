@@ -1,8 +1,9 @@
 //! Timestamp streams, which only the leader of region 1 serves.
 //!
-//! Each request gets exactly one response, in order and with the requested count. Requests that are
-//! pending together share one [`TimestampRound`], which decides how to serve them. A stream is
-//! closed as soon as leadership is lost, because clients wait for a response without a timeout.
+//! Each request gets exactly one response, in order and with the requested number of timestamps.
+//! Requests that are pending at the same time share one [`TimestampRound`], which decides how to
+//! serve them. A stream is closed as soon as this store loses the leadership, because its client
+//! would otherwise wait for a response forever.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -27,7 +28,8 @@ type ResponseSender = mpsc::Sender<Result<TsoResponse, Status>>;
 
 /// Maximum number of requests that share one lease check.
 const REQUESTS_PER_ROUND: usize = 256;
-/// Number of responses buffered for a slow client before reading its requests is paused.
+/// Number of responses that are buffered for a slow client. When the buffer is full, the node stops
+/// reading that client's requests.
 const RESPONSES_WAITING: usize = 64;
 
 /// Serves one stream until it ends or leadership is lost.
@@ -70,8 +72,9 @@ pub(super) fn forward(
     )
 }
 
-/// Returns a stream that `respond` fills. The stream ends when `respond` returns (`None` on
-/// success), `lost` completes, or the deadline passes.
+/// Returns a stream of the responses that `respond` sends. The stream ends when `respond` returns,
+/// when `lost` completes, or when the deadline passes. `respond` returns an error status, or `None`
+/// on success.
 fn stream<F>(
     respond: impl FnOnce(ResponseSender) -> F,
     lost: impl Future<Output = ()> + Send + 'static,
@@ -110,7 +113,8 @@ pub(super) fn not_leading() -> Status {
     status(CallError::NotLeader(None))
 }
 
-/// Responds until the client ends the stream (`None`) or something fails.
+/// Responds to each request on the stream. Returns `None` when the client ends the stream, or the
+/// error status if something fails.
 async fn respond_to_all(
     leader: &Leader,
     cluster_id: u64,

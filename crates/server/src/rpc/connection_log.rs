@@ -1,5 +1,5 @@
-//! Logs connections that the port closes. Their clients see at most a TLS alert code, so the node's
-//! log is the one place that has the cause.
+//! Logs why the node has closed a connection. The client sees at most a TLS alert code, so only the
+//! node's log shows the cause.
 
 use std::io;
 use std::net::SocketAddr;
@@ -41,8 +41,8 @@ impl ConnectionLog {
     }
 
     fn warns_of_failure(&self, kind: io::ErrorKind, now: Instant) -> bool {
-        // Warn only about TLS errors. The other kinds are closed or reset connections, which health
-        // checks cause routinely.
+        // Warn only about TLS errors. Any other error means that the connection was closed or
+        // reset, which health checks do routinely.
         kind == io::ErrorKind::InvalidData && self.handshakes.allows(now)
     }
 }

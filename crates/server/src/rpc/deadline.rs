@@ -19,9 +19,10 @@ pub(crate) fn request_time(metadata: &MetadataMap, config: &ServerConfig) -> Dur
     }
 }
 
-/// Subtracted from the timeout of a scheduler call, so that the response arrives before the caller
-/// times out. The margin is capped at a quarter of the timeout, because it applies to each hop of a
-/// forwarded call, and published clients allow as little as 200 ms in total.
+/// The margin that is subtracted from the timeout of a scheduler call, so that the response arrives
+/// before the caller times out. Each hop of a forwarded call subtracts the margin again, and
+/// published clients allow as little as 200 ms in total. The margin is therefore capped at a
+/// quarter of the timeout.
 const SCHEDULER_MARGIN: Duration = Duration::from_millis(100);
 
 /// Returns the time allowed for a scheduler call with these headers, or `None` if the caller set no
@@ -37,8 +38,8 @@ pub(crate) fn scheduler_time_within(metadata: &MetadataMap, limit: Duration) -> 
 }
 
 /// Returns the time allowed for a scheduler call that waits for an election, such as GetMembers.
-/// Published clients try each node only once, and fail if none names a leader. They allow several
-/// seconds; the Rust client sets no deadline.
+/// Published clients try each node only once, and fail if no node names a leader. Their timeouts
+/// are several seconds long, except that the Rust client sets none.
 pub(crate) fn election_time(metadata: &MetadataMap) -> Duration {
     const DEFAULT: Duration = Duration::from_secs(3);
     const MAX: Duration = Duration::from_secs(10);

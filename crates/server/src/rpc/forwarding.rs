@@ -1,7 +1,8 @@
-//! How calls to the leader of region 1, and their errors, look on the wire.
+//! The wire format of calls to the leader of region 1, and of their errors.
 //!
 //! A header marks a call that one node forwards to another. If the receiving node is not the
-//! leader, it refuses the call, and puts the leader that it knows of in the error's metadata.
+//! leader, it refuses the call. If it knows the leader, it names that store in the error's
+//! metadata.
 
 use std::error::Error as _;
 use std::time::Duration;
@@ -12,9 +13,9 @@ use tonic::{Code, Request, Response, Status};
 
 use crate::security::FORWARDED;
 
-/// The metadata key with which a refusal names the store that leads region 1.
+/// The key of the error metadata entry that names the store that leads region 1.
 const LEADER: &str = "strata-leader";
-/// The words by which clients and other nodes recognize [`CallError::NotLeader`].
+/// Clients and other nodes recognize [`CallError::NotLeader`] by this text in the error message.
 const NOT_LEADER: &str = "is not leader";
 
 /// Serves an RPC as a call to the leader of region 1.
@@ -52,7 +53,7 @@ pub(crate) fn marked<T>(message: T) -> Request<T> {
     request
 }
 
-/// Converts an error for the wire.
+/// Converts a `CallError` to a gRPC status.
 pub(crate) fn status(error: CallError) -> Status {
     let code = match error {
         CallError::NotLeader(_) | CallError::Unreachable(_) | CallError::Unavailable(_) => {
@@ -71,7 +72,7 @@ pub(crate) fn status(error: CallError) -> Status {
     status
 }
 
-/// Converts an error from the wire.
+/// Converts a gRPC status to a `CallError`.
 pub(crate) fn call_error(status: Status) -> CallError {
     let text = status.message().to_owned();
     let hint = status.metadata().get(LEADER);
@@ -79,7 +80,8 @@ pub(crate) fn call_error(status: Status) -> CallError {
         Code::Unavailable if hint.is_some() || text.contains(NOT_LEADER) => {
             CallError::NotLeader(hint.and_then(|hint| hint.to_str().ok()?.parse().ok()))
         }
-        // A status with a source was made by this node's gRPC client, not by the other node.
+        // If a status has a `source` error, it came from this node's own gRPC client. Only a status
+        // without one came from the other node.
         Code::Unavailable if status.source().is_none() => CallError::Unavailable(text),
         Code::Aborted => CallError::Pending(text),
         Code::InvalidArgument => CallError::Invalid(text),

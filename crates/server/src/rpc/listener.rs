@@ -2,12 +2,12 @@
 //! streams from other stores. A connection's first byte shows whether it is a Raft stream or uses
 //! TLS. TLS can carry all three protocols (`security`).
 //!
-//! A connection that uses another protocol is closed and counted. So is a connection that sends
-//! nothing, or only part of the HTTP/2 preface, within `transport.handshake-time`, because it would
-//! otherwise count against the connection limit forever. When the node stops, connections get some
-//! time to complete their requests.
+//! A connection that uses any other protocol is closed, and counted in the metrics. A connection is
+//! also closed and counted if it stays silent for `transport.handshake-time`, or sends only part of
+//! the HTTP/2 preface in that time. Such a connection would otherwise count against the connection
+//! limit forever. When the node stops, connections get some time to complete their requests.
 //!
-//! Responses on one connection that are ready at the same time are written together
+//! If several responses on a connection are ready at the same time, they are written together
 //! ([`BufferedSocket`]).
 //!
 //! `slots` decides which connection to evict when there are too many, and `routing` dispatches each
@@ -71,7 +71,8 @@ pub(crate) async fn bind(address: &str) -> Result<TcpListener, NodeError> {
 }
 
 /// Serves `tikv` and `routes` with the same limits, windows and keep-alives as a node, until
-/// `shutdown` completes. Used for baseline servers that a node is benchmarked against.
+/// `shutdown` completes. Benchmarks use this to run the baseline servers with which they compare a
+/// node.
 pub async fn serve_port<T: Tikv>(
     config: &Config,
     listener: TcpListener,
@@ -175,9 +176,9 @@ impl<T: Tikv> PortServer<T> {
             .http2()
             .timer(TokioTimer::new())
             .max_concurrent_streams(self.server.max_connection_streams as u32)
-            // While a node is stalled, clients cancel many calls before it reads them. With the
-            // default limit, hyper would mistake even a few such calls for an attack and close the
-            // connection.
+            // While a node is stalled, clients cancel many calls before the node reads them. With
+            // its default limit, hyper would mistake even a few such calls for an attack and close
+            // the connection.
             .max_pending_accept_reset_streams(self.server.max_connection_streams as usize)
             .initial_stream_window_size(stream_window)
             .initial_connection_window_size(connection_window)
@@ -198,7 +199,7 @@ impl<T: Tikv> PortServer<T> {
         let mut stopping = self.stopping.clone();
         let time = self.transport.handshake_time;
         // Move the slot into the future along with the socket, so that the slot stays taken until
-        // the socket is closed. A busy pool may delay that.
+        // the socket is closed. If the pool is busy, the socket may be closed late.
         let admitting = async move { (admit(stream, security.as_deref()).await, slot) };
         let admitting = match handshakes {
             Some(pool) => pool.offload().run(admitting).boxed(),
@@ -222,8 +223,9 @@ impl<T: Tikv> PortServer<T> {
                 name,
             } = admitted;
             slot.set_access(access);
-            // Watch only connections with a certificate for revocation, because no other connection
-            // can be open at the time when access control is enabled.
+            // Watch for a revoked role only if the connection has a certificate. Access control can
+            // be enabled only if every node requires TLS, so no plaintext connection is open at
+            // that point.
             let has_certificate = socket.has_certificate();
             let caller = callers.map(|callers| callers.connect(name));
             let revoked = revoked(caller.clone().filter(|_| has_certificate));
@@ -284,7 +286,8 @@ impl<T: Tikv> PortServer<T> {
     }
 }
 
-/// Completes when a connection must be closed, because its caller has lost a role that it used.
+/// Completes when the connection's caller loses a role that it has used. The connection must then
+/// be closed.
 async fn revoked(caller: Option<Arc<Caller>>) {
     match caller {
         Some(caller) => caller.lose_role().await,

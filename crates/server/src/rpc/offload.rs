@@ -1,8 +1,9 @@
 //! Keeps expensive work for clients off the network threads, which also run Raft.
 //!
-//! One poll can compress or decode a message of many megabytes, and Raft would send no heartbeat
-//! meanwhile. Such a future is polled by the threads of a [`Pool`] instead. Each kind of work has
-//! its own pool, so that a large response delays neither a probe nor a handshake.
+//! A single poll of a future can compress or decode a message of many megabytes. On a network
+//! thread, Raft would send no heartbeats during that time. Such a future is therefore polled by the
+//! threads of a [`Pool`]. Each kind of work has its own pool, so that a large response delays
+//! neither a health probe nor a TLS handshake.
 //!
 //! Invariants
 //! * Only polling is offloaded. The future's timers, sockets and spawned tasks belong to the
@@ -22,11 +23,13 @@ use tokio::task::JoinSet;
 use tonic::body::Body;
 use tonic::codegen::Body as _;
 
-/// Size from which an uncompressed message is decoded or encoded in a pool. A message with a 1 MiB
-/// value is deliberately below it, because decoding such a message costs little more than a copy.
+/// An uncompressed message of at least this size is decoded or encoded in a pool. The threshold is
+/// deliberately above the size of a message with a 1 MiB value. Decoding such a message costs
+/// little more than copying it.
 pub(crate) const LARGE_MESSAGE_BYTES: usize = 2 << 20;
 
-/// A thread pool that runs until it is dropped. The futures that it polls must not own it.
+/// A thread pool that runs until it is dropped. A future that runs in the pool must not own the
+/// pool.
 pub(crate) struct Pool {
     runtime: Option<Runtime>,
     offload: Offload,
@@ -55,9 +58,9 @@ impl Pool {
 }
 
 impl Drop for Pool {
-    /// Waits for the polls in progress, which would panic if the runtime that owns their timers
-    /// stopped first. The wait needs a separate thread, because tokio forbids it on a runtime's
-    /// thread.
+    /// Waits for the polls that are in progress. Those polls use timers of the caller's runtime,
+    /// and would panic if that runtime stopped first. The wait happens on a separate thread,
+    /// because tokio forbids it on a runtime's thread.
     fn drop(&mut self) {
         let runtime = self.runtime.take();
         let _ = std::thread::spawn(move || drop(runtime)).join();
@@ -69,7 +72,7 @@ impl Drop for Pool {
 pub(crate) struct Offload(Handle);
 
 impl Offload {
-    /// Runs `work` in the pool. It never completes if the pool has stopped.
+    /// Runs `work` in the pool. If the pool has stopped, the returned future never completes.
     pub(crate) fn run<F>(&self, work: F) -> impl Future<Output = F::Output> + Send + use<F>
     where
         F: Future + Send + 'static,
@@ -91,8 +94,9 @@ impl Offload {
         }
     }
 
-    /// Wraps a response body so that each frame is produced in the pool when the connection polls
-    /// for it. That is when tonic encodes and compresses a message.
+    /// Wraps a response body so that its frames are produced in the pool. A frame is produced only
+    /// when the connection polls for it, and tonic encodes and compresses a message during that
+    /// poll.
     pub(crate) fn body(&self, body: Body) -> Body {
         // Do not wrap an empty body: a gRPC response without messages must end the stream with its
         // headers.
@@ -107,7 +111,8 @@ impl Offload {
     }
 }
 
-/// A future that is polled and dropped in the context of a runtime, on any thread.
+/// A future that enters `runtime` whenever it is polled or dropped, regardless of the current
+/// thread.
 struct InRuntime<F> {
     runtime: Handle,
     /// `None` only during `drop`.

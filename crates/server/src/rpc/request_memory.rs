@@ -28,24 +28,26 @@ use super::request_body::RequestBody;
 use crate::config::Config;
 use crate::config::sizing::Budgets;
 
-/// Minimum size of a message that needs a reservation. The number of calls in flight bounds the
-/// memory of smaller ones.
+/// Minimum size of a message that needs a reservation. The memory used by smaller messages is
+/// bounded by the limit on calls in flight.
 const COUNTED_BYTES_MIN: usize = 32 << 10;
-/// A reservation expires after this time. Otherwise a client that stops sending or reading, or a
-/// region that has lost its quorum, would block the large requests of all clients.
+/// A reservation expires after this time. Without expiry, one stuck request could block the large
+/// requests of all clients. A request gets stuck if its client stops sending or reading, or if its
+/// region loses its quorum.
 const RESERVATION_TIME_MAX: Duration = Duration::from_secs(5);
 /// Bytes per semaphore permit.
 const UNIT_BYTES: usize = 1 << 10;
-/// How much larger a connection's HTTP/2 window is than the budget for waiting unary calls. Those
-/// calls must never fill the window, because PD calls and calls that hold a reservation need it
-/// too.
+/// A connection's HTTP/2 window is the budget for waiting unary calls plus this many bytes. The
+/// waiting calls must never fill the window. PD calls, and calls that already hold a reservation,
+/// need the same window to make progress.
 const CONNECTION_SLACK_BYTES: u64 = 16 << 20;
 
 /// The memory budget shared by all requests on a node.
 #[derive(Debug)]
 pub(crate) struct RequestMemory {
     free: Arc<Semaphore>,
-    /// The budget for data that clients have already sent for waiting unary calls.
+    /// Limits the total data that clients have already sent for unary calls that are waiting for
+    /// memory.
     waiting: Semaphore,
     budgets: Budgets,
     /// Larger unary messages are rejected without being read.
@@ -164,7 +166,8 @@ impl RequestMemory {
         Ok(())
     }
 
-    /// Starts a reservation. If it has to wait, the returned receiver fires when it is granted.
+    /// Requests a reservation. If the memory is not available yet, this also returns a receiver
+    /// that fires when the reservation is granted.
     fn enqueue(&self, bytes: usize) -> (Reservation, Option<oneshot::Receiver<()>>) {
         let (free, units) = (self.free.clone(), units(bytes.min(self.bytes())));
         let permit = free.clone().try_acquire_many_owned(units).ok();
@@ -173,8 +176,8 @@ impl RequestMemory {
         let state = Arc::new(Mutex::new(State { bytes, permit }));
         let shared = state.clone();
         // A separate task waits for the permit, and releases it when the reservation expires. The
-        // caller cannot do that, because it is not polled as long as its client does not read
-        // responses.
+        // caller cannot do this itself, because the caller's future is not polled while its client
+        // leaves responses unread.
         let task = tokio::spawn(async move {
             if let Some(granted) = granted {
                 let permit = free.acquire_many_owned(units).await.ok();

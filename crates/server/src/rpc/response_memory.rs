@@ -1,15 +1,16 @@
 //! Limits the memory of responses that clients have not read yet.
 //!
-//! A read reserves memory for its result. If not enough is free, the result is dropped, and the
-//! read waits for that much memory, at most until its deadline. Once it has the memory, it is
+//! A read reserves memory for its result. If not enough memory is free, the read drops its result
+//! and waits for the memory, at most until its deadline. Once the memory is reserved, the read is
 //! executed again. A waiting read therefore holds no memory, and no result is truncated. The memory
-//! is released when the last byte is written to the socket, or the client disconnects.
+//! is released when the last byte is written to the socket, or when the client disconnects.
 //!
-//! A very large result is charged at most three quarters of the budget. Only one such result is
-//! therefore held at a time, and it is not blocked by a client that leaves a small response unread.
+//! A very large result reserves at most three quarters of the budget. This is more than half, so
+//! only one such result is held at a time. It is also less than the whole budget, so a client that
+//! leaves a small response unread does not block the large result.
 //!
-//! Responses below [`COUNTED_BYTES_MIN`] are not counted: the number of calls in flight bounds
-//! them.
+//! Responses below [`COUNTED_BYTES_MIN`] are not counted. Their total size is bounded by the limit
+//! on calls in flight.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -120,7 +121,8 @@ impl AsRef<[u8]> for HeldBytes {
     }
 }
 
-/// Keeps `held` until the connection has dropped the last of these bytes.
+/// Attaches the reservations in `held` to `bytes`. They are released when the connection has
+/// dropped the last of these bytes.
 pub(crate) fn holding(bytes: impl Into<Bytes>, held: Vec<Held>) -> Bytes {
     let bytes = bytes.into();
     match held.is_empty() {
@@ -129,8 +131,8 @@ pub(crate) fn holding(bytes: impl Into<Bytes>, held: Vec<Held>) -> Bytes {
     }
 }
 
-/// Moves the reservation from the response's extensions into its body, so that it lasts until the
-/// connection has dropped the last byte.
+/// Moves the reservation from the response's extensions into its body. The memory then stays
+/// reserved until the connection has dropped the last byte of the body.
 pub(crate) fn keep_until_sent(response: Response<Body>) -> Response<Body> {
     let (mut parts, body) = response.into_parts();
     let body = match parts.extensions.remove::<Held>() {

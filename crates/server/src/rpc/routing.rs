@@ -1,13 +1,14 @@
 //! Dispatches each request of a connection to its service or page, and chooses the threads that
 //! process it.
 //!
-//! TiKV calls, which are nearly all of a node's calls, go directly to their service. All others go
-//! through the router, whose path matching costs as much as a small call.
+//! Nearly all of a node's calls are TiKV calls, and these go directly to their service. All other
+//! requests go through the router. The router's path matching costs as much as executing a small
+//! call.
 //!
 //! Pages, compressed and large messages, and lists of all regions are [offloaded](super::offload).
 //!
-//! A response is compressed only if its request was: most clients announce that they accept
-//! compression, whether they need it or not.
+//! A response is compressed only if its request was compressed. The `grpc-accept-encoding` header
+//! is not enough, because most clients send it even if they do not need compression.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -43,7 +44,7 @@ const VALUE_PATHS: [&str; 3] = [
     "/stratapb.Bulk/Dump",
     "/stratapb.Bulk/Load",
 ];
-/// Calls whose work grows with the number of regions, however small their request is.
+/// Calls whose cost grows with the number of regions, even if the request is small.
 const LIST_PATHS: [&str; 4] = [
     "/pdpb.PD/QueryRegion",
     "/pdpb.PD/ScanRegions",
@@ -54,7 +55,7 @@ const LIST_PATHS: [&str; 4] = [
 /// on the network threads.
 pub(crate) const TSO_PATH: &str = "/pdpb.PD/Tso";
 pub(crate) const TSO_MESSAGE_BYTES_MAX: usize = 4 << 10;
-/// The router's calls whose request is a stream.
+/// Calls that go through the router and have a streaming request.
 const STREAM_PATHS: [&str; 3] = [
     TSO_PATH,
     "/pdpb.PD/QueryRegion",
@@ -256,8 +257,8 @@ impl<T> PortServices<T> {
     }
 }
 
-/// Keeps a unary response's memory until it is sent, and offloads its encoding if that is
-/// expensive.
+/// Keeps a unary response's memory reserved until the response is sent. If encoding the response is
+/// expensive, the encoding is offloaded.
 fn prepare_body(response: http::Response<CallBody>, offload: &Offload) -> http::Response<CallBody> {
     let bytes = response.extensions().get().map_or(0, Held::bytes);
     let response = keep_until_sent(response);

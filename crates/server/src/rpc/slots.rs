@@ -1,12 +1,12 @@
 //! Allocates the `server.max-connections` connection slots, so that connections without a
-//! certificate cannot lock out the others.
+//! certificate cannot lock out connections that have one.
 //!
-//! With TLS, another node or a health probe cannot be distinguished from an attacker before the
-//! handshake, so rejecting unverified connections at the limit would lock them out too. Instead, a
-//! new connection is accepted, and the oldest unverified one is evicted.
+//! Before the TLS handshake, another node or a health probe looks the same as an attacker.
+//! Rejecting new connections at the limit would therefore lock out nodes and probes too. Instead,
+//! the new connection is accepted, and the oldest unverified connection is evicted.
 //!
 //! Invariants
-//! * A verified connection is never evicted. Without TLS, all count as verified.
+//! * A verified connection is never evicted. Without TLS, all connections count as verified.
 //! * A slot is free only after its socket is closed, so evictions cannot exhaust the file
 //!   descriptors.
 
@@ -19,8 +19,8 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 
 use crate::security::Access;
 
-/// Maximum number of connections that read pages without a certificate. Each can make the node
-/// render and buffer `/metrics`.
+/// Maximum number of connections that may read pages without a certificate. The limit exists
+/// because each such connection can make the node render and buffer `/metrics`.
 const PAGE_READERS_MAX: usize = 64;
 
 /// The connection slots of a port.

@@ -28,7 +28,8 @@ pub(crate) fn encode(message: &impl Message) -> Vec<u8> {
     bytes
 }
 
-/// Fills in the first [`PREFIX_BYTES`] for the message that follows them.
+/// Writes the gRPC prefix into the first [`PREFIX_BYTES`] of `bytes`. The rest of `bytes` is the
+/// message.
 pub(crate) fn set_prefix(bytes: &mut [u8], is_compressed: bool) {
     let length =
         u32::try_from(bytes.len() - PREFIX_BYTES).expect("settings limit a response to 1 GiB");
@@ -36,7 +37,8 @@ pub(crate) fn set_prefix(bytes: &mut [u8], is_compressed: bool) {
     bytes[1..PREFIX_BYTES].copy_from_slice(&length.to_be_bytes());
 }
 
-/// Builds a response from encoded messages. The first error ends it and becomes its status.
+/// Builds a response from a stream of encoded messages. The first error in the stream ends the
+/// response, and becomes its gRPC status.
 pub(crate) fn response(
     messages: impl Stream<Item = Result<Bytes, Status>> + Unpin + Send + 'static,
 ) -> Response<Body> {
@@ -58,8 +60,9 @@ pub(crate) fn response(
     response
 }
 
-/// Returns `ServerIsBusy` for a unary call that was not read. One message type suffices, because
-/// the region error is field 1 in the response of every call that carries keys or values.
+/// Returns `ServerIsBusy` for a unary call whose request was not read. The same encoded message
+/// works for every call that carries keys or values, because all their responses have the region
+/// error in field 1.
 pub(crate) fn busy(reason: &str) -> Response<Body> {
     let message = kvrpcpb::RawPutResponse {
         region_error: Some(errorpb::Error {

@@ -1,4 +1,4 @@
-//! The user at the other end of a connection, and the check of each request against its role.
+//! Identifies the user of a connection, and checks each request against that user's role.
 //!
 //! A node that forwards a TiKV call names the original caller in a header, and the receiving store
 //! checks the call against that caller's permissions. All other calls are checked before they are
@@ -23,7 +23,7 @@ use super::rules::{is_key_call, must_keep_role, need_of};
 use crate::protocol;
 use crate::warning_limit::WarningLimit;
 
-/// Marks a call for the leader of region 1 that one node forwards to another.
+/// The header that a node sets when it forwards a call to the leader of region 1.
 pub(crate) const FORWARDED: &str = "strata-forwarded";
 static FORWARDED_HEADER: HeaderName = HeaderName::from_static(FORWARDED);
 /// Names the store to which a client wants its TiKV call forwarded.
@@ -99,7 +99,7 @@ pub(crate) struct Caller {
     /// Empty if the caller has no certificate, or no valid name in it.
     name: String,
     usage: Arc<Usage>,
-    /// The role without which the connection is closed.
+    /// The connection is closed if the caller loses this role.
     kept_role: HighestRole,
     /// The result of the last lookup in the policy.
     permissions: Mutex<Option<Arc<Permissions>>>,
@@ -159,7 +159,8 @@ impl Caller {
     pub(crate) fn keep(&self, role: Role, call: &str) -> Result<(), String> {
         self.require(role, call)?;
         self.kept_role.raise(role);
-        // Check again, because `lose_role` may have seen a new policy before the role was raised.
+        // Check again to avoid a race. `lose_role` may have evaluated a new policy before
+        // `kept_role` was raised, and would then have missed the loss of this role.
         self.require(role, call)
     }
 
@@ -170,8 +171,8 @@ impl Caller {
         (cluster.wait_until(|_| self.kept_role.get().is_some_and(is_lost))).await;
     }
 
-    /// Checks a request of this connection against the rule of its path, and attaches its caller.
-    /// Returns the response if the request is refused.
+    /// Checks a request on this connection against the rule for its path, and attaches the caller
+    /// to the request. If the request is refused, returns the error response.
     pub(crate) fn admit<B>(
         self: &Arc<Self>,
         request: &mut http::Request<B>,
@@ -180,7 +181,8 @@ impl Caller {
         let need = match need_of(path) {
             Some(need) => need,
             None if !self.callers.cluster.access().enabled => None,
-            // Clients probe for newer calls, and fall back only on this error.
+            // Clients try newer RPCs first, and fall back to older ones only if they get
+            // `Unimplemented`.
             None if is_call => return Some(protocol::unknown_method().into_http()),
             None => return Some(protocol::refusal(StatusCode::NOT_FOUND, "page not found")),
         };
@@ -217,15 +219,19 @@ impl Caller {
         Ok(caller)
     }
 
-    /// Returns whether a call's handler checks the role instead. It refuses an unknown user inside
-    /// the response, because the Go and Java clients would retry a gRPC error for many seconds.
-    /// The call then uses the node's memory budget for requests, so it needs a certificate with a
-    /// valid name. It is never forwarded, because that would reveal the addresses of the stores.
+    /// Returns whether the role check is left to the call's handler. The handler reports an unknown
+    /// user inside the response message, because the Go and Java clients would retry a gRPC error
+    /// for many seconds.
+    ///
+    /// Two kinds of call are never left to the handler. The first is a call without a valid name in
+    /// its certificate, because reaching the handler uses the node's memory budget for requests.
+    /// The second is a call that asks to be forwarded, because forwarding it unchecked would reveal
+    /// the addresses of the stores.
     fn is_left_to_handler(&self, path: &str, headers: &http::HeaderMap) -> bool {
         !self.name.is_empty() && is_key_call(path) && !headers.contains_key(&FORWARDED_HOST)
     }
 
-    /// Names this caller in a call that is forwarded to another store.
+    /// Adds this caller's name to the headers of a call that is forwarded to another store.
     pub(crate) fn sign(&self, headers: &mut http::HeaderMap) {
         let name = HeaderValue::from_bytes(self.name.as_bytes());
         headers.insert(&CALLER_HEADER, name.unwrap_or(HeaderValue::from_static("")));

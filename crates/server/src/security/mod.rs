@@ -1,10 +1,11 @@
 //! Access control for connections.
 //!
-//! * TLS with a client certificate may send any request. While access control is enabled, `caller`
-//!   checks each request against the `rules`.
-//! * TLS without a client certificate can read only the probe and metrics pages.
-//! * Plaintext may send any request, as an unknown user, if the node has no certificates or while
-//!   the cluster is migrating to TLS. Otherwise it gets an error that says to use TLS.
+//! * A TLS connection with a client certificate may send any request. While access control is
+//!   enabled, `caller` checks each request against the `rules`.
+//! * A TLS connection without a client certificate can read only the probe and metrics pages.
+//! * A plaintext connection is allowed if the node has no certificates, or while the cluster is
+//!   migrating to TLS. It may then send any request, as an unknown user. In all other cases, it
+//!   gets an error that says to use TLS.
 
 mod caller;
 mod monitor;
@@ -146,8 +147,8 @@ impl Access {
             return Some(Status::unauthenticated(limit).into_http());
         }
         let mut page = protocol::refusal(http::StatusCode::FORBIDDEN, limit);
-        // Ask the client to close the connection. HTTP/2 forbids this header, so its connections
-        // stay open until they are evicted.
+        // Ask the client to close the connection. HTTP/2 forbids the `Connection` header, so HTTP/2
+        // connections stay open until they are evicted.
         if request.version() < http::Version::HTTP_2 {
             let close = http::HeaderValue::from_static("close");
             page.headers_mut().insert(http::header::CONNECTION, close);

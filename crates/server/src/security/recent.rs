@@ -1,5 +1,5 @@
-//! Remembers who has called this node recently. Before enabling access control, an operator can
-//! then see which callers it would refuse.
+//! Remembers who has called this node recently. This lets an operator see which callers would be
+//! refused, before enabling access control.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,8 +12,8 @@ use strata_proto::stratapb::{AccessPolicy, RefusedCaller, Role};
 
 /// How long a name is remembered after its last connection has closed.
 const RECENT: Duration = Duration::from_secs(24 * 3600);
-/// Maximum number of names. To make room, the name that has been disconnected the longest is
-/// forgotten.
+/// Maximum number of names. At this limit, a new name replaces the name that has been disconnected
+/// for the longest time.
 const NAMES_MAX: usize = 4096;
 /// Maximum number of names in a report.
 const REPORTED_MAX: usize = 256;

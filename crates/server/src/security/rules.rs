@@ -1,5 +1,5 @@
-//! Who may call each RPC and read each page. While access control is enabled, a path that is not
-//! listed here does not exist.
+//! Defines who may call each RPC and read each page. While access control is enabled, any path that
+//! is not listed here is treated as nonexistent.
 
 use strata_proto::stratapb::Role;
 
@@ -12,8 +12,9 @@ const ADMIN: Need = Some(Role::Admin);
 const NODE: Need = Some(Role::Node);
 
 const TIKV: &str = "/tikvpb.Tikv/";
-/// The TiKV calls whose handlers check the caller's role and the keys of each command, unary or
-/// batched (`strata_access`), before they do anything else.
+/// The TiKV calls that are checked by their handlers (`strata_access`). Before doing anything else,
+/// the handler checks the caller's role and the command's keys. This applies to both unary and
+/// batched commands.
 #[rustfmt::skip]
 const KEY_CALLS: &[&str] = &[
     "RawGet", "RawPut", "RawBatchGet", "RawGetKeyTTL", "RawBatchPut", "RawDelete",
@@ -38,7 +39,8 @@ const CALLS: &[(&str, Need, &[&str])] = &[
         "GetMembers", "Tso", "GetStore", "GetAllStores", "GetRegion", "GetPrevRegion",
         "GetRegionByID", "QueryRegion", "ScanRegions", "BatchScanRegions", "GetClusterInfo",
         "GetGCSafePoint", "GetGCState",
-        // A client may make these calls and gets a successful response, but no safe point moves.
+        // A caller with the client role gets a successful response to these calls, but the safe
+        // points do not move.
         "UpdateGCSafePoint", "AdvanceTxnSafePoint", "AdvanceGCSafePoint",
     ]),
     ("/pdpb.PD/", ADMIN, &[
@@ -61,7 +63,8 @@ const CALLS: &[(&str, Need, &[&str])] = &[
     ]),
 ];
 
-/// The streams that a client may open, and whose messages are not checked one by one.
+/// The streaming calls that the client role may open, and whose messages are not checked
+/// individually.
 const CLIENT_STREAMS: [&str; 2] = ["/pdpb.PD/Tso", "/pdpb.PD/QueryRegion"];
 
 /// The pages that need no certificate.
@@ -100,8 +103,9 @@ pub(super) fn is_key_call(path: &str) -> bool {
     (path.strip_prefix(TIKV)).is_some_and(|method| KEY_CALLS.contains(&method))
 }
 
-/// Returns whether a request must end if its caller loses the role. A role is checked when the
-/// headers arrive, and a caller can hold back the body of any call for as long as it likes.
+/// Returns whether a request must be ended if its caller loses `role`. The role is checked when the
+/// request's headers arrive. That check alone is not enough, because a caller can delay the body of
+/// any call indefinitely.
 pub(super) fn must_keep_role(path: &str, role: Role) -> bool {
     role > Role::Client || CLIENT_STREAMS.contains(&path)
 }

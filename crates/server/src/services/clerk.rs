@@ -1,8 +1,8 @@
 //! Exactly-once writes: StrataKV's `Clerk` service.
 //!
-//! Each request becomes one command in the region's log, and its full outcome is returned.
-//! `strata_raftstore` decides at apply time whether to execute the command or to return the
-//! response retained in its session.
+//! Each request becomes one command in the region's log, and the client gets the command's full
+//! outcome. At apply time, `strata_raftstore` decides whether to execute the command or to return
+//! the response that the session has retained.
 
 use std::sync::Arc;
 

@@ -1,4 +1,5 @@
-//! Sends the data commands that a keyspace change requires to the leaders of the affected regions.
+//! Some keyspace changes require data commands. This module sends those commands to the leaders of
+//! the affected regions.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -83,8 +83,8 @@ impl ToolService {
         Ok(StrataClient::new(channel))
     }
 
-    /// Returns the store to which a call for a region's leader must be forwarded, or `None` if this
-    /// store serves it.
+    /// Returns the store that leads the region, so that the call can be forwarded there. Returns
+    /// `None` if this store serves the call itself.
     async fn other_leader(
         &self,
         region_id: u64,
@@ -194,8 +194,8 @@ impl Strata for ToolService {
             request_time(request.metadata(), &self.config),
         );
         let (origin, message) = (origin(request.metadata()), request.into_inner());
-        // A split of region 1 is always rejected, and every store can give the reason, so do not
-        // look up that region's leader.
+        // A split of region 1 is always rejected. Any store can return that error, so there is no
+        // need to look up the leader of region 1.
         if message.region_id != SYSTEM_REGION_ID
             && let Some(leader) = self.other_leader(message.region_id, origin, time).await?
         {
@@ -228,8 +228,8 @@ impl Strata for ToolService {
         &self,
         request: Request<ChangeClusterRequest>,
     ) -> Result<Response<ChangeClusterResponse>, Status> {
-        // A change that this version does not know is decoded as `None`. Reject it here, because
-        // the forwarded request would no longer contain the change.
+        // A kind of change that this version does not know is decoded as `None`. Reject such a
+        // request here, because re-encoding it for forwarding would lose the change.
         if request.get_ref().change.is_none() {
             return Err(Status::invalid_argument(
                 "this version does not support the change",
@@ -346,7 +346,8 @@ impl Strata for ToolService {
     }
 }
 
-/// Streams the current reports and then new ones, until this store loses the leadership.
+/// Streams the current region reports, followed by new reports as they arrive. The stream ends when
+/// this store stops leading region 1.
 fn watch(
     control: Arc<Control>,
     leader: &Leader,

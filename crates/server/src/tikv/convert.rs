@@ -1,7 +1,7 @@
 //! Converts the fields of raw calls into requests to the store.
 //!
-//! These pure functions reject messages that are invalid in themselves. The store checks keys,
-//! epochs and sizes.
+//! These pure functions reject only messages that can be recognised as invalid without the store.
+//! The store checks keys, epochs and sizes.
 
 use bytes::Bytes;
 use std::time::Duration;
@@ -39,9 +39,10 @@ pub(crate) fn header(context: Option<&Context>, deadline: Duration) -> RequestHe
     }
 }
 
-/// Refuses a call for another cluster. A call may omit the cluster ID. `cluster_id` is 0 until a
-/// node of a new cluster has learned the cluster's ID. The client must retry a call that is refused
-/// during that time.
+/// Refuses a call for another cluster. A call may omit the cluster ID.
+///
+/// On a node of a new cluster, `cluster_id` is 0 until the node has learned the cluster's ID.
+/// During that time, a call that names a cluster gets an error that makes the client retry.
 ///
 /// The message deliberately differs from PD's, because a Go client exits if it reads "mismatch
 /// cluster id" from a store.
@@ -87,8 +88,8 @@ pub(crate) fn space(context: Option<&Context>, cf: &str) -> Result<RawSpace, Ref
     }
 }
 
-/// Returns whether `key` could be stored. If a call's response has no error field, the call reports
-/// an invalid key as not found.
+/// Returns whether `key` is valid, and could therefore exist in the store. Calls whose responses
+/// have no error field use this check to report an invalid key as not found.
 pub(crate) fn can_exist(space: RawSpace, key: &[u8], max_key_bytes: usize) -> bool {
     if key.len() > max_key_bytes {
         return false;
@@ -141,8 +142,8 @@ pub(crate) fn delete(key: Bytes) -> Mutation {
     }
 }
 
-/// Builds the mutations for a batch put. `ttls` is empty, has one TTL for all pairs, or has one per
-/// pair. If it is empty, the older `ttl` field applies to all pairs.
+/// Builds the mutations for a batch put. `ttls` holds either one TTL per pair, or a single TTL for
+/// all pairs. If `ttls` is empty, the older `ttl` field applies to all pairs.
 pub(crate) fn batch_put(
     pairs: Vec<KvPair>,
     ttls: &[u64],

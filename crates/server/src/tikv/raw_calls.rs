@@ -1,6 +1,7 @@
 //! Converts each raw call to a store request, and the store's result to a wire response.
 //!
-//! Unary calls and `BatchCommands` share this. The functions are pure; they do not call the store.
+//! Unary calls and `BatchCommands` both use these conversions. The functions are pure, and do not
+//! call the store.
 
 use strata_proto::kvrpcpb::*;
 use strata_proto::stratapb::DataCommand;
@@ -27,8 +28,8 @@ pub(crate) trait RawCall: Send + 'static {
     /// The call is invalid, so retrying it would not help.
     fn into_request_body(self, max_key_bytes: usize) -> Result<Option<RequestBody>, Refusal>;
 
-    /// Converts the store's response to the wire response. Any write has taken effect by this
-    /// point.
+    /// Converts the store's response to the wire response. For a write, this is called only if the
+    /// write has taken effect.
     ///
     /// # Errors
     /// The store's response belongs to another kind of call.
@@ -177,8 +178,8 @@ impl RawCall for RawScanRequest {
 
     fn into_request_body(self, _: usize) -> Result<Option<RequestBody>, Refusal> {
         let space = convert::space(self.context.as_ref(), &self.cf).map_err(|refusal| {
-            // In API v2, do not report the error in a pair. Such a pair lacks the keyspace prefix,
-            // which would crash a Rust client.
+            // In API v2, do not report the error in a `KvPair`. The key of such a pair would lack
+            // the keyspace prefix, which would crash a Rust client.
             match convert::is_api_v2(self.context.as_ref()) {
                 true => refusal.without_pairs(),
                 false => refusal,

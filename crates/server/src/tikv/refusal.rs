@@ -1,8 +1,9 @@
 //! Errors of raw calls in the form that published clients expect.
 //!
-//! A region error makes a client update its region cache and retry. The field that is set
-//! determines whether the client backs off first, and whether it retries at all. Other errors go
-//! into the response's `error` string, or into a pair if the response has no such field.
+//! A region error makes a client update its region cache and retry. The specific field that is set
+//! in the region error determines whether the client backs off first, and whether it retries at
+//! all. Other errors go into the response's `error` string. If the response has no such string,
+//! they go into a `KvPair`.
 
 use strata_proto::kvrpcpb::{KeyError, KvPair};
 use strata_proto::{errorpb, metapb};
@@ -17,17 +18,17 @@ pub(crate) enum Refusal {
     Region(Box<errorpb::Error>),
     /// The call is invalid, and retrying it cannot succeed.
     Text(String),
-    /// Like `Text`, but never reported in a `KvPair`. A response without an `error` field carries
-    /// it as a region error instead.
+    /// Like `Text`, but never reported in a `KvPair`. If the response has no `error` field, the
+    /// text is sent as a region error instead.
     TextAlone(String),
     /// Access control has refused the call. The reason is sent both in the `error` field and as a
-    /// [`final_error`]. The field alone is not enough, because some responses lack it, and the Java
-    /// client retries a call that fails with it.
+    /// [`final_error`]. The `error` field alone is not enough, because some responses do not have
+    /// it. In addition, the Java client retries a call if only that field is set.
     Denied(String),
 }
 
-/// Builds the only kind of region error that no published client retries: each of them returns it
-/// to the application at once, with its message.
+/// Builds a region error that published clients do not retry. This is the only kind of region error
+/// that all of them return to the application immediately, with its message.
 pub(crate) fn final_error(message: String) -> errorpb::Error {
     errorpb::Error {
         message,
@@ -80,8 +81,9 @@ impl Refusal {
         }
     }
 
-    /// Returns the `region_error` and the pairs for a response without an `error` field. One of the
-    /// two must carry the error, or else the response would look like an empty result.
+    /// Returns the `region_error` and the pairs for a response without an `error` field. Either the
+    /// region error or a pair must carry the error, or else the response would look like an empty
+    /// result.
     pub(crate) fn into_pairs(self) -> (Option<errorpb::Error>, Vec<KvPair>) {
         match self {
             Refusal::Region(error) => (Some(*error), Vec::new()),
@@ -171,8 +173,8 @@ pub(crate) fn refuse(error: Error, own_store_id: u64) -> Refusal {
     }
 }
 
-/// Converts the errors that report an exceeded limit, overload or an unknown outcome, as opposed to
-/// a request that was sent to the wrong replica.
+/// Converts errors that report an exceeded limit, overload or an unknown outcome. Errors about a
+/// request that was sent to the wrong replica are converted by `refuse`.
 fn refuse_for_capacity(error: Error, message: String, own_store_id: u64) -> Refusal {
     match error {
         Error::ServerIsBusy { reason, backoff_ms } => region(message, |e| {
@@ -228,7 +230,8 @@ fn refuse_for_capacity(error: Error, message: String, own_store_id: u64) -> Refu
                 });
             e.undetermined_result = Some(errorpb::UndeterminedResult { message });
         }),
-        // Every client retries this error after a short pause, and is then redirected.
+        // Every client retries this error after a short pause, and the retry is redirected to
+        // another replica.
         Error::Damaged(_) => region(message.clone(), |e| {
             e.read_index_not_ready = Some(errorpb::ReadIndexNotReady {
                 reason: message,
@@ -243,9 +246,9 @@ fn refuse_for_capacity(error: Error, message: String, own_store_id: u64) -> Refu
     }
 }
 
-/// Converts the error of a batched command that was not proposed in time to `ServerIsBusy`, with
-/// the TiKV message that Go clients match on. With any other message, they would try each replica
-/// in turn without backing off.
+/// If a batched command was not proposed in time, converts its error to `ServerIsBusy`. The error
+/// has TiKV's exact message, which Go clients look for. With any other message, they would try each
+/// replica in turn without backing off.
 pub(crate) fn deadline_as_busy(error: Error) -> Error {
     match error {
         Error::DeadlineExceeded | Error::Cancelled => Error::ServerIsBusy {

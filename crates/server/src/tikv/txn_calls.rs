@@ -23,9 +23,10 @@ use crate::security::Caller;
 
 /// A command's response, its outcome in the metrics, and the memory that it holds until it is sent.
 ///
-/// The response is `None` if the command may have committed its transaction, and the client then
-/// sees a transport error. TiKV's clients report an unknown outcome to the application only after
-/// such an error; after a region error, they may report a failure and roll back.
+/// The response is `None` if it is unknown whether the command committed its transaction. The
+/// client then sees a transport error. Only a transport error makes TiKV's clients report an
+/// unknown outcome to the application. After a region error, they may report a failure and roll
+/// back.
 pub(super) type Executed = (Option<Output>, Outcome, Option<Held>);
 
 /// Returns whether the command is a read, which may have a large response and is safe to repeat.
@@ -101,8 +102,8 @@ impl TikvService {
         Ok(response)
     }
 
-    /// Executes a command. `in_stream` means that it arrived through `BatchCommands`, whose clients
-    /// keep waiting after the deadline.
+    /// Executes a command. `in_stream` means that the command arrived through `BatchCommands`.
+    /// Clients of that stream keep waiting for a response after the command's deadline.
     pub(super) async fn execute_command(
         &self,
         caller: &Caller,
@@ -151,8 +152,8 @@ impl TikvService {
         let mut outcome = Outcome::Failed;
         let output = refused.into_response(|refusal| {
             let refusal = match refusal {
-                // Return a region error. A key error would imply that earlier attempts of the
-                // command failed too.
+                // Return a region error. A key error would tell the client that its earlier
+                // attempts of this command have failed too.
                 TxnRefusal::Store(error) if matches!(*error, Error::Unreadable(_)) => {
                     return Ok(errorpb::Error {
                         message: error.to_string(),
@@ -196,8 +197,8 @@ impl TikvService {
     }
 
     /// Serves a call that exists only as a unary RPC, and whose response has an error string.
-    /// Returns the result (or the default value on failure), and the values for the response's
-    /// `region_error` and `error` fields.
+    /// Returns the call's result, followed by the values for the response's `region_error` and
+    /// `error` fields. If the call fails, the result is `T::default()`.
     pub(super) async fn unary_other<T: Default, F>(
         &self,
         name: &'static str,

@@ -30,7 +30,7 @@ pub(super) fn gc() -> GcResponse {
     }
 }
 
-/// Returns the response of the matching type, or `None` if the command is supported.
+/// Returns the response to an unsupported command, or `None` if the command is supported.
 pub(super) fn response(request: &Request) -> Option<Response> {
     const COPROCESSOR: &str = "the coprocessor";
     const FLASHBACK: &str = "flashback";
@@ -75,10 +75,10 @@ mod tests {
     use prost::Message;
     use strata_proto::tikvpb::{batch_commands_request, batch_commands_response};
 
-    /// Covers the field numbers of all commands, with a margin.
+    /// A range that includes the Protobuf field numbers of all commands, with a margin.
     const NUMBERS: std::ops::Range<u32> = 1..300;
 
-    /// Encodes a message with a single, empty field of this number.
+    /// Encodes a message whose only field is empty and has the field number `number`.
     fn message(number: u32) -> Vec<u8> {
         let mut bytes = Vec::new();
         prost::encoding::encode_key(

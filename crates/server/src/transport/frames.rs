@@ -5,27 +5,30 @@
 //! receiver                  length, StoreReply                      pong | ...
 //! ```
 //!
-//! The receiver responds to each ping with a pong, which is an empty frame. It also sends pongs
-//! while bytes are arriving, because on a slow link a large frame can delay the next ping for
-//! longer than the sender waits for a pong.
+//! The receiver responds to each ping with a pong, which is an empty frame. The receiver also sends
+//! pongs while bytes are arriving. On a slow link, a large frame can delay the next ping, and the
+//! sender would otherwise time out while waiting for a pong.
 //!
-//! A ping is an empty frame, unless the receiver's handshake reply included a wall clock. In that
-//! case it is a zero byte followed by the sender's wall clock, as milliseconds since 1970 in 8
-//! little-endian bytes. The zero byte distinguishes it from a frame of messages, which never starts
-//! with an empty message.
+//! A ping is normally an empty frame. If the receiver's handshake reply included a wall clock, a
+//! ping instead consists of a zero byte and the sender's wall clock. The clock is in milliseconds
+//! since 1970, encoded as 8 little-endian bytes. A frame of messages never starts with a zero byte,
+//! because that would be the length of an empty message.
 //!
-//! A pulse is the byte 1 followed by a Protobuf `Pulse`. A frame of messages never starts with that
-//! byte either, because no message is one byte long.
+//! A pulse is the byte 1 followed by a Protobuf `Pulse`. A frame of messages never starts with the
+//! byte 1 either, because that would be the length of a one-byte message, and no message is that
+//! short.
 //!
 //! Messages are length-delimited Protobuf `RaftMessage`s. Frame lengths are 4 bytes, little-endian.
 //! A length above the reader's limit ends the stream.
 //!
-//! This stream does not use HTTP/2, unlike everything else on the port. A frame of Raft messages is
-//! a few hundred bytes, each client write needs several frames, and HTTP/2 would pass each frame
-//! through three tasks and two buffers on either side. Its features are not needed: a connection
-//! has one stream, the reader never applies backpressure, and pings detect a dead peer. The
-//! listener recognises the stream by its first byte, because no HTTP method or TLS record begins
-//! with that byte ([`PREFACE`]).
+//! Unlike the gRPC calls on the same port, this stream does not use HTTP/2. A frame of Raft
+//! messages is only a few hundred bytes, and each client write needs several frames. HTTP/2 would
+//! pass each frame through three tasks and two buffers on either side. The features of HTTP/2 are
+//! not needed: a connection has one stream, the reader never applies backpressure, and pings detect
+//! a dead peer.
+//!
+//! The listener recognises the stream by the first byte of [`PREFACE`]. No HTTP method or TLS
+//! record begins with that byte.
 
 use std::io;
 use std::time::Duration;
@@ -48,8 +51,8 @@ const PULSE_BYTES_MAX: usize = 64 << 10;
 const LENGTH_BYTES: usize = size_of::<u32>();
 /// Typical buffer size for one read from the socket.
 const READ_BYTES: usize = 64 << 10;
-/// Frames up to this size are copied out of the read buffer, so that entries that stay in memory do
-/// not keep the whole buffer alive.
+/// Frames up to this size are copied out of the read buffer. Otherwise, a small log entry that
+/// stays in memory would keep the whole buffer alive.
 const COPIED_BYTES_MAX: usize = 32 << 10;
 
 /// Why a frame could not be read.
@@ -152,9 +155,9 @@ pub(super) fn pulse_of_frame(frame: &[u8]) -> Result<Option<Pulse>, FrameError> 
     }
 }
 
-/// Decodes a frame. Returns its messages from store `from` to store `to`, and the number of other
-/// messages. The others are dropped as they are decoded, because an empty message takes one byte in
-/// a frame but much more in memory.
+/// Decodes a frame. Returns the messages that are addressed from store `from` to store `to`, and
+/// the number of misaddressed messages. Misaddressed messages are dropped during decoding, because
+/// an empty message takes one byte in a frame but much more in memory.
 pub(crate) fn messages_between(
     mut frame: Bytes,
     from: u64,
@@ -249,8 +252,8 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
         frame
     }
 
-    /// Reads from the socket once. The buffer grows at most in proportion to what has already
-    /// arrived, because a frame's declared length may be false.
+    /// Reads from the socket once. The buffer grows in proportion to the bytes that have already
+    /// arrived. It is not sized by the frame's declared length, because that length may be false.
     async fn read(&mut self, missing: usize) -> Result<(), FrameError> {
         let known = self.buffer.len().max(READ_BYTES);
         self.buffer.reserve(missing.clamp(READ_BYTES / 4, known));

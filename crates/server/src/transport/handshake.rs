@@ -1,5 +1,6 @@
-//! Carries the handshake that opens every stream between two stores. [`Cluster`] builds and checks
-//! the handshake messages. That work runs on a blocking thread, because it syncs records to disk.
+//! Sends and receives the handshake that opens every stream between two stores. [`Cluster`] builds
+//! and checks the handshake messages. That work runs on a blocking thread, because it syncs records
+//! to disk.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,7 +18,7 @@ use super::RaftTransport;
 use crate::connections::{ConnectError, Connections};
 use crate::wall_clock::wall_clock_ms;
 
-/// Maximum size of a handshake or its response, most of which is the store list.
+/// Maximum size of a handshake or its response. The store list takes up most of either message.
 pub(super) const HANDSHAKE_BYTES_MAX: usize = 1 << 20;
 
 /// Why a stream could not be opened or was lost.
@@ -116,7 +117,8 @@ impl HandshakeAcceptor {
         reply.refusal = one_line(&reply.refusal);
         if reply.refusal.is_empty() {
             self.refusals.forget(hello.store_id);
-            // The sender is alive, so try to connect back to it now.
+            // The store that sent the handshake is alive, so reconnect to it now instead of backing
+            // off.
             self.transport.poke(hello.store_id);
         } else if self.refusals.is_new(hello.store_id, &reply.refusal) {
             warn!(self.logger, "rejected a store";
@@ -143,7 +145,8 @@ impl Refusals {
     /// Maximum number of stores remembered, because a foreign store may claim any ID.
     const STORES_MAX: usize = 64;
 
-    /// Records a refusal, and returns whether its reason differs from the store's previous one.
+    /// Records a refusal, and returns whether its reason differs from that of the store's previous
+    /// refusal.
     fn is_new(&self, store_id: u64, reason: &str) -> bool {
         let mut logged = self.0.lock();
         if logged.get(&store_id).is_some_and(|known| known == reason) {

@@ -95,8 +95,8 @@ impl RaftTransport {
         })
     }
 
-    /// Starts a sender for every other store, even if there is nothing to send, because handshakes
-    /// carry incarnations and show which stores are alive.
+    /// Starts a sender for every other store. Senders connect even if they have no messages,
+    /// because their handshakes exchange incarnations and show which stores are alive.
     pub(crate) fn start(
         self: &Arc<Self>,
         store: StoreHandle,

@@ -5,13 +5,13 @@
 //!                       \-> sender task writes the rest when the socket is writable again
 //! ```
 //!
-//! The thread that holds the [`Writer`] writes, while others only add to the queue. A message is
-//! therefore usually sent by the thread that pushes it, because waking a network thread costs more
-//! than the write. Large or repeated writes are left to the sender task, so that a shard or log
-//! writer does at most one small write.
+//! Only the thread that holds the [`Writer`] writes to the socket. Other threads just add to the
+//! queue. Usually, the thread that pushes a message takes the writer and sends the message itself,
+//! because waking a network thread costs more than the write. Large or repeated writes are left to
+//! the sender task, so that a shard or log writer does at most one small write.
 //!
-//! The queue is bounded by count and by size. If it is full, the new message is dropped. Queued
-//! messages are kept, because they are useful only in order.
+//! The queue is bounded by count and by size. If it is full, the new message is dropped rather than
+//! an older one, because messages are useful only in order.
 
 use std::collections::VecDeque;
 use std::io;
@@ -33,7 +33,7 @@ const PUSHED_FRAMES_MAX: usize = 2;
 const PUSHED_BYTES_MAX: usize = 64 << 10;
 /// Number of frames that the sender task writes before it yields.
 const TASK_FRAMES_MAX: usize = 8;
-/// Maximum capacity of a write buffer that is reused for the next frame.
+/// A write buffer is reused for the next frame only if its capacity is at most this size.
 const KEPT_BYTES_MAX: usize = 256 << 10;
 
 /// Limits of a queue.
@@ -43,7 +43,7 @@ pub(super) struct QueueLimits {
     pub(super) messages: usize,
     /// Maximum total size of the queued messages.
     pub(super) bytes: usize,
-    /// Size at which a frame stops accepting messages.
+    /// Once a frame reaches this size, no further messages are added to it.
     pub(super) frame_bytes: usize,
     /// Maximum size of one message. The receiver rejects larger frames.
     pub(super) message_bytes: usize,
@@ -101,7 +101,7 @@ pub(super) enum Written {
     All,
     /// Data remains, but the socket is full.
     Blocked,
-    /// Data remains, but the caller has reached its limit on how much it may write at once.
+    /// Data remains, but the caller has written as much as it may write in one call.
     More,
     /// The stream has failed.
     Failed(io::Error),
@@ -194,8 +194,8 @@ impl MessageQueue {
         self.write(writer, TASK_FRAMES_MAX, usize::MAX)
     }
 
-    /// Writes up to `frames` frames. Stops early if the queue is empty or holds more than
-    /// `waiting_bytes_max`, or if the socket is full.
+    /// Writes up to `frames` frames. Stops early if the queue is empty, if more than
+    /// `waiting_bytes_max` bytes are queued, or if the socket is full.
     fn write(&self, mut writer: Writer, frames: usize, waiting_bytes_max: usize) -> Written {
         for _ in 0..frames {
             if writer.outgoing.is_empty() {

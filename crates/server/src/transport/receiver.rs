@@ -1,13 +1,14 @@
 //! The receiving side of Raft message streams.
 //!
-//! 1. It reads the preface and the handshake, and either responds or refuses with a reason.
+//! 1. The receiver reads the preface and the handshake. It either accepts the handshake, or refuses
+//!    it with a reason.
 //! 2. It delivers each frame's messages to the inboxes of their regions' shards. A full inbox drops
 //!    messages, so the stream never waits.
-//! 3. It sends a pong for each ping, and for each half keepalive interval in which bytes arrived,
-//!    so that the receiver does not appear dead while a large frame is in flight.
-//! 4. The stream ends when the connection closes, the node stops, a frame is malformed, no byte
-//!    arrives for five keepalive intervals, or the cluster-wide decisions in region 1 exclude the
-//!    sending store.
+//! 3. It sends a pong for each ping. While bytes are arriving, it also sends a pong twice per
+//!    keepalive interval, so that it does not appear dead during the transfer of a large frame.
+//! 4. The stream ends when the connection closes, the node stops, or a frame is malformed. It also
+//!    ends if no byte arrives for five keepalive intervals, or if a cluster-wide decision in region
+//!    1 excludes the sending store.
 //!
 //! See `listener` for how the port recognises such a stream, `handshake` for the checks, and
 //! `snapshot` for snapshot streams.
@@ -181,7 +182,8 @@ impl ExchangeServer {
     }
 }
 
-/// Sends a pong. Skips it if the socket is full, because the sender then still has unread pongs.
+/// Sends a pong. If the socket is full, the pong is skipped, because the sender still has earlier
+/// pongs to read.
 fn send_pong(socket: &WriteHalf) -> Result<(), FrameError> {
     match socket.try_write(&EMPTY_FRAME) {
         Ok(written) if written == EMPTY_FRAME.len() => Ok(()),

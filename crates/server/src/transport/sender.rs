@@ -125,7 +125,8 @@ async fn stream(
             Ok::<_, io::Error>(())
         };
         tokio::select! {
-            // Check for a pong first, so that it counts even if this task runs late.
+            // Check for a pong before the ping timer. If this task runs late, a pong that has
+            // already arrived then still counts.
             biased;
             pong = replies.next(0) => match pong {
                 Ok(_) => silent = false,

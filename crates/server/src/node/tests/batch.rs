@@ -201,7 +201,8 @@ async fn transaction_on_a_batch_stream_is_counted_in_metrics() {
         batch.responses(1).await.remove(&1).flatten().unwrap()
     };
     let (loser, start) = (timestamp(&served).await, timestamp(&served).await);
-    // The first write waits until the API v1 mode is decided, so retry it if that takes too long.
+    // The first write waits until the API v1 mode is decided. Retry the write if the decision takes
+    // too long.
     let prewritten = until(async || {
         match execute(RequestCmd::Prewrite(transactions::prewrite(
             &context, start,
@@ -393,8 +394,8 @@ async fn compressed_batch_stream_works_and_enforces_the_command_limit() {
     served.stop().await;
 }
 
-/// Raft shares the thread with the batch stream, so it would stall if a single poll spawned a task
-/// for every command.
+/// Raft's tasks run on the same thread as the batch stream. They would stall if a single poll of
+/// the stream spawned a task for every command.
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn large_batch_yields_to_other_tasks() {
     const COMMANDS: usize = 10_000;
@@ -462,11 +463,11 @@ async fn batch_accepts_messages_above_the_unary_size_limit() {
     served.stop().await;
 }
 
-/// The Go client resends its puts after a stream breaks, so the original puts, which are still
-/// waiting for a leader, must not be executed.
+/// After a stream breaks, the Go client resends its puts. The original puts may still be waiting
+/// for a leader, and must not be executed.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn batch_cancels_parked_commands_when_its_stream_ends() {
-    // The other two stores refuse connections, so requests stay parked without a leader.
+    // The other two stores refuse connections, so no leader is elected and requests stay parked.
     let (listener, address) = port().await;
     let mut addresses = BTreeMap::from([(1, address)]);
     let _others = [2, 3].map(|id| {
@@ -476,7 +477,8 @@ async fn batch_cancels_parked_commands_when_its_stream_ends() {
         socket
     });
     let dir = new_dir(&[1, 2, 3], 1, 7);
-    // Park requests for as long as the test may wait, so that only a cancellation can drop one.
+    // Set the park time to the test's timeout, so that a parked request can only be dropped by a
+    // cancellation.
     let mut config = stable_connections();
     config.server.park_time = TIMEOUT;
     let served = TestNode::start_configured(1, listener, addresses, dir, config).await;

@@ -1,4 +1,4 @@
-//! Tests of a node that forwards calls to a scheduler leader that responds incorrectly.
+//! Tests of call forwarding when the scheduler's leader returns incorrect responses.
 //!
 //! The node is store 4 of four, so it has no peer of region 1. The other stores are mock servers.
 

@@ -71,7 +71,7 @@ impl Decoder for Raw {
     }
 }
 
-/// A service's streaming and unary methods, with valid messages to mutate.
+/// A service's streaming and unary methods, and the valid messages that the fuzzer mutates.
 pub(super) struct Service {
     pub(super) name: &'static str,
     pub(super) streams: &'static [&'static str],
@@ -272,8 +272,8 @@ fn services(context: &Context, cluster_id: u64) -> Vec<Service> {
     ]
 }
 
-/// Returns changes of users and keyspaces. None can lock the test out, because a node without TLS
-/// refuses to enable access control.
+/// Returns encoded requests that change users and keyspaces. These requests cannot lock the test
+/// out, because a node without TLS refuses to enable access control.
 fn access_changes() -> Vec<Vec<u8>> {
     let add = Change::AddUser(AddUser {
         name: "app".to_owned(),

@@ -1,5 +1,5 @@
-//! The transactional calls for the fuzzer in `fuzz`. Each starts from a valid message of its own
-//! type, so that most mutations pass the first checks.
+//! The transactional calls that the `fuzz` module sends. For each call, the fuzzer mutates a valid
+//! request of the matching type, so that most mutated requests pass the first checks.
 
 use prost::Message;
 use strata_proto::deadlock::WaitForEntry;

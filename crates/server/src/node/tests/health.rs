@@ -44,7 +44,8 @@ async fn bad_input_unknown_health_service() {
     let mut client = HealthClient::new(served.channel().await);
     let refusal = client.check(of("etcdserverpb.KV")).await.unwrap_err();
     assert_eq!(refusal.code(), Code::NotFound);
-    // The protocol returns no error to a watcher, because the service may be registered later.
+    // The health protocol specifies that watching an unknown service is not an error, because the
+    // service may be registered later.
     let changes = client.watch(of("etcdserverpb.KV")).await.unwrap();
     let mut changes = changes.into_inner();
     assert_eq!(next(&mut changes).await, ServingStatus::ServiceUnknown);
@@ -67,8 +68,8 @@ async fn store_does_not_serve_before_it_is_admitted() {
     // The node knows no leader, but must still respond to `GetMembers` before the deadline.
     let mut pd = PdClient::new(served.channel().await);
     let mut request = tonic::Request::new(GetMembersRequest::default());
-    // The response arrives only 100 ms before the caller's deadline, so set a deadline only in soak
-    // runs, where timing is reliable. The tests in `deadline` cover that margin.
+    // The node responds only 100 ms before the caller's deadline. Set a deadline only in soak runs,
+    // where timing is reliable. The tests in the `deadline` module cover the 100 ms margin.
     if is_soak() {
         request.set_timeout(Duration::from_secs(2));
     }

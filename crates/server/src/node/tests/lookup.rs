@@ -169,7 +169,8 @@ async fn http_endpoints_for_tikv_tools_are_served() {
     served.stop().await;
 }
 
-/// A stream outlives a lease, so the lease must be checked after each request arrives.
+/// A stream can stay open for longer than the leader's lease lasts, so the lease must be checked
+/// after each request arrives.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn lease_is_checked_for_every_request_of_a_stream() {
     let served = TestNode::start().await;
@@ -180,8 +181,8 @@ async fn lease_is_checked_for_every_request_of_a_stream() {
     let mut responses = pd.tso(stream).await.unwrap().into_inner();
     let metrics = served.store.metrics();
     let reads = || metrics.reads_lease.get() + metrics.reads_index.get();
-    // Repeat the check. A read by a background task could make it pass by accident once, but not
-    // every time.
+    // Repeat the check, because background tasks also increase the read counters. They could make
+    // the check pass by accident once, but not every time.
     for _ in 0..50 {
         let before = reads();
         let request = TsoRequest {
@@ -209,7 +210,7 @@ async fn leader_of_an_earlier_term_grants_no_timestamps() {
                 None => tokio::time::sleep(Duration::from_millis(10)).await,
             }
         };
-        // Hand region 1 to another store and back.
+        // Transfer the leadership of region 1 to another store and back.
         while !is_later(id, earlier.term) {
             for (node, leader) in nodes
                 .iter()

@@ -1,4 +1,5 @@
-//! Tests of a node with the lowest memory limit, when requests and responses exceed its budgets.
+//! Tests in which requests and responses exceed the memory budgets of a node. The node runs with
+//! the lowest allowed memory limit.
 
 use std::convert::Infallible;
 
@@ -82,7 +83,8 @@ async fn wait_for_count(served: &TestNode, counter: &str, least: u64) {
     .await;
 }
 
-/// Starts `STALLED` messages that stall after their length prefix until the result is dropped.
+/// Starts `STALLED` messages, and sends only the length prefix of each. The messages stay
+/// incomplete until the returned value is dropped.
 async fn announce_requests(channel: &Channel) -> Stalled {
     // Each message announces 16 MiB, which the node reserves until the reservation times out. The
     // messages get their reservations one after another, so together they exhaust the request
@@ -94,8 +96,8 @@ async fn announce_requests(channel: &Channel) -> Stalled {
     join_all((0..STALLED).map(|_| announce())).await
 }
 
-/// Exhausts the request budget until the result is dropped. All but one of the stalled messages are
-/// then waiting for memory.
+/// Exhausts the request budget until the returned value is dropped. One stalled message holds the
+/// whole budget, and the other stalled messages wait for memory.
 async fn stall_requests(served: &TestNode, channel: &Channel) -> Stalled {
     let stalled = announce_requests(channel).await;
     wait_for_count(served, MEMORY_WAITS, STALLED - 1).await;
@@ -144,7 +146,8 @@ async fn writes_beyond_the_request_budget_wait_and_succeed() {
     }
     assert!(written > 0, "every put was refused");
 
-    // These calls share one connection, and the waiting ones must not exhaust its window.
+    // These calls share one connection. The calls that wait for memory must not exhaust the
+    // connection's HTTP/2 window.
     let calls = (0..100).map(async |number| {
         let mut client = TikvClient::new(channel.clone());
         client.raw_put(put(&context, number % 8, &value)).await
@@ -165,8 +168,8 @@ async fn bad_input_stalled_message_blocks_only_large_requests() {
     let small = client.raw_put(put(&context, 0, &"v".into())).await;
     assert_eq!(small.unwrap().into_inner(), RawPutResponse::default());
     timestamp(&served).await;
-    // Send one more call than the number that may wait for memory. The extra call is rejected
-    // immediately, and the others complete once memory is available.
+    // At most 128 calls may wait for memory, so send 129. One call is rejected immediately, and the
+    // other calls complete once memory is available.
     let value = Bytes::from(vec![b'v'; MIB / 4]);
     let calls =
         (1..=129).map(async |number| client.clone().raw_put(put(&context, number, &value)).await);
@@ -180,8 +183,9 @@ async fn bad_input_stalled_message_blocks_only_large_requests() {
     served.stop().await;
 }
 
-/// Sends `waits` large puts and then a small one, and keeps each large put waiting for `wait`. The
-/// small put must not be executed, because its client may have timed out and written the key again.
+/// Sends `waits` large puts, followed by one small put. Each large put is made to wait for memory
+/// for the duration `wait`, which delays the small put. The small put must not be executed, because
+/// its client may have timed out and written the key again.
 async fn check_delayed_put_is_not_executed(waits: u64, wait: Duration) {
     let (served, context) = small_node().await;
     let channel = served.channel().await;
@@ -208,7 +212,7 @@ async fn check_delayed_put_is_not_executed(waits: u64, wait: Duration) {
         }
         std::future::pending().await
     };
-    // On a slow machine an earlier wait may already end the stream.
+    // On a slow machine, the node may end the stream before all large puts have waited.
     let status: Status = tokio::select! {
         biased;
         status = ended => status,

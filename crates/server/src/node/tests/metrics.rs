@@ -16,7 +16,7 @@ fn stage_of(page: &str, stage: &str) -> (u64, f64) {
 
 /// Checks that every metric used by the alerts and the dashboard in `monitoring/` is exported.
 async fn assert_monitored_metrics_exist(served: &TestNode) {
-    // Some metrics appear only after the overview's first round.
+    // Some metrics appear only after the `overview` thread has run once.
     while !served
         .get_page("/metrics")
         .await

@@ -1,5 +1,5 @@
-//! Tests of behaviour that published clients rely on: forwarding to a node that they cannot reach,
-//! compression, and the error texts that they match on.
+//! Tests of behaviour that published clients rely on: request forwarding, compression, and the
+//! exact text of certain errors.
 
 use strata_proto::metapb::Peer;
 use tonic::codec::CompressionEncoding::Gzip;
@@ -72,8 +72,8 @@ async fn timestamp_requests_are_forwarded_if_the_client_allows_it() {
     let deadline = Instant::now() + Duration::from_secs(60);
     let mut refused = 0;
     // The scheduler's leader may change at any time. With the forwarding header, every node must
-    // eventually return a timestamp. Without it, a node that refuses must say that it is not the
-    // leader.
+    // eventually return a timestamp. Without the header, a node may refuse the request, but its
+    // error must say that it is not the leader.
     for node in &nodes {
         // The address in the header is ignored, and is never contacted.
         while !matches!(

@@ -1,4 +1,5 @@
-//! Tests of calls that clients cancel before the node reads them, as happens while it is stalled.
+//! Tests of calls that clients cancel before the node reads them. This happens while a node is
+//! stalled.
 
 use tokio::time::timeout;
 
@@ -39,8 +40,8 @@ async fn next(socket: &mut TcpStream) -> (u8, u32) {
     )
 }
 
-/// After a stall, a node reads all calls and their cancellations at once. Closing the connection
-/// because of them would fail all other calls on it.
+/// After a stall, a node reads many calls and their cancellations at once. The node must not close
+/// the connection in response, because all other calls on that connection would fail.
 #[tokio::test]
 async fn burst_of_cancelled_calls_does_not_close_the_connection() {
     let served = TestNode::start().await;

@@ -8,8 +8,9 @@ use super::*;
 
 const HOUR: u64 = 3_600_000 << 18;
 
-/// Starts a node with a GC life time of one minute. The node reports GC progress five times a
-/// second, and collects versions younger than a minute only if a client requests that.
+/// Starts a node with a GC life time of one minute. With this setting, the node reports GC progress
+/// five times a second. It collects versions that are younger than a minute only at a client's
+/// request.
 async fn start() -> (TestNode, PdClient<Channel>) {
     let mut config = long_timeouts();
     config.gc.life_time = Duration::from_secs(60);
@@ -45,7 +46,8 @@ async fn hold(
         .into_inner()
 }
 
-/// Waits until a GC round has completed at `point` or later, and returns the GC state.
+/// Waits until a GC round has completed with a safe point of at least `point`, and returns the GC
+/// state.
 async fn collected_to(pd: &mut PdClient<Channel>, point: u64) -> GcState {
     until(async || {
         let response = pd.get_gc_state(GetGcStateRequest::default()).await;
@@ -145,7 +147,8 @@ async fn service_safe_point_holds_back_gc_until_removed() {
     assert_eq!(request(&mut pd, wanted).await.new_safe_point, wanted);
     let state = collected_to(&mut pd, held).await;
     assert_eq!((state.txn_safe_point, state.gc_safe_point), (held, held));
-    // The returned minimum tells the caller that its safe point is too old.
+    // This service requests a safe point that GC has already passed. The caller can detect that,
+    // because the returned minimum is higher than the requested value.
     assert_eq!(
         hold(&mut pd, "late", held - 1, 3600).await.min_safe_point,
         held

@@ -287,8 +287,8 @@ async fn three_nodes_admit_each_other_and_refuse_a_wiped_node() {
     for node in &nodes {
         wait_for_page(node, "/healthz", "ok").await;
     }
-    // Every node serves lookups, whichever is the leader, and a put at the region's leader
-    // succeeds.
+    // Every node serves lookups, regardless of which node is the leader. A put that is sent to the
+    // region's leader succeeds.
     for node in &nodes {
         let mut pd = PdClient::new(node.channel().await);
         let deadline = Instant::now() + Duration::from_secs(60);
@@ -320,7 +320,8 @@ async fn three_nodes_admit_each_other_and_refuse_a_wiped_node() {
     let wiped_waits = "waiting for stores [1, 2]";
     wait_for_page(&nodes[2], "/healthz", wiped_waits).await;
     let mut pd = PdClient::new(nodes[0].channel().await);
-    // The scheduler may return store 3 as the leader until the new leader has reported.
+    // The scheduler may still name store 3 as the region's leader until the new leader has sent a
+    // report.
     let deadline = Instant::now() + Duration::from_secs(60);
     while context(&mut pd, b"k").await.peer.unwrap().store_id == 3 {
         assert!(Instant::now() < deadline, "store 3 is still the leader");

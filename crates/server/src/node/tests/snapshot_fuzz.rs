@@ -1,9 +1,9 @@
-//! Sends snapshot streams to a running node, each with a valid handshake and corrupted later
-//! frames.
+//! Sends snapshot streams to a running node. Each stream starts with a valid handshake, and
+//! continues with corrupted frames.
 //!
-//! The node is store 1 of three, and the test acts as the other stores. However the frames are
-//! corrupted, the stream must end in time and the node must keep running. Finally, the node must
-//! accept and install a valid snapshot.
+//! The node is store 1 of three, and the test acts as the other stores. For any kind of corruption,
+//! the stream must end in time and the node must keep running. Finally, the node must accept and
+//! install a valid snapshot.
 
 use std::time::Duration;
 
@@ -105,8 +105,8 @@ fn frames(snapshot: &SnapshotRef<MemFiles>) -> Vec<SnapshotFrame> {
     frames.into_iter().map(frame).collect()
 }
 
-/// Returns a stream with one to three faults. A frame is corrupted, dropped, duplicated, reordered
-/// or taken from another stream, or the stream is truncated.
+/// Returns a stream with one to three faults. Each fault either truncates the stream or affects one
+/// frame. That frame is corrupted, dropped, duplicated, reordered or taken from another stream.
 fn damaged(mutator: &mut Mutator, valid: &[SnapshotFrame], other: &[SnapshotFrame]) -> Vec<Bytes> {
     let encode = |frame: &SnapshotFrame| frame.encode_to_vec();
     let mut stream: Vec<Vec<u8>> = valid.iter().map(encode).collect();
@@ -210,8 +210,8 @@ async fn fuzz_snapshot_streams_to_a_node() {
     if strata_fuzz::is_whole_run() {
         assert!(refused > 100, "{refused} refused");
     }
-    // Finally, send a valid snapshot. Retry, because an earlier stream may still hold its slot for
-    // a moment.
+    // Finally, send a valid snapshot. Retry, because an earlier stream may briefly still occupy the
+    // receive slot.
     let deadline = Instant::now() + TIMEOUT;
     loop {
         let stream = other.iter().map(|frame| frame.encode_to_vec().into());

@@ -57,8 +57,8 @@ async fn with_other_store() -> (TestNode, TcpListener) {
     let addresses = BTreeMap::from([(1, address), (2, other_address)]);
     let dir = new_dir(&[1, 2], 1, 7);
     let mut config = stable_connections();
-    // The interval is short enough for a test to wait for a ping, and long enough that a stalled
-    // test can still respond in time.
+    // The ping interval is short enough for a test to wait for a ping. It is also long enough for a
+    // stalled test to send its pong in time.
     config.transport.keepalive = Duration::from_secs(3);
     (
         TestNode::start_configured(1, listener, addresses, dir, config).await,
@@ -66,8 +66,8 @@ async fn with_other_store() -> (TestNode, TcpListener) {
     )
 }
 
-/// Accepts the node's next stream and responds to its handshake without a wall clock, like a store
-/// of version 0.1.0.
+/// Accepts the node's next stream and responds to its handshake. The response omits the wall clock,
+/// as version 0.1.0 does.
 async fn accept(listener: &TcpListener, refusal: &str) -> End {
     accept_with_clock(listener, refusal, 0).await
 }
@@ -238,7 +238,8 @@ async fn stream_stays_open_only_while_a_slow_frame_makes_progress() {
         assert!(end.next().await.unwrap().is_empty());
     }
     let mut ended = end.next().await;
-    // After a stall, the handshake and the frame's length may each have triggered an extra pong.
+    // If the test was stalled, the node may have sent two extra pongs: one for the handshake, and
+    // one for the frame's length prefix.
     let extra_pongs = if is_soak() { 0 } else { 2 };
     for _ in 0..extra_pongs {
         if ended.as_ref().is_ok_and(Bytes::is_empty) {

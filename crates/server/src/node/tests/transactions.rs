@@ -79,7 +79,8 @@ async fn stale_reads_are_rejected_as_not_ready() {
 async fn replica_read_at_a_follower_is_redirected_to_the_leader() {
     let nodes = TestNode::start_three().await;
     let mut pd = PdClient::new(nodes[0].channel().await);
-    // Leaders may change at any point; only a follower that serves the read is a failure.
+    // The leader may change at any time, so retry. The test fails only if a replica serves the read
+    // while it is a follower.
     until(async || {
         let led = context(&mut pd, b"k").await;
         let follower = &nodes[led.peer.unwrap().store_id as usize % nodes.len()];

@@ -96,8 +96,8 @@ fn node_counts_as_an_earlier_version_only_if_it_rejects_summaries() {
     }
 }
 
-/// Runs node 1 through a fault that begins at second 20, and after which only the nodes in
-/// `reachable` send summaries. Returns the kinds of findings in each second of the fault.
+/// Runs node 1 through a fault that begins at second 20. From then on, only the nodes in
+/// `reachable` send summaries. Returns the kinds of findings for each second of the fault.
 fn during(diagnosis: &Connectivity, reachable: &[u64], state: &mut State) -> Vec<Vec<Kind>> {
     run(state, 0..20, |second, id| id < 3 || second < 17);
     let kinds = (20..60).map(|second| {

@@ -1,11 +1,13 @@
 //! Estimates how long a stream's messages may have been buffered while earlier ones waited for
 //! memory.
 //!
-//! The node sees a message only after reading the ones before it. Even if each of those waited only
-//! briefly for memory, the message has spent the sum of their waits in the stream's HTTP/2 window.
+//! The node sees a message only after it has read all earlier messages. Meanwhile, the message is
+//! buffered in the stream's HTTP/2 window. Its delay is the sum of the earlier messages' waits for
+//! memory, which can be long even if each wait is short.
 //!
-//! `framing` records every message that it reads, and checks the age before it accepts the next
-//! one. Time that a message spends in the client's own buffers is not visible here.
+//! `framing` records every message that it reads, and checks the backlog's age before it accepts
+//! the next message. The estimate excludes any time that a message spends in the client's own
+//! buffers.
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
@@ -14,9 +16,10 @@ pub(super) struct Backlog {
     window: u64,
     /// Bytes read so far.
     position: u64,
-    /// One entry for each message that needed a memory reservation and ended within one HTTP/2
-    /// window of `position`. An entry holds the message's end position, and the time at which it
-    /// began to block the stream. Such messages are large, so there are at most 128.
+    /// The recently read messages that needed a memory reservation. A message stays listed while
+    /// its end is within one HTTP/2 window of `position`. Each entry holds the message's end
+    /// position, and the time at which the message began to block the stream. Only large messages
+    /// need a reservation, so there are at most 128 entries.
     holds: VecDeque<(u64, Instant)>,
 }
 
@@ -29,7 +32,7 @@ impl Backlog {
         }
     }
 
-    /// Resets the backlog, because the node has read everything that it has received.
+    /// Resets the backlog. Called when the node has read all the data that has arrived.
     pub(super) fn clear(&mut self) {
         self.holds.clear();
     }
@@ -44,8 +47,8 @@ impl Backlog {
             self.holds.pop_front();
         }
         if let Some(arrived) = arrived {
-            // If the message filled the window, later ones could not arrive while it waited, so
-            // their delay starts only now.
+            // If this message filled the whole window, no later message could arrive while it was
+            // waiting. In that case, the delay of later messages starts only now.
             let since = if bytes < self.window { arrived } else { now };
             self.holds.push_back((self.position, since));
         }
@@ -75,7 +78,8 @@ mod tests {
         assert_eq!(age_after(40, Some(50), 59), 9);
         assert_eq!(age_after(40, Some(59), 68), 18);
         assert_eq!(age_after(59, None, 69), 19);
-        // The next message is outside the window of the first wait, so that wait no longer counts.
+        // The node has read a full window past the first message that waited, so the wait of that
+        // message no longer counts.
         assert_eq!(age_after(1, None, 70), 11);
         assert_eq!(age_after(100, Some(70), 79), 0);
         assert_eq!(backlog.age(at(85)).as_secs(), 6);

@@ -219,7 +219,7 @@ impl Reader {
     }
 }
 
-/// A writer that decodes decompressed bytes, up to a size limit.
+/// A writer that feeds decompressed bytes to the batch decoder, and enforces a size limit.
 struct Decompressed {
     decoder: BatchDecoder,
     bytes: usize,

@@ -1,4 +1,5 @@
-//! Tracks the batched writes that must be cancelled unless they are proposed within a fixed time.
+//! Tracks the deadlines of batched writes. Such a write must be cancelled if it is not proposed
+//! within a fixed time.
 
 use std::collections::VecDeque;
 use std::future::Future;

@@ -1,24 +1,24 @@
 //! `BatchCommands`, which multiplexes many calls over one stream. Go clients use it for nearly
 //! everything.
 //!
-//! The commands of a message are started in order. A raw write goes to its region's shard, and any
-//! other command gets its own task. Commands run concurrently. If a message exceeds the memory
-//! budget for requests, its commands are started gradually, because the regions would otherwise
-//! reject most of its writes as busy. The stream yields to Raft's tasks after every
-//! [`SLICE_COMMANDS`] commands. All responses that are ready when the stream is polled are sent in
-//! one message.
+//! The commands of a message are started in order, and run concurrently. A raw write goes to its
+//! region's shard, and any other command gets its own task. If a message is larger than the memory
+//! budget for requests, its commands are started gradually. Otherwise, the regions would reject
+//! most of its writes as busy. The stream yields to Raft's tasks after every [`SLICE_COMMANDS`]
+//! commands. All responses that are ready when the stream is polled are sent in one message.
 //!
-//! When the stream ends, commands that have not been proposed are cancelled, like a unary call
-//! whose client disconnects. This is necessary because the client retries its puts on the next
-//! stream, and a put that is left over from the old stream must not overwrite a newer write.
+//! When the stream ends, commands that have not been proposed are cancelled, as a unary call is
+//! when its client disconnects. This is necessary because the client retries its puts on a new
+//! stream. A put that is left over from the old stream must not overwrite a newer write.
 //!
 //! Invariants
 //! * Each command gets exactly one response, unless the stream ends with an error.
 //! * No command of an invalid message is started.
 //!
-//! The stream is polled only when there is capacity to send, so the server stops reading from a
-//! client that does not read its responses. [`COMMANDS_MAX`] and [`BYTES_MAX`] limit the commands
-//! in flight. Each message is also checked against these limits before it is decoded.
+//! The stream is polled only when there is capacity to send responses. If a client stops reading
+//! responses, the server therefore stops reading its requests. [`COMMANDS_MAX`] and [`BYTES_MAX`]
+//! limit the commands in flight. Each message is also checked against these limits before it is
+//! decoded.
 //!
 //! See `tikv::raw_calls` and `tikv::txn_calls` for the commands, `responses` for pending responses,
 //! `framing` for the wire format, `backlog` for the age of messages, and `tikv::unserved` for
@@ -65,28 +65,27 @@ use late::LateWrites;
 use responses::{CommandResponse, Responses};
 use timeouts::{Start, requested_timeout};
 
-/// Maximum size of a message. Clients limit the number of commands per message, to 128 by default,
-/// but not their size.
+/// Maximum size of a message. Clients limit the number of commands per message (128 by default),
+/// but do not limit the message's size.
 const MESSAGE_BYTES_MAX: usize = 256 << 20;
 /// Maximum total size of the commands in flight on a stream.
 const BYTES_MAX: usize = 512 << 20;
 /// Once a response message reaches this size, no further responses are added to it.
 const RESPONSE_BYTES: usize = 1 << 20;
-/// Maximum number of commands started before the stream yields, so that Raft's tasks do not queue
-/// behind too many command tasks. This is the Go client's default batch size.
+/// Maximum number of commands that the stream starts before it yields. This keeps Raft's tasks from
+/// queueing behind too many command tasks. The value is the Go client's default batch size.
 const SLICE_COMMANDS: usize = 128;
 /// A command of at least this size can have thousands of keys, so it runs off the network threads.
 const LARGE_COMMAND_BYTES: usize = 64 << 10;
 
-/// How long a write without a timeout may wait to be proposed. If a connection breaks unnoticed, a
-/// put and its retry may both be pending for this long.
+/// How long a write without a timeout may wait to be proposed. If a connection breaks and the node
+/// does not notice, a put and its retry may both be pending for up to this time.
 const QUEUE_TIMEOUT: Duration = Duration::from_secs(2);
-/// A command that has waited this long for memory is rejected as busy. If it waited longer, its
-/// client might time out or reconnect in the meantime, and the abandoned command could then
-/// overwrite later writes.
+/// A command that has waited this long for memory is rejected as busy. During a longer wait, its
+/// client might time out or reconnect. The abandoned command could then overwrite later writes.
 pub(crate) const MEMORY_WAIT_MAX: Duration = Duration::from_secs(10);
-/// A stream is closed if a message may have been queued for this long, which is safely below the
-/// 30-second timeout of Go clients.
+/// A stream is closed if one of its messages may have been queued for this long. The value is
+/// safely below the 30-second timeout of Go clients.
 pub(crate) const BACKLOG_AGE_MAX: Duration = Duration::from_secs(20);
 
 const _: () = assert!(MESSAGE_BYTES_MAX <= BYTES_MAX);
@@ -107,13 +106,14 @@ struct CommandStream<M> {
     bytes: usize,
     /// The commands that have not been started, with their IDs, in order.
     unstarted: VecDeque<(u64, Option<Request>)>,
-    /// Pauses the start of further commands until the tasks of the last `SLICE_COMMANDS` commands
-    /// have run. Simply yielding would not work, because each response wakes this stream.
+    /// While this is set, no further commands are started. It completes once the tasks of the last
+    /// `SLICE_COMMANDS` commands have run. Simply yielding would not work, because each response
+    /// wakes this stream.
     pause: Option<JoinHandle<()>>,
     /// The part of `bytes` that belongs to started commands.
     started_bytes: usize,
-    /// Number of commands received so far. It serves as a sequence number, because clients reuse
-    /// IDs.
+    /// Number of commands received so far. It provides a unique sequence number for each command.
+    /// Command IDs cannot serve that purpose, because clients reuse them.
     taken: u64,
     late: LateWrites,
     responses: Arc<Responses>,
@@ -255,7 +255,7 @@ impl<M> CommandStream<M> {
         command.work = work;
     }
 
-    /// Registers a command under its id, within the limits of the stream.
+    /// Registers a command under its ID, after checking the stream's limits.
     fn register(
         &mut self,
         id: u64,
@@ -333,7 +333,7 @@ impl<M> CommandStream<M> {
         }
     }
 
-    /// Starts a read in its own task, because it may wait for the disk.
+    /// Starts a read in its own task, because the read may have to wait for the disk.
     fn read<C: RawCall>(
         &mut self,
         id: u64,
@@ -537,7 +537,7 @@ where
             }
         }
         loop {
-            // Read one message at a time, so that responses are sent in between.
+            // Read only one message per poll, so that responses are sent between messages.
             let (mut taken, was_paced) = (false, !this.unstarted.is_empty());
             if this.closing.is_none() && this.unstarted.is_empty() {
                 match Pin::new(&mut this.messages).poll_next(context) {

@@ -13,11 +13,12 @@ use strata_proto::tikvpb::batch_commands_response::response::Cmd;
 use crate::metrics::Outcome;
 use crate::rpc::response_memory::Held;
 
-/// Maximum total size of the responses waiting for the client to read them. A single response may
-/// be larger.
+/// Maximum total size of the responses that are waiting to be sent. A single response may exceed
+/// this limit.
 pub(super) const WAITING_BYTES_MAX: usize = 1 << 30;
 
-/// Maximum capacity, in responses, of a list that is reused for the next message.
+/// The list of responses is reused for the next message only if its capacity is at most this many
+/// responses.
 const KEPT_MAX: usize = 256;
 
 /// The response to one command, with the data needed for its metrics.

@@ -1,4 +1,4 @@
-//! How much time a command of a stream has left when it is started.
+//! Computes how much of its timeout a batched command has left when it is started.
 
 use std::time::{Duration, Instant};
 
@@ -6,7 +6,8 @@ use strata_proto::kvrpcpb;
 
 use super::MEMORY_WAIT_MAX;
 
-/// Timeout of a command that specifies none. It is below the 30-second timeout of Go clients.
+/// Timeout for a command that does not specify one. It is below the 30-second timeout of Go
+/// clients.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(25);
 /// Longest timeout that a client can request.
 const TIMEOUT_MAX: Duration = Duration::from_secs(60);

@@ -1,4 +1,5 @@
-//! Accepts snapshot streams, and passes on those with a valid handshake.
+//! Accepts snapshot streams, and passes each stream with a valid handshake to the snapshot
+//! receiver.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -127,9 +127,10 @@ type ReplySender = mpsc::Sender<Result<SnapshotReply, Status>>;
 
 /// A [`SnapshotLink`] with its file store type erased.
 pub(crate) trait SnapshotStreams: Send + Sync + 'static {
-    /// Starts sending a snapshot to a store, and reports the outcome once. Never blocks. If an
-    /// earlier snapshot for the same peer is still being sent, Raft has abandoned it, so it is
-    /// cancelled and its outcome is not reported.
+    /// Starts sending a snapshot to a store, and reports the outcome once. Never blocks.
+    ///
+    /// An earlier snapshot for the same peer may still be in flight. Raft has abandoned that
+    /// snapshot, so its transfer is cancelled and its outcome is not reported.
     fn send(self: Arc<Self>, to_store_id: u64, message: RaftMessage);
     /// Receives a stream whose handshake has completed.
     fn receive(
@@ -166,14 +167,14 @@ pub(crate) struct SnapshotLink<F: FileStore> {
     attached: watch::Sender<Option<Attached>>,
 }
 
-/// The receive slots, and the cancellation signal of each stream that holds one.
+/// The receive slots, and a cancellation signal for each stream that holds a slot.
 struct Slots {
     slots: ReceiveSlots,
     ends: BTreeMap<u64, Arc<Notify>>,
 }
 
 impl<F: FileStore> SnapshotLink<F> {
-    /// Creates a link that only queues snapshots until it is attached.
+    /// Creates a link. Until `attach` is called, the link queues snapshots without sending them.
     pub(crate) fn new(
         connections: Arc<Connections>,
         (config, transport): (&SnapshotConfig, TransportConfig),
@@ -210,7 +211,7 @@ impl<F: FileStore> SnapshotLink<F> {
         self.started.elapsed()
     }
 
-    /// Converts a time on the clock of `now` to an `Instant`.
+    /// Converts a time returned by the `now` method to an `Instant`.
     fn instant(&self, time: Duration) -> tokio::time::Instant {
         tokio::time::Instant::from_std(self.started + time)
     }

@@ -25,8 +25,8 @@ use crate::wall_clock::wall_clock_ms;
 
 /// Number of frames buffered in the stream's channel.
 const FRAMES_IN_STREAM: usize = 1;
-/// Maximum number of chunks being read or waiting to be sent. Reading one at a time would leave
-/// most of a disk's throughput unused.
+/// Maximum number of chunks that are being read or are waiting to be sent. Reading one chunk at a
+/// time would leave most of a disk's throughput unused.
 const READS_AHEAD: usize = 4;
 /// Delay before a failed transfer is reported to Raft. Raft retries immediately, and without the
 /// delay the retry would likely be refused again.
@@ -37,7 +37,8 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 /// Interval between log lines about a snapshot's progress.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 
-/// The exclusive right to send a snapshot to one peer, until a later snapshot takes it over.
+/// The exclusive right to send a snapshot to one peer. A later snapshot for the same peer takes
+/// over this right.
 pub(super) struct Turn<F: FileStore> {
     link: Arc<SnapshotLink<F>>,
     /// The region ID and the peer ID.
@@ -193,7 +194,8 @@ async fn send<F: FileStore>(
 }
 
 impl<'a, F: FileStore> Outgoing<'a, F> {
-    /// Waits for a send permit, and meanwhile keeps reporting to the region.
+    /// Waits for a send permit. While waiting, periodically reports to the region that the transfer
+    /// is queued.
     async fn wait_for_turn(&mut self) -> Option<SemaphorePermit<'a>> {
         let mut turn = pin!(self.link.permits.acquire());
         loop {
@@ -222,7 +224,7 @@ impl<'a, F: FileStore> Outgoing<'a, F> {
         Err(SendError::Outdated { term: self.term })
     }
 
-    /// If the receiver found a corrupt file, checks whether the local copy is the cause.
+    /// If the receiver reported a corrupt file, checks whether this store's own copy is corrupt.
     async fn diagnose(&self, error: SendError) -> SendError {
         let kind = match &error {
             SendError::Refused { kind, .. } => *kind,

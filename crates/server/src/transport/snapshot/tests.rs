@@ -1,5 +1,5 @@
-//! Tests of two nodes' snapshot links over loopback sockets, with in-memory files and a proxy
-//! between them that can cut or freeze connections.
+//! Tests of snapshot transfers between two nodes. The nodes use in-memory files, and connect over
+//! loopback sockets through a proxy that can cut or freeze connections.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};

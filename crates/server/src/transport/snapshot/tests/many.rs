@@ -80,7 +80,8 @@ async fn rate_limit_is_shared_by_all_transfers() {
     for _ in &snapshots {
         assert!(pair.leader.report().await.2);
     }
-    // 200 chunks at 200 per second, minus a burst of a tenth of a second.
+    // Sending 200 chunks at 200 per second takes a second. The initial burst that the rate limit
+    // allows saves a tenth of a second.
     assert!(
         begun.elapsed() >= Duration::from_millis(850),
         "{:?}",

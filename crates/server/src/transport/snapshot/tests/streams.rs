@@ -33,8 +33,8 @@ async fn transfer_resumes_from_synced_data_after_a_broken_connection() {
     let snapshot = generate(&pair.leader, 7, 200);
     pair.send(&snapshot);
     pair.arrives(&snapshot).await;
-    // The second cut may never happen: a retry is refused as busy while the receiver is still
-    // closing the broken stream, and that connection ends before the proxy would cut it.
+    // The second cut may never happen. If the receiver is still closing the broken stream, it
+    // refuses the retry as busy. The retry's connection then ends before the proxy would cut it.
     let refused = pair.follower.metrics.snapshots_refused.get();
     let cuts = pair.proxy.faults.load(Ordering::Relaxed) as u64;
     assert!(cuts == 2 || (cuts == 1 && refused > 0), "{cuts} cuts");
@@ -73,8 +73,8 @@ async fn transfer_resumes_from_synced_data_after_a_receiver_restart() {
         proxy.faults.load(Ordering::Relaxed) >= 1
     })
     .await;
-    // Wait until 16.5 MiB have arrived, which is past the sync. The frozen proxy passes no more
-    // responses.
+    // Wait until 16.5 MiB have arrived, which shows that the first 16 MiB were synced. Ask the
+    // receiver, because the frozen proxy passes no more responses to the sender.
     eventually("more than 16 MiB arrived", || {
         let held = first.link.of_region(7).in_flight;
         held.iter().any(|transfer| transfer.held_bytes > 33 << 19)
@@ -98,7 +98,8 @@ async fn transfer_resumes_from_synced_data_after_a_receiver_restart() {
     assert_same(&snapshot, &second.manager);
     let (sent, all) = (leader.chunks_sent(7), chunks_of(&snapshot));
     let again = sent - all;
-    // Only the chunks between the synced 16 MiB and 17 MiB, plus one window, are sent again.
+    // Only the chunks between the last sync (16 MiB) and the freeze (17 MiB) are sent again, plus
+    // at most one flow-control window.
     assert!(
         (1..=256 + WINDOW_CHUNKS + 1).contains(&again),
         "{again} chunks were resent"
