@@ -1,8 +1,9 @@
 //! A write batch: changes to one engine that take effect atomically.
 //!
-//! The batch is a plain list, so it can be built by code that does no I/O, compared in tests,
-//! written to any engine, and read before it is written (a command sees the writes of earlier
-//! commands in the same batch). Changes take effect in the order they were added.
+//! The batch is a plain list, so code without I/O can build it, tests can compare it, and any
+//! engine can write it. A batch can also be read before it is written, which lets a command see the
+//! writes of earlier commands in the same batch. Changes take effect in the order in which they
+//! were added.
 
 use bytes::Bytes;
 
@@ -114,8 +115,8 @@ impl WriteBatch {
         self.changes.extend(other.changes);
     }
 
-    /// Frees the value of a put that a later change in the batch overwrites, by replacing the put
-    /// with a delete of the same key.
+    /// Replaces the put at `position` with a delete of the same key, which frees the put's value.
+    /// Call this only if a later change in the batch overwrites that key.
     ///
     /// # Panics
     /// If the change at `position` is not a put.

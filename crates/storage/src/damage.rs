@@ -1,9 +1,9 @@
-//! The record that an engine is damaged: a file has failed its checksum or is missing
-//! (rule `damage-is-recorded`).
+//! Records that an engine is damaged, which means that one of its files is missing or has failed
+//! its checksum (rule `damage-is-recorded`).
 //!
 //! The record is the file `DAMAGED` in the engine's directory. It survives restarts, and is removed
-//! when the engine is replaced. Earlier releases and RocksDB ignore it. Only the first damage is
-//! kept, because the remedy is the same for any number of files.
+//! when the engine is replaced. Earlier releases and RocksDB ignore it. Only the first damaged file
+//! is recorded, because the remedy is the same for any number of files.
 
 use std::fs::File;
 use std::io::{self, Read as _, Write as _};
@@ -54,7 +54,8 @@ impl Damage {
         }
     }
 
-    /// Deletes the record in `dir`. If that fails, the next startup only repeats its checks.
+    /// Deletes the record in `dir`. A failure is harmless, because the next startup then just
+    /// verifies the engine again.
     pub(crate) fn delete(dir: &Path) {
         let _ = std::fs::remove_file(dir.join(RECORD_FILE));
     }
@@ -81,9 +82,9 @@ impl Damage {
 }
 
 impl EngineError {
-    /// Returns the description of the damage if a read of the data engine failed on a corrupt or
-    /// missing file. In that case the engine has recorded the damage, and other keys can still be
-    /// read and written.
+    /// If this error means that a read of the data engine hit a corrupt or missing file, returns
+    /// the description of that damage. In that case, the engine has already recorded the damage,
+    /// and other keys can still be read and written.
     #[must_use]
     pub fn damage(&self) -> Option<&str> {
         match self {

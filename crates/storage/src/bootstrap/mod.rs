@@ -28,8 +28,8 @@ pub use write::{first_apply_state, first_raft_state, mark_admitted, read_ident, 
 pub const SYSTEM_REGION_ID: u64 = 1;
 /// The first ID that is allocated at run time.
 pub const FIRST_ALLOCATED_ID: u64 = 1_000_000;
-/// The initial truncated, applied and committed index of a region created by bootstrap or by a
-/// split.
+/// The initial value of the truncated, applied and committed indexes, for a region that is created
+/// by bootstrap or by a split.
 pub const BOOTSTRAP_INDEX: u64 = 5;
 /// The initial term of a region created by bootstrap or by a split.
 pub const BOOTSTRAP_TERM: u64 = 5;
@@ -52,8 +52,9 @@ const _: () = assert!((REPLICAS_MAX as u64) <= PEER_IDS_PER_REGION);
 const _: () =
     assert!(FIRST_PEER_ID + (REGIONS_MAX as u64 + 2) * PEER_IDS_PER_REGION < FIRST_ALLOCATED_ID);
 
-/// Region boundaries that every cluster starts with: the start and end of the default API v2
-/// keyspace for raw (`r`) and transactional (`x`) keys, and one boundary after all user keys.
+/// Region boundaries that every cluster starts with. Four of them are the start and end of the
+/// default API v2 keyspace, for raw (`r`) and for transactional (`x`) keys. The fifth boundary
+/// comes after all user keys.
 const FIXED_BOUNDARIES: [[u8; 4]; 5] = [
     [b'r', 0, 0, 0],
     [b'r', 0, 0, 1],
@@ -253,9 +254,10 @@ fn region(id: u64, start: Vec<u8>, end: Vec<u8>, stores: &[u64]) -> Region {
 
 /// Returns the boundaries between `regions` user regions, in ascending order.
 ///
-/// Besides the fixed boundaries, there are `n = regions - 6` evenly spaced ones: boundary `i` is
-/// the encoding of the two-byte number `i * 65536 / (n + 1)`. These boundaries are distinct because
-/// `n < 65536`. None equals a fixed boundary, because a fixed boundary encodes four bytes.
+/// Besides the fixed boundaries, there are `n = regions - 6` evenly spaced boundaries. Boundary `i`
+/// is the encoding of the two-byte number `i * 65536 / (n + 1)`. These boundaries are distinct
+/// because `n < 65536`. They also differ from all fixed boundaries, because those encode four bytes
+/// rather than two.
 fn boundaries(regions: u32) -> Vec<Vec<u8>> {
     let extra = u64::from(regions - REGIONS_MIN);
     let mut boundaries: Vec<_> = FIXED_BOUNDARIES

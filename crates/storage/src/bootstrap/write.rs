@@ -15,9 +15,10 @@ use crate::keys;
 use crate::record::{self, RecordKind};
 use crate::region_records::{write_apply_state, write_raft_state, write_region_state};
 
-/// Writes the identity and this store's replicas of `regions` to new engines. Both writes are
-/// synced, the Raft engine first. After a crash between them the data engine has no identity, so
-/// the directory is still considered new and the bootstrap is repeated.
+/// Writes the identity and this store's replicas of `regions` to new engines. The Raft engine is
+/// written and synced first, and then the data engine. After a crash between the two writes, the
+/// data engine has no identity. The directory is then still considered new, and the bootstrap is
+/// repeated.
 ///
 /// A store that joins later passes no regions.
 ///
@@ -82,9 +83,9 @@ pub fn read_ident<E: ReadView>(engines: &Engines<E>) -> Result<Option<StoreIdent
     let raft = read_one(&engines.raft, EngineKind::Raft)?;
     match (kv, raft) {
         (None, None) => Ok(None),
-        // Only the Raft engine has an identity. An interrupted bootstrap leaves this state too, but
-        // such a store is not admitted and has no log. So if the store is admitted or has a log,
-        // its data engine was lost.
+        // Only the Raft engine has an identity. Either the bootstrap was interrupted, or the data
+        // engine was lost. After an interrupted bootstrap, the store is not admitted and has no
+        // log. So if the store is admitted or has a log, its data engine was lost.
         (None, Some(ident)) if ident.admitted || has_log(&engines.raft)? => {
             Err(Error::Ident(IdentError::Missing {
                 engine: EngineKind::Kv,
