@@ -89,7 +89,8 @@ impl DiskEngine {
         }
     }
 
-    /// Returns the data engine for operations that only it supports, or `None` for a Raft engine.
+    /// Returns the underlying RocksDB data engine, for operations that only the data engine
+    /// supports. Returns `None` for a Raft engine.
     #[must_use]
     pub fn as_kv(&self) -> Option<&RocksEngine> {
         match self {
@@ -108,7 +109,8 @@ impl DiskEngine {
     }
 
     /// Verifies the checksums of one SST file, bypassing the block cache. Succeeds if a compaction
-    /// has replaced the file in the meantime. The directory `scratch` is created and removed.
+    /// has replaced the file in the meantime. `scratch` is a temporary directory, which this call
+    /// creates and then removes.
     ///
     /// # Errors
     /// If the file is damaged or cannot be read.

@@ -163,8 +163,8 @@ pub trait ReadView {
         visit: Visitor<'_>,
     ) -> Result<(), EngineError>;
 
-    /// Like [`ReadView::scan`], but a data engine snapshot neither reads from disk nor skips many
-    /// tombstones.
+    /// Like [`ReadView::scan`], but a snapshot of the data engine returns `NotCached` instead of
+    /// reading from disk or skipping many tombstones.
     ///
     /// # Errors
     /// The errors of `scan`, and `NotCached`, possibly after some keys were visited.
@@ -194,9 +194,10 @@ pub trait ReadView {
         self.scan(cf, start, end, Direction::Forward, visit)
     }
 
-    /// Visits the first key in `[start, end)`, and then the first key at or after each key that
-    /// `visit` returns. This is cheaper than one scan per seek, but it may stop early when it meets
-    /// tombstones, in which case the caller must continue with [`ReadView::scan`].
+    /// Visits the first key in `[start, end)`. Each call of `visit` returns a key to seek to, and
+    /// the first key at or after it is visited next. This is cheaper than one scan per seek.
+    /// However, the iteration may stop early when it meets tombstones, and the caller must then
+    /// continue with [`ReadView::scan`].
     ///
     /// # Errors
     /// The errors of `scan`.
@@ -291,9 +292,9 @@ pub trait Engine: ReadView + Clone + Send + Sync + 'static {
     /// `WriteFailed` and `Poisoned`, both fatal.
     fn make_durable(&self) -> Result<(), EngineError>;
 
-    /// Returns whether [`Engine::make_durable`] flushes memtables, as it must in an engine without
-    /// a WAL. Frequent flushes create small tables, so a caller that is not in a hurry should
-    /// instead wait for an automatic flush by polling [`Engine::get_durable`].
+    /// Returns whether [`Engine::make_durable`] flushes memtables, which is the case in an engine
+    /// without a WAL. Frequent flushes create small tables. A caller that can wait should therefore
+    /// poll [`Engine::get_durable`] until an automatic flush has happened.
     fn is_durable_by_flush(&self) -> bool {
         false
     }
@@ -330,7 +331,8 @@ pub trait Engine: ReadView + Clone + Send + Sync + 'static {
     }
 
     /// Returns the approximate size on disk of the keys in `[start, end)`, possibly excluding
-    /// memtables. The default implementation scans the range; on-disk engines do not.
+    /// memtables. The default implementation scans the range, whereas the RocksDB data engine uses
+    /// an estimate.
     ///
     /// # Errors
     /// The errors of [`ReadView::scan`].
@@ -351,9 +353,9 @@ pub trait Engine: ReadView + Clone + Send + Sync + 'static {
         Ok(bytes)
     }
 
-    /// Runs and syncs one bounded step of garbage collection that writers would otherwise have to
-    /// perform. Writes can continue meanwhile. Returns whether more work may remain. The caller
-    /// should pause between steps to let writers proceed.
+    /// Runs one bounded step of garbage collection and syncs the result, so that writers do not
+    /// have to do this work themselves. Writes can continue meanwhile. Returns whether more work
+    /// may remain. The caller should pause between steps to let writers proceed.
     ///
     /// # Errors
     /// `WriteFailed` and `Poisoned`, both fatal.
@@ -361,10 +363,10 @@ pub trait Engine: ReadView + Clone + Send + Sync + 'static {
         Ok(false)
     }
 
-    /// Compacts one group of tables with many tombstones, whose space would otherwise be reclaimed
-    /// only after more writes. A group is chosen only if the output of its compaction is certain to
-    /// fit in half of `free_bytes`. Returns whether a compaction ran. This may take long, but does
-    /// not block writes.
+    /// Compacts one group of tables that contain many tombstones. Without this call, their space
+    /// would be reclaimed only after more writes. A group is chosen only if the output of its
+    /// compaction is certain to fit in half of `free_bytes`. Returns whether a compaction ran. This
+    /// may take a long time, but does not block writes.
     ///
     /// # Errors
     /// The errors of [`Engine::make_durable`] and [`ReadView::scan`].
@@ -388,9 +390,9 @@ pub trait Engine: ReadView + Clone + Send + Sync + 'static {
         Ok(Vec::new())
     }
 
-    /// Compacts the tables in which `find_garbage` found much deleted or expired data, one table at
-    /// a time while `proceed` returns true. Expiry is judged by the published region clocks.
-    /// Returns the number of compactions.
+    /// Compacts the tables in which `find_garbage` found a lot of deleted or expired data. Tables
+    /// are compacted one at a time, for as long as `proceed` returns true. The published region
+    /// clocks determine which values have expired. Returns the number of compactions.
     ///
     /// # Errors
     /// The errors of [`ReadView::scan`].
@@ -420,7 +422,7 @@ pub trait Engine: ReadView + Clone + Send + Sync + 'static {
 
     /// Publishes the region clocks that determine which expired raw values may be dropped in the
     /// background. See [`ExpiryClocks`](crate::ExpiryClocks) for the requirements. An engine that
-    /// drops nothing ignores them.
+    /// never drops expired values ignores the clocks.
     fn publish_expiry_clocks(&self, clocks: Arc<ExpiryLookup>) {
         drop(clocks);
     }

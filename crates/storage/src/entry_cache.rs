@@ -114,12 +114,14 @@ impl EntryCache {
         }
     }
 
-    /// Evicts the oldest entries, up to `persisted`, while the cache exceeds its size limit.
+    /// Evicts the oldest entries while the cache exceeds its size limit. Entries after the index
+    /// `persisted` are never evicted.
     pub(crate) fn evict_persisted(&mut self, persisted: u64) {
         self.shrink(self.bytes_max, persisted);
     }
 
-    /// Evicts the oldest entries, up to `persisted`, until at most `bytes_max` remain.
+    /// Evicts the oldest entries until the cache holds at most `bytes_max` bytes. Entries after the
+    /// index `persisted` are never evicted.
     pub(crate) fn shrink(&mut self, bytes_max: u64, persisted: u64) {
         while self.bytes > bytes_max && self.first_index().is_some_and(|first| first <= persisted) {
             self.evicted = self.entries.front().map(|entry| (entry.index, entry.term));

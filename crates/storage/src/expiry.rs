@@ -1,10 +1,11 @@
 //! Decides which expired raw values the engine may drop in the background.
 //!
 //! A value that has expired according to its region's clock reads as absent, so compaction may drop
-//! it. But compaction must never drop a value that a reader can still see: RocksDB's compaction
-//! filters ignore open snapshots, and an unsynced region clock may move back after a power cut. The
-//! store therefore periodically publishes its synced region clocks, and this registry decides when
-//! compaction may use each such *publication*.
+//! it. But compaction must never drop a value that a reader can still see. This could happen in two
+//! ways: RocksDB's compaction filters ignore open snapshots, and an unsynced region clock may move
+//! back after a power cut. The store therefore periodically publishes its synced region clocks.
+//! Each published set of clocks is a *publication*, and this module decides when compaction may use
+//! it.
 //!
 //! 1. The caller publishes a lookup function from key to region clock. All of its clocks are
 //!    already synced in the data engine.
@@ -30,10 +31,10 @@ use crate::key_range::KeyRange;
 use crate::keys::DATA_PREFIX;
 use crate::raw_value;
 
-/// Maps a column family and engine key to the clock of the region that contains the key, in Unix
-/// milliseconds, as last synced in the data engine. Returns `None` to keep the key if it belongs to
-/// no live region, or its region is installing a snapshot. It is called on RocksDB's threads and
-/// must not panic.
+/// Maps a column family and engine key to the clock of the region that contains the key. The clock
+/// is the last value that was synced in the data engine, in Unix milliseconds. The function returns
+/// `None` if the key belongs to no live region, or if its region is installing a snapshot; the key
+/// is then kept. The function is called on RocksDB's threads and must not panic.
 pub type ExpiryLookup = dyn Fn(Cf, &[u8]) -> Option<u64> + Send + Sync;
 
 /// A range whose tables contain values that have expired according to the wall clock.
@@ -120,8 +121,9 @@ impl ExpiryClocks {
     pub fn publish(&self, clocks: Arc<ExpiryLookup>) {
         let mut state = self.state.lock();
         state.promote();
-        // Replace the newest pending publication. If the oldest were replaced, overlapping
-        // snapshots could prevent any publication from ever being used.
+        // At the limit, replace the newest pending publication. If the oldest one were replaced
+        // instead, a series of overlapping snapshots could prevent every publication from becoming
+        // usable.
         if state.waiting.len() >= WAITING_MAX {
             state.waiting.pop_back();
         }

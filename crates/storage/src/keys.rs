@@ -19,10 +19,10 @@
 //! | kv, CFs `write`, `write2` | `z` + enc(key) + inverted commit timestamp | commit or rollback record |
 //! | kv, CFs `default`, `default2` | `z` + enc(key) + inverted start timestamp | long value |
 //!
-//! Integers in keys are big-endian. A data key is `z` followed by the user key's *compared form*,
-//! which is what region boundaries are compared with. It is the key itself for raw v1 keys, and the
-//! key's memcomparable encoding for all others ([`compared_form`]). A region therefore covers the
-//! same key range in every data column family ([`data_range`]).
+//! Integers in keys are big-endian. A data key is `z` followed by the *compared form* of the user
+//! key: the form that is compared with region boundaries. For a raw v1 key, this is the key itself.
+//! For any other key, it is the memcomparable encoding ([`compared_form`]). A region therefore
+//! covers the same key range in every data column family ([`data_range`]).
 //!
 //! Parsing never panics on data from disk or the network; it returns `None` instead.
 
@@ -202,7 +202,8 @@ pub fn system_range() -> (Vec<u8>, Vec<u8>) {
     (vec![LOCAL, LOCAL_SYSTEM], vec![LOCAL, LOCAL_SYSTEM + 1])
 }
 
-/// Returns the scheduler's suffix of a system record's key, or `None` for any other key.
+/// Returns the scheduler-defined suffix in the key of a system region record, or `None` for any
+/// other key.
 #[must_use]
 pub fn parse_system(key: &[u8]) -> Option<&[u8]> {
     key.strip_prefix(&[LOCAL, LOCAL_SYSTEM])
@@ -270,8 +271,8 @@ pub fn parse_raw_key(space: RawSpace, engine_key: &[u8]) -> Option<Cow<'_, [u8]>
     }
 }
 
-/// Returns the engine key of a transactional key. It includes a timestamp in `default` and `write`,
-/// but not in `lock`. Newer versions sort first.
+/// Returns the engine key of a transactional key. Keys in the column families `default` and `write`
+/// end with a timestamp, and keys in `lock` have none. Newer versions sort first.
 #[must_use]
 pub fn mvcc_key(key: &[u8], timestamp: Option<u64>) -> Vec<u8> {
     let mut out = Vec::with_capacity(1 + memcomparable::encoded_len(key.len()) + TIMESTAMP_BYTES);
@@ -315,9 +316,9 @@ pub fn data_end_key(end_key: &[u8]) -> Vec<u8> {
 
 /// Returns whether a region may start at this key.
 ///
-/// API v2 clients decode the region boundaries in their key range, which starts with `r` or `x` and
-/// a three-byte keyspace ID. A boundary in that range must therefore be a valid memcomparable
-/// encoding. This is enforced for the first 65,536 keyspaces, whose IDs start with a zero byte.
+/// The keys of an API v2 client start with `r` or `x` and a three-byte keyspace ID. Such a client
+/// decodes the region boundaries in its key range, so those boundaries must be valid memcomparable
+/// encodings. This is enforced for the first 65,536 keyspaces, whose IDs start with a zero byte.
 #[must_use]
 pub fn may_be_boundary(compared: &[u8]) -> bool {
     let is_api_v2 = matches!(compared, [b'r' | b'x', 0, ..]);

@@ -14,14 +14,16 @@ use bytes::Bytes;
 
 use crate::engine::{Cf, Direction, Engine, EngineError};
 
-/// Maximum number of halvings per requested part. Skewed keys need several to isolate one part.
+/// Maximum number of times that spans are halved, per requested part. If the keys are unevenly
+/// distributed, it takes several halvings to separate one part.
 const HALVINGS_PER_PART: u64 = 8;
 /// Maximum number of tombstones that one search for a live key skips.
 const DELETED_MAX: u64 = 1_000_000;
-/// Size estimates count whole blocks, so up to this many bytes between two spans may be a rounding
-/// error rather than deleted data.
+/// Size estimates count whole blocks. If the gap between two spans has at most this many bytes, its
+/// size may therefore be a rounding error rather than deleted data.
 const ROUNDING_BYTES: u64 = 32 << 10;
-/// `halfway` interprets this many bytes after the common prefix of two keys as a number.
+/// The number of bytes that `halfway` reads after the common prefix of two keys, and interprets as
+/// an integer.
 const COMPARED_BYTES: usize = 15;
 
 /// Consecutive live keys.

@@ -115,8 +115,8 @@ mod tests {
         );
     }
 
-    /// Generates short strings from few distinct bytes, so that they often differ only at group
-    /// boundaries.
+    /// Generates short strings from a small set of byte values, so that two strings often differ
+    /// only at a group boundary.
     fn strings() -> impl Strategy<Value = Vec<u8>> {
         proptest::collection::vec(
             prop_oneof![Just(0u8), Just(1), Just(0xfe), Just(0xff), any::<u8>()],

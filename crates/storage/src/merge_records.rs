@@ -1,9 +1,12 @@
 //! The records of regions that take part in a merge.
 //!
-//! The `RegionLocalState` of a target identifies the merge attempt that the target expects. The
-//! `RegionLocalState` of a source identifies the attempt for which the source is frozen, and has
-//! the state `Merging`. The seal is stored in the apply state instead, because the source's replica
-//! may apply `Seal` after the target has replaced the source's `RegionLocalState` with a tombstone.
+//! In a target region, the `RegionLocalState` identifies the merge attempt that the target expects.
+//! In a source region, the `RegionLocalState` has the state `Merging`, and identifies the attempt
+//! for which the source is frozen.
+//!
+//! Whether the source is sealed is stored in its apply state instead. The reason is that the
+//! source's replica may apply `Seal` late, after the target has replaced the source's
+//! `RegionLocalState` with a tombstone.
 
 use strata_proto::metapb::Region;
 use strata_proto::raft_serverpb::{PeerState, RegionLocalState};

@@ -1,9 +1,9 @@
 //! Changes the Raft engine of a stopped node.
 //!
-//! The engine's contents are copied into an engine of the other kind, which is then closed,
-//! reopened and verified. Next, `FORMAT` is replaced by an atomic rename: the old engine is active
-//! until that rename, and the new engine after it, even if the process is killed. The unused engine
-//! is removed, at the latest during the next startup.
+//! The engine's contents are copied into an engine of the other kind. The copy is closed, reopened
+//! and verified. Next, `FORMAT` is replaced by an atomic rename. The old engine is active before
+//! that rename and the new engine is active after it, even if the process is killed. The inactive
+//! engine is removed, at the latest during the next startup.
 
 use std::ops::ControlFlow;
 use std::path::Path;
@@ -34,7 +34,7 @@ pub fn change_raft_engine(
     let no_store = || DataDirError::NoStore {
         dir: path.to_owned(),
     };
-    // Check that the directory exists first, because opening would create it.
+    // Check first that the data directory exists, because `DataDir::open` would create it.
     files::read_format(path)?.ok_or_else(no_store)?;
     let dir = DataDir::open(path, options, &ExpectedIdentity::default())?;
     dir.ident().ok_or_else(no_store)?;

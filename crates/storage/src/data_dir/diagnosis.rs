@@ -1,8 +1,9 @@
 //! Determines whether a store failed to open because of damage, or for another reason.
 //!
-//! A node may replace a damaged store, so only positive evidence counts: a failed checksum, or a
-//! missing file in an engine whose other files exist. An engine that is missing as a whole may be
-//! on an unmounted disk, and an I/O error says nothing about the data.
+//! A node may replace a damaged store, so an error counts as damage only if it proves that data is
+//! lost. A failed checksum is such proof, and so is a missing file in an engine whose other files
+//! exist. A completely missing engine is not proof, because it may be on an unmounted disk. An I/O
+//! error also says nothing about the data.
 
 use std::path::Path;
 
@@ -39,8 +40,8 @@ pub(super) fn check_recorded_damage(raft: &DiskEngine, dir: &Path) -> Result<(),
 }
 
 impl DataDirError {
-    /// Returns a line that names the corrupt or missing data and says what to do, or `None` if the
-    /// error has another cause.
+    /// Returns a one-line message that names the corrupt or missing data and tells the user what to
+    /// do. Returns `None` if the error is not caused by damage.
     #[must_use]
     pub fn damage(&self) -> Option<String> {
         let is_damage = match self {
@@ -63,8 +64,8 @@ impl DataDirError {
                     "{cause}; restore the file, or treat the node as lost (docs/operating.md)"
                 ));
             }
-            // An unparsable record is not damage: its checksum is valid, so another version wrote
-            // it.
+            // An unparsable record does not count as damage. Its checksum is valid, so it was
+            // written by another version of StrataKV.
             Self::Engine(OpenError::DamagedRaftLog(damage)) => {
                 !matches!(damage.cause, LogError::Unparsable(_))
             }
@@ -88,8 +89,8 @@ impl Error {
             Self::Engine(EngineError::Corruption { detail, .. }) => {
                 !detail.contains("IO error") || missing_file(detail).is_some()
             }
-            // A record that cannot be decoded despite a valid checksum is not damage: another
-            // version wrote it.
+            // A record that has a valid checksum but cannot be decoded does not count as damage. It
+            // was written by another version of StrataKV.
             Self::CorruptRecord { cause, .. } => *cause != RecordError::Protobuf,
             Self::CorruptEntry { .. } | Self::CorruptValue { .. } | Self::StartCheck { .. } => true,
             Self::Engine(_) | Self::Ident(_) => false,
@@ -104,8 +105,8 @@ fn missing_file(error: &str) -> Option<&str> {
     (name.ends_with(".sst") || name.starts_with("MANIFEST-")).then_some(name)
 }
 
-/// If an error names a table, removes the sentence in which RocksDB suggests that the manifest may
-/// be corrupt.
+/// Removes RocksDB's remark that the manifest may be corrupt from an error message, if the message
+/// names an SST file as the cause.
 fn without_blame(error: &str) -> String {
     match error.split_once(" The file ") {
         Some((cause, _)) if cause.contains(".sst") => cause.trim_end().to_owned(),
@@ -122,8 +123,8 @@ mod tests {
     use crate::bootstrap::ClusterSpec;
     use crate::{DataDir, EngineOptions, ExpectedIdentity};
 
-    /// Creates a store, changes the first file in `kv` whose name contains `part`, and returns that
-    /// file and the error of the next startup.
+    /// Creates a store, and applies `change` to the first file in `kv` whose name contains `part`.
+    /// Returns the path of that file and the error with which the next startup fails.
     fn error_after(part: &str, change: impl FnOnce(&Path)) -> (PathBuf, DataDirError) {
         let dir = tempfile::tempdir().unwrap();
         let (options, anyone) = (EngineOptions::default(), ExpectedIdentity::default());
@@ -144,7 +145,8 @@ mod tests {
         let remove = |file: &Path| fs::remove_file(file).unwrap();
         let flip = |file: &Path| {
             let mut bytes = fs::read(file).unwrap();
-            // This is in a table's metadata, which RocksDB reads when it opens the database.
+            // This offset is in the table's metadata, which RocksDB reads when it opens the
+            // database.
             let at = bytes.len() - 100;
             bytes[at] ^= 1;
             fs::write(file, bytes).unwrap();

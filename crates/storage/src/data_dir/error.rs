@@ -57,7 +57,8 @@ pub enum DataDirError {
     /// The directory is not writable.
     #[error("{}: read-only ({reason}); make the data directory writable, or choose another", dir.display())]
     ReadOnly {
-        /// The directory, or the first related path that is not writable.
+        /// The path that is not writable: the data directory, an engine's subdirectory, or the
+        /// nearest existing parent of a new data directory.
         dir: PathBuf,
         /// Why it is not writable.
         reason: String,
@@ -68,7 +69,7 @@ pub enum DataDirError {
         /// The path.
         dir: PathBuf,
     },
-    /// The directory must belong to an existing store, but contains no store data.
+    /// The operation needs the directory of an existing store, but this one has no store data.
     #[error("{}: contains no store data; specify the --data-dir of a node that has run before", dir.display())]
     NoStore {
         /// The data directory.

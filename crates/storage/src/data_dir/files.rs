@@ -22,13 +22,15 @@ use crate::record::{self, RecordKind};
 use crate::rocks::RaftEngineKind;
 
 pub(super) const FORMAT_FILE: &str = "FORMAT";
-/// A copy of `FORMAT`, which is read if that file is missing or holds no version. Every later
-/// version must keep writing it first, so that a damaged `FORMAT` never hides a newer format.
+/// A copy of `FORMAT`. The copy is read if `FORMAT` is missing or holds no valid version. Future
+/// releases must also write the copy before `FORMAT`. Otherwise, if `FORMAT` were damaged, an
+/// outdated copy could hide the fact that the directory has a newer format.
 const SPARE_FORMAT_FILE: &str = "FORMAT.spare";
 pub(super) const LOCK_FILE: &str = "LOCK";
 pub(super) const IDENT_FILE: &str = "IDENT";
-/// The version in `FORMAT` if the Raft engine is RocksDB. The layout is otherwise that of
-/// [`FORMAT_VERSION`], and the stored identity records `FORMAT_VERSION` with either engine.
+/// The version in `FORMAT` if the Raft engine is RocksDB. Apart from that engine, the layout is the
+/// same as in [`FORMAT_VERSION`]. The store's identity record contains `FORMAT_VERSION` regardless
+/// of the engine.
 const FORMAT_VERSION_RAFT_DB: u32 = FORMAT_VERSION + 1;
 /// The version in `FORMAT` once the Raft log may contain commands that the first release does not
 /// support. The first release refuses to open a directory with this version. Otherwise it would
@@ -69,8 +71,8 @@ pub(super) fn engine_dir(path: &Path, kind: EngineKind, raft: RaftEngineKind) ->
 }
 
 /// Reads a directory's format and returns the kind of its Raft engine. Unsupported formats are
-/// refused. Returns `None` for a new directory: one that does not exist, or has neither `FORMAT`
-/// nor engines.
+/// refused. Returns `None` if the directory is new, which means that it does not exist, or that it
+/// contains neither `FORMAT` nor engines.
 pub(super) fn read_format(path: &Path) -> Result<Option<RaftEngineKind>, DataDirError> {
     if fs::metadata(path).is_ok_and(|found| !found.is_dir()) {
         let dir = path.to_owned();
@@ -82,7 +84,8 @@ pub(super) fn read_format(path: &Path) -> Result<Option<RaftEngineKind>, DataDir
     }
 }
 
-/// Returns the contents of `FORMAT`, or those of its spare if only the spare holds a version.
+/// Returns the contents of `FORMAT`. If that file holds no valid version but its spare copy does,
+/// returns the contents of the spare copy.
 fn format_text(path: &Path) -> Result<Option<String>, DataDirError> {
     let has_version = |text: &String| {
         let parsed = parse_format(path, text.clone());
@@ -123,7 +126,7 @@ fn parse_format(path: &Path, text: String) -> Result<Option<RaftEngineKind>, Dat
     }
 }
 
-/// Refuses an identity that has a different format version.
+/// Returns an error unless `found`, the format version in a store's identity, is the supported one.
 pub(super) fn check_version(path: &Path, found: u32) -> Result<(), DataDirError> {
     let (dir, known) = (path.to_owned(), FORMAT_VERSION);
     match found.cmp(&known) {
@@ -178,8 +181,9 @@ pub(super) fn write_format(
     write_small(path, FORMAT_FILE, text.as_bytes())
 }
 
-/// Rewrites `FORMAT` or its spare from the other file. The spare is also absent or outdated after
-/// an earlier release has used the directory.
+/// Restores `FORMAT` from its spare copy if it is damaged, and otherwise updates the spare copy
+/// from `FORMAT`. Even without damage, the spare copy may be missing or outdated, because an
+/// earlier release may have used the directory.
 pub(super) fn restore_format(path: &Path) -> Result<(), DataDirError> {
     if let Some(text) = format_text(path)? {
         write_if_different(path, SPARE_FORMAT_FILE, &text)?;
@@ -236,8 +240,8 @@ pub(super) fn write_ident(path: &Path, ident: &StoreIdent) -> Result<(), DataDir
     write_small(path, IDENT_FILE, &stored)
 }
 
-/// Creates the directory if necessary, and restricts it to its owner if it is empty. Returns an
-/// error if it is not writable.
+/// Creates the directory if necessary. If the directory is empty, makes it accessible only to its
+/// owner. Returns an error if the directory is not writable.
 pub(super) fn prepare(path: &Path) -> Result<(), DataDirError> {
     let existing = path.ancestors().find(|part| part.exists());
     let mut parts = vec![existing.unwrap_or(Path::new(".")).to_owned()];
@@ -259,8 +263,8 @@ pub(super) fn prepare(path: &Path) -> Result<(), DataDirError> {
     Ok(())
 }
 
-/// Creates a directory and its missing parents, and syncs each new entry. Otherwise a power cut
-/// could lose a directory whose contents were synced.
+/// Creates a directory and its missing parents, and syncs the parent of each new directory.
+/// Otherwise a power cut could lose a directory even though its contents were synced.
 fn create_dir_durably(path: &Path) -> io::Result<()> {
     let new: Vec<_> = path.ancestors().take_while(|part| !part.exists()).collect();
     for part in new.into_iter().rev().filter(|part| *part != Path::new("")) {
@@ -278,9 +282,9 @@ fn sync_parent(path: &Path) -> io::Result<()> {
     File::open(parent.unwrap_or(Path::new(".")))?.sync_all()
 }
 
-/// Syncs the entries of the data directory and, if `is_new`, the directory's own entry in its
-/// parent. Call this after opening the engines: an earlier process may have created the entries and
-/// been killed before it synced them.
+/// Syncs the data directory and, if `is_new`, also its parent, so that their directory entries are
+/// durable. Call this after opening the engines. The sync is needed even if the entries already
+/// existed, because the process that created them may have been killed before it synced them.
 pub(super) fn sync_entries(path: &Path, is_new: bool) -> Result<(), DataDirError> {
     let synced = File::open(path).and_then(|dir| dir.sync_all());
     let synced = synced.and_then(|()| if is_new { sync_parent(path) } else { Ok(()) });
@@ -289,8 +293,8 @@ pub(super) fn sync_entries(path: &Path, is_new: bool) -> Result<(), DataDirError
 
 fn check_writable(dir: &Path) -> Result<(), DataDirError> {
     let found = fs::metadata(dir).map_err(|error| file_error(dir, "inspect", &error))?;
-    // If `statvfs` fails, assume the file system is writable. Opening the lock file fails if it is
-    // not.
+    // If `statvfs` fails, assume that the file system is writable. If the assumption is wrong,
+    // opening the lock file fails later.
     let read_only = statvfs(dir).is_ok_and(|fs| fs.flags().contains(FsFlags::ST_RDONLY));
     match forbids_writing(found.permissions().mode(), read_only) {
         None => Ok(()),
@@ -408,7 +412,8 @@ pub(super) fn write_small(dir: &Path, name: &str, bytes: &[u8]) -> Result<(), Da
         File::open(dir)?.sync_all()
     };
     write().map_err(|error: io::Error| {
-        // The error names the destination if that is a directory, and otherwise the temporary file.
+        // If a directory occupies the destination path, report that path in the error. Otherwise
+        // report the temporary file.
         let at = if file.is_dir() { &file } else { &temporary };
         file_error(at, "write", &error)
     })

@@ -148,8 +148,8 @@ impl DataDir {
             ..options.clone()
         };
         let engines = open_engines(path, &options, ident_copy.is_none(), &lock)?;
-        // Copy the format only now that the engines have opened, because a flipped bit can turn one
-        // valid version into another.
+        // Copy `FORMAT` to its spare only after the engines have opened successfully. A flipped bit
+        // can turn one valid version into another, and such a version must not overwrite the spare.
         files::restore_format(path)?;
         files::sync_entries(path, ident_copy.is_none())?;
         let ident = bootstrap::read_ident(&engines)?;
@@ -199,8 +199,9 @@ impl DataDir {
         self.raft_engine
     }
 
-    /// Returns the position at which the Raft engine's WAL was truncated during opening, if a crash
-    /// had left a torn write after the synced batches. Such a truncation loses no synced data.
+    /// Returns the position at which the Raft engine's WAL was truncated when the engine was
+    /// opened, if it was. This happens when a crash leaves a torn write after the synced batches,
+    /// so the truncation loses no synced data.
     #[must_use]
     pub fn truncated_at(&self) -> Option<&WalDamage> {
         match &self.engines.raft {

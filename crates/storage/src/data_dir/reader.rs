@@ -14,7 +14,8 @@ use crate::disk::DiskReader;
 use crate::engine::{EngineKind, Engines};
 use crate::rocks::{EngineOptions, OpenWith, RaftEngineKind};
 
-/// A data directory that is open read-only. No node can start on it while this exists.
+/// A data directory that is open read-only. No node can start on the directory until this value is
+/// dropped.
 #[derive(Debug)]
 pub struct DataDirReader {
     engines: Engines<DiskReader>,

@@ -30,8 +30,9 @@ use crate::snapshot::SNAPSHOT_DIR;
 const REBUILD_FILE: &str = "REBUILD";
 const SPARE_FILE: &str = "REBUILD.spare";
 const RECORD_BYTES_MAX: u64 = 1 << 20;
-/// The files and directories that belong to one store. `IDENT` is moved last, so that after an
-/// interrupted move, no release mistakes the data directory for a new one.
+/// The files and directories that belong to one store, in the order in which they are moved.
+/// `IDENT` is last: if the move is interrupted, `IDENT` is still in place, so no release of
+/// StrataKV mistakes the data directory for a new one.
 const STORE_ENTRIES: [&str; 5] = ["raft", "raftdb", "kv", SNAPSHOT_DIR, IDENT_FILE];
 
 /// A locked data directory whose store cannot be opened.
@@ -59,9 +60,9 @@ impl DamagedDir {
     }
 }
 
-/// Returns whether the store's files can be moved within the directory. Returns false if an engine
-/// is a mount point or a symbolic link, because the new engine would be on another disk. Also
-/// returns false if the directory's own disk has been unmounted.
+/// Returns whether the store's files can be moved within the directory. Returns false if an
+/// engine's directory is a mount point or a symbolic link, because its replacement would be created
+/// on a different disk. Also returns false if the data directory's disk has been unmounted.
 #[must_use]
 pub fn can_set_aside(path: &Path) -> bool {
     let Ok(dir) = fs::metadata(path.join(FORMAT_FILE)).and(fs::metadata(path)) else {
@@ -84,8 +85,9 @@ pub fn can_set_aside(path: &Path) -> bool {
     })
 }
 
-/// Records that the cluster has removed the store `ident`, so that the next startup sets it aside.
-/// `addresses` are those of the other nodes. The caller holds the directory's lock.
+/// Records that the cluster has removed the store `ident`, so that the next startup moves the
+/// store's files aside. `addresses` lists the other nodes of the cluster. The caller must hold the
+/// directory's lock.
 ///
 /// # Errors
 /// If the record cannot be read or written.
@@ -119,7 +121,7 @@ pub fn resume_rebuild(path: &Path) -> Result<Option<RebuildRecord>, DataDirError
         return Ok(found);
     }
     let _lock = files::lock(path)?;
-    // The damaged copy needs an intact `FORMAT`.
+    // `FORMAT` is copied along with the damaged store's files, so restore it first if necessary.
     files::restore_format(path)?;
     // Read the record again: another process may have changed it before we took the lock.
     let Some(mut record) = read_record(path)? else {
@@ -277,7 +279,7 @@ mod tests {
     }
 
     #[test]
-    fn running_store_and_store_that_was_not_removed_are_not_set_aside() {
+    fn store_is_not_set_aside_if_it_is_running_or_was_not_removed() {
         let dir = tempfile::tempdir().unwrap();
         let (path, ident) = (dir.path(), create_store(dir.path(), 3));
         let running = open(path).unwrap();

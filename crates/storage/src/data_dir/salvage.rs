@@ -1,8 +1,8 @@
 //! Opens a stopped node's data directory for salvage: reads as much as possible without modifying
 //! it.
 //!
-//! The data engine is a writable copy in scratch space. RocksDB never modifies table files, so the
-//! copy links to them and needs space only for new writes.
+//! The data engine is opened as a writable copy in a scratch directory. RocksDB never modifies
+//! table files, so the copy links to the original tables and needs space only for new writes.
 //!
 //! | damaged or missing | consequence |
 //! |---|---|
@@ -31,7 +31,8 @@ use crate::rocks::{EngineOptions, OpenError, OpenWith, Purpose, RaftEngineKind, 
 use crate::snapshot::{DiskFiles, SNAPSHOT_DIR, SnapshotManager};
 use crate::{keys, raft_db, wal};
 
-/// The readable parts of a data directory. No node can start on it while this exists.
+/// The readable parts of a data directory. No node can start on the directory until this value is
+/// dropped.
 pub struct SalvagedDir {
     /// The store's identity.
     pub ident: StoreIdent,
@@ -115,8 +116,9 @@ impl SalvagedDir {
     }
 }
 
-/// Returns the kind of the directory's Raft engine: the kind recorded in `FORMAT` (or the default,
-/// if that file is unreadable), unless only an engine of the other kind has files.
+/// Returns the kind of the directory's Raft engine. This is normally the kind recorded in `FORMAT`,
+/// or the default kind if `FORMAT` is unreadable. If that engine has no files but the other one
+/// does, the other kind is returned.
 fn raft_engine_of(path: &Path) -> Result<RaftEngineKind, DataDirError> {
     let named = match files::read_format(path) {
         Err(error @ (DataDirError::NewerFormat { .. } | DataDirError::NotADirectory { .. })) => {
@@ -204,7 +206,8 @@ impl Opening<'_> {
         self.lacks_logs = true;
     }
 
-    /// Copies a database. If it has exactly one manifest, points the copy's `CURRENT` file at it.
+    /// Copies a database. If the database has exactly one manifest, writes the name of that
+    /// manifest to the copy's `CURRENT` file.
     fn copy_database(&mut self, name: &str) -> Result<PathBuf, DataDirError> {
         let copied = self.copy_files(name, |file| !file.starts_with("LOG"))?;
         let copy = self.scratch.join(name);

@@ -180,7 +180,7 @@ fn bad_input_newer_format_folder_is_refused() {
     files::write_ident(dir.path(), &ident).unwrap();
     let error = refused(dir.path(), &expected());
     assert!(matches!(error, DataDirError::NewerFormat { found: 3, .. }));
-    // Without a spare, a damaged `FORMAT` may hide any version.
+    // Without the spare copy, the version in a damaged `FORMAT` is unknown, so opening is refused.
     fs::remove_file(dir.path().join("FORMAT.spare")).unwrap();
     for damage in ["strata", "strata 0\n", "other 1\n", "", "\u{fffd}"] {
         fs::write(dir.path().join("FORMAT"), damage).unwrap();

@@ -139,8 +139,8 @@ proptest! {
         prop_assert_eq!(back, a);
     }
 
-    /// A key is within a region's boundaries exactly if its engine key is in the region's engine
-    /// key range.
+    /// A key is within a region's boundaries if and only if its engine key is in the region's
+    /// engine key range.
     #[test]
     fn engine_key_range_agrees_with_region_boundaries(
         space in spaces(), start in user_keys(), end in user_keys(), key in user_keys(),

@@ -1,8 +1,8 @@
 //! Simulated corruption of the in-memory engine.
 //!
-//! A corrupt key range stands for a block of an SST file. As in RocksDB, a get within it fails, a
-//! scan fails when it reaches the range, writes succeed, and the first failure is recorded. Unlike
-//! in RocksDB, a key stays unreadable when it is overwritten.
+//! A corrupt key range represents a corrupt block of an SST file. As in RocksDB, a get within the
+//! range fails, and a scan fails when it reaches the range. Writes succeed, and the first failed
+//! read is recorded as damage. Unlike in RocksDB, a key stays unreadable after it is overwritten.
 
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -19,7 +19,7 @@ pub(super) type CorruptRanges = Arc<RwLock<Vec<(Cf, KeyRange)>>>;
 type Bounds<'a> = (&'a [u8], Option<&'a [u8]>);
 
 impl MemEngine {
-    /// Makes the keys in `[start, end)` unreadable, also after a crash.
+    /// Makes the keys in `[start, end)` unreadable. They stay unreadable after a crash.
     pub fn corrupt(&self, cf: Cf, start: &[u8], end: &[u8]) {
         let range = KeyRange::new(start, end);
         self.shared.corrupt.write().push((cf, range));

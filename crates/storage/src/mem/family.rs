@@ -1,8 +1,8 @@
 //! One column family in memory, with as much history as open snapshots need.
 //!
 //! Each key holds its newest value, plus the older values that an open snapshot can still see.
-//! Overwritten keys are also queued in version order, so that when the oldest snapshot closes, the
-//! values to drop are found without a search.
+//! Overwritten keys are also queued in version order. When the oldest snapshot closes, the front of
+//! the queue identifies the values to drop, so no search is needed.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::{Bound, ControlFlow};
@@ -37,8 +37,8 @@ impl Cell {
 #[derive(Default)]
 pub(super) struct Family {
     cells: BTreeMap<Bytes, Cell>,
-    /// Keys that have older values, each with the version at which the key was overwritten, in
-    /// version order.
+    /// Keys that still have older values. Each key is paired with the version that overwrote it,
+    /// and the queue is sorted by that version.
     superseded: VecDeque<(Version, Bytes)>,
 }
 

@@ -385,7 +385,7 @@ impl Engine for MemEngine {
         self.shared.sync(&mut state)
     }
 
-    /// Returns true for the data engine, to mirror the real one, which has no WAL.
+    /// Returns true for the data engine, because the real data engine has no WAL.
     fn is_durable_by_flush(&self) -> bool {
         self.shared.kind == EngineKind::Kv
     }

@@ -1,16 +1,17 @@
 //! Reads old log entries on another thread, so that Raft does not wait for the disk.
 //!
-//! 1. A reader (a lagging follower, or this replica's apply) needs entries that the cache has
-//!    evicted. The request is recorded, and the reader pauses.
-//! 2. The driver takes the [`LogFetch`], runs it on another thread, and returns the [`FetchedLog`].
+//! 1. A reader needs entries that the cache has evicted. The reader is either a lagging follower,
+//!    or this replica when it applies entries. The request is recorded, and the reader pauses.
+//! 2. The driver (the code that steps the replica) takes the [`LogFetch`], runs it on another
+//!    thread, and passes the resulting [`FetchedLog`] back.
 //! 3. The fetched entries serve reads until the driver next calls `take_fetches`, at the end of its
 //!    step. They are then dropped, so no memory stays allocated for a follower that stops
 //!    responding.
 //!
 //! Invariants
 //! * A reader has at most one fetch in flight, and the completion of every fetch is reported.
-//! * A result is discarded if, since the request, log entries were overwritten or the fetched
-//!   entries were compacted.
+//! * The result of a fetch is discarded if any log entry was overwritten after the request, or if
+//!   the fetched entries have been compacted.
 
 use std::collections::BTreeSet;
 
@@ -102,8 +103,8 @@ impl Fetches {
         })
     }
 
-    /// Returns the fetched entries in `[low, high)` that fit in `bytes_max`, but at least one.
-    /// Returns `None` if `low` was not fetched.
+    /// Returns the fetched entries in `[low, high)` that fit in `bytes_max`. The first entry is
+    /// returned even if it exceeds the limit. Returns `None` if `low` was not fetched.
     pub fn entries(&self, (low, high): (u64, u64), bytes_max: u64) -> Option<Vec<Entry>> {
         let mut bytes = 0;
         let fitting = self.starting_at(low)?.iter().take_while(|entry| {

@@ -13,12 +13,13 @@
 //! Invariants
 //! * truncated <= applied <= persisted last index <= last index (`apply-after-sync`,
 //!   `start-check`).
-//! * A batch with entries also updates the last index in the `RaftLocalState` and deletes any old
-//!   entries after it, so the log and the last index never disagree.
+//! * A batch that appends entries also updates the last index in the `RaftLocalState`, and deletes
+//!   any old entries after that index. The log and the last index therefore always agree.
 //! * The stored hard state and log are read before anything is appended (rule `vote-read-first`).
 //!
-//! Other components generate and install snapshots (the region worker), delete compacted entries
-//! (the log GC worker), decide what to append (`strata-raft`) and write the batches (raftstore).
+//! The rest of the work is done elsewhere. The region worker generates and installs snapshots, and
+//! the log GC worker deletes compacted entries. `strata-raft` decides what to append, and raftstore
+//! writes the batches.
 
 mod fetch;
 mod read;
@@ -73,8 +74,8 @@ pub struct PeerStorage<E: Engine> {
     last_term: u64,
     apply_state: RaftApplyState,
     cache: EntryCache,
-    /// The Ready number and first index of each batch of entries that is not yet reported as
-    /// synced, in Ready order.
+    /// The batches of entries that the log writer has not yet reported as synced, oldest first.
+    /// Each element holds the batch's Ready number and the index of its first entry.
     unpersisted: VecDeque<(u64, u64)>,
     /// Encoded size of the log.
     log_bytes: u64,
@@ -240,9 +241,10 @@ impl<E: Engine> PeerStorage<E> {
     /// Batches must be written in the order in which they were appended.
     ///
     /// # Panics
-    /// If the entries have a gap or would replace applied or truncated entries, if the hard state's
-    /// term or commit index decreases or is inconsistent with the log, or if `number` decreases.
-    /// The Raft core guarantees that none of this happens.
+    /// Panics in the following cases, all of which the Raft core rules out:
+    /// * The entries have a gap, or would replace applied or truncated entries.
+    /// * The hard state's term or commit index decreases, or is inconsistent with the log.
+    /// * `number` decreases.
     pub fn append(
         &mut self,
         number: u64,
@@ -265,8 +267,8 @@ impl<E: Engine> PeerStorage<E> {
             );
             self.hard_state = *new;
         }
-        // Run the checks of the next startup (rule `start-check`) before writing, so that no state
-        // is stored that the startup would refuse.
+        // Before writing, run the same checks as a startup (rule `start-check`). Otherwise the node
+        // could store a state from which it would refuse to restart.
         assert!(
             self.hard_state.term >= self.last_term && self.hard_state.commit <= self.last_index,
             "region {}: {:?} does not fit a log that ends in {:?}",
@@ -292,7 +294,8 @@ impl<E: Engine> PeerStorage<E> {
         self.cache.shrink(bytes_max, applied);
     }
 
-    /// Frees memory that is needed only while writes are in flight.
+    /// Frees the memory that an idle replica does not need, including the cached entries that are
+    /// already applied.
     pub fn shrink_to_fit(&mut self) {
         self.evict_applied(0);
         self.unpersisted.shrink_to_fit();
@@ -344,7 +347,7 @@ impl<E: Engine> PeerStorage<E> {
         }
     }
 
-    /// Adds the deletion of this region's records and log to the batches of both engines. To
+    /// Adds deletions to the batches `kv` and `raft` that remove this region's records and log. To
     /// destroy the peer, the caller then adds the tombstone to `kv`, and syncs `kv` before `raft`
     /// (rule `tombstone-before-log`).
     pub fn clear_meta(&self, kv: &mut WriteBatch, raft: &mut WriteBatch) {

@@ -16,8 +16,8 @@ use crate::keys;
 /// whole range, even if it stops early.
 const ENTRIES_PER_SCAN: u64 = 256;
 /// Maximum size of the uncached entries that one call returns, unless a single entry is larger.
-/// This keeps append messages small. A leader sends hundreds of them at a time to a lagging
-/// follower, and full-size messages would overflow the connection's queue.
+/// This keeps append messages small. A leader sends hundreds of append messages at a time to a
+/// lagging follower. At their maximum size, they would overflow the connection's queue.
 const READ_BYTES_MAX: u64 = 32 << 10;
 
 /// Reads the entries in `[low, high)` from the Raft engine, up to `bytes_max` or the first gap. The

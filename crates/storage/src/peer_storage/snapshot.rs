@@ -137,15 +137,16 @@ impl<E: Engine> PeerStorage<E> {
         matches!(self.snapshot.borrow().phase, Phase::Applying)
     }
 
-    /// Records at startup that the region was in the Applying state, so its installation is
-    /// repeated.
+    /// Puts the replica back in the Applying phase. Called at startup if the region's stored state
+    /// is Applying, in which case the interrupted installation is repeated.
     pub fn resume_applying(&mut self) {
         self.snapshot.get_mut().phase = Phase::Applying;
     }
 
-    /// Handles the snapshot in Ready `number`. From now on, reads see the snapshot's region, log
-    /// position and apply state, followed by the entries of the same Ready. The Raft engine changes
-    /// are added to `batch`, after those that clear the log.
+    /// Handles the snapshot in Ready `number`. After this call, reads see the snapshot's region,
+    /// log position and apply state, and the log holds only the entries of the same Ready. `batch`
+    /// must already contain the changes that clear the old log. This call adds the new entries and
+    /// Raft state after them.
     ///
     /// # Panics
     /// If the snapshot's index is not above the applied index, the replica has writes in flight, or

@@ -1,14 +1,14 @@
 //! Checks a region's stored state before its replica starts (rule `start-check`).
 //!
 //! The data engine records the applied and truncated indexes, and the Raft engine holds the log.
-//! They recover independently, so either may have lost its latest writes.
-//! `truncated <= applied <= last` must hold, and every entry in `(truncated, last]` must be
+//! The two engines recover independently, so either may have lost its latest writes. The check
+//! requires that `truncated <= applied <= last`, and that every entry in `(truncated, last]` is
 //! present. If the log ends before the applied index, this node has lost entries that it
-//! acknowledged, and it could vote for a candidate that lacks them.
+//! acknowledged. It could then vote for a candidate that lacks those entries.
 //!
-//! A split writes the new region's records to the data engine, but its Raft state is written only
-//! with its first vote or entry. The Raft state may therefore be missing or contain only a vote.
-//! The log then starts at the bootstrap index.
+//! A split writes the new region's records only to the data engine. The new replica first writes
+//! its Raft state when it votes or appends an entry. The Raft state of such a region may therefore
+//! be missing, or contain only a vote. In both cases, the log starts at the bootstrap index.
 //!
 //! The commit index is saved without a sync and may lag behind the applied index. The check raises
 //! it to the applied index, because applied entries must have been committed.

@@ -1,6 +1,6 @@
 //! Tests of `PeerStorage`: Raft's reads, crash recovery and the startup check.
 //!
-//! The term, entries, append and clear meta tests are ported from TinyKV.
+//! The tests of `term`, `entries`, `append` and `clear_meta` are ported from TinyKV.
 
 use bytes::Bytes;
 use proptest::prelude::*;
@@ -98,8 +98,8 @@ fn load(engines: &Engines<MemEngine>) -> Result<PeerStorage<MemEngine>, Error> {
     Ok(loaded.expect("the region is known"))
 }
 
-/// Returns a replica whose log is truncated at (3, 3) and holds (4, 4) and (5, 5). Everything is
-/// on disk and the cache is cold.
+/// Returns a replica whose log is truncated at index 3 and holds entries 4 and 5. The term of each
+/// entry equals its index. Everything is on disk, and the entry cache is empty.
 fn three_four_five() -> (Engines<MemEngine>, PeerStorage<MemEngine>) {
     let engines = MemEngine::new_pair();
     write_kv(&engines, &apply_state((3, 3), (3, 3)));

@@ -1,15 +1,16 @@
 //! The RocksDB Raft engine.
 //!
 //! RocksDB replays its write-ahead log (WAL) after a crash, but none of its recovery modes is
-//! adequate for synced votes and entries. If the WAL is corrupt or has a gap, a mode either
-//! silently loses data (by dropping the rest or skipping the corruption), or refuses to open even
-//! if a power cut merely tore the last write. This module therefore tracks which batches were
-//! synced, and checks that the WAL contains them before RocksDB opens the database.
+//! adequate for synced votes and entries. Some modes silently lose data if the WAL is corrupt or
+//! has a gap: they drop the rest of the WAL, or skip the corrupt part. The other modes refuse to
+//! open the database even if a power cut merely tore the last write. This module therefore tracks
+//! which batches were synced, and checks that the WAL contains them before RocksDB opens the
+//! database.
 //!
-//! * Each batch ends with a *mark* that holds the batch's number, and the number of the last batch
-//!   that was synced when this batch was written. Batches are numbered consecutively. A gap in the
-//!   numbers reveals a gap in the WAL. The last mark that was flushed to the tables shows where the
-//!   needed part of the WAL begins.
+//! * Each batch ends with a *mark*, which holds two numbers: the batch's own number, and the number
+//!   of the last batch that was synced at the time of writing. Batches are numbered consecutively,
+//!   so a gap in the numbers reveals a gap in the WAL. The last mark in the SST files identifies
+//!   the last flushed batch. Only the batches after it are needed from the WAL.
 //! * A small file, the [synced marker](crate::raft_log::synced_marker), records the last synced
 //!   batch. The WAL is synced, then the marker is written, and only then is the sync acknowledged.
 //!   After a power cut the marker may be stale, in which case the marks in the WAL may show that
@@ -54,7 +55,7 @@ pub(crate) use reach::{open_read_only, truncate_at_damage};
 const POINT_DELETES_MAX: u64 = 4096;
 const MARK_BYTES: usize = 16;
 
-/// A record at the end of each write batch, from which startup detects missing batches.
+/// A record at the end of each write batch. Startup uses these records to detect missing batches.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Mark {
     /// The batch's number, starting at 1.
@@ -91,8 +92,8 @@ pub struct RaftDbEngine {
 }
 
 struct Shared {
-    /// Number of the last batch. The lock is held during a write, so that the WAL has the batches
-    /// in order.
+    /// Number of the last batch. The lock is held during a write, so that batches enter the WAL in
+    /// the order of their numbers.
     last: Mutex<u64>,
     /// Last batch that is known to be synced.
     synced: AtomicU64,
@@ -105,7 +106,7 @@ struct Shared {
 
 struct Syncing {
     marker: SyncedMarker<DiskFile>,
-    /// Last batch that the marker covers.
+    /// Number of the last batch that is recorded as synced in the marker.
     marked: u64,
 }
 
@@ -122,8 +123,9 @@ impl RaftDbEngine {
         }
         let reach = Reach::of(dir, options, &with)?;
         let truncated_at = reach.repair(dir)?;
-        // The WAL has been repaired and synced. Record its last batch in the synced marker, so that
-        // if RocksDB recovers fewer batches, both this startup and the next one fail.
+        // The WAL has been repaired and synced, so record its last batch in the synced marker. If
+        // RocksDB then recovers fewer batches, this startup fails. Because of the marker, the next
+        // startup fails too.
         let point = SyncedPoint {
             generation: 0,
             sequence: reach.last(),
@@ -192,9 +194,9 @@ impl RaftDbEngine {
             let family = self.db.inner.handle(change.cf())?;
             match change {
                 Change::Put { key, value, .. } => {
-                    // Use range tombstones for the rest of the batch. To delete entries
-                    // individually, `remove` lists them from the database, which does not contain
-                    // this put yet.
+                    // Use range tombstones for any later range deletion in this batch. Point
+                    // deletes could miss this put, because `remove` finds the keys to delete by
+                    // reading the database, which does not contain the put yet.
                     singles = 0;
                     native.put_cf(family, key, value);
                 }
@@ -207,9 +209,10 @@ impl RaftDbEngine {
         Ok(native)
     }
 
-    /// Deletes a range. A range within one region's log is deleted entry by entry if it has at most
-    /// `singles` entries, which is the batch's remaining budget of point deletes. Otherwise a range
-    /// tombstone is written. No other thread may write to the range concurrently.
+    /// Adds the deletion of a range to the batch `native`. `singles` is the batch's remaining
+    /// budget of point deletes. If the range lies within one region's log and fits in that budget,
+    /// its entries are deleted individually. Otherwise a range tombstone is written. No other
+    /// thread may write to the range concurrently.
     fn remove(
         &self,
         native: &mut rocksdb::WriteBatch,
@@ -318,7 +321,8 @@ impl Engine for RaftDbEngine {
         self.sync_to(last)
     }
 
-    /// Returns the bytes written since opening, because RocksDB does not report how many are live.
+    /// Returns the number of bytes written since opening. This stands in for the size of the live
+    /// data, which RocksDB does not report.
     fn held_bytes(&self) -> u64 {
         self.shared.written_bytes.load(Ordering::Relaxed)
     }

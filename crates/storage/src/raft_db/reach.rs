@@ -1,10 +1,10 @@
 //! Finds the last batch in a database's tables and WAL files, and compares it with the last synced
 //! batch.
 //!
-//! The tables record the last batch that they contain. The WAL must contain every later batch;
-//! earlier ones are obsolete and may be corrupt or missing. If the valid part of the WAL ends
-//! before the last synced batch, the directory is refused and left unchanged. Otherwise the WAL is
-//! truncated after its valid part.
+//! The tables (SST files) record the number of the last batch that they contain. The WAL must
+//! contain every later batch. Earlier batches in the WAL are obsolete, and may be corrupt or
+//! missing. If the valid part of the WAL ends before the last synced batch, the directory is
+//! refused and left unchanged. Otherwise the WAL is truncated after its valid part.
 
 use std::fs::{self, File, OpenOptions};
 use std::io;
@@ -21,7 +21,7 @@ use crate::wal::{WalDamage, WalError, log_files};
 
 /// How far the valid batches in the tables and WAL files extend.
 pub(super) struct Reach {
-    /// Number of the last batch up to which no batch is missing.
+    /// Number of the last batch before the first gap or corruption.
     last: u64,
     /// Last batch that is known to be synced.
     synced: u64,
@@ -101,8 +101,8 @@ impl Reach {
         }
         let tables = number_in_tables(dir, options, with)?;
         let logs = scan_logs(dir).map_err(unreadable)?;
-        // After a power cut the marker file may be stale, so also use the synced batch numbers that
-        // the WAL's own records carry.
+        // After a power cut, the synced marker may be stale. Each mark in the WAL also names a
+        // synced batch, so take the highest of all these numbers.
         let synced = logs.iter().fold(synced, |max, log| max.max(log.synced));
         let reach = reach(tables, synced, logs);
         if reach.last >= synced {
@@ -121,7 +121,7 @@ impl Reach {
         })
     }
 
-    /// Returns the number of the last batch up to which no batch is missing.
+    /// Returns the number of the last batch before the first gap or corruption.
     pub fn last(&self) -> u64 {
         self.last
     }
@@ -144,8 +144,9 @@ impl Reach {
 
     fn truncate(&self, dir: &Path) -> io::Result<()> {
         if let Some((damage, later)) = &self.stop {
-            // Remove the later WAL files before truncating this one. The corruption then stays in
-            // place until the end, so a startup after a crash finds the same truncation point.
+            // Remove the later WAL files before truncating the corrupt one. The corruption is then
+            // removed last, so if this repair crashes, the next startup finds the same truncation
+            // point.
             for file in later.iter().rev() {
                 fs::remove_file(file)?;
             }
@@ -171,7 +172,8 @@ impl Reach {
     }
 }
 
-/// Returns the number of the last batch that is in the tables and so needs no WAL.
+/// Returns the number of the last batch that was flushed to the tables. Batches up to this number
+/// are not needed from the WAL.
 fn number_in_tables(
     dir: &Path,
     options: &EngineOptions,
@@ -182,8 +184,8 @@ fn number_in_tables(
         create: false,
         keep: None,
     };
-    // Point RocksDB at the parent directory for its WAL. It finds no WAL files there, so it reads
-    // only the tables.
+    // Pass the parent directory to RocksDB as the WAL directory. RocksDB finds no WAL files there,
+    // so it reads only the tables.
     let parent = dir.parent().filter(|parent| *parent != Path::new(""));
     let no_logs = parent.unwrap_or(Path::new("."));
     let inner = Inner::open_read_only(EngineKind::Raft, dir, Some(no_logs), options, with)?;

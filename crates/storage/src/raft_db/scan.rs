@@ -4,8 +4,9 @@
 //! fragments at block boundaries. The last change in each batch is the batch's [`Mark`]. The empty
 //! batch that RocksDB writes at the start of a WAL after recovery has no mark.
 //!
-//! The scan continues after the first corruption. Later batches are not recovered, but their marks
-//! show how far the WAL was synced, which distinguishes corrupt synced batches from a torn write.
+//! The scan continues after the first corruption. The batches after it are not recovered, but their
+//! marks show how far the WAL was synced. This reveals whether the corruption is in synced batches,
+//! or is only a torn write.
 
 use std::fs::File;
 use std::io::{self, Read};

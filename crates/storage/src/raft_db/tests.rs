@@ -17,7 +17,8 @@ use crate::mem::MemEngine;
 use crate::rocks::{RaftEngineKind, image};
 use crate::wal::WalError;
 
-/// Two memtable sizes: one that holds everything a test writes, and one that is flushed often.
+/// Two memtable sizes. The first holds everything that a test writes, and the second is small
+/// enough to cause frequent flushes.
 const MEMTABLES: [usize; 2] = [1 << 20, 64 << 10];
 
 fn options() -> EngineOptions {
@@ -236,8 +237,8 @@ fn crash_rule_raft_db_truncates_torn_unsynced_writes() {
     }
 }
 
-/// After a power cut the marker file may be stale. Corruption of synced batches must still be
-/// detected, because later batches in the WAL record how far it was synced.
+/// After a power cut, the synced marker may be stale. Corruption of synced batches must still be
+/// detected, because each later batch in the WAL records the number of the last synced batch.
 #[test]
 fn crash_rule_raft_db_detects_corruption_despite_a_stale_marker() {
     let dir = tempfile::tempdir().unwrap();
@@ -261,8 +262,8 @@ fn crash_rule_raft_db_detects_corruption_despite_a_stale_marker() {
     assert_eq!(entries(&open(original.path())), ENTRIES);
 }
 
-/// A power cut may keep any part of the unsynced data: a WAL file may be truncated or have holes
-/// after its last synced byte, a new file may vanish, and the synced marker may have any earlier
+/// A power cut may keep any part of the unsynced data. After its last synced byte, a WAL file may
+/// be truncated or have holes. A new file may vanish, and the synced marker may have any earlier
 /// value.
 #[test]
 fn crash_rule_raft_db_keeps_synced_writes_after_power_cuts() {
@@ -321,7 +322,8 @@ fn crash_rule_raft_db_keeps_synced_writes_after_power_cuts() {
     assert!(cuts > 5, "{cuts} power cuts lost data");
 }
 
-/// Log compaction uses point deletes for short ranges, even if one batch covers several regions.
+/// Raft log compaction uses point deletes for short ranges, even if one batch covers several
+/// regions.
 #[test]
 fn small_ranges_are_deleted_without_range_tombstones() {
     let dir = tempfile::tempdir().unwrap();

@@ -11,14 +11,17 @@
 //! | 32..40 | mark of the generation, a random number | 24..32 | last synced sequence number at the time of writing |
 //! | 40..44 | CRC-32 of the preceding fields | 32.. | payload: a list of changes |
 //!
-//! A change is a type byte (1 put, 2 delete, 3 delete range), followed by a key and a value, a key,
-//! or two keys. Each of these is prefixed with its length as a varint. Integers are little-endian,
-//! and the CRC-32 is the IEEE variant.
+//! A change starts with a type byte: 1 for a put, 2 for a delete, and 3 for a range delete. A put
+//! continues with a key and a value, a delete with a key, and a range delete with two keys. Each
+//! key and value is prefixed with its length as a varint. Integers are little-endian, and the
+//! CRC-32 is the IEEE variant.
 //!
-//! Files are recycled, and each use of a file is a *generation* with its own random *mark*. The
-//! bytes after a file's last record are therefore either unwritten or from an earlier generation. A
-//! new header overwrites the old one; it fits in one sector, which a disk writes atomically. A
-//! record is valid only if it has the mark of its file's generation and the next sequence number.
+//! Files are recycled. Each use of a file is a *generation*, which is identified by a random
+//! number, its *mark*. Because of recycling, the bytes after a file's last record are either
+//! unwritten or left over from an earlier generation. The header of a new generation overwrites the
+//! old header in place. This is atomic, because a header fits in one disk sector.
+//!
+//! A record is valid only if it has the mark of its file's generation and the next sequence number.
 //! Clients cannot know the mark, so no value that they write can be mistaken for a record. Decoding
 //! never panics on data from disk.
 

@@ -21,8 +21,8 @@ const NEW_EXTENSION: &str = "new";
 /// File name of the synced marker.
 const MARKER: &str = "synced";
 
-/// Exclusive upper limit for the numbers of existing files, so that new files can always get higher
-/// ones.
+/// Exclusive upper limit for the number of an existing file. The limit ensures that a higher number
+/// is always available for a new file.
 const NUMBER_END: u32 = 1 << 30;
 
 /// A file with random-access reads and writes.

@@ -18,11 +18,11 @@ use crate::keys;
 /// Bytes counted for each value in addition to its length, to cover its key and record overhead.
 const VALUE_OVERHEAD_BYTES: u64 = 48;
 
-/// A region's queue of entry locations is shrunk when its capacity exceeds its length by this
-/// factor.
+/// A region's queue of entry locations is shrunk when its capacity is more than this many times its
+/// length.
 const CAPACITY_RATIO_MAX: usize = 4;
-/// The `CAPACITY_RATIO_MAX` check treats shorter queues as having this length, so that they are not
-/// shrunk repeatedly.
+/// A queue that is shorter than this is treated as having this length in the `CAPACITY_RATIO_MAX`
+/// check. This keeps short queues from being shrunk repeatedly.
 const QUEUE_LEN_MIN: usize = 16;
 
 /// The location of a value on disk.
@@ -83,7 +83,8 @@ impl Key {
     }
 }
 
-/// Counts of the values in one file that are neither overwritten nor deleted.
+/// The number and size of the live values in one file. A value is live until it is overwritten or
+/// deleted.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct LiveValues {
     /// Number of values.
@@ -92,8 +93,8 @@ pub(super) struct LiveValues {
     pub bytes: u64,
 }
 
-/// The key of a value other than a log entry. All such keys that the store writes fit in the inline
-/// buffer, so a lookup follows no extra pointers.
+/// The key of a value other than a log entry. Every such key that the store writes fits in the
+/// `SmallVec`'s inline buffer, so a lookup does not have to follow a pointer to the heap.
 type RecordKey = SmallVec<[u8; 24]>;
 
 /// The locations of one region's entries.
@@ -147,7 +148,8 @@ impl Entries {
     }
 
     fn get(&self, index: u64) -> Option<Location> {
-        // Most logs have no gaps, so try the direct position first.
+        // Most logs have no gaps, so first try the position that the entry would have in a log
+        // without gaps.
         let guess = index.checked_sub(self.locations.front()?.0)?;
         match self.locations.get(usize::try_from(guess).ok()?) {
             Some((at, location)) if *at == index => Some(*location),
@@ -341,8 +343,9 @@ impl Index {
             }
             let entries = &self.regions[&region_id];
             for (index, location) in entries.locations.range(entries.positions(low, high)) {
-                // Merge in the keys that are not log entries, in key order. Such a key sorts
-                // between two consecutive entries if it starts with the key of the first.
+                // Before this entry, emit the other records whose keys sort before it. Such a key
+                // can even fall between two consecutive entries, if it has the earlier entry's key
+                // as a prefix.
                 while let Some(record) =
                     records.next_if(|(key, _)| ***key < *keys::raft_log(region_id, *index))
                 {
@@ -358,8 +361,8 @@ impl Index {
         found
     }
 
-    /// Returns the index range `[low, high)` of each region's entries in `[start, end)`. A `high`
-    /// of `None` means the end of the log.
+    /// Converts the key range `[start, end)` to a range of log indexes for each region, as
+    /// `(region ID, low, high)`. `high` is exclusive, and `None` means the end of the log.
     fn parts(&self, start: &[u8], end: Option<&[u8]>) -> Vec<(u64, u64, Option<u64>)> {
         let first = keys::region_of_raft_key(start).unwrap_or(0);
         let last = end.and_then(keys::region_of_raft_key).unwrap_or(u64::MAX);

@@ -3,8 +3,8 @@
 //! * A write appends one record and updates the index under the lock. A read may therefore see data
 //!   that is not synced yet.
 //! * A sync runs outside the lock, on one thread at a time, and covers all earlier writes. Threads
-//!   that arrive meanwhile wait and share the next sync. The synced marker is written before a sync
-//!   returns.
+//!   that request a sync in the meantime wait and share the next one. The synced marker is written
+//!   before a sync returns.
 //! * A read holds the lock only to look up locations. A scan looks up its whole range at once, so
 //!   that it sees a consistent state. Values are read outside the lock. A file is not recycled
 //!   while it is being read.
@@ -346,13 +346,14 @@ struct ReadAhead {
     file: Option<u32>,
     start: u64,
     bytes: Vec<u8>,
-    /// Size limit of the last read. It starts small, because many scans end early, and then grows.
+    /// Size limit that was used for the last read. The limit starts small, because many scans end
+    /// early, and grows as the scan continues.
     limit: u64,
 }
 
 impl ReadAhead {
-    /// Returns the value at `location`, reading ahead the `following` values that are stored
-    /// nearby.
+    /// Returns the value at `location`. If a disk read is needed, it also covers those values in
+    /// `following` that are stored nearby.
     fn value<F: LogFile>(
         &mut self,
         location: Location,

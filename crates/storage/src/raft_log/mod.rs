@@ -1,18 +1,19 @@
 //! The `log` Raft engine: a log in recycled files, with an in-memory index.
 //!
 //! Peers respond only after their entries and votes are synced here. A general-purpose engine
-//! appends to a growing WAL, so each sync also updates the file's metadata. It also writes the same
-//! entries to memtables and often to tables, only to delete them soon after. This engine writes an
-//! entry once, into a preallocated file ([decision](../../../../docs/decisions/raft-log-files.md)).
+//! appends to a growing WAL, so each sync also updates the file's metadata. Such an engine also
+//! writes the same entries to memtables and often to tables, only to delete them soon after. This
+//! engine writes each entry once, into a preallocated file
+//! ([decision](../../../../docs/decisions/raft-log-files.md)).
 //!
 //! * Writing: [`Log::write`](log::Log::write) encodes a batch as one record ([`codec`]). [`state`]
 //!   appends it to the newest file, updates the [`index`], and copies the live values out of the
 //!   oldest file.
 //! * Reading: the index gives an entry's location, and `log` reads and verifies it. Small records
 //!   are kept in memory.
-//! * Opening: [`recovery`] rebuilds the index from all files, and refuses corruption that a torn
-//!   write cannot explain. The [`synced_marker`] records how far the log was synced, so that a lost
-//!   tail is detected.
+//! * Opening: [`recovery`] rebuilds the index from all files. It tolerates a torn write, but
+//!   refuses any other corruption. The [`synced_marker`] records how far the log was synced, so
+//!   that the loss of the last synced records is detected.
 //! * Files: [`files`] abstracts the directory, which is in memory in tests.
 //!
 //! There is no background thread. Garbage is collected by the writing threads, and by callers of

@@ -2,14 +2,14 @@
 //!
 //! 1. The headers of all files are read. The newest header gives the oldest generation in use. All
 //!    generations from there on must exist, including the one that the synced marker names.
-//! 2. The records of each file are added to the index, oldest generation first. A file's records
-//!    must extend to the first record of the next generation, because a generation starts only
-//!    after the previous one is fully synced.
+//! 2. The records of each file are added to the index, oldest generation first. No record may be
+//!    missing between the end of one generation and the start of the next, because a generation
+//!    starts only after the previous one is fully synced.
 //! 3. The newest generation ends at its first invalid record. This is treated as a torn write,
 //!    unless a later record or the [`synced_marker`] shows that the record was synced (rule
-//!    `damage-stops-the-node`). After a power cut the marker may predate the last sync. Corruption
-//!    in the records that the last sync covered is then treated as a torn write, and the regions'
-//!    startup check detects what is missing.
+//!    `damage-stops-the-node`). After a power cut, the marker may be older than the last sync. If
+//!    the records of that sync are corrupt, they are then mistaken for a torn write. It is left to
+//!    each region's startup check to detect the missing entries.
 //!
 //! Writing resumes in a new generation. Appending after a torn tail would be unsafe, because the
 //! leftover bytes of the torn write could later be mistaken for valid records. Before writing
@@ -43,11 +43,12 @@ pub enum LogError {
     /// Two files have the same generation.
     #[error("another file also has generation {0}")]
     DuplicateGeneration(u64),
-    /// The file of this generation is missing. The reported path is that of the following file.
+    /// The file of the given generation is missing. The error reports the path of the next file
+    /// that exists.
     #[error("the preceding file, of generation {0}, is missing")]
     Missing(u64),
-    /// The newest file, of this generation, is missing. The reported path is that of the synced
-    /// marker.
+    /// The newest file, which had the given generation, is missing. The error reports the path of
+    /// the synced marker.
     #[error("the log was synced in generation {0}, and the file of that generation is missing")]
     NewestMissing(u64),
     /// The synced marker fails its checksum.
@@ -182,8 +183,8 @@ pub(super) fn recover<D: LogDir>(
         return Err(damage.into());
     }
     let live_files = by_generation.split_off(&oldest);
-    // Check for missing generations before scanning. Otherwise the scan would report the file
-    // before a missing one as truncated.
+    // Check for missing generations before scanning. Otherwise, if a file were missing, the scan
+    // would wrongly report the preceding file as truncated.
     for (expected, (generation, (number, ..))) in (oldest..).zip(&live_files) {
         if *generation != expected {
             return Err(damage(*number, LogError::Missing(expected)).into());
@@ -219,7 +220,8 @@ pub(super) fn recover<D: LogDir>(
     Ok(found)
 }
 
-/// Recovers the records before the first corrupt or missing one. The result must not be written to.
+/// Recovers the records that precede the first corrupt or missing record. The recovered log must be
+/// used only for reading.
 pub(super) fn recover_until_damage<D: LogDir>(dir: &D) -> io::Result<Recovered<D::File>> {
     let mut by_generation = BTreeMap::new();
     for number in dir.list()? {
@@ -333,8 +335,8 @@ impl<D: LogDir> FileScan<'_, D> {
     }
 
     /// Returns whether a later record reports that record `sequence` was synced. The search starts
-    /// at offset `at`, where the valid records end. It tries every offset, because a corrupt length
-    /// hides where the next record starts.
+    /// at offset `at`, where the valid records end. It tries every offset, because the invalid
+    /// record's length field may be corrupt, so the start of the next record is unknown.
     fn was_synced(
         &self,
         window: &mut Window<'_, D::File>,

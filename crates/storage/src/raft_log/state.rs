@@ -5,25 +5,26 @@
 //! points to it.
 //!
 //! * Append: a batch is written as one record at the end of the newest generation, and then
-//!   indexed. A record never spans files. If it does not fit, it starts the next generation, and if
-//!   it is larger than a file, it extends the file.
+//!   indexed. A record never spans files. A record that does not fit in the newest file starts the
+//!   next generation. A record that is larger than a whole file extends its file.
 //! * Rotate: the newest file is fully synced first, because recovery assumes that a generation is
 //!   complete once the header of the next one exists. Then a header with the next generation is
 //!   written to a spare or new file and synced, which invalidates any old records in that file.
 //!   Only then are records added.
 //! * Collect: when the files hold more than twice the live bytes, each append also scans part of
-//!   the oldest file and rewrites its live values. A file without live values becomes a *spare*,
-//!   ready for reuse. Only the oldest file is collected: dropping a deletion from a newer file
-//!   could resurrect a put in an older one.
-//! * Reclaim: garbage is collected without waiting for appends, until nothing is left to scan. The
-//!   spare files above a limit are then removed. Recovery reports a removed file as missing unless
-//!   a newer header marks it as obsolete, so a new generation starts before the first removal.
+//!   the oldest file and copies its live values to the end of the log. A file without live values
+//!   becomes a *spare*, ready for reuse. Only the oldest file is collected. Collecting a newer file
+//!   would drop its deletions, which could resurrect deleted values from an older file.
+//! * Reclaim: garbage is collected without waiting for appends, until nothing is left to scan. If
+//!   there are too many spare files, the excess is then removed. A new generation starts before the
+//!   first removal, so that its header marks these files as obsolete. Otherwise recovery would
+//!   report them as missing.
 //! * Open: all recovered data is synced before it is read. The newest header and any possibly
 //!   unsynced records are rewritten first: if a sync failed in an earlier process, the page cache
 //!   may hold them as clean pages although they are not on disk.
-//! * Preallocate: a new file is extended with zeros ahead of its records, and a spare file is
-//!   mostly allocated already. A sync then writes only data, and does not have to update the file's
-//!   length or allocate blocks.
+//! * Preallocate: a new file is extended with zeros before records are written there. Most of a
+//!   spare file is already allocated from its earlier use. A sync then writes only data, and does
+//!   not have to update the file's length or allocate blocks.
 
 use std::collections::VecDeque;
 use std::io;
@@ -50,8 +51,8 @@ pub(super) const SCAN_BYTES: u64 = 64 << 10;
 const PREALLOCATE_BYTES: u64 = 256 << 10;
 /// Maximum number of obsolete files kept for reuse; the rest are removed. Log entries can be
 /// deleted only after the data engine has flushed, and about this many files fill up between two
-/// flushes. Recycling a file is cheaper than creating one, and on a file system that discards freed
-/// blocks, each removal delays all syncs.
+/// flushes. Files are kept because recycling one is cheaper than creating one. Also, on a file
+/// system that discards freed blocks, each removal delays all syncs.
 pub(super) const SPARE_MAX: usize = 8;
 /// Reclaiming creates a new file only if the disk has free space for this many files.
 const FREE_FILES_MIN: u64 = 4;
@@ -82,8 +83,8 @@ pub(super) struct State<D: LogDir> {
     pub index: Index,
     /// Files in use, in generation order. Not empty once something has been written.
     live: VecDeque<LiveFile<D::File>>,
-    /// Whether the newest generation was started since the log was opened. Only then may records be
-    /// appended to it.
+    /// Whether the newest generation was started after the log was opened. Records are never
+    /// appended to a generation that was recovered from disk.
     writing: bool,
     spare: Vec<SpareFile<D::File>>,
     /// The oldest generation in use according to the newest header on disk.
@@ -93,14 +94,15 @@ pub(super) struct State<D: LogDir> {
     next_number: u32,
     /// The last record that is known to be on disk.
     synced: u64,
-    /// Offset in the newest file of the recovered records that may be unsynced. They must be
-    /// rewritten before the next sync.
+    /// Offset in the newest file of the first recovered record that may be unsynced. The records
+    /// from this offset on must be rewritten before the next sync.
     unproven: Option<u64>,
     /// Offset up to which the oldest file has been scanned.
     scanned_to: u64,
     /// Bytes that garbage collection may still scan. Each write adds to this budget.
     scan_credit: u64,
-    /// The generation at which reclaiming ends, so that it scans the log at most once.
+    /// The current reclaim pass ends when it reaches this generation, so that a pass scans the log
+    /// at most once.
     reclaim_to: Option<u64>,
 }
 
@@ -166,7 +168,7 @@ impl<D: LogDir> State<D> {
         Ok(())
     }
 
-    /// Syncs the log when it is opened, then writes the marker.
+    /// Syncs the log, then opens and writes the synced marker. Called when the log is opened.
     ///
     /// # Errors
     /// If a write or sync fails. The log must not be used afterwards.
@@ -175,7 +177,7 @@ impl<D: LogDir> State<D> {
         SyncedMarker::open(&*self.dir, self.newest_point())
     }
 
-    /// Returns the marker contents that will be valid after the newest file is synced.
+    /// Returns the contents that the synced marker may be given once the newest file is synced.
     pub fn newest_point(&self) -> SyncedPoint {
         SyncedPoint {
             generation: self.next_generation - 1,
@@ -205,8 +207,9 @@ impl<D: LogDir> State<D> {
         Ok(self.live.back().map(|live| live.file.clone()))
     }
 
-    /// Rewrites the newest header and the possibly unsynced records of an earlier process. After a
-    /// failed sync they may exist only in the page cache, where a sync alone would not flush them.
+    /// Rewrites the newest file's header, and the records that an earlier process may have left
+    /// unsynced. If a sync failed in that process, this data may exist only in the page cache. Its
+    /// pages then count as clean, so another sync would not write them to disk.
     fn write_unproven(&mut self) -> io::Result<()> {
         let (Some(mut at), Some(newest)) = (self.unproven.take(), self.live.back()) else {
             return Ok(());
@@ -372,7 +375,7 @@ impl<D: LogDir> State<D> {
             if builder.len() > RECORD_HEADER_BYTES {
                 self.append(builder)?;
             }
-            // Restore the scan budget that appends have earned; reclaiming does not use it up.
+            // Restore the scan budget. It belongs to appends, and reclaiming must not use it up.
             self.scan_credit = credit;
             let oldest = self.live.front().map_or(to, |oldest| oldest.generation);
             // Continue only while there is an older file to free. The newest file is never removed.
@@ -450,7 +453,8 @@ impl<D: LogDir> State<D> {
         Ok((number, Arc::new(file)))
     }
 
-    /// Turns the oldest files without live values into spare ones.
+    /// Turns the oldest files into spare files, stopping at the first file that still has live
+    /// values.
     fn retire(&mut self) {
         while let Some(oldest) = self.live.front() {
             let is_newest = self.live.len() == 1;
@@ -468,7 +472,7 @@ impl<D: LogDir> State<D> {
     }
 
     /// If there is too much garbage, scans part of the oldest file and adds its live values to
-    /// `builder`. `batch_bytes` is the size of the batch that shares the record.
+    /// `builder`. `batch_bytes` is the size of the batch that will be written in the same record.
     fn collect(&mut self, builder: &mut RecordBuilder, batch_bytes: u64) -> io::Result<()> {
         if !self.is_overfull() {
             self.scan_credit = 0;
@@ -524,8 +528,9 @@ impl<D: LogDir> State<D> {
     }
 }
 
-/// Writes zeros after the records of a file that has just grown, so that the next records do not
-/// extend it. A failure is ignored: if there is no space, writing the records will fail too.
+/// If the last record has extended the file, writes zeros after it, so that the next records do not
+/// have to extend the file again. A failure is ignored: if there is no space, writing the records
+/// will fail too.
 fn preallocate<F: LogFile>(file: &mut LiveFile<F>, file_bytes: u64) {
     if file.end <= file.length {
         return;

@@ -1,13 +1,14 @@
 //! The synced marker: a small file that records how far the log has been synced.
 //!
-//! Each record stores how far the log was synced when it was written. But no record can show that
-//! the last records were synced, or which file is the newest. Without the marker, losing the last
-//! records or the newest file would look like a write torn by a power cut.
+//! Each record stores how far the log was synced when the record was written, so a later record can
+//! prove that an earlier one was synced. But nothing in the log proves this for the last records,
+//! or shows that no newer file existed. Without the marker, losing the last records or the newest
+//! file would look like a write torn by a power cut.
 //!
 //! The log is synced first, then the marker is written without a sync, and only then is the sync
-//! acknowledged. After a process crash the marker is up to date, so a log that ends earlier has
-//! lost synced data. A power cut may leave a stale marker, but never one that is ahead of the log
-//! on disk. The marker fits in one sector, which a disk writes atomically.
+//! acknowledged. After a process crash the marker is up to date, so a log that ends before the
+//! marked record has lost synced data. After a power cut the marker may be stale, but it is never
+//! ahead of the log on disk. The marker fits in one sector, which a disk writes atomically.
 //!
 //! Directories from older versions have no marker, in which case the check is skipped.
 //!

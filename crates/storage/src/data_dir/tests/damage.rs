@@ -1,5 +1,5 @@
-//! Tests of damage that a startup finds. It must restore the file or report the failure as damage,
-//! because only then does the node repair itself.
+//! Tests of damage that is found at startup. The node must either restore the damaged file or
+//! classify the failure as damage. It repairs itself only after a failure that is classified so.
 
 use rand::{RngCore, SeedableRng};
 
@@ -34,7 +34,7 @@ fn corrupt_entries(path: &Path) -> (PathBuf, Vec<u8>) {
     dir.bootstrap(&spec.ident(1, 42), &spec.layout()).unwrap();
     write_entries(&dir);
     drop(dir);
-    // Opening the engine moves its log into a table.
+    // Opening the engine flushes the contents of its WAL to an SST file.
     let tables = open_with_rocksdb(path).unwrap().engines().raft.tables();
     let table = tables.unwrap().into_iter().max_by_key(|table| table.bytes);
     let table = table.unwrap().path;
@@ -53,7 +53,7 @@ fn assert_refused_as_damaged(path: &Path, table: &Path) {
 }
 
 #[test]
-fn failed_read_of_the_raft_engine_refuses_startup_until_the_file_is_restored() {
+fn startup_is_refused_after_a_failed_raft_engine_read_until_the_file_is_restored() {
     let temporary = tempfile::tempdir().unwrap();
     let path = temporary.path();
     let (table, intact) = corrupt_entries(path);
@@ -71,7 +71,7 @@ fn failed_read_of_the_raft_engine_refuses_startup_until_the_file_is_restored() {
 
 #[test]
 #[allow(clippy::disallowed_methods)]
-fn failed_compaction_of_the_raft_engine_refuses_startup() {
+fn startup_is_refused_after_a_failed_raft_engine_compaction() {
     let temporary = tempfile::tempdir().unwrap();
     let path = temporary.path();
     let (table, _) = corrupt_entries(path);
@@ -125,7 +125,7 @@ fn damaged_or_missing_format_is_restored_from_its_spare() {
 }
 
 #[test]
-fn newer_format_is_refused_although_the_file_format_is_missing() {
+fn newer_format_in_the_spare_is_refused_if_the_format_file_is_missing() {
     let dir = initialised();
     fs::write(dir.path().join("FORMAT.spare"), "strata 9\n").unwrap();
     fs::remove_file(dir.path().join("FORMAT")).unwrap();

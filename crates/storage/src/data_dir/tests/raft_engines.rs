@@ -46,8 +46,9 @@ fn raft_content(dir: &Path) -> (RaftEngineKind, BTreeMap<Vec<u8>, Vec<u8>>) {
     (reader.raft_engine(), found)
 }
 
-/// A cluster level that older binaries do not support needs a format version that they refuse. The
-/// first release supports only format 2, and the second release supports formats up to 4.
+/// If older binaries do not support a cluster level, the directory must get a format version that
+/// they refuse to open. The first release supports only format 2, and the second release supports
+/// formats up to 4.
 #[test]
 fn format_version_follows_the_cluster_level() {
     check_formats(1, (3, 4));

@@ -19,8 +19,9 @@ fn crash_rule_entry_applied_before_it_is_synced_panics() {
     storage.set_apply_state(apply_state((3, 3), (6, 5)));
 }
 
-/// Rule `apply-after-sync`: entries are synced first, and then applied without a sync. Whatever a
-/// power cut removes from either engine, the startup check passes and no synced entry is lost.
+/// Rule `apply-after-sync`: entries are synced to the log first, and then applied without a sync. A
+/// power cut may lose any number of unsynced writes in either engine. The startup check must still
+/// pass, and no synced entry may be lost.
 #[test]
 fn crash_rule_synced_and_applied_entries_survive_power_cuts() {
     for seed in 0..300 {
@@ -173,8 +174,9 @@ fn crash_rule_start_check_refuses_inconsistent_state() {
     );
 }
 
-/// A split writes the new region's records only to the data engine. The region must open whether
-/// the Raft engine has no state for it, or only a vote from before the split was applied.
+/// A split writes the new region's records only to the data engine. The region must open in two
+/// cases: if the Raft engine has no state for it, and if the Raft engine has only a vote that was
+/// cast before the split was applied.
 #[test]
 fn crash_rule_new_split_region_opens_with_only_a_vote_or_no_raft_state() {
     let part = Region {

@@ -4,7 +4,8 @@ use super::*;
 
 #[derive(Clone, Debug)]
 enum Step {
-    /// Raises the term by `raise`, and appends `count` entries at index `last + 1 - back`.
+    /// Raises the term by `raise`, and appends `count` entries that start at index
+    /// `last + 1 - back`.
     Append { back: u64, count: u64, raise: u64 },
     /// The writer syncs its oldest batch.
     Sync,
@@ -28,7 +29,8 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
 /// Index and term of each entry of a log.
 type Ids = Vec<(u64, u64)>;
 
-/// The model: the whole log as a list, and the part of it that is written.
+/// The model of the log: `log` lists all entries, and `written` lists those that have been written
+/// to the engine.
 struct Model {
     log: Ids,
     written: Ids,
@@ -39,7 +41,7 @@ struct Model {
 proptest! {
     #![proptest_config(crate::proptest_config::seeded(200))]
 
-    /// Compares random appends, syncs, applies and restarts with a plain list.
+    /// Runs random appends, syncs, applies and restarts, and compares the log with a plain list.
     #[test]
     fn peer_storage_entries_match_a_plain_list(steps in steps()) {
         let (mut engines, _) = three_four_five();

@@ -19,8 +19,9 @@ use crate::raft_log::state::SPARE_MAX;
 const FILE_BYTES: u64 = 128 << 10;
 /// Bytes counted for each value in addition to its length.
 const VALUE_OVERHEAD_BYTES: u64 = 48;
-/// Files allowed above the bound: the newest file, the oldest file while it is scanned, and one
-/// file for the values that are copied out of the oldest.
+/// Number of files that the bound allows for in addition to the data. These are the newest file,
+/// the oldest file while it is scanned, and one file for the values that are copied out of the
+/// oldest file.
 const EXTRA_FILES: u64 = 3;
 
 /// Returns the maximum size of the files in use while the log holds `content`.
@@ -34,7 +35,7 @@ fn bound(content: &Content, file_bytes: u64) -> u64 {
     (2 * (live + file_bytes)).max(4 * file_bytes) + live / 3 + EXTRA_FILES * file_bytes
 }
 
-/// Returns the batches of regions that write only once, including one region with a long log.
+/// Returns batches for idle regions, which write once and never again. One of them has a long log.
 fn idle_regions() -> Vec<crate::batch::WriteBatch> {
     let mut batches = vec![put_record(keys::store_ident(), b"the store")];
     batches.extend((100..120).map(|region| put_record(keys::raft_state(region), b"idle")));
@@ -83,8 +84,8 @@ fn disk_usage_stays_bounded_under_continuous_writes() {
     }
 }
 
-/// The oldest file has small records, some of them live, and later records are large. The scan must
-/// still keep up with the writes.
+/// The oldest file holds small records, some of which are live, and the later batches are large.
+/// Garbage collection must still scan that file fast enough to keep up with the writes.
 #[test]
 fn disk_usage_stays_bounded_with_large_batches() {
     let file_bytes = 1 << 20;
@@ -272,7 +273,8 @@ fn reclaim_removes_obsolete_files_on_a_full_disk() {
     assert!(files <= SPARE_MAX + 5, "{files} files");
 }
 
-/// Reclaims concurrently with scans, writes and deletions, while a view pins the deleted entries.
+/// Runs `reclaim` concurrently with scans, writes and deletions, while an open snapshot of the log
+/// still refers to the deleted entries.
 #[test]
 fn reclaim_does_not_recycle_files_that_readers_use() {
     const SEEN: u64 = 200;
@@ -388,8 +390,9 @@ fn crash_at_any_point_of_reclaim_loses_no_live_value() {
     }
 }
 
-/// Concurrent writers also make files obsolete. Reclaiming must not remove such a file before a
-/// header on disk marks it as obsolete, or recovery would report it as missing.
+/// Files can also become obsolete through writes that run during a reclaim. Reclaiming must not
+/// remove such a file before a header on disk marks it as obsolete, or recovery would report it as
+/// missing.
 #[test]
 fn reclaim_loses_nothing_during_concurrent_writes() {
     for seed in 0..20 {

@@ -108,7 +108,8 @@ fn crash_loses_only_a_suffix_of_the_unsynced_batches() {
     }
 }
 
-/// Crashes after each file operation of a short history that recycles files.
+/// Runs a short workload that recycles files, and simulates a crash after each of its file
+/// operations in turn.
 #[test]
 fn crash_after_any_file_operation_keeps_synced_data() {
     for has_long_file in [false, true] {
@@ -224,8 +225,9 @@ fn recovered_data_is_durable_after_opening() {
 }
 
 /// Rotating to a new file syncs the previous file. A thread that waits only for records in the
-/// previous file does not sync the new one. It must therefore not put the new file's records in the
-/// synced marker, because the marker may reach the disk without them.
+/// previous file therefore does not sync the new file. That thread must not record the new file's
+/// records as synced in the marker, because the marker could reach the disk before those records
+/// do.
 #[test]
 fn synced_marker_excludes_unsynced_records_after_rotation() {
     for seed in 0..40 {
@@ -247,8 +249,8 @@ fn synced_marker_excludes_unsynced_records_after_rotation() {
     }
 }
 
-/// The killed process's writes are visible, so they must become durable together with the next
-/// process's writes.
+/// The unsynced writes of a killed process are visible to the next process. They must therefore be
+/// durable once the next process has synced its own writes.
 #[test]
 fn sync_also_persists_unsynced_writes_of_the_previous_process() {
     for seed in 0..50 {

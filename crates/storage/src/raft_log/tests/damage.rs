@@ -2,8 +2,9 @@
 //! very end of the log may be treated as a torn write.
 //!
 //! Each batch in these logs is synced before the next one is written, so each record proves that
-//! all earlier ones were synced. The marker proves this for the last record. If the marker is
-//! missing or stale, as it may be after a power cut, only the last record can be treated as torn.
+//! all earlier ones were synced. The synced marker proves that the last record was synced. After a
+//! power cut, the marker may be missing or stale. Even then, only the last record can be treated as
+//! torn.
 
 use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
@@ -155,7 +156,7 @@ fn corrupt_unsynced_records_are_treated_as_torn() {
     let torn = dir.copy();
     torn.flip_bit(file.number, (at as usize + 40) * 8);
     assert_eq!(all(&open(&torn)), kept);
-    // Opening the log syncs the records, so corruption in them is now refused.
+    // Opening the log syncs these records. After that, corruption in them makes opening fail.
     drop(log);
     assert_eq!(all(&open(&dir)).len(), 3);
     dir.flip_bit(file.number, (at as usize + 40) * 8);
@@ -183,7 +184,7 @@ fn synced_marker_may_be_missing_but_not_corrupt() {
     );
 }
 
-/// Truncates the log of a killed process within and between its records.
+/// Truncates the log of a killed process, both in the middle of a record and at a record boundary.
 #[test]
 fn log_truncated_within_synced_records_is_refused() {
     let dir = MemDir::default();
@@ -371,16 +372,16 @@ fn file_without_a_valid_header_is_refused() {
         let damaged = dir.copy();
         damaged.replace(800, noise);
         assert_eq!(refusal(&damaged), (800, LogError::Header));
-        // A file is renamed into place only after its header is written, so a blank file is
-        // corrupt.
+        // A new file gets its final name only after its header is written. A file of only zeros is
+        // therefore corrupt, and cannot be the result of a crash.
         let blank = dir.copy();
         blank.replace(800, vec![0; length]);
         assert_eq!(refusal(&blank), (800, LogError::Header));
     }
 }
 
-/// Returns the best imitation of records that a client could put in a value: everything is valid
-/// except the random mark, which a client cannot know.
+/// Returns bytes that imitate log records as closely as a client could in a value. Everything in
+/// them is valid except the random mark, which a client cannot know.
 fn fake_records(generation: u64) -> Vec<u8> {
     let batch = put_entry(9, 9, b"planted");
     let mut bytes = Vec::new();

@@ -97,7 +97,7 @@ fn next_process_rewrites_the_records_of_a_failed_sync() {
     }
 }
 
-/// Fails each file operation in turn, except preallocation.
+/// Makes each file operation fail in turn, except for preallocation.
 #[test]
 fn failure_of_any_file_operation_keeps_synced_data() {
     for stop in 0..200 {

@@ -1,11 +1,12 @@
 //! An in-memory log directory that loses unsynced data in a crash.
 //!
-//! Clones are handles to the same directory. Reopening it simulates a restart after a kill, because
-//! the operating system still has all writes. [`MemDir::crash`] returns a new directory with the
-//! state after a power cut:
+//! Clones are handles to the same directory. Reopening the log in the same directory simulates a
+//! restart after the process was killed: no write is lost, because the operating system still has
+//! them all. [`MemDir::crash`] returns a new directory with the state after a power cut:
 //!
-//! * Each file keeps its synced data. Each sector independently keeps a prefix of the later
-//!   changes, because sectors are written atomically but in any order.
+//! * Each file keeps its synced data. Of the unsynced changes to a sector, a prefix survives. The
+//!   prefix is chosen separately for each sector, because sectors are written atomically but in any
+//!   order.
 //! * A file's length is one of the lengths it had since the last sync, or a sector boundary between
 //!   two of them.
 //! * A file is durable once `create` has returned. A removed file may reappear until the next
@@ -79,8 +80,8 @@ struct State {
 /// Counts of the operations so far.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counts {
-    /// Changes at which the node can be stopped: writes, syncs, truncations, creations and
-    /// removals.
+    /// Operations that modify the directory: writes, syncs, truncations, creations and removals. A
+    /// test can stop the node at any of them.
     pub changes: usize,
     /// Writes, excluding those to the marker.
     pub writes: usize,
@@ -140,8 +141,9 @@ impl Content {
     /// Returns the file's contents after a power cut.
     fn crash(&self, rng: &mut ChaCha8Rng) -> Vec<u8> {
         let count = self.since.len();
-        // Independent random choices for each sector would rarely keep all changes, no changes, or
-        // an exact prefix of them, so choose these cases explicitly.
+        // Three cases are important: all changes survive, none do, or an exact prefix does.
+        // Independent random choices for each sector would rarely produce them, so they are chosen
+        // explicitly.
         let any = match rng.random_range(0..6) {
             0 => Some(0),
             1 => Some(count),
@@ -420,8 +422,8 @@ impl LogDir for MemDir {
     }
 
     fn random_number(&self) -> u64 {
-        // The counter is global, so that numbers stay unique in the new directory that a crash
-        // creates.
+        // The counter is global, because a simulated crash creates a new `MemDir`, which must not
+        // repeat the numbers of the old one.
         static NUMBERS: AtomicU64 = AtomicU64::new(1);
         let number = NUMBERS.fetch_add(1, Ordering::Relaxed);
         number.wrapping_mul(0x9e37_79b9_7f4a_7c15)
@@ -464,7 +466,7 @@ impl LogFile for MemFile {
         if self.sync_failed.load(Ordering::SeqCst) {
             return Err(io::Error::other("an earlier sync failed"));
         }
-        // A sync covers only the writes before its start, so note how many there are.
+        // A sync covers only the changes that were made before it started, so record their number.
         let until = {
             let content = self.content.lock();
             content.before + content.since.len()

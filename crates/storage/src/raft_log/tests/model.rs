@@ -157,7 +157,7 @@ fn log_matches_the_in_memory_engine() {
         compare(&run.log, &run.model, &mut run.rng);
         let counts = run.dir.counts();
         let files = run.dir.numbers().len();
-        // Far more generations than created files means that files were recycled.
+        // If far more generations were started than files were created, files were recycled.
         reused += usize::from(counts.generations > 2 * counts.created);
         removed += usize::from(counts.created > files);
     }
