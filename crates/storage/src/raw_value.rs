@@ -16,8 +16,8 @@ const FLAGS_EXPIRY: u8 = 1;
 const EXPIRY_BYTES: usize = 8;
 const MILLISECONDS_PER_SECOND: u64 = 1000;
 
-/// Maximum TTL in seconds. It uses half the range of a 64-bit millisecond count and leaves the
-/// other half for the clock, so that an expiry time never overflows.
+/// Maximum TTL in seconds. In milliseconds, it is half the range of a `u64`. That leaves the other
+/// half for the clock, so that clock plus TTL never overflows.
 pub const TTL_SECONDS_MAX: u64 = i64::MAX as u64 / MILLISECONDS_PER_SECOND;
 
 /// Why a stored value is not a valid raw value. Such a value is corrupt or was not written by
@@ -51,8 +51,8 @@ impl<V> RawValue<V> {
     }
 
     /// Returns the remaining TTL at `clock_ms` in seconds: `None` if the value never expires, and 0
-    /// if it has expired. The result is rounded up, so that a live value never reports 0, which
-    /// clients read as "no expiry".
+    /// if it has expired. The result is rounded up, because clients read 0 as "no expiry", so a
+    /// live value must never report 0.
     pub fn ttl_seconds(&self, clock_ms: u64) -> Option<u64> {
         self.expires_at_ms.map(|expiry| {
             expiry

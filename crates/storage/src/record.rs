@@ -1,9 +1,11 @@
 //! State records: protobuf messages with their own checksum.
 //!
-//! RocksDB verifies its blocks, but records that determine votes and the applied index deserve an
-//! end-to-end check. A record that was corrupted in memory or stored under the wrong key must be
-//! detected before a peer acts on it. The format is the protobuf bytes, followed by a four-byte
-//! CRC-32 (IEEE, big-endian) of the key and those bytes.
+//! RocksDB verifies its own blocks, but the records that hold votes and the applied index also get
+//! an end-to-end check. It detects a record that was corrupted in memory or stored under the wrong
+//! key, before a peer acts on that record.
+//!
+//! A record consists of the protobuf bytes and a four-byte CRC-32 (IEEE, big-endian). The CRC
+//! covers the record's key and the protobuf bytes.
 //!
 //! A record that fails the check causes an [`Error::CorruptRecord`] with its kind and key, and the
 //! process stops rather than serve wrong data.
@@ -42,7 +44,7 @@ pub enum RecordKind {
     System,
     /// A snapshot's metadata, stored next to its files.
     SnapshotMeta,
-    /// How much of a snapshot's files has been received, stored next to them.
+    /// How much of each snapshot file has been received. The record is stored next to those files.
     SnapshotProgress,
 }
 

@@ -1,16 +1,22 @@
 //! A checksum of a region's contents, which is equal on all replicas with the same applied index.
 //!
-//! It covers the logical contents, which depend only on the log: raw pairs that have not expired
-//! according to the region clock, transaction records, client sessions (which determine the
-//! responses to retried commands), and the system region's records. It excludes the log, the hard
-//! state, the apply state and the region state. It also excludes expired values, because each
-//! replica drops them at a different time.
+//! It covers the logical contents, which depend only on the log:
 //!
-//! The checksum is a single CRC-64/XZ. For each kind of content, its input is the kind's name and a
-//! zero byte, and then each record as: key length (8 bytes, big-endian), engine key, value length,
-//! stored value. The raw `Checksum` request instead XORs the CRCs of all pairs, as clients expect.
-//! That would be too weak here: CRCs are linear, so swapping two values of equal length leaves the
-//! XOR unchanged.
+//! * raw pairs that have not expired according to the region clock,
+//! * transaction records,
+//! * client sessions, which determine the responses to retried commands, and
+//! * the system region's records.
+//!
+//! The checksum excludes the log, the hard state, the apply state and the region state. It also
+//! excludes expired values, because each replica drops them at a different time.
+//!
+//! The checksum is a single CRC-64/XZ. For each kind of content, the CRC is fed the kind's name, a
+//! zero byte, and then all records of that kind. Each record is fed as: key length (8 bytes,
+//! big-endian), engine key, value length, stored value.
+//!
+//! The raw `Checksum` request uses a different method, which clients expect: it XORs the CRCs of
+//! all pairs. That method would be too weak here. CRCs are linear, so swapping two values of equal
+//! length leaves the XOR unchanged.
 
 use std::ops::ControlFlow;
 
@@ -51,8 +57,8 @@ pub fn region_checksum(
         let Some((start, end)) = content.range(region) else {
             continue;
         };
-        // Earlier releases do not have every column family. Skip such a family if it is empty, so
-        // that old and new nodes compute the same checksum during an upgrade.
+        // Earlier releases lack the column families that are created on demand. Skip such a family
+        // if it is empty, so that old and new nodes compute the same checksum during an upgrade.
         let range = (&start[..], Some(&end[..]));
         let first = || first_of(|visit| kv.scan_once(content.cf(), range.0, range.1, visit));
         if content.cf().is_created_on_demand() && first()?.is_none() {

@@ -1,7 +1,7 @@
 //! Reads and writes a region's state records.
 //!
-//! Each record has one function per operation, which keeps its key, column family and kind in one
-//! place.
+//! Each kind of record is read and written through its own functions, so that its key, column
+//! family and `RecordKind` are specified only here.
 
 use std::ops::ControlFlow;
 
@@ -62,8 +62,8 @@ pub fn read_durable_apply_state(
     read.transpose()
 }
 
-/// Adds a region's apply state to the data engine batch that contains the writes of the applied
-/// entries.
+/// Adds a region's apply state to a data engine batch. This must be the same batch that contains
+/// the writes of the applied entries.
 pub fn write_apply_state(batch: &mut WriteBatch, region_id: u64, state: &RaftApplyState) {
     record::put(batch, Cf::Raft, keys::apply_state(region_id), state);
 }

@@ -1,14 +1,15 @@
 //! Checks RocksDB's write-ahead logs before RocksDB opens them (rule `damage-stops-the-node`).
 //!
 //! RocksDB reads a log record by record, and its recovery mode determines how it handles
-//! corruption. But with WAL recycling off, RocksDB loops forever on a record type that is meant for
-//! recycled logs, and a single flipped bit can produce such a type. So the records are scanned here
-//! first.
+//! corruption. One kind of corruption is not handled: a record type that is meant for recycled
+//! logs. With WAL recycling off, RocksDB loops forever on such a record, and a single flipped bit
+//! can produce one. This module therefore scans the records first.
 //!
 //! A log is a sequence of 32 KiB blocks. Each record has a seven-byte header: the masked CRC-32C of
-//! the type and payload, the length, and the type. Records never cross blocks; a larger one is
-//! split into first, middle and last fragments. Fewer than seven bytes at the end of a block are
-//! padding, and an all-zero header means that the rest of the block was never written.
+//! the type and payload, the length, and the type. Records never cross blocks, so a payload that
+//! does not fit is split into first, middle and last fragments. If fewer than seven bytes remain in
+//! a block, they are padding. An all-zero header means that the rest of the block was never
+//! written.
 //!
 //! A log with an unexpected record type is refused. Other corruption is left to RocksDB, which
 //! drops everything after it (point-in-time recovery); those writes are replayed from the Raft log.
@@ -143,7 +144,8 @@ fn check_block(block: &[u8]) -> Result<(), (usize, WalError)> {
     Ok(())
 }
 
-/// Returns the length of a log before its first corrupt record. A manifest has the same format.
+/// Returns the number of bytes before a log's first corrupt record. This also works for a manifest,
+/// which has the same format.
 pub(crate) fn intact_bytes(log: &[u8]) -> usize {
     for (start, block) in (0..).step_by(BLOCK_BYTES).zip(log.chunks(BLOCK_BYTES)) {
         let mut at = 0;
@@ -159,7 +161,7 @@ pub(crate) fn intact_bytes(log: &[u8]) -> usize {
 }
 
 /// Returns the offset of the first corrupt record in a log that may still be growing. A record that
-/// extends beyond the last nonzero byte may be incomplete, and does not count.
+/// extends beyond the last nonzero byte is not reported, because it may still be being written.
 pub(crate) fn first_corrupt_record(log: &[u8]) -> Option<usize> {
     let last = log.iter().rposition(|byte| *byte != 0)?;
     let at = intact_bytes(log);
@@ -313,8 +315,8 @@ mod tests {
     proptest! {
         #![proptest_config(crate::proptest_config::seeded(256))]
 
-        /// A flipped bit is either ignored, or produces an invalid type that is reported at its
-        /// record.
+        /// A flipped bit is reported only if it produces an invalid record type. The error then
+        /// gives the offset of that record.
         #[test]
         fn flipped_bit_is_refused_only_if_it_creates_an_invalid_type(bit in 0..2 * BLOCK_BYTES * 8) {
             let mut damaged = log();

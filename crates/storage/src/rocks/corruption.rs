@@ -1,10 +1,10 @@
 //! Detects corrupt and missing tables, and keeps the data engine writable.
 //!
-//! A read returns such an error to its caller, but a compaction has no caller to report it to. By
-//! default, RocksDB refuses all later writes once a compaction has failed, and the same compaction
-//! would fail after every restart. An event listener therefore records the damage and clears that
-//! error. This is safe because a failed compaction leaves its input unchanged. All other background
-//! errors still stop writes.
+//! A read that hits a damaged table returns an error to its caller, but a compaction has no caller.
+//! By default, RocksDB refuses all writes once a compaction has failed, and the same compaction
+//! would fail again after every restart. An event listener therefore records the damage and clears
+//! the compaction's error. This is safe because a failed compaction leaves its input unchanged. All
+//! other background errors still stop writes.
 //!
 //! With the error cleared, RocksDB would retry the compaction every second, and stall writes when
 //! level 0 is full. Compactions in the damaged table's column family are therefore suspended until
@@ -40,7 +40,7 @@ pub(super) fn is_damage(error: &str) -> bool {
 pub(super) struct Detector {
     kind: EngineKind,
     pub(super) damage: Damage,
-    /// The error of a failed compaction whose column family is not suspended yet.
+    /// The error of a failed compaction. It is kept until compactions are suspended in response.
     failed_compaction: Mutex<Option<String>>,
 }
 
@@ -77,9 +77,10 @@ impl Detector {
         }
     }
 
-    /// Disables RocksDB's write stops if the engine is damaged. Level 0 may have outgrown its limit
-    /// while the previous process had compactions suspended. With write stops enabled, writes would
-    /// then stall after the restart, until a compaction fails and compactions are suspended again.
+    /// Disables RocksDB's write stops if the engine is known to be damaged. The previous process
+    /// may have suspended compactions, so level 0 may already exceed its limit. With write stops
+    /// enabled, writes would then stall right after the restart. The stall would last until a
+    /// compaction fails and compactions are suspended again.
     pub(super) fn lift_write_stops(&self, family: &mut Options) {
         if self.damage.get().is_some() {
             family.set_level_zero_stop_writes_trigger(i32::MAX);
@@ -151,8 +152,9 @@ impl Inner {
         tables.find(|table| error.contains(&table.name))
     }
 
-    /// After a failed compaction, suspends compactions in the affected column family, or in all
-    /// families if the error names no table. This also ends the write stalls of those families.
+    /// After a compaction has failed, suspends compactions in the column family of the table that
+    /// the error names. If the error names no table, suspends them in all families. Suspending a
+    /// family's compactions also ends its write stalls.
     pub(super) fn suspend_failed_compactions(&self) {
         let Some(error) = self.detector.failed_compaction.lock().take() else {
             return;

@@ -1,9 +1,9 @@
 //! Opens a scratch copy of a database whose tables may be damaged or missing.
 //!
 //! Every iterator opens all level 0 tables, so one unreadable table would fail every scan of its
-//! column family. Omitting the table would resurrect the values that it overwrote or deleted.
-//! Instead it is replaced by a placeholder (a *stand-in*): a deliberately corrupt table that fails
-//! only the reads within the original's key range.
+//! column family. Simply omitting the table would resurrect the values that it overwrote or
+//! deleted. The table is therefore replaced by a placeholder (a *stand-in*). A placeholder is a
+//! deliberately corrupt table that fails only the reads within the original table's key range.
 
 use std::fs::{self, File};
 use std::io;
@@ -19,12 +19,13 @@ use super::opening::OpenError;
 use super::options::EngineOptions;
 use crate::engine::{Direction, Engine as _, EngineKind, first_of};
 
-/// Table format of the placeholders that replace lost tables. It is the last format whose footer
-/// does not depend on its position in the file.
+/// Table format of the placeholders that replace lost tables. It is the newest format in which the
+/// footer stays valid when it is moved to another offset in the file.
 const STAND_IN_FORMAT: i32 = 5;
 /// The size of the footer in that format.
 const FOOTER_BYTES: usize = 53;
-/// The value in a placeholder table's last block, used to find the byte to corrupt.
+/// The value that is stored in a placeholder's last block. The file is searched for this value to
+/// locate the block, and one byte of the value is then corrupted.
 const MARKER: &[u8] = b"this table is lost";
 
 impl RocksEngine {
@@ -44,8 +45,8 @@ impl RocksEngine {
             tables.retain(|table| {
                 !replaced.contains(&name_of(table)) && engine.is_lost(table, &live)
             });
-            // If a placeholder cannot be written, keep the damaged table, although more reads will
-            // fail.
+            // If a placeholder cannot be written, keep the damaged table. More reads then fail than
+            // with a placeholder.
             tables.retain(|table| write_stand_in(dir, table).is_ok());
             if tables.is_empty() {
                 return Ok((engine, replaced));
@@ -69,9 +70,11 @@ impl RocksEngine {
         Self::open_for(kind, dir, options, with, purpose)
     }
 
-    /// Returns whether a table should be replaced: it is unreadable, or it blocks access to more
-    /// data than it holds. The latter can happen if its first block is corrupt: a seek to any key
-    /// between this table and the previous table on the same level reads that block, and fails.
+    /// Returns whether a table should be replaced by a placeholder. That is the case if the table
+    /// is unreadable at both ends, or if it blocks access to more data than it holds.
+    ///
+    /// A table blocks other data if its first block is corrupt. A seek to any key between the
+    /// previous table on the same level and this table reads that block, and so fails.
     fn is_lost(&self, table: &LiveFile, live: &[LiveFile]) -> bool {
         let mut families = self.kind().column_families().iter();
         let cf = families.find(|cf| cf.name() == table.column_family_name);
@@ -106,8 +109,9 @@ fn name_of(table: &LiveFile) -> String {
     table.name.trim_start_matches('/').to_owned()
 }
 
-/// Replaces a lost table with a placeholder of two blocks: a tombstone just before the table's
-/// range, and a corrupt block with the table's last key. Reads within the range then fail.
+/// Replaces a lost table with a placeholder that has two blocks. The first block holds a tombstone
+/// just before the table's range. The second block holds the table's last key, and is corrupt.
+/// Reads within the range reach the second block, and fail.
 fn write_stand_in(dir: &Path, table: &LiveFile) -> Result<(), Box<dyn std::error::Error>> {
     let mut format = BlockBasedOptions::default();
     format.set_format_version(STAND_IN_FORMAT);
@@ -128,7 +132,8 @@ fn write_stand_in(dir: &Path, table: &LiveFile) -> Result<(), Box<dyn std::error
         .position(|found| found == MARKER);
     let marker = marker.filter(|_| bytes.len() <= table.size);
     bytes[marker.ok_or(io::Error::from(io::ErrorKind::FileTooLarge))?] ^= 1;
-    // Pad the file to the table size in the manifest, because RocksDB looks for the footer there.
+    // Pad the file to the size that the manifest records for the table, and move the footer to the
+    // end, where RocksDB looks for it.
     let (blocks, footer) = bytes.split_at(bytes.len() - FOOTER_BYTES);
     let file = File::create(&path)?;
     file.write_all_at(blocks, 0)?;
@@ -165,8 +170,8 @@ mod tests {
             put(&engine, Cf::Default, &key, &value(), Durability::Unsynced);
         }
         engine.compact(Cf::Default).unwrap();
-        // With a small base level, RocksDB ingests a table that overlaps the last level (6) into
-        // level 5.
+        // The new table overlaps the last level (6). Make the base level small, so that RocksDB
+        // ingests the table into level 5.
         let base = [("max_bytes_for_level_base", "500000")];
         engine.inner.db.set_options(&base).unwrap();
         let (newer, format) = (dir.path().join("newer"), Options::default());

@@ -1,12 +1,12 @@
-//! Opens and writes a RocksDB database: the data engine, or the base of the RocksDB Raft engine.
+//! Opens and writes a RocksDB database, for the data engine or for the RocksDB Raft engine.
 //!
 //! Opening first scans the WAL files ([`wal`](crate::wal)), and then lets RocksDB recover.
 //!
 //! Each write is one RocksDB batch. In an engine without a WAL, a synced write flushes all column
 //! families. After the first failure, all later writes are refused (rule
-//! `failed-write-ends-the-process`). This module enforces the rule itself, because RocksDB may
-//! clear some errors in the background and continue, even though the kernel has discarded the pages
-//! that it failed to write.
+//! `failed-write-ends-the-process`). RocksDB cannot be relied on for this, because it may clear
+//! some errors in the background and continue. By then, the kernel has discarded the pages that it
+//! failed to write.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -76,7 +76,7 @@ pub(crate) struct Inner {
     /// Error message of the first failed write, if any.
     failure: Mutex<Option<String>>,
     pub(super) detector: Arc<Detector>,
-    /// Number of operations in progress during which RocksDB blocks all writers on disk I/O.
+    /// Number of operations in progress that make all of RocksDB's writers wait for disk I/O.
     holds: AtomicUsize,
     pub(super) skipped_groups: SkippedGroups,
     pub(super) surveys: Surveys,
@@ -261,15 +261,15 @@ impl RocksEngine {
             .db
             .ingest_external_file_cf_opts(handle, &options, vec![path]);
         ingested.map_err(|error| match error.kind() {
-            // One of the engine's own tables is damaged. RocksDB reads the tables that the new file
-            // may overlap before it changes anything, so this is a read error.
+            // One of the engine's existing tables is damaged. Before RocksDB changes anything, it
+            // reads the tables that the new file may overlap, so this is only a read error.
             _ if is_damage(error.as_ref())
                 && self.inner.table_named_in(error.as_ref()).is_some() =>
             {
                 IngestError::Engine(self.inner.read_error(error))
             }
-            // The new table is corrupt and was not ingested. RocksDB uses the same error for
-            // corruption in the flush that precedes an ingestion, so the message mentions both.
+            // The new table is corrupt and was not ingested. RocksDB reports the same error if the
+            // flush before an ingestion finds corruption, so the message names both causes.
             ErrorKind::Corruption => IngestError::Table(format!(
                 "{} (in the table, or in the data that was flushed before it)",
                 error.into_string()
@@ -480,8 +480,8 @@ impl Engine for RocksEngine {
         let native = self.inner.native_batch(batch)?;
         let mut options = WriteOptions::default();
         options.disable_wal(!self.inner.wal);
-        // With this option, RocksDB rejects writes that it would throttle. A write can still block
-        // on a flush for an ingested table, or in a write group that syncs.
+        // With this option, RocksDB rejects a write instead of throttling it. The write could still
+        // wait for an ingestion's flush or for another writer's sync, so check `holds` too.
         options.set_no_slowdown(true);
         if self.inner.holds.load(Ordering::SeqCst) > 0 {
             return Ok(false);

@@ -1,11 +1,12 @@
 //! The column families of a database. Some are created only when their first key is written.
 //!
-//! Earlier releases cannot open a database with an unknown column family. Nothing is written to
-//! such a family until the cluster level that introduces it is reached, so until then a node can be
-//! rolled back to an earlier release. A family that does not exist yet reads as empty.
+//! Earlier releases cannot open a database that has a column family which they do not know. A new
+//! family is therefore created only by its first write, and nothing writes to it before the cluster
+//! reaches the level that introduces it. Until then, a node can be rolled back to an earlier
+//! release. A family that does not exist yet reads as empty.
 //!
-//! Invariant: a flush covers every family that holds a key (rule `atomic-flush`). So no family is
-//! created between listing the families for a flush and the end of that flush.
+//! Invariant: a flush covers every family that holds a key (rule `atomic-flush`). To ensure this, a
+//! flush blocks the creation of families from the moment it lists them until it ends.
 
 use std::path::Path;
 use std::sync::{Arc, OnceLock};

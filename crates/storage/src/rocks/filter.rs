@@ -1,8 +1,8 @@
 //! Compaction filters that drop expired raw values.
 //!
-//! Each compaction decides what has expired by the region clocks that are safe to use when it
-//! starts ([`ExpiryClocks`]). RocksDB turns a dropped value into a tombstone, so no older value of
-//! the key is resurrected.
+//! When a compaction starts, it takes the newest region clocks that are safe to use
+//! ([`ExpiryClocks`]). It drops the values that have expired according to those clocks. RocksDB
+//! turns a dropped value into a tombstone, so no older value of the key is resurrected.
 
 use std::ffi::CStr;
 use std::sync::Arc;

@@ -10,8 +10,8 @@ use super::verify::VerifyError;
 use crate::wal;
 
 impl RocksEngine {
-    /// Checks `CURRENT`, and the checksums of the manifest. Returns success if RocksDB has replaced
-    /// the manifest in the meantime.
+    /// Checks the contents of `CURRENT` and the checksums of the manifest. Also succeeds if RocksDB
+    /// replaces the manifest during the check.
     pub(crate) fn verify_manifest(&self) -> Result<(), VerifyError> {
         let dir = self.inner.db.path();
         let current = read(dir, "CURRENT")?;
@@ -22,7 +22,7 @@ impl RocksEngine {
     }
 }
 
-/// Checks the manifest that `current`, the contents of `CURRENT`, names.
+/// Checks the manifest that `CURRENT` names. `current` holds the contents of that file.
 fn check(dir: &Path, current: &[u8]) -> Result<(), VerifyError> {
     let damaged = |name: &str, problem: &str| {
         VerifyError::Damaged(format!("{} {problem}", dir.join(name).display()))

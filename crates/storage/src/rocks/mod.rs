@@ -9,7 +9,7 @@
 //! * [`corruption`] detects corrupt and missing tables.
 //! * [`filter`] drops expired raw values during compaction.
 //! * [`table`] writes and ingests the SST files of region snapshots.
-//! * [`verify`] checks the checksums of SST files, and [`manifest`] those of the manifest.
+//! * [`verify`] checks the checksums of SST files, and [`manifest`] checks the manifest.
 //! * [`reader`] opens a database read-only, and [`damaged`] opens a copy for salvage.
 //!
 //! The only background threads are RocksDB's own, for flushes and compactions.

@@ -67,8 +67,8 @@ pub enum OpenError {
         /// The last batch that was synced.
         synced: u64,
     },
-    /// A crash left a torn write in the RocksDB Raft engine, which only a node startup repairs. No
-    /// synced data is missing.
+    /// A crash left a torn write in the RocksDB Raft engine. No synced data is missing, but only
+    /// starting the node repairs the torn write.
     #[error(
         "raft engine: the log ends in an incomplete write ({0}); start the node once to truncate it"
     )]
@@ -155,13 +155,13 @@ pub(crate) fn check_raft_dir(dir: &Path, create: bool) -> Result<(), OpenError> 
     if dir.join("CURRENT").exists() {
         return Err(OpenError::ForeignRaftEngine(dir.to_owned()));
     }
-    // If the directory cannot be listed, assume that it has a log. Opening it then reports the
+    // If the directory cannot be listed, assume that it has a log. Opening the log then reports the
     // error.
     if create || raft_log::has_files(dir).unwrap_or(true) {
         return Ok(());
     }
-    // A synced marker shows that the disk is mounted. Opening the log then reports its missing file
-    // as damage.
+    // The directory has no log files. If it still has a synced marker, the disk is mounted and the
+    // files were lost. Accept the directory, so that opening the log reports the loss as damage.
     if read_marker(&DiskDir::new(dir)).is_ok_and(|marker| marker.generation > 0) {
         return Ok(());
     }

@@ -3,9 +3,9 @@
 //! * The Raft engine is either a log in fixed-size files ([`raft_log`](crate::raft_log)), or
 //!   RocksDB with one column family and a WAL that is always on ([`raft_db`](crate::raft_db)).
 //! * The data engine is RocksDB, whose column families are flushed atomically or share one WAL.
-//!   Writes lost in a crash are replayed from the Raft logs, and the startup check detects any that
-//!   cannot be replayed. It is therefore safe to recover the data engine's WAL only up to the first
-//!   corruption.
+//!   Writes that it loses in a crash are replayed from the Raft logs. If a lost write cannot be
+//!   replayed, the startup check detects that. Recovery of the data engine's WAL can therefore
+//!   safely stop at the first corrupt record.
 //!
 //! Memory: there is one block cache, which also holds indexes and filters, and one memtable limit
 //! for all column families. An idle node uses little of either. Indexes and filters are
@@ -40,28 +40,32 @@ const CACHE_SHARD_BYTES_MIN: usize = 16 * MIB;
 const CACHE_SHARD_BITS_MAX: u32 = 6;
 
 /// Flushes a memtable once it has 256 range tombstones. After each new range tombstone, the next
-/// read sorts all of them again, which takes quadratic time and memory if they overlap.
+/// read sorts all range tombstones of the memtable again. That takes quadratic time and memory if
+/// the tombstones overlap.
 const RANGE_TOMBSTONES_MAX: &str = "memtable_max_range_deletions=256";
 /// A table is compacted as soon as any `TOMBSTONE_WINDOW` consecutive entries in it include this
 /// many tombstones.
 const TOMBSTONES_MAX: usize = 32 * KIB;
 const TOMBSTONE_WINDOW: usize = 2 * TOMBSTONES_MAX;
 
-/// On a small disk, compactions are limited to about the disk's size divided by this number.
+/// On a small disk, one compaction is limited to about the disk's size divided by this number.
 const SMALL_DISK_PARTS: u64 = 16;
 
-/// Insert hints for the memtables that hold region records. For each 11-byte key prefix, which is
-/// usually a region and record kind (`keys`), RocksDB remembers the position of the last insert. A
-/// new log entry follows the previous entry, and a new state record has the same key as the
-/// previous one. Most inserts therefore find their position without a search from the top of the
-/// skip list, even with many regions. Range deletions do not use the hints.
+/// Insert hints for the memtables that hold region records. RocksDB remembers the position of the
+/// last insert for each 11-byte key prefix. Such a prefix usually identifies a region and a kind of
+/// record (see the `keys` module).
+///
+/// A new log entry sorts right after the previous entry, and a new state record has the same key as
+/// the previous record. Most inserts therefore land next to the remembered position, and need no
+/// search from the top of the skip list, even with many regions. Range deletions do not use the
+/// hints.
 const REGION_RECORD_HINTS: &str =
     "memtable_insert_with_hint_prefix_extractor=rocksdb.FixedPrefix.11";
 
-/// Minimum age in seconds before a bottommost table is rewritten because a snapshot was released.
-/// On such a release, RocksDB rewrites every bottommost table that still has sequence numbers, as
-/// most tables do that were never compacted. Without this delay, releasing even the smallest
-/// region's snapshot would rewrite all of them.
+/// Delays the rewriting of bottommost tables until they are one day old. When a snapshot is
+/// released, RocksDB rewrites every bottommost table that still has sequence numbers. Most tables
+/// that were never compacted have them. Without this delay, releasing the snapshot of even the
+/// smallest region would rewrite all of those tables.
 const BOTTOMMOST_AGE: &str = "bottommost_file_compaction_delay=86400";
 
 /// Why engine settings are invalid.
@@ -122,15 +126,15 @@ pub struct EngineOptions {
     pub raft_engine: RaftEngineKind,
     /// Size of one memtable of the RocksDB Raft engine.
     pub raft_memtable_bytes: usize,
-    /// Size of each file of the `log` Raft engine, unless a single record is larger. The RocksDB
-    /// Raft engine ignores it.
+    /// Size of each file of the `log` Raft engine. A file is larger only if a single record exceeds
+    /// this size. The RocksDB Raft engine ignores this setting.
     pub log_file_bytes: usize,
     /// Maximum number of files that the data engine keeps open.
     pub open_files_max: i32,
     /// Maximum number of concurrent flushes and compactions.
     pub background_jobs: i32,
-    /// The disk's size if it is small, in which case compactions are limited because they need
-    /// space for both their input and output. `None` means no limit.
+    /// The size of the disk, set only if the disk is small. Compactions are then limited in size,
+    /// because they need space for both their input and their output. `None` means no limit.
     pub small_disk_bytes: Option<u64>,
 }
 
@@ -176,8 +180,8 @@ impl EngineOptions {
         // helper thread cannot be spawned, RocksDB starts the compaction threads itself.
         std::thread::scope(|scope| {
             let _ = std::thread::Builder::new().spawn_scoped(scope, || {
-                // Keep the normal priority on a small disk, where a compaction backlog would
-                // outgrow the space reserved for it.
+                // On a small disk, keep the normal priority. Slower compactions would build up a
+                // backlog that needs more space than is reserved for it.
                 if self.small_disk_bytes.is_none() {
                     lower_thread_priority();
                 }
@@ -267,8 +271,8 @@ impl EngineOptions {
             EngineKind::Raft => self.raft_memtable_bytes,
         });
         options.set_max_write_buffer_number(MEMTABLES_MAX as i32);
-        // Raise the level 0 limits, except on a small disk, because compacting level 0 needs space
-        // for all its files.
+        // Raise the level 0 limits. A small disk keeps RocksDB's lower defaults, because compacting
+        // level 0 needs enough free space to rewrite all of its files.
         if self.small_disk_bytes.is_none() {
             options.set_level_zero_slowdown_writes_trigger(LEVEL0_FILES.end as i32);
             options.set_level_zero_stop_writes_trigger(LEVEL0_FILES_MAX as i32);

@@ -12,7 +12,8 @@ pub(super) const LEVEL0_FILES: Range<u64> = 12..32;
 pub(super) const LEVEL0_FILES_MAX: u64 = 48;
 /// Like [`LEVEL0_FILES`], for pending compaction bytes.
 pub(super) const PENDING_BYTES: Range<u64> = 16 << 30..64 << 30;
-/// Maximum number of memtables per column family. RocksDB stops writes when all await a flush.
+/// Maximum number of memtables per column family. RocksDB stops writes when this many memtables are
+/// waiting for a flush.
 pub(super) const MEMTABLES_MAX: u64 = 3;
 
 impl Inner {

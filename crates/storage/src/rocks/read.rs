@@ -10,9 +10,9 @@ use super::families::Database;
 use crate::engine::{Cf, Direction, EngineError, EngineKind, ReadView, Visitor};
 
 impl Inner {
-    /// Reads a key from the memtables and block cache only. This must use RocksDB's `Get`, which
-    /// reports every kind of cache miss (an unopened table, an index partition or a data block) as
-    /// `Incomplete`; `MultiGet` does not.
+    /// Reads a key from the memtables and block cache only. This must use RocksDB's `Get`, not
+    /// `MultiGet`. Only `Get` reports every kind of cache miss as `Incomplete`: an unopened table,
+    /// an uncached index partition and an uncached data block.
     pub(super) fn get_cached(
         &self,
         cf: Cf,

@@ -1,8 +1,8 @@
 //! Read-only access to the RocksDB database of a stopped node.
 //!
-//! RocksDB replays the WAL into memory, which is bounded by the WAL size limit. It writes nothing
-//! to the directory: no WAL, info log or lock file. The WAL is checked first, as it is when opening
-//! for writing.
+//! RocksDB replays the WAL into memory, so the WAL's size limit bounds the memory that this needs.
+//! RocksDB writes nothing to the directory: no WAL, info log or lock file. The WAL is checked
+//! first, just as when a database is opened for writing.
 
 use std::path::Path;
 

@@ -1,8 +1,8 @@
 //! Point-in-time views of a RocksDB database.
 //!
-//! A snapshot keeps the database open. It is registered with the compaction filter's clocks, so
-//! that no value visible to it is dropped. Clones share one snapshot; dropping the last clone
-//! releases the snapshot, and then its reference to the database.
+//! A snapshot keeps the database open. It is registered in `ExpiryClocks`, so that the compaction
+//! filter drops no value that the snapshot can see. Clones share one snapshot. Dropping the last
+//! clone first releases the snapshot, and then the reference to the database.
 
 use std::sync::Arc;
 

@@ -3,10 +3,10 @@
 //! Tables are written without a bloom filter, because the filter builder would keep eight bytes per
 //! key in memory until the table is finished. Compaction adds the filter later.
 //!
-//! To ingest a table, a hard link to it is created and RocksDB moves that link, so the snapshot
-//! keeps its own file. If the file system has no hard links, the table is copied. RocksDB does not
-//! modify an ingested table (its sequence number is stored in the manifest), so the checksum stays
-//! valid.
+//! To ingest a table, this module creates a hard link to it and lets RocksDB move that link. The
+//! snapshot thus keeps its own file. If the file system has no hard links, the table is copied.
+//! RocksDB stores an ingested table's sequence number in the manifest and does not modify the
+//! table, so the snapshot's checksum of the file stays valid.
 
 use std::fs;
 use std::mem::ManuallyDrop;

@@ -20,8 +20,8 @@ use super::*;
 use crate::batch::WriteBatch;
 use crate::engine::{Cf, Direction, Durability, Engine, EngineError, ReadView};
 
-/// Uses small memtables, so that tests reach SST files cheaply. The WAL is on, so that a killed
-/// process loses nothing, and because some tests corrupt it.
+/// Returns options with small memtables, so that little data is needed to produce SST files. The
+/// WAL is on for two reasons: a killed process must lose nothing, and some tests corrupt the WAL.
 pub(super) fn options() -> EngineOptions {
     EngineOptions {
         kv_wal: true,

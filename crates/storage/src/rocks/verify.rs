@@ -1,10 +1,12 @@
 //! Verifies the SST files of an open database, one at a time.
 //!
-//! RocksDB's own `VerifyChecksum` covers a whole database in one call, which cannot be paced,
-//! resumed or cancelled, and keeps obsolete files on disk meanwhile. Instead, each file is linked
-//! into a scratch database whose manifest lists only that file. Opening it read-only verifies the
-//! file's index, filter and properties, and a scan verifies its data blocks. The scratch database
-//! has its own block cache, so every block comes from the file.
+//! RocksDB's own `VerifyChecksum` covers a whole database in one call. That call cannot be paced,
+//! resumed or cancelled, and keeps obsolete files on disk while it runs.
+//!
+//! This module instead links each file into a scratch database whose manifest lists only that file.
+//! Opening the scratch database read-only verifies the file's index, filter and properties, and a
+//! scan verifies its data blocks. The scratch database has its own block cache, so every block is
+//! read from the file.
 
 use std::fs;
 use std::io::{self, ErrorKind as IoKind};
@@ -24,7 +26,8 @@ const MANIFEST: &str = "MANIFEST-000002";
 const TABLE: &str = "000001.sst";
 /// A sequence number above that of any write, so that the scan sees all entries.
 const LAST_SEQUENCE: u64 = 1 << 55;
-/// The scratch database needs a block cache, or RocksDB does not load a filter's partitions.
+/// Size of the scratch database's block cache. Without a cache, RocksDB would not load the
+/// partitions of a filter.
 const CACHE_BYTES: usize = 1 << 20;
 const READAHEAD_BYTES: usize = 1 << 20;
 
@@ -73,9 +76,9 @@ impl RocksEngine {
     }
 }
 
-/// Returns whether a RocksDB error reports corrupt contents. The error's kind does not tell,
-/// because while opening a database RocksDB also reports I/O errors, such as a denied permission,
-/// as corruption.
+/// Returns whether a RocksDB error reports corrupt contents. The error's kind is not enough to
+/// decide this. While RocksDB opens a database, it also reports I/O errors as corruption, for
+/// example a denied permission.
 pub(crate) fn reports_corruption(error: &str) -> bool {
     error.starts_with("Corruption") && !error.contains("IO error")
 }
@@ -123,7 +126,8 @@ fn read_table(table: &Table, scratch: &Path) -> Result<(), VerifyError> {
 fn scan(scratch: &Path) -> Result<(), rocksdb::Error> {
     let mut format = table_format(EngineKind::Kv);
     format.set_block_cache(&Cache::new_lru_cache(CACHE_BYTES));
-    // RocksDB reads a table's filter only if a filter is configured. The size does not matter.
+    // RocksDB reads a table's filter only if a filter is configured. The number of bits per key
+    // does not matter.
     format.set_bloom_filter(10.0, false);
     let mut options = Options::default();
     options.set_block_based_table_factory(&format);
@@ -151,8 +155,8 @@ fn write_scratch(table: &Table, scratch: &Path) -> io::Result<()> {
     fs::write(scratch.join("CURRENT"), format!("{MANIFEST}\n"))
 }
 
-/// Encodes a manifest that lists one table. The table is placed on level 0, because there a scan
-/// reads it regardless of the key range that the manifest records.
+/// Encodes a manifest that lists one table. The table is placed on level 0, because a scan reads a
+/// level 0 table regardless of the key range that the manifest records for it.
 fn manifest(table_bytes: u64) -> Vec<u8> {
     // The tags of RocksDB's `VersionEdit`.
     const LOG_NUMBER: u64 = 2;
@@ -232,7 +236,8 @@ mod tests {
         let tables = engine.live_tables().unwrap();
         let table = tables.iter().max_by_key(|table| table.bytes).unwrap();
         let intact = fs::read(&table.path).unwrap();
-        // The index, the filter and the properties are small, and at the end.
+        // The index, the filter and the properties are small and lie at the end of the file, so
+        // flip bits at shorter intervals there.
         let (meta, end) = (intact.len() - 3000, intact.len() - FOOTER_BYTES);
         let mut unnoticed = Vec::new();
         for at in (0..meta).step_by(1999).chain((meta..end).step_by(37)) {

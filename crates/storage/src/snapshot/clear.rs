@@ -1,10 +1,10 @@
 //! Clears a region's data from the data engine, before a snapshot is installed or after its replica
 //! is removed.
 //!
-//! A clear is limited to the keys that no live replica covers when it runs (rule `clears-in-turn`),
-//! because the range may have gained a new owner while the clear was queued. The system region has
-//! no range, so it does not limit the clear of another region, and no other region limits its
-//! clear.
+//! A clear deletes only the keys that no live replica covers at the time when the clear runs (rule
+//! `clears-in-turn`). This is necessary because another replica may have taken over the range while
+//! the clear was queued. The system region has no key range. It therefore protects no keys from
+//! another region's clear, and its own records are cleared regardless of other regions.
 
 use strata_proto::metapb::Region;
 
@@ -18,9 +18,9 @@ use super::content::Content;
 /// A half-open range of engine data keys.
 type Range = (Vec<u8>, Vec<u8>);
 
-/// Returns a batch that deletes a region's sessions, its system records if any, and its data that
-/// no region in `live` covers. State records are kept. An entry of `live` that has the ID of
-/// `region` itself is ignored.
+/// Returns a batch that deletes a region's data, except for the keys that a region in `live`
+/// covers. The batch also deletes the region's sessions and any system records, but keeps its state
+/// records. If `live` contains `region` itself, that entry is ignored.
 #[must_use]
 pub fn clear_region<'a>(region: &Region, live: impl IntoIterator<Item = &'a Region>) -> WriteBatch {
     let mut batch = WriteBatch::new();

@@ -85,9 +85,9 @@ impl Content {
         }
     }
 
-    /// Returns the half-open engine key range of a region's data of this kind, or `None` if the
-    /// region cannot have any. The system region has no user data, although its empty boundaries
-    /// would otherwise cover all keys.
+    /// Returns the half-open range of engine keys that holds this kind of data for a region.
+    /// Returns `None` if the region cannot have such data. In particular, the system region has no
+    /// user data, even though its empty start and end keys look like a range of all keys.
     #[must_use]
     pub fn range(self, region: &Region) -> Option<(Vec<u8>, Vec<u8>)> {
         let system = region.id == SYSTEM_REGION_ID;

@@ -24,8 +24,8 @@ pub(super) fn read(path: &Path, offset: u64, length: usize) -> io::Result<Option
     let in_block = (offset % BLOCK_BYTES as u64) as usize;
     let needed = in_block + length;
     let capacity = needed.next_multiple_of(BLOCK_BYTES);
-    // Do not zero the buffer. The allocator would zero a large reused block by releasing its pages,
-    // and each page would then cost a page fault.
+    // Do not zero the buffer. To zero a large block that it reuses, the allocator releases the
+    // block's pages. Each page would then cost a page fault when the read fills it.
     let mut memory: Vec<u8> = Vec::with_capacity(capacity + BLOCK_BYTES);
     let start = memory.as_ptr().align_offset(BLOCK_BYTES);
     memory.resize(start, 0);

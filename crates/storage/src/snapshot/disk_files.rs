@@ -1,8 +1,8 @@
 //! Snapshot files on disk, in RocksDB's SST format.
 //!
-//! They use little of the page cache. Appended data is written back immediately and evicted when
-//! the caller no longer needs it ([`FileStore::forget`]). Files that are read only once bypass the
-//! cache ([`direct`]).
+//! These files use little of the page cache. Writeback of appended data starts immediately, and the
+//! data is evicted when the caller no longer needs it ([`FileStore::forget`]). Files that are read
+//! only once bypass the cache ([`direct`]).
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read as _};

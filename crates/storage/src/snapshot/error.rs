@@ -133,8 +133,8 @@ pub enum SnapshotError {
         /// The region.
         region_id: u64,
     },
-    /// A snapshot was requested from a replica that is destroyed, is installing a snapshot itself,
-    /// or has applied nothing.
+    /// A snapshot was requested from a replica that cannot provide one. The replica is destroyed or
+    /// frozen, is installing a snapshot itself, or has applied nothing.
     #[error("region {region_id}: no snapshot in state {state:?} at index {applied}")]
     NotServing {
         /// The region.
@@ -183,7 +183,8 @@ pub enum SnapshotError {
         /// Milliseconds since the sender's last frame.
         silent_ms: u64,
     },
-    /// The offered Raft message has no snapshot, or is not between these two stores.
+    /// The offered Raft message has no snapshot, or is not addressed from the sending store to the
+    /// receiving store.
     #[error("region {region_id}: the offer is not a snapshot from store {from} to store {to}")]
     Misaddressed {
         /// The region in the message.

@@ -25,7 +25,7 @@ pub(super) const NEW_SUFFIX: &str = ".new";
 const RECORD_BYTES_MAX: u64 = 1 << 20;
 
 /// A file's identity, length and modification time, used to detect changes. If two stamps of a file
-/// are equal, it was not written in between.
+/// are equal, the file was not written between the times when they were taken.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FileStamp {
     /// The file's inode number.
@@ -172,7 +172,8 @@ pub(super) fn read_record<F: FileStore, M: Message + Default>(
     let Some(length) = files.length(name)? else {
         return Ok(None);
     };
-    // Limit the read. An oversized file is not a valid record, and fails the checksum.
+    // Read at most the maximum size of a record. A larger file is not a valid record, and the
+    // truncated read fails the checksum.
     let stored = files.read(name, 0, length.min(RECORD_BYTES_MAX) as usize)?;
     Ok(Some(record::decode(kind, name.as_bytes(), &stored)?))
 }

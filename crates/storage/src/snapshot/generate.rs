@@ -3,9 +3,9 @@
 //! 1. The range, membership, log position and clock are read from the same engine snapshot as the
 //!    data (rule `same-snapshot`), so they are consistent despite concurrent applies.
 //! 2. Each non-empty kind of content is written to a table with a temporary name.
-//! 3. The checksum is computed by reading the file back after each step, before RocksDB drops the
-//!    data from the page cache. Data that is still in the writer's buffer is read back once the
-//!    table is finished.
+//! 3. After each step, the new data is read back from the file to compute the checksum. This is
+//!    done early so that RocksDB has not yet dropped the data from the page cache. Data that is
+//!    still in the writer's buffer is read back once the table is finished.
 //! 4. Once all checksums are known, the ID is computed and the tables get their final names.
 //!
 //! RocksDB syncs each finished table, but nothing relies on that, because startup removes all
@@ -96,7 +96,7 @@ impl<E: SnapshotEngine> Generator<E> {
         let state = read_region_state(&view, region_id)?.ok_or(absent.clone())?;
         let (peer_state, region) = (state.state(), state.region.ok_or(absent)?);
         let apply = read_apply_state(&view, region_id)?.unwrap_or_default();
-        // Planted fault: the snapshot omits the record of the merge that the region is expecting.
+        // Planted fault: the snapshot does not record that the region is expecting a merge.
         let merge = state
             .strata_merge
             .filter(|_| !planted!(SnapshotWithoutExpectation));
@@ -156,7 +156,8 @@ impl<E: SnapshotEngine> Generator<E> {
     /// generator must be dropped.
     ///
     /// # Errors
-    /// `SizeLimitExceeded` if the manager's size limit is exceeded, `DiskFull`, `File`, or an engine error.
+    /// `SizeLimitExceeded` if the manager's size limit is exceeded, `DiskFull`, `File`, or an
+    /// engine error.
     ///
     /// # Panics
     /// If it is called after an error or after completion. An incomplete snapshot must never be

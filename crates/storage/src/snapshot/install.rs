@@ -11,16 +11,20 @@
 //! No other Raft engine batch of the region is written between steps 1 and 2. The snapshot's files
 //! are kept until step 6 is synced.
 //!
-//! At startup, [`recover_install`] finds regions in the Applying state. If the Raft engine's commit
-//! index is below the one saved in step 1, step 2 is repeated, keeping the higher term and its
-//! vote. Otherwise the Raft engine is left as it is, including any later appends. Then steps 3 to 6
-//! are repeated, which is safe because the range is cleared before anything is ingested.
+//! At startup, [`recover_install`] finds the regions in the Applying state. For each of them:
+//!
+//! * If the Raft engine's commit index is below the commit index that step 1 saved, step 2 is
+//!   repeated. Of the two hard states, the one with the higher term provides the term and vote.
+//! * Otherwise step 2 was completed. The Raft engine is left as it is, including any later appends.
+//!
+//! Then steps 3 to 6 are repeated. This is safe because the range is cleared before anything is
+//! ingested.
 //!
 //! Invariants
 //! * Before step 1 the replica is unchanged, and an unsuitable snapshot is refused
 //!   ([`check_install`]).
-//! * Step 1 also deletes the keys in the replica's old range that neither the snapshot nor another
-//!   replica covers, because after this step no record shows that those keys belonged to this
+//! * The replica's old range may include keys that neither the snapshot nor another replica covers.
+//!   Step 1 also deletes those keys, because afterwards no record shows that they belonged to this
 //!   replica.
 
 use strata_planted::planted;
@@ -188,7 +192,7 @@ pub fn finish_install(region: &Region, meta: &SnapshotMeta) -> WriteBatch {
     kv
 }
 
-/// Returns the record of a region that has installed a snapshot.
+/// Returns the region state to store once a snapshot is installed.
 fn installed_state(region: &Region, meta: &SnapshotMeta) -> RegionLocalState {
     let merge = MergeStatus {
         expects: meta.expects,
@@ -206,8 +210,8 @@ pub struct RecoverInstall {
     pub index: u64,
     /// Term of the snapshot.
     pub term: u64,
-    /// The Raft engine batch, if it must be repeated. It must be synced before the replica is
-    /// opened.
+    /// The Raft engine batch of step 2, if that step must be repeated. The batch must be synced
+    /// before the replica is opened.
     pub raft: Option<WriteBatch>,
 }
 
@@ -279,8 +283,8 @@ pub enum Installed {
     Done,
 }
 
-/// The next step of an installation. `Verify` and `Ingest` hold a file's position, counted across
-/// all snapshots that are installed together.
+/// The next step of an installation. `Verify` and `Ingest` hold the index of the file to process.
+/// The index runs over the files of all snapshots that are installed together.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Phase {
     Verify(usize),
@@ -290,8 +294,9 @@ enum Phase {
     Done,
 }
 
-/// Verifies, clears and ingests snapshot data in small steps (steps 3 to 6 in the module
-/// documentation). It runs on the same worker as range clears, so the two never overlap.
+/// Verifies a snapshot's files, clears the range and ingests the files, in small steps (steps 3 to
+/// 6 in the module documentation). The installer runs on the same worker as the jobs that clear
+/// ranges, so it never runs concurrently with such a job.
 ///
 /// Snapshots that are installed together share the syncs of steps 4 and 6. Without a write-ahead
 /// log, each of these syncs flushes the memtables of all regions.

@@ -9,8 +9,9 @@
 //!
 //! Invariants
 //! * Files in use are not removed, and an incoming snapshot has only one receiver.
-//! * A snapshot is started only if all snapshots together stay within `bytes_max`. This includes
-//!   complete and partly generated snapshots, and incoming ones at their full length.
+//! * A snapshot is started only if the total size of all snapshots stays within `bytes_max`. The
+//!   total includes complete snapshots, the bytes generated so far, and the full length of each
+//!   incoming snapshot.
 //!
 //! The manager's state is protected by one lock, which is never held while a table is read or
 //! written.
@@ -60,8 +61,8 @@ struct Complete {
     uses: usize,
     /// Whether its files were found to be corrupt. If so, no new references are handed out.
     damaged: bool,
-    /// The length and modification time of each file when it was verified, so that an unchanged
-    /// file need not be verified again. Empty if this process has not verified the files.
+    /// The stamp of each file at the time when it was verified. A file whose stamp is unchanged
+    /// need not be verified again. Empty if this process has not verified the files.
     read_back: Vec<Option<FileStamp>>,
 }
 
@@ -225,7 +226,7 @@ impl<F: FileStore> SnapshotManager<F> {
         Receiver::open(guard?, Arc::new(meta.clone())).map(Offered::Receive)
     }
 
-    /// Returns how much of an offered snapshot is already on disk. Blocks on file I/O.
+    /// Returns how many bytes of an offered snapshot are already on disk. Blocks on file I/O.
     #[must_use]
     pub fn received_bytes(&self, meta: &SnapshotMeta) -> u64 {
         if check(meta, F::FORM).is_err() {
@@ -367,8 +368,8 @@ impl<F: FileStore> SnapshotManager<F> {
         Ok(removed)
     }
 
-    /// Removes all of a snapshot's files. The metadata is removed first, so that after a crash the
-    /// next startup removes the rest.
+    /// Removes all of a snapshot's files. The metadata is removed first. If a crash interrupts the
+    /// removal, the next startup finds files without metadata, and removes them.
     fn remove_files(&self, unregistered: Option<Unregistered>) -> Result<(), SnapshotError> {
         let Some((key, meta)) = unregistered else {
             return Ok(());
@@ -494,7 +495,7 @@ impl<F: FileStore> Drop for Generating<F> {
     }
 }
 
-/// Grants the exclusive right to receive a region's snapshot until it is dropped.
+/// While this guard exists, its holder has the exclusive right to receive a snapshot of the region.
 pub(super) struct PartialGuard<F: FileStore> {
     pub(super) manager: SnapshotManager<F>,
     pub(super) key: SnapshotKey,
@@ -505,7 +506,8 @@ impl<F: FileStore> Drop for PartialGuard<F> {
         let mut state = self.manager.shared.state.lock();
         match state.partial.get_mut(&self.key.region_id) {
             Some(partial) if partial.key == self.key => partial.active = false,
-            // The snapshot is complete, and the region may already be receiving another one.
+            // This snapshot has been completed. Any entry belongs to a later snapshot of the
+            // region, so leave it unchanged.
             _ => {}
         }
     }

@@ -3,8 +3,8 @@
 //! As on a disk, names are separate from contents: a name maps to a file number. Name changes are
 //! pending until the directory is synced, and each file records its synced length. A crash keeps a
 //! random subset of the pending name changes, because a disk may write them in any order. Each file
-//! keeps its synced bytes and a random prefix of the rest, which may be zeroed. Handles from before
-//! the crash then return `Crashed`.
+//! keeps its synced bytes and a random prefix of its unsynced bytes. That prefix may be replaced by
+//! zeros. Handles from before the crash then return `Crashed`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -136,8 +136,8 @@ impl MemFiles {
         self.state.lock().faults.clear();
     }
 
-    /// Allows `operations` more operations, after which all return `Crashed`, as if the node had
-    /// stopped. [`MemFiles::crash`] then returns the surviving state.
+    /// Allows `operations` more operations. All later operations return `Crashed`, as if the node
+    /// had stopped. [`MemFiles::crash`] then returns the surviving state.
     pub fn stop_after(&self, operations: usize) {
         self.state.lock().stop_after = Some(operations);
     }
@@ -197,7 +197,7 @@ impl MemFiles {
         old
     }
 
-    /// Creates the directory after a restart, in which all surviving state is durable.
+    /// Returns the directory as a restarted node finds it, with all of `state` marked as durable.
     fn restarted(mut state: State) -> Self {
         state.unsynced.clear();
         state.faults.clear();

@@ -94,7 +94,7 @@ fn check_files(meta: &SnapshotMeta, region: &Region) -> Result<(), MetaError> {
     Ok(())
 }
 
-/// Returns the region of metadata that has passed [`check`].
+/// Returns the snapshot's region. `meta` must have passed [`check`].
 pub(super) fn region_of(meta: &SnapshotMeta) -> &Region {
     meta.region
         .as_ref()

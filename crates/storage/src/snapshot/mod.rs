@@ -8,10 +8,10 @@
 //!                                               begin_install (kv batch, raft batch)
 //!                                               Installer (verify, clear, ingest, Normal)
 //! ```
-//! A snapshot has one file for each non-empty data column family, one for the sessions and, for the
-//! system region, one for its records ([`Content`]). Its metadata
+//! A snapshot has one file for each non-empty data column family, and one file for the sessions. A
+//! snapshot of the system region also has a file for the system records ([`Content`]). The metadata
 //! ([`SnapshotMeta`](strata_proto::stratapb::SnapshotMeta)) lists the files with their lengths and
-//! checksums, and its ID is a hash of all of that ([`snapshot_id`]).
+//! checksums. The snapshot's ID is a hash of the metadata ([`snapshot_id`]).
 //!
 //! There are two formats: RocksDB SST files in [`DiskFiles`], and the in-memory engine's format in
 //! [`MemFiles`], which loses unsynced data in a crash. All logic is generic over [`SnapshotEngine`]
@@ -21,8 +21,8 @@
 //! * A snapshot's index, term, membership, range and clock come from the same engine snapshot as
 //!   its data.
 //! * Memory is bounded: no step holds more than [`CHUNK_BYTES`] of a file.
-//! * Received chunks are verified before they are stored, and files again before they are
-//!   installed. Until then the replica is unchanged.
+//! * Received chunks are verified before they are stored, and the files are verified again before
+//!   they are installed. The replica is unchanged until the installation.
 //!
 //! raftstore decides when snapshots are generated, sent and installed, and the server streams them.
 

@@ -6,9 +6,9 @@
 //!    starts where the part ends.
 //! 3. Sync: every [`SYNC_BYTES`], the parts are synced and their new data is read back for the
 //!    checksum. Then the progress record is synced.
-//! 4. Finish: all parts are synced, read back and verified against the metadata, and get their
-//!    final names. Finally the complete snapshot's metadata is written, and the directory is
-//!    synced.
+//! 4. Finish: all parts are synced, read back and verified against the metadata. They are then
+//!    renamed to their final names. Finally the complete snapshot's metadata is written, and the
+//!    directory is synced.
 //!
 //! Invariants
 //! * The progress record never claims more bytes than are synced in the parts.
@@ -64,7 +64,8 @@ pub struct Receiver<F: FileStore> {
 }
 
 impl<F: FileStore> Receiver<F> {
-    /// Records a new offer, or opens the parts of one that was recorded before.
+    /// Records a new offer and creates its parts. If the same offer was recorded before, reopens
+    /// the existing parts instead.
     pub(super) fn open(
         guard: PartialGuard<F>,
         meta: Arc<SnapshotMeta>,
@@ -228,7 +229,8 @@ impl<F: FileStore> Receiver<F> {
     ///
     /// # Errors
     /// * `Incomplete`: the received data is synced, and another offer of this snapshot resumes it.
-    /// * `FileChecksum`, `FileLength`: the next offer restarts that file and keeps the others.
+    /// * `FileChecksum`, `FileLength`: after the next offer, the corrupt file is received again
+    ///   from the start, and the other files are kept.
     /// * `DiskFull`, `File`: the state is the same as after a crash.
     /// * `SyncFailed`, which is fatal.
     pub fn finish(mut self) -> Result<SnapshotRef<F>, SnapshotError> {
@@ -250,8 +252,8 @@ impl<F: FileStore> Receiver<F> {
         for (content, part) in contents(&self.meta).zip(&self.parts) {
             files.rename(&part.name, &key.name(Role::Table(content), F::SUFFIX))?;
         }
-        // Sync the renames before writing the metadata file, because startup assumes that all
-        // tables exist if that file does.
+        // Sync the renames before writing the metadata file. If startup finds the metadata file, it
+        // assumes that all tables exist.
         files.sync_dir()?;
         write_record(files, &key.name(Role::Meta, F::SUFFIX), &*self.meta)?;
         for role in [Role::Offer, Role::Progress] {
@@ -338,8 +340,8 @@ fn read_progress<F: FileStore>(
     }
 }
 
-/// Opens a partly received file and truncates it to its recorded synced length. If it does not
-/// match the record, it is emptied instead.
+/// Opens a partly received file, and truncates it to the synced length in the progress record. If
+/// the file does not match that record, the file is emptied instead.
 fn open_part<F: FileStore>(
     files: &F,
     name: String,

@@ -26,7 +26,7 @@ pub struct SnapshotRef<F: FileStore> {
 }
 
 impl<F: FileStore> SnapshotRef<F> {
-    /// Creates a reference. The caller must already have counted the use.
+    /// Creates a reference. The caller must already have incremented the snapshot's use count.
     pub(super) fn new(
         manager: SnapshotManager<F>,
         key: SnapshotKey,

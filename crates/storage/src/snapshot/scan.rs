@@ -2,8 +2,9 @@
 //!
 //! * Temporary files and generated snapshots are removed, because no sender outlives the process.
 //! * A received snapshot is complete if it has its metadata and every table has its full length.
-//! * Otherwise, if it has an offer, its parts are kept for resuming. Tables that were renamed
-//!   before the metadata was written become parts again.
+//! * An incomplete snapshot that has an offer record keeps its parts, so that the transfer can
+//!   resume. A crash may have come after its tables were renamed but before its metadata was
+//!   written. Such tables are renamed back to parts.
 //! * Any other file with a snapshot file name is removed. Unrelated files are left alone.
 
 use std::collections::BTreeMap;

@@ -33,9 +33,11 @@ pub trait SnapshotEngine: Engine {
     fn table_writer(files: &Self::Files, name: &str) -> Result<Self::Writer, SnapshotError>;
 
     /// Adds all keys of a table to a column family, overriding existing values. The file is not
-    /// modified. The keys are durable after the next synced write, but may become durable sooner,
-    /// even before earlier unsynced writes do. The caller keeps the region in the Applying state
-    /// until that synced write.
+    /// modified.
+    ///
+    /// The keys are durable after the next synced write, and the caller keeps the region in the
+    /// Applying state until then. The keys may also become durable sooner, even ahead of earlier
+    /// unsynced writes.
     ///
     /// # Errors
     /// `Table` if the table is corrupt, `File`, or an engine error. Some of its keys may already

@@ -90,8 +90,8 @@ fn session_key(region_id: u64, mark: u8) -> Vec<u8> {
     keys::session(region_id, &[mark; SESSION_ID_BYTES])
 }
 
-/// Fills an engine with data inside and on both sides of the region, sessions of this and another
-/// region, and system region records.
+/// Fills an engine with test data: keys inside the region and on both sides of it, sessions of this
+/// region and of another region, and records of the system region.
 fn fill(kv: &impl Engine) {
     write_states(kv, &region(REGION), INDEX);
     for cf in DATA {

@@ -78,8 +78,8 @@ fn region_state() -> RegionLocalState {
     }
 }
 
-/// Checks that any corruption of a record is detected, and that a mutated message with a valid
-/// checksum either round-trips or fails to decode.
+/// Checks two properties. Any corruption of a stored record is detected. A mutated message that is
+/// given a valid checksum either round-trips or fails to decode.
 fn try_record<M>(mutator: &mut Mutator, kind: RecordKind, key: &[u8], message: &M)
 where
     M: Message + Default + PartialEq + std::fmt::Debug,

@@ -16,8 +16,9 @@ use crate::raft_log::recovery::LogError;
 
 const THREADS: u64 = 8;
 
-/// Rotating to a new file syncs the earlier records. A thread that waits for those records must
-/// still update the synced marker before it returns.
+/// Rotating to a new file syncs the earlier records, but does not update the synced marker. A
+/// thread that waits for those records needs no further sync, but must update the marker before it
+/// returns.
 #[test]
 fn synced_marker_is_updated_when_file_rotation_synced_the_record() {
     let dir = MemDir::default();
@@ -64,8 +65,8 @@ fn writes_that_arrive_during_a_sync_share_the_next_sync() {
     assert_eq!(all(&open(&left)), all(&log));
 }
 
-/// The log rotates to new files while an older file is being synced. That sync must not count as
-/// covering the records in the new files.
+/// The log rotates to new files while an older file is being synced. The completion of that sync
+/// must not mark the records in the new files as synced.
 #[test]
 fn synced_writes_are_durable_despite_concurrent_rotation() {
     let dir = MemDir::default();

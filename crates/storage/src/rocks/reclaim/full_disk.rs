@@ -1,17 +1,18 @@
 //! Frees the space of deleted and expired values while the disk is nearly full.
 //!
-//! RocksDB compacts in response to writes, but writes are refused on a full disk, so the space
-//! would be freed only after a restart. This module compacts a group of overlapping tables if the
-//! group's live data is known to be smaller than its files, and the disk has space for the output.
+//! RocksDB compacts in response to writes. On a full disk, writes are refused, so RocksDB would
+//! free the space only after a restart. This module therefore compacts groups of overlapping tables
+//! itself. It compacts a group if its live data is known to be smaller than its files, and if the
+//! disk has space for the output.
 //!
-//! A scan measures the live data uncompressed, so the estimate is never too low. Nothing is
-//! compacted while a snapshot is open, because a compaction must keep the deleted data that the
-//! snapshot can see. Tables that were not worth compacting are skipped until they are replaced or
-//! more space is free.
+//! A scan measures the uncompressed size of the live data, so the output is never underestimated.
+//! Nothing is compacted while a snapshot is open, because a compaction must keep the deleted data
+//! that the snapshot can see. Tables that were not worth compacting are skipped until they are
+//! replaced or more space is free.
 //!
-//! Limitation: one table with a wide range merges all tables that it overlaps into one group. On a
-//! large store with little free space, deleted data in that group is then freed only by later
-//! writes.
+//! Limitation: a single table with a wide key range joins all the tables that it overlaps into one
+//! group. On a large store with little free space, that group can be too large to compact. Its
+//! deleted data is then freed only by the compactions that later writes trigger.
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;

@@ -1,9 +1,9 @@
 //! Frees the disk space of expired and deleted values.
 //!
-//! RocksDB compacts only the ranges that are written to, and if keys are written in ascending
-//! order, it moves their tables between levels without rewriting them. So this module triggers
-//! compactions itself. It never deletes a file directly, which could resurrect older values in
-//! lower levels.
+//! RocksDB compacts only the ranges that are written to. If keys are written in ascending order, it
+//! does not even rewrite their tables, but only moves them between levels. This module therefore
+//! triggers compactions itself. It never deletes a file directly, because that could resurrect
+//! older values in lower levels.
 //!
 //! [`survey`] runs continuously. It samples each table once, and again after a range deletion that
 //! overlaps the table. [`full_disk`] runs only while the disk is nearly full. It reads whole

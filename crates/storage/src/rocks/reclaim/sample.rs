@@ -13,7 +13,8 @@ const SLOTS: usize = 32;
 /// Sampled expiry times of the values in one key span, used to estimate how many bytes have
 /// expired.
 pub(super) struct Sample {
-    /// The span's first key. It determines the region whose clock decides what has expired.
+    /// The span's first key. The clock of the region that contains this key decides which of the
+    /// sampled values have expired.
     pub key: Bytes,
     pub expiries_ms: Vec<u64>,
     /// The bytes of file space that each sampled expiry time stands for.
@@ -21,9 +22,10 @@ pub(super) struct Sample {
 }
 
 /// Samples expiry times by reservoir sampling. Each slot holds the expiry time of one of the
-/// entries seen so far, chosen with a probability proportional to its size.
+/// entries seen so far. The probability that an entry is chosen is proportional to its size.
 pub(super) struct Sampler {
-    /// Each slot's expiry time, and the value of `total_bytes` at which it is replaced.
+    /// For each slot: the sampled expiry time, and a threshold. When `total_bytes` reaches the
+    /// threshold, the current entry replaces the sampled one.
     slots: [(Option<u64>, u64); SLOTS],
     total_bytes: u64,
     random: ChaCha8Rng,

@@ -1,11 +1,11 @@
 //! Estimates the garbage in each table's range by sampling, and compacts where that is worthwhile.
 //!
 //! 1. Survey: a new table's range is divided into spans of live keys. File space outside the spans
-//!    is deleted data. The entries at both ends of a span give an estimate of when its data
-//!    expires.
-//! 2. Verify: that estimate may be biased, because in a time series the ends of a span are its
-//!    oldest and newest points. So a range that appears to have expired is read in full, which
-//!    gives an unbiased sample and the space that a compaction needs.
+//!    counts as deleted data. A few entries at both ends of each span are read, to estimate when
+//!    the span's data expires.
+//! 2. Verify: that estimate may be biased. In a time series, for example, the ends of a span are
+//!    its oldest and newest points. A range that appears to have expired is therefore read in full.
+//!    This gives an unbiased sample, and shows how much space a compaction needs.
 //! 3. Compact: the estimates only select the range. The compaction filter alone decides which
 //!    values are dropped.
 //!
@@ -29,9 +29,9 @@ use crate::rocks::engine::RocksEngine;
 
 /// A table's range is divided into at least this many spans.
 const SPANS: u64 = 8;
-/// Expiry is sampled only if a table holds at least `1 / OWN_PART` of the bytes in its key range.
-/// Otherwise most of that data is in other tables, which are sampled themselves, and reading the
-/// whole range could mean reading the whole store.
+/// Expiry times are sampled only if the table itself holds at least `1 / OWN_PART` of all bytes in
+/// its key range. Otherwise most of the range's data is in other tables, which get their own
+/// surveys. Reading such a range in full could also mean reading the whole store.
 const OWN_PART: u64 = 6;
 /// Maximum number of entries read from each end of a span.
 const END_ENTRIES_MAX: usize = 8;
@@ -39,9 +39,8 @@ const END_ENTRIES_MAX: usize = 8;
 const END_BYTES_MAX: usize = 32 << 10;
 /// Sampling stops after this many consecutive tombstones.
 const SAMPLE_SKIPPED_MAX: u64 = 4096;
-/// Tables of the lock column families are not sampled below this size. Each flush writes a small
-/// lock table that contains mostly tombstones, and compacting that table would trigger another
-/// flush.
+/// Minimum size at which a table of a lock column family is sampled. Each flush writes a small lock
+/// table that contains mostly tombstones. Compacting that table would trigger another flush.
 const LOCK_TABLE_BYTES_MIN: u64 = 1 << 20;
 /// Maximum number of deleted ranges remembered between two calls of `find_garbage`. Further ranges
 /// are merged into the last one.
@@ -57,8 +56,8 @@ pub(crate) struct Surveys {
 }
 
 impl Surveys {
-    /// Pauses the compactions that surveys trigger, until the guard is dropped. They would compete
-    /// with the caller for the same free space.
+    /// Pauses the compactions that surveys trigger, until the guard is dropped. Otherwise they
+    /// would compete with the caller's own compaction for free space.
     pub fn pause(&self) -> impl Drop {
         self.by_table.lock()
     }
@@ -86,7 +85,7 @@ impl Surveys {
 struct Survey {
     cf: Cf,
     range: KeyRange,
-    /// File space of the range in all tables.
+    /// The space that `range` takes in all tables, not only in the surveyed table.
     bytes: u64,
     deleted_bytes: u64,
     /// A lower bound on the bytes that a compaction frees.
@@ -108,7 +107,8 @@ enum Depth {
 }
 
 impl Survey {
-    /// Estimates the bytes that a compaction frees, given the clock for each key.
+    /// Estimates the bytes that a compaction would free. `clock_ms` returns the region clock that
+    /// applies to a key.
     fn garbage(&self, clock_ms: impl Fn(&[u8]) -> Option<u64>) -> u64 {
         let expired = self.samples.iter().map(|sample| {
             let clock_ms = clock_ms(&sample.key);
@@ -144,9 +144,9 @@ impl RocksEngine {
         }
         let mut known = surveys.by_table.lock();
         let mut previous = std::mem::take(&mut *known);
-        // Resample the tables that the deletions overlap. It is not enough to sample the newly
-        // flushed table that holds the tombstones: its key range also spans all other recent
-        // writes, so the deletions would not stand out.
+        // Resample the existing tables that the deleted ranges overlap. Sampling only the newly
+        // flushed table with the tombstones would not be enough. Its key range also spans all other
+        // recent writes, so the deleted data would be too small a share of that range.
         let turn = previous
             .values()
             .filter_map(|survey| survey.stale_turn)

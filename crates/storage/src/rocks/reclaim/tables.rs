@@ -23,9 +23,9 @@ impl Table {
     }
 }
 
-/// Returns the tables that a compaction of `range` rewrites. These are the tables that overlap the
-/// range. Overlapping level 0 tables widen the range, so the level 0 and base level tables that
-/// overlap the widened range are included too.
+/// Returns the tables that a compaction of `range` rewrites. These include all tables that overlap
+/// `range`. In addition, the range is widened to cover every level 0 table that it overlaps. Tables
+/// in level 0 or the base level are also included if they overlap this wider range.
 pub(super) fn compaction_inputs<'a>(tables: &'a [Table], range: &KeyRange) -> Vec<&'a Table> {
     let level_0 = || {
         tables

@@ -61,8 +61,8 @@ fn get_reads_few_bytes_from_an_unpartitioned_table() {
     assert_gets_read_little(&engine);
 }
 
-/// There are more tables than the engine may keep open, so gets meet every kind of cache miss: on
-/// tables, index partitions and data blocks.
+/// There are more tables than the engine may keep open, so gets encounter every kind of cache miss:
+/// unopened tables, uncached index partitions and uncached data blocks.
 #[test]
 fn cache_only_get_returns_the_latest_value_or_a_cache_miss() {
     let directory = tempfile::tempdir().unwrap();

@@ -111,8 +111,8 @@ fn compaction_records_a_corrupt_block_and_writes_continue() {
     let dir = tempfile::tempdir().unwrap();
     let table = create(dir.path());
     flip_middle(&table);
-    // The key range of each new table spans the corrupt table, so that compacting the new tables
-    // must read the corrupt one.
+    // Each new table has a key range that includes the corrupt table's range. A compaction of the
+    // new tables therefore has to read the corrupt table.
     let add_table = |engine: &RocksEngine| {
         put(engine, Cf::Raw, "a", "value", Durability::Unsynced);
         put(engine, Cf::Raw, "z", "value", Durability::Unsynced);

@@ -138,7 +138,7 @@ fn crash_rule_raft_wal_recovery_never_drops_synced_records_silently() {
     assert_eq!(damage(dir.path()), (log, LogError::Header));
 }
 
-/// Returns the file and the corruption for which the Raft engine in `dir` is refused.
+/// Expects the Raft engine in `dir` to be refused as damaged. Returns the file and the cause.
 fn damage(dir: &Path) -> (PathBuf, LogError) {
     match open_raft(dir).unwrap_err() {
         OpenError::DamagedRaftLog(damage) => (damage.file, damage.cause),
@@ -146,8 +146,9 @@ fn damage(dir: &Path) -> (PathBuf, LogError) {
     }
 }
 
-/// A corrupt record type can look like one of RocksDB's "recyclable" WAL types. With WAL recycling
-/// off, RocksDB would loop forever on it, so it must be refused before opening.
+/// A corrupt record type can equal one of the types that RocksDB uses in recycled WAL files. With
+/// WAL recycling off, RocksDB would loop forever on such a record, so the WAL must be refused
+/// before RocksDB opens it.
 #[test]
 fn crash_rule_kv_wal_with_a_recyclable_record_type_is_refused() {
     let dir = tempfile::tempdir().unwrap();
@@ -170,7 +171,8 @@ fn crash_rule_kv_wal_with_a_recyclable_record_type_is_refused() {
     assert_eq!(before, fs::read(&log).unwrap(), "the log is as it was");
 }
 
-/// Before format 2, this directory held a RocksDB database, whose WAL files have the same names.
+/// Before format 2, the Raft engine's directory held a RocksDB database. The WAL files of such a
+/// database are named like the files of the Raft log.
 #[test]
 fn raft_engine_of_an_earlier_version_is_refused() {
     let dir = tempfile::tempdir().unwrap();
@@ -252,8 +254,9 @@ fn apply_state(applied: u64, truncated: u64) -> RaftApplyState {
     }
 }
 
-/// Simulates a node that appended (synced) and applied (unsynced) one region's entries up to
-/// `LAST`, and was then killed. Returns the directories of its data engine and Raft engine.
+/// Simulates a node that was killed after it appended and applied one region's entries up to
+/// `LAST`. The appends were synced, but the applied writes were not. Returns the directories of the
+/// node's data engine and Raft engine.
 fn killed_node() -> (TempDir, TempDir) {
     let dirs = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let engines = open_both(&dirs).unwrap();
@@ -337,8 +340,8 @@ fn bad_input_truncated_raft_wal_is_refused() {
     truncate(&log_file(dirs.1.path()), FIRST_RECORD + 2 * BLOCK);
     let line = open_both(&dirs).unwrap_err().to_string();
     assert!(line.contains("damaged record at offset "), "{line}");
-    // Without the synced marker this looks like a torn write, but the startup check detects the
-    // loss.
+    // Without the synced marker, the truncation looks like a torn write, so the engine opens. The
+    // startup check still detects the lost entries.
     std::fs::remove_file(dirs.1.path().join("synced")).unwrap();
     let engines = open_both(&dirs).unwrap();
     let error = load(&engines).unwrap_err();

@@ -38,8 +38,8 @@ fn assert_flat(steps: u64, step: impl FnMut(u64)) {
     assert_growth_below(2, steps, step);
 }
 
-/// Like [`assert_flat`], but allows growth up to `factor`. For comparison, a cost proportional to
-/// the queue's age would grow 19-fold.
+/// Like [`assert_flat`], but allows the cost to grow by up to `factor`. For comparison, if the cost
+/// were proportional to the queue's age, the last tenth would cost 19 times as much as the first.
 fn assert_growth_below(factor: u64, steps: u64, mut step: impl FnMut(u64)) {
     let mut tenth = |n: u64| {
         let steps = n * steps / 10..(n + 1) * steps / 10;
@@ -57,9 +57,9 @@ fn assert_growth_below(factor: u64, steps: u64, mut step: impl FnMut(u64)) {
 
 #[test]
 fn trimming_a_queue_by_range_does_not_slow_down() {
-    // The first case uses point deletions, the second range tombstones. Point deletions cost little
-    // more than seeks in the memtable's skip list, whose random shape cannot be seeded, so their
-    // cost can double by chance.
+    // The first case uses point deletions, and the second uses range tombstones. The first case
+    // allows more growth, because its cost consists mostly of seeks in the memtable's skip list.
+    // The shape of that list is random and cannot be seeded, so the cost can double by chance.
     for (steps, jobs, factor) in [(10_000, 1, 3), (100, 1500, 2)] {
         let (_directory, engine) = default_engine();
         assert_growth_below(factor, steps, |n| {
@@ -198,8 +198,8 @@ fn scans_over_tombstones_never_miss_a_concurrently_written_key() {
         });
         let mut moves = 0;
         while !readers.iter().all(|reader| reader.is_finished()) {
-            // Move the key once per scan, so that the writer neither finishes early nor floods the
-            // readers.
+            // Move the key only once per scan, so that the writer keeps pace with the readers
+            // instead of finishing early or flooding them with writes.
             if moves > scans.load(Ordering::Relaxed) {
                 std::thread::yield_now();
                 continue;

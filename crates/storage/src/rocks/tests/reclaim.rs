@@ -119,7 +119,8 @@ fn small_table_of_lock_tombstones_is_not_compacted() {
     assert_eq!(reclaim(&engine, 0), 0);
 }
 
-/// Simulates one region leaving a store while the others keep receiving writes.
+/// Simulates the removal of one region from a store, while the store's other regions keep receiving
+/// writes.
 #[test]
 fn small_deleted_range_is_reclaimed_despite_scattered_writes() {
     let (_directory, engine) = default_engine();
@@ -167,8 +168,8 @@ fn full_disk_compaction_counts_expired_values_as_garbage() {
     assert_eq!(megabytes(&engine), 0);
 }
 
-/// In a time series, the first and last points have extreme expiry times. Sampling only those
-/// points must not trigger a compaction too early.
+/// In a time series, the first and last points have the earliest and latest expiry times. A sample
+/// of only those points is biased, and must not trigger a compaction too early.
 #[test]
 fn time_series_are_compacted_only_when_many_points_have_expired() {
     for newest_first in [false, true] {

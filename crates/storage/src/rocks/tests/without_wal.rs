@@ -104,7 +104,8 @@ fn crash_rule_synced_write_is_durable_despite_concurrent_flushes() {
                     let key = format!("{writer}-{n}");
                     let mut batch = WriteBatch::new();
                     batch.put(Cf::Raft, key.clone(), "state");
-                    // This gives the column families different memtable IDs.
+                    // Write to this family only sometimes, so that the column families get
+                    // different memtable IDs.
                     if (writer + n) % 3 == 0 {
                         batch.put(Cf::Raw, format!("z{key}"), vec![7; 4 << 10]);
                     }

@@ -1,10 +1,11 @@
 //! Deletes ranges of user data with as few range tombstones as possible.
 //!
-//! 1. A batch's ranges are merged and deleted first. A put or delete is dropped if a later range
-//!    deletion in the batch covers its key, so the result does not depend on batch boundaries.
-//! 2. The keys in each range are looked up and deleted individually. The search has limits on keys,
-//!    bytes and skipped tombstones. It may read from disk, so `write_at_once` declines such a
-//!    batch.
+//! 1. The ranges that a batch deletes are merged, and are deleted before its other changes are
+//!    applied. A put or delete is dropped if a later range deletion in the batch covers its key.
+//!    The result is therefore the same however the changes are divided into batches.
+//! 2. Each range is searched for its keys, which are then deleted individually. The search is
+//!    limited in the keys and bytes that it reads, and in the tombstones that it skips. It may read
+//!    from disk, so `write_at_once` declines a batch that deletes a range of user data.
 //! 3. A range that exceeds a limit gets a range tombstone instead, starting at its first live key.
 
 use std::collections::BTreeMap;
@@ -22,8 +23,8 @@ use crate::rocks::engine::Inner;
 const RANGE_BYTES_MAX: usize = 256 << 10;
 /// Maximum bytes of keys and values read for all ranges of a batch.
 const BATCH_BYTES_MAX: usize = 32 << 20;
-/// Each key and seek counts as at least this many bytes, which limits a range to 1,024 point
-/// deletions.
+/// Each key and each seek is charged at least this many bytes against the limits above. A range
+/// therefore gets at most 1,024 point deletions.
 const STEP_BYTES: usize = 256;
 
 /// Returns whether the batch needs [`Inner::plan_deletions`].
@@ -32,7 +33,7 @@ pub(crate) fn deletes_data_range(batch: &WriteBatch) -> bool {
     changes.any(|change| matches!(change, Change::DeleteRange { cf, .. } if cf.holds_user_data()))
 }
 
-/// The writes that replace a batch that contains range deletions.
+/// The writes that are executed in place of a batch with range deletions.
 #[derive(Default)]
 pub(crate) struct Plan {
     /// A batch with the same effect as the original.
@@ -107,8 +108,8 @@ impl Inner {
                     false => ControlFlow::Continue(()),
                 }
             });
-            // If the search failed or exceeded its budget, fall back to a range tombstone, which
-            // also deletes data that cannot be read.
+            // If the search failed or exceeded its budget, fall back to a range tombstone. A range
+            // tombstone works even if the data cannot be read.
             if searched.is_err() || plan.read_bytes > limit {
                 let start = keys.into_iter().next().unwrap_or(part.start);
                 plan.batch.delete_range(cf, start, range.end.clone());

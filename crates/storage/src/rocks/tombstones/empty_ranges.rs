@@ -3,9 +3,10 @@
 //! * A writer removes its keys from the ranges *before* RocksDB makes them visible.
 //! * A reader notes the [`Epoch`] *before* it takes its snapshot, and looks up ranges *after*. It
 //!   uses only ranges that were recorded up to that epoch.
-//! * To find a new range, a reader *probes*: it registers a candidate range, from which later
-//!   writers remove their keys as they do from a recorded range. The reader waits for earlier
-//!   writers to finish, and then searches a new snapshot.
+//! * To find a new empty range, a reader *probes*. First it registers a candidate range. Writers
+//!   that start later remove their keys from the candidate, just as from a recorded range. The
+//!   reader then waits for the writers that started earlier, and searches the candidate in a new
+//!   snapshot.
 //!
 //! Invariant: a recorded range is empty in every state of the engine from its epoch until now.
 
@@ -20,7 +21,8 @@ use crate::batch::{Change, WriteBatch};
 use crate::engine::{Cf, Direction};
 use crate::key_range::KeyRange;
 
-/// How long a probe waits for earlier writers. If they are stalled, a later scan tries again.
+/// How long a probe waits for earlier writers. If they are stalled, the probe is abandoned, and a
+/// later scan probes again.
 const WRITER_WAIT: Duration = Duration::from_millis(10);
 
 /// A version of the set of empty ranges: the number of ranges recorded so far.
@@ -117,8 +119,9 @@ impl EmptyRanges {
         }
     }
 
-    /// Records the ranges that `batch` has just deleted, excluding keys that it then put into them.
-    /// No other thread writes to these ranges: see [`Engine::write`](crate::Engine::write).
+    /// Records as empty the ranges that `batch` has just deleted. Keys that the batch put after the
+    /// deletion are excluded. No other thread writes to these ranges meanwhile: see
+    /// [`Engine::write`](crate::Engine::write).
     pub fn record_deleted(&self, deleted: &[(Cf, KeyRange)], batch: &WriteBatch) {
         let mut state = self.state.lock();
         for (cf, range) in deleted {

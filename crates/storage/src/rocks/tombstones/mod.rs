@@ -4,9 +4,9 @@
 //! slow down queue workloads: a scan from the start of the queue steps over the point tombstone of
 //! every consumed key, and overlapping range tombstones take quadratic time and memory.
 //!
-//! [`delete`] turns small range deletions into point deletions. [`empty_ranges`] records the ranges
-//! that contain only tombstones in a [`range_map`], and [`scan`] skips them. None of this changes
-//! the result of a read, so replicas need not agree on it.
+//! [`delete`] turns small range deletions into point deletions. [`empty_ranges`] tracks the ranges
+//! that contain only tombstones, and stores them in a [`range_map`]. [`scan`] skips those ranges.
+//! None of this changes the result of a read, so each replica can do it independently.
 
 mod delete;
 mod empty_ranges;
@@ -16,6 +16,6 @@ mod scan;
 pub(super) use delete::deletes_data_range;
 pub(super) use empty_ranges::{EmptyRanges, Epoch};
 
-/// A range is remembered as empty once a scan must skip more than this many consecutive tombstones
-/// and overwritten values in it. Skipping this many entries costs about as much as a few seeks.
+/// If a scan has to skip more than this many consecutive tombstones and overwritten values, their
+/// range is remembered as empty. Skipping this many entries costs about as much as a few seeks.
 pub(super) const SKIPPED_MAX: u64 = 128;

@@ -1,9 +1,9 @@
 //! The empty ranges of one column family, each with the epoch since which it has been empty.
 //!
-//! A reader may use only ranges that were empty when it took its snapshot. A growing range is
-//! therefore stored as a chain of adjacent segments. With a single segment, each extension would
-//! make the whole range unusable for scans in flight. Segments of similar age are merged to keep
-//! the chain short.
+//! A reader may skip only ranges that were already empty when it took its snapshot. A growing range
+//! is therefore stored as a chain of adjacent segments, each with its own epoch. With a single
+//! segment, each extension would advance the epoch of the whole range, and scans in flight could no
+//! longer skip any of it. Segments of similar age are merged to keep the chain short.
 //!
 //! Invariant: segments do not overlap. It is always safe to drop a segment.
 
@@ -25,17 +25,19 @@ const MERGE_AGE: u64 = 4096;
 /// A chain with more adjacent segments than this is merged into one segment, regardless of age.
 const CHAIN_MAX: usize = 128;
 
-/// Which parts of an empty segment are kept when a key is written into it: the part that a scan
-/// visits before the key (`Near`), the part after it (`Far`), or both. Only the first write into a
-/// segment keeps both parts; after that, each part keeps only its own side. Without this rule,
-/// refilling a deleted range would leave a useless segment between every two keys.
+/// Which parts of an empty segment are kept when a write of a key splits it. The `Near` part comes
+/// before the key in scan order, and the `Far` part comes after it.
+///
+/// The first write into a segment keeps both parts. A later write into a `Near` part keeps only the
+/// part before its key, and a write into a `Far` part keeps only the part after its key. Without
+/// this rule, refilling a deleted range would leave a useless segment between every two keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Keeps {
     Both,
     Near,
-    /// Keep the part after the key. Such a segment starts at the tail of a queue, and may cover the
-    /// tombstones of a following queue, such as the next priority under the same prefix. It is not
-    /// merged with the preceding segment.
+    /// Keep the part after the key. Such a segment starts at the tail of a queue. It may extend
+    /// over the tombstones of the next queue, such as the queue for the next priority under the
+    /// same prefix. A `Far` segment is not merged with the preceding segment.
     Far,
 }
 
@@ -67,8 +69,8 @@ pub(super) struct RangeMap {
 }
 
 impl RangeMap {
-    /// Returns the next part of `rest` that a scan at `epoch` must read, and advances `rest` past
-    /// that part and any empty ranges before it.
+    /// Returns the next part of `rest` that a scan at `epoch` must read, skipping any empty ranges
+    /// before it. Advances `rest` to the end of the returned part.
     pub fn next_part(
         &mut self,
         rest: &mut KeyRange,
@@ -113,7 +115,7 @@ impl RangeMap {
         (!part.is_empty()).then_some(part)
     }
 
-    /// Records that `range` is empty from `epoch` on, which must be the newest epoch.
+    /// Records that `range` is empty from `epoch` on. `epoch` must be the newest epoch.
     pub fn insert(&mut self, range: &KeyRange, direction: Direction, epoch: u64) {
         if range.is_empty() {
             return;

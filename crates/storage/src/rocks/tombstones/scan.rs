@@ -1,8 +1,9 @@
 //! Scans that skip known empty ranges and discover new ones.
 //!
 //! A scan starts with a limit on the number of consecutive tombstones that it may skip. The limit
-//! costs nothing unless it is reached. In that case the scan continues without a limit, and then
-//! records that run of tombstones as an empty range, so that later scans can skip it.
+//! costs nothing unless it is reached. If it is reached, the scan continues without a limit.
+//! Afterwards, the scan records the run of tombstones as an empty range, so that later scans can
+//! skip it.
 
 use std::ops::ControlFlow;
 

@@ -81,7 +81,8 @@ fn follower() -> Node {
     }
 }
 
-/// Runs an installation, stopping before write or step number `stop`. Returns whether it finished.
+/// Runs an installation, and stops before operation number `stop`. Each write and each installer
+/// step counts as one operation. Returns whether the installation finished.
 fn run_install(node: &Node, stop: usize) -> bool {
     let manager = open(&node.files);
     let snapshot = manager.find_received(REGION, INDEX, TERM).unwrap();
@@ -272,8 +273,8 @@ fn crash_rule_snapshot_install_keeps_later_appends() {
 #[test]
 fn crash_rule_snapshot_install_keeps_the_higher_term_with_its_vote() {
     let (_, _, snapshot) = sender();
-    // Each case has three (term, vote) pairs: in the Raft engine, in the data engine's copy, and
-    // expected after recovery.
+    // Each case has three (term, vote) pairs: the pair in the Raft engine, the pair in the data
+    // engine's copy, and the pair that is expected after recovery.
     let cases = [
         ((9, 72), (6, 71), (9, 72)),
         ((9, 0), (6, 71), (9, 0)),

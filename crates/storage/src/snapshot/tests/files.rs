@@ -447,7 +447,7 @@ fn offer_is_refused_while_the_same_snapshot_is_being_removed() {
             let (manager, responses, meta) = (manager.clone(), responses.clone(), meta.clone());
             move |name: &str| {
                 let shared = manager.lock().clone();
-                // Only the removal of the complete snapshot is watched.
+                // Offer the snapshot again only while a complete table is being removed.
                 if let (true, Some(shared)) = (name.ends_with(".mem"), shared) {
                     responses.lock().push(shared.receive(&meta).err());
                 }

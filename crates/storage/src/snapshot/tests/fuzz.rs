@@ -93,8 +93,9 @@ fn fuzz_snapshot_chunks() {
                 let held = receiver.held_bytes();
                 let mutated = mutated_chunk(mutator, &chunk);
                 match receiver.accept(&mutated) {
-                    // A mutated chunk may be accepted if it now names another file and fits there.
-                    // That file's checksum detects the error later.
+                    // A mutated chunk may be accepted if the mutation changed its file number and
+                    // the chunk fits that other file. The other file's checksum detects the error
+                    // later.
                     Ok(()) => assert_eq!(receiver.held_bytes(), held + mutated.data.len() as u64),
                     Err(error) => {
                         assert!(!error.is_fatal(), "{error}");
@@ -172,8 +173,8 @@ fn fuzz_snapshot_dirs() {
             Offered::Complete(_) => {}
             Offered::Receive(mut receiver) => {
                 send(&sent, &mut receiver);
-                // This may fail on a corrupt partial file, which the next offer would then transfer
-                // again.
+                // This may fail if a partly received file is corrupt. After the next offer, that
+                // file would be transferred again.
                 drop(receiver.finish());
             }
         }

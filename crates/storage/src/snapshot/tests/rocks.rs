@@ -331,7 +331,8 @@ fn verified_file_is_checked_again_after_a_write_or_restart() {
     let damaged = |checked: Result<(), SnapshotError>| {
         matches!(checked, Err(SnapshotError::FileChecksum { .. }))
     };
-    // Corrupt the file, and later restore its modification time to simulate silent disk corruption.
+    // Corrupt the file. The new modification time reveals the change. Then restore the old time to
+    // simulate silent disk corruption.
     let path = path_of(&to.files, "_raw.sst");
     let written = std::fs::metadata(&path).unwrap().modified().unwrap();
     flip_bit(&path, 400);
