@@ -1,13 +1,14 @@
 //! Compiles the messages of `proto/` to Rust without protoc.
 //!
-//! protobuf-parse's pure-Rust parser reads the files into descriptors. These are encoded and then
-//! decoded as prost's descriptors, which are the input of the tonic generator.
+//! The pure-Rust parser of `protobuf-parse` reads the files into descriptors. The tonic generator
+//! needs prost's descriptor types instead, so the descriptors are converted by encoding and
+//! decoding them.
 
 use prost::Message;
 use protobuf::Message as _;
 
 fn main() {
-    // Read at run time, because several checkouts may share one target directory.
+    // Read the path at run time, because several checkouts may share one target directory.
     let package =
         std::env::var_os("CARGO_MANIFEST_DIR").expect("cargo names the package directory");
     let dir = std::path::PathBuf::from(package).join("proto");

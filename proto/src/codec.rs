@@ -4,8 +4,8 @@
 //! a limit on message size, a 256 MiB message could allocate tens of gigabytes before it could be
 //! checked. The elements of a large message are therefore counted before it is decoded.
 //!
-//! Invariant: every element that prost would allocate is counted, or else prost refuses the
-//! message.
+//! Invariant: the count includes every element that prost would allocate, unless prost refuses the
+//! message anyway.
 
 use std::any::TypeId;
 use std::marker::PhantomData;
@@ -20,8 +20,8 @@ use crate::tikvpb::BatchCommandsRequest;
 
 /// Maximum commands per `BatchCommands` message. By default, clients send at most 128.
 pub const COMMANDS_MAX: usize = 1 << 16;
-/// Maximum fields per message, which limits its keys, pairs or ranges. This many pairs take about
-/// 150 MB. Clients send at most 16,384.
+/// Maximum number of fields in a message, and therefore of its keys, pairs or ranges. This many
+/// pairs take about 150 MB when decoded. Clients send at most 16,384.
 pub const ELEMENTS_MAX: usize = 1 << 21;
 /// Messages up to this size are decoded without counting their elements.
 const UNCOUNTED_BYTES: usize = 64 << 10;
@@ -67,9 +67,9 @@ impl<U: Message + Default + 'static> Decoder for BoundedDecoder<U> {
 
     fn decode(&mut self, arrived: &mut DecodeBuf<'_>) -> Result<Option<U>, Status> {
         let is_batch = TypeId::of::<U>() == TypeId::of::<BatchCommandsRequest>();
-        // Decoded keys and values point into the message, and some are held for a long time. Copy a
-        // small message, so that it does not pin the whole receive buffer. A larger contiguous
-        // message is not copied.
+        // Decoded keys and values point into the message's buffer, and some are held for a long
+        // time. Copy a small message, so that its keys and values do not pin the whole receive
+        // buffer. A larger message is not copied if it is contiguous.
         let message = match arrived.chunk() {
             whole if whole.len() == arrived.remaining() && whole.len() <= COPIED_BYTES => {
                 let copied = Bytes::copy_from_slice(whole);
@@ -86,7 +86,8 @@ impl<U: Message + Default + 'static> Decoder for BoundedDecoder<U> {
             }
         }
         let message = match is_batch {
-            // Copy each key and value, so that one waiting command does not pin the whole batch.
+            // Decoding from a slice copies each key and value, so that one waiting command does not
+            // pin the whole batch.
             true => U::decode(&message[..]),
             false => U::decode(message),
         };
@@ -125,8 +126,8 @@ impl Counts {
                     .map(|(_, call)| 1 + Fields(call).count())
                     .sum::<usize>();
             } else {
-                // Count the request IDs by their bytes, because they may be packed into one field
-                // or have one field each.
+                // Count the bytes of the request IDs, not their fields. The IDs may all be packed
+                // into one field, or each ID may have its own field.
                 self.id_bytes += content.len().max(1);
             }
             // Check after every field, to avoid scanning the rest of an oversized message.
@@ -192,8 +193,9 @@ fn malformed(error: prost::DecodeError) -> Status {
     Status::internal(error.to_string())
 }
 
-/// Iterates over the number and content of a message's fields, stopping at the first malformed one.
-/// Varints and fixed-width values yield empty content, and groups are flattened.
+/// Iterates over a message's fields, and yields the field number and content of each. Stops at the
+/// first malformed field. Varints and fixed-width values yield empty content, and groups are
+/// flattened.
 struct Fields<'a>(&'a [u8]);
 
 impl<'a> Iterator for Fields<'a> {

@@ -14,7 +14,7 @@ pub mod codec;
 /// unknown.
 pub const KNOWN_LEADER_ONLY: &str = "strata-known-leader-only";
 
-/// The start of every message with which a node refuses a caller.
+/// The prefix of every error message that a node returns when it denies a caller access.
 pub const PERMISSION_DENIED: &str = "permission denied";
 
 macro_rules! package {

@@ -4,8 +4,11 @@
 //! a field exists if it survives decoding and re-encoding. It then builds an example with every
 //! field set, several levels deep.
 //!
-//! For any input, decoding must terminate, use memory proportional to the input regardless of the
-//! lengths that the input declares, and either fail or return a message that survives a round trip.
+//! For any input, decoding must:
+//!
+//! * terminate,
+//! * use memory proportional to the input's size, whatever lengths the input declares, and
+//! * either fail or return a message that survives a round trip.
 
 use prost::Message;
 use strata_fuzz::memory::{CountingAllocator, peak_of};
@@ -39,8 +42,8 @@ fn within(path: &[u32], bytes: Vec<u8>) -> Vec<u8> {
     })
 }
 
-/// Decodes `bytes`, nested at `path`, as an `M`. Returns the re-encoded size, or `None` if it is
-/// malformed.
+/// Wraps `bytes` in the nested fields that `path` lists, and decodes the result as an `M`. Returns
+/// the size of the re-encoded message, or `None` if decoding fails.
 fn kept<M: Message + Default>(path: &[u32], bytes: Vec<u8>) -> Option<usize> {
     let message = M::decode(&within(path, bytes)[..]).ok()?;
     Some(message.encoded_len())
@@ -103,7 +106,8 @@ fn try_bytes<M: Message + Default + PartialEq>(name: &str, bytes: &[u8]) -> bool
     true
 }
 
-/// Returns a field whose length far exceeds the input, or very deeply nested messages.
+/// Returns either a field whose declared length far exceeds the input, or very deeply nested
+/// messages.
 fn oversized_length_or_nesting(mutator: &mut Mutator) -> Vec<u8> {
     let number = rand_field(mutator);
     if mutator.one_in(2) {
