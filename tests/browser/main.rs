@@ -63,7 +63,8 @@ fn open(address: &str, path: &str, width: u32, flags: &[&str]) -> LoadedPage {
     }
 }
 
-/// Returns the URLs in the browser's network log that a page served from `address` requested.
+/// Reads the browser's network log, and returns the URLs that were requested by pages from
+/// `address`.
 fn requests(log: &[u8], address: &str) -> Vec<String> {
     let log: Value = serde_json::from_slice(log).unwrap_or_default();
     let events = log["events"].as_array().into_iter().flatten();

@@ -1,6 +1,6 @@
 //! Freezes a node while the Rust or Python `tikv-client` is in use. Whenever these clients connect,
-//! they pick the first member in the list that is not the scheduler's leader, call it, and wait for
-//! its response without a timeout.
+//! they go through the member list and pick the first member other than the scheduler's leader.
+//! They call that member, and wait for its response without a timeout.
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
@@ -15,8 +15,8 @@ async fn transfer(cluster: &Cluster, region_id: u64, to: u64) {
     eventually("a transfer", || admin.transfer_leader(region_id, to)).await;
 }
 
-/// Starts a cluster in which node 2 leads the scheduler, and in which the node to be frozen leads
-/// the region of the keys `key-*`.
+/// Starts a cluster. Node 2 leads the scheduler, and node `FROZEN` leads the region that holds the
+/// keys `key-*`.
 pub async fn prepare() -> Cluster {
     let cluster = Cluster::start().await;
     for id in cluster.ids() {
@@ -29,7 +29,8 @@ pub async fn prepare() -> Cluster {
     cluster
 }
 
-/// Freezes a node, and returns the addresses of the others once they have noticed.
+/// Freezes node `FROZEN`, and waits until the other nodes report it as silent. Returns the
+/// addresses of the other nodes.
 pub async fn freeze(cluster: &mut Cluster) -> Vec<String> {
     let pid = Pid::from_raw(cluster.node(FROZEN).pid() as i32);
     kill(pid, Signal::SIGSTOP).unwrap();

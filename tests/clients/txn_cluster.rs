@@ -17,8 +17,8 @@ pub async fn for_calls() -> Cluster {
     // Let requests wait longer for a leader. Otherwise the Rust client would use up its retries
     // while a new region elects one.
     let options = ClusterOptions::default().with("STRATA_SERVER_PARK_TIME", "10s");
-    // This GC life time is longer than any test transaction runs, but is short enough for GC to
-    // react to a client's request within seconds.
+    // Choose a GC life time that exceeds the duration of any test transaction. It is still short
+    // enough for GC to react to a client's request within seconds.
     let options = options.with("STRATA_GC_LIFE_TIME", "3m");
     let cluster = Cluster::start_with(options.stable()).await;
     for key in ["key-1000", "key-2000", "key-3000"] {
@@ -29,17 +29,17 @@ pub async fn for_calls() -> Cluster {
 
 /// Starts a cluster in which the accounts initially span two regions.
 pub async fn for_bank() -> Cluster {
-    // Make an election take longer than the time for which a region lookup waits for a leader, so
-    // that clients encounter regions without a leader.
+    // A region lookup waits for a leader only for a limited time. Make elections take longer than
+    // that, so that clients encounter regions without a leader.
     let options = ClusterOptions::default().with("STRATA_RAFT_ELECTION_TICKS", 15);
     let cluster = Cluster::start_with(options).await;
     split(&cluster, "account-20").await;
     cluster
 }
 
-/// Splits and merges the regions that hold the accounts, and kills and restarts the leader of the
-/// first account. After each step, calls `progress`, which must wait until the bank has made
-/// progress.
+/// Splits and merges the regions that hold the accounts. Also kills and restarts the node that
+/// leads the first account's region. After each step, calls `progress`, which must wait until the
+/// bank has made progress.
 pub async fn disturb(cluster: &mut Cluster, mut progress: impl AsyncFnMut()) {
     let rounds = if is_soak() { 9 } else { 1 };
     for round in 1..=rounds {

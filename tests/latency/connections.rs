@@ -8,8 +8,8 @@ use strata_tests::overload::{
 };
 use strata_tests::{Cluster, open_loop};
 
-/// Total calls per second of all clients during the light load, which the cluster must serve in
-/// full.
+/// Calls per second during the light load, summed over all clients. The cluster must serve all of
+/// these calls.
 const RATE: f64 = 250.0;
 
 #[tokio::test(flavor = "multi_thread")]

@@ -106,8 +106,8 @@ async fn excess_is_refused(cluster: &Cluster, puts: &DirectPuts) -> Result<(), S
         offered.busy.len() * 4 >= all && offered.acknowledged.len() * 8 >= all,
         "too few are refused, or too few acknowledged".to_owned(),
     )?;
-    // Each latency limit below is the larger of a constant and a multiple of the latency measured
-    // before the overload. On an idle machine the constant is larger.
+    // Each latency limit below is the maximum of two values: a constant, and a multiple of the
+    // latency measured before the overload. On an idle machine, the constant applies.
     let usual = percentile(&served.acknowledged, 0.99);
     let accepted = percentile(&offered.acknowledged, 0.99);
     hold(
@@ -140,8 +140,9 @@ async fn overloaded_cluster_refuses_excess_writes_and_keeps_latency_bounded() {
 /// Measures how long small writes stall while values of the maximum size are written. Returns the
 /// highest latency of a small write, and the limit that this latency must not exceed.
 ///
-/// The limit is [`STALL_MAX`]. On a busy machine it rises to 120% of the sum of two latencies, each
-/// measured without the other kind of write: that of a small write and that of a large write.
+/// The limit is [`STALL_MAX`], or more on a busy machine. Small and large writes are first measured
+/// separately, and their highest latencies are added. If 120% of that sum exceeds `STALL_MAX`, it
+/// becomes the limit.
 async fn stall_of_small_clients(cluster: &mut Cluster) -> (Duration, Duration) {
     const SMALL_CLIENTS: usize = 255;
     const SECONDS: u64 = 3;

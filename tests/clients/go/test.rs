@@ -2,8 +2,8 @@
 //! go-ycsb and many applications use, and go-ycsb itself. The Go programs in this directory make
 //! the calls, while these tests split regions and restart nodes.
 //!
-//! Whether a failover fits in the client's default retry budget depends on the machine's speed, so
-//! only `make soak` uses that budget.
+//! Whether a failover fits in the client's default retry budget depends on the machine's speed.
+//! Only `make soak` therefore uses the default budget, and other runs raise it.
 
 mod transactions;
 #[path = "../txn_program.rs"]
@@ -18,8 +18,8 @@ use strata_tests::{
     ClientProgram, Cluster, ClusterOptions, Splits, client_dir, eventually, has_tools, is_soak,
 };
 
-/// Client versions and modes: the newest client with each kind of region lookup and key encoding,
-/// and the older client with its defaults.
+/// Pairs of a client version and a mode of the test program. The newest client runs with each kind
+/// of region lookup and key encoding. The older client runs only with its defaults.
 const CALLS: [(&str, &str); 4] = [
     ("new", "calls"),
     ("new", "calls-router"),
@@ -31,7 +31,7 @@ const REGIONS: u64 = 50;
 const WORKLOADS: [char; 6] = ['a', 'b', 'c', 'd', 'e', 'f'];
 
 fn source(module: &str) -> PathBuf {
-    // Read at run time, because one target directory may serve several checkouts.
+    // Read the path at run time, because several checkouts may share one target directory.
     let package = std::env::var_os("CARGO_MANIFEST_DIR").expect("run by cargo");
     Path::new(&package).join("clients").join(module)
 }
@@ -102,14 +102,14 @@ async fn cluster_with(options: ClusterOptions, pause: Duration) -> (Cluster, Spl
     (cluster, splits)
 }
 
-/// Waits until the load has completed more calls.
+/// Waits until the load program has completed more calls.
 async fn progress(load: &mut ClientProgram) {
     load.write_line("progress");
     load.wait_for_line("under load").await;
 }
 
-/// Pauses the program between its writes and its reads until a region has been split, and then
-/// waits for its calls to succeed.
+/// Waits for the program to finish its writes, and holds back its reads until a region has been
+/// split. Then waits for all its calls to succeed.
 async fn calls_across_a_split(calls: &mut ClientProgram, splits: &Splits) {
     calls.wait_for_line("written").await;
     splits.wait_for(1).await;
@@ -239,8 +239,9 @@ async fn go_example_runs() {
     example.succeeded().await;
 }
 
-/// Returns whether a line reports failed operations, such as `READ_ERROR`, or a logged error. On a
-/// busy machine the client may also log the timeout of an attempt that it then retries.
+/// Returns whether a line of go-ycsb's output reports failed operations, such as `READ_ERROR`, or a
+/// logged error. A logged timeout counts only under `make soak`, because on a busy machine the
+/// client may log the timeout of an attempt and then retry it.
 fn is_ycsb_error(line: &str) -> bool {
     let is_logged_timeout = line.contains("[ERROR]") && line.contains("deadline exceeded");
     line.contains("ERROR") && (is_soak() || !is_logged_timeout)

@@ -16,8 +16,8 @@ use strata_tests::{
 
 const VERSIONS: [&str; 2] = ["new", "v207"];
 const API_VERSIONS: [&str; 2] = ["v1", "v2"];
-/// The subcommands of the test program (`txn/misuse.go`) that misuse the client and that run with
-/// both API versions.
+/// The subcommands of the test program (`txn/misuse.go`) that misuse the client. Only those that
+/// run with both API versions are listed.
 const MISUSES: [&str; 6] = [
     "cleanup",
     "leftover",
@@ -116,8 +116,8 @@ async fn go_applications_share_a_cluster_while_a_node_restarts() {
     cluster.check_sharing_programs(programs).await;
 }
 
-/// Once the nodes exchange pulses, moves the leader of region 1 to the node `scheduler`, and the
-/// leader of the test program's keys to the node `keys`.
+/// Waits until the nodes exchange pulses, and then transfers leaders. Node `scheduler` becomes the
+/// leader of region 1, and node `keys` becomes the leader for the test program's keys.
 async fn place_leaders(cluster: &Cluster, scheduler: u64, keys: u64) {
     let client = cluster.client().await;
     for id in cluster.ids() {
@@ -131,7 +131,7 @@ async fn place_leaders(cluster: &Cluster, scheduler: u64, keys: u64) {
     }
 }
 
-/// Makes the subcommand `defaults` commit a value, and read it back.
+/// Makes a program that runs the `defaults` subcommand commit `value` and read it back.
 async fn commit(running: &mut ClientProgram, value: &str) {
     running.write_line(value);
     running.wait_for_line("committed").await;

@@ -2,8 +2,8 @@
 //! that must see no errors while nodes are restarted and killed.
 //!
 //! A failover can exceed the client's default timeouts, so every test raises at least one of them.
-//! The load allows 60 s for a call, and only `make soak` keeps the default timeout for each
-//! attempt.
+//! The load program always allows 60 s for a whole call. The timeout of each attempt within a call
+//! keeps its default only under `make soak`.
 //!
 //! The programs are in `src/`. `Example.java` is the README's example.
 
@@ -23,10 +23,12 @@ use strata_tests::{
 
 const REGIONS: u64 = 50;
 
-/// Timeouts that outlast a stalled process. By default the client resends a request after 200 ms,
-/// fails it after 2 s, and considers a store dead if a health check takes 100 ms. The timeout for a
-/// resend cannot be raised much further, because the client retries a dead scheduler for twice that
-/// time before it tries another node.
+/// Timeouts that are long enough to tolerate a stalled process. By default, the client resends a
+/// request after 200 ms and fails it after 2 s. It also considers a store dead if a health check
+/// takes 100 ms.
+///
+/// The resend timeout cannot be raised much further. If the scheduler's node is dead, the client
+/// retries that node for twice the resend timeout before it tries another node.
 const LONG_TIMEOUTS: [&str; 8] = [
     "-Dtikv.grpc.timeout_in_ms=3000ms",
     "-Dtikv.grpc.forward_timeout_in_ms=3000ms",
@@ -44,7 +46,7 @@ async fn build() -> Option<PathBuf> {
         return None;
     }
     let dir = client_dir("java");
-    // Read at run time, because one target directory may serve several checkouts.
+    // Read the path at run time, because several checkouts may share one target directory.
     let package = std::env::var_os("CARGO_MANIFEST_DIR").expect("run by cargo");
     let project = PathBuf::from(package).join("clients/java/pom.xml");
     let sources = std::fs::read_dir(project.with_file_name("src")).unwrap();
@@ -71,7 +73,7 @@ fn start(name: &str, dir: &std::path::Path, cluster: &Cluster, args: &[&str]) ->
     start_with(name, dir, cluster, files, args)
 }
 
-/// Like [`start`], with the certificates that the program presents.
+/// Like [`start`], but the caller chooses the certificates that the program presents.
 fn start_with(
     name: &str,
     dir: &std::path::Path,
@@ -118,8 +120,8 @@ async fn cluster_of_many_regions(options: ClusterOptions) -> (Cluster, Splits) {
     (cluster, splits)
 }
 
-/// Pauses the program between its writes and its reads until a region has been split, and then
-/// waits for its calls to succeed.
+/// Waits for the program to finish its writes, and holds back its reads until a region has been
+/// split. Then waits for all its calls to succeed.
 async fn calls_across_a_split(calls: &mut ClientProgram, splits: &Splits) {
     calls.wait_for_line("written").await;
     splits.wait_for(1).await;
@@ -207,7 +209,7 @@ async fn java_with_long_timeouts_survives_a_killed_scheduler_or_leader() {
     load.wait_for_line("progress ").await;
     kill_under_load(&mut cluster, &mut load, scheduler).await;
     let scheduler = scheduler_leader(&client).await;
-    // Make a node other than the scheduler's leader a region leader, then kill it.
+    // Pick a node that does not lead the scheduler, make it the leader of a region, and kill it.
     let mut others = cluster.ids().into_iter().filter(|id| *id != scheduler);
     let leader = others.next().expect("three nodes");
     let region = cluster.region_of(&client, b"k").await.region.id;

@@ -18,11 +18,11 @@ use txn_program::txn_cluster;
 use txn_steps::{LEFTOVERS_MAX, Steps};
 
 const REGIONS: u64 = 50;
-/// `MISUSED` in `transactions.py`: a primary and a secondary key, in different regions.
+/// A primary and a secondary key in different regions. They match `MISUSED` in `transactions.py`.
 const MISUSED: [&str; 2] = ["key-0100", "key-1100"];
 
 fn source(name: &str) -> PathBuf {
-    // Read at run time, because one target directory may serve several checkouts.
+    // Read the path at run time, because several checkouts may share one target directory.
     let package = std::env::var_os("CARGO_MANIFEST_DIR").expect("run by cargo");
     PathBuf::from(package).join("clients/python").join(name)
 }
@@ -58,7 +58,8 @@ async fn python_raw_calls_and_example_return_correct_results() {
         regions: Some(REGIONS),
         ..ClusterOptions::default().stable()
     };
-    // `tikv-client` would use up its retries while a new region elects its leader.
+    // Let requests wait longer for a leader. Otherwise `tikv-client` would use up its retries while
+    // a new region elects its leader.
     let options = options.with("STRATA_SERVER_PARK_TIME", "10s");
     let cluster = Cluster::start_with(options).await;
     let splits = Splits::with_merges(cluster.endpoints(), Duration::from_secs(1), 1).await;
@@ -119,7 +120,7 @@ async fn python_rollback_after_a_lost_commit_response_undoes_nothing() {
     let cluster = txn_cluster::for_calls().await;
     let mut program = start_transactions(&python, "rollback", &cluster);
     let start = program.wait_for_line("failed to commit ").await;
-    // Simulate a commit whose response for the primary key is lost.
+    // Simulate a lost response: the primary key is committed, but the client does not know it.
     let steps = Steps::resume(&cluster, start.parse().unwrap()).await;
     steps.commit_primary(&MISUSED).await;
     program.write_line("roll back");
@@ -136,9 +137,9 @@ async fn python_resolving_a_leftover_pessimistic_lock_undoes_no_committed_key() 
     let mut program = start_transactions(&python, "leftover", &cluster);
     let steps = Steps::begin(&cluster).await;
     steps.commit_primary(&MISUSED).await;
-    // The client takes an expired pessimistic lock to mean that its transaction was rolled back. It
-    // then asks the store to roll back all of that transaction's locks in the secondary key's
-    // region.
+    // When the client finds an expired pessimistic lock, it concludes that the lock's transaction
+    // was rolled back. It then asks the store to roll back all locks of that transaction in the
+    // secondary key's region.
     for number in 0..LEFTOVERS_MAX {
         let leftover = format!("{}-{number}", MISUSED[1]);
         steps.leave_pessimistic_lock(&leftover).await;

@@ -2,7 +2,7 @@
 //!
 //! Only `make soak` runs this test, because the first build of SeaweedFS takes minutes. SeaweedFS
 //! stores small files inside their metadata entries. The test reads the files back through a second
-//! filer with an empty directory, which proves that they are stored in StrataKV.
+//! filer whose local directory is empty. This proves that the files are stored in StrataKV.
 
 use anyhow::{Context, ensure};
 use std::io::{Read, Write};
@@ -29,7 +29,7 @@ const PORT_FLAGS: [&str; 6] = [
     "volume.port.grpc",
 ];
 
-/// Builds `weed` with the TiKV store, which prebuilt packages lack.
+/// Builds `weed` with its TiKV backend, which the prebuilt packages do not include.
 async fn build() -> PathBuf {
     // Read the path at run time, not compile time, because several checkouts may share one target
     // directory.
@@ -112,7 +112,8 @@ impl Filer {
         Ok(body.to_owned())
     }
 
-    /// Writes files and reads each one back. Only a write whose outcome is unknown may fail.
+    /// Writes files and reads each one back. A write may fail only with an unknown outcome, and is
+    /// then retried once.
     fn write(&self, directory: &str, numbers: std::ops::Range<usize>) {
         for number in numbers {
             let (path, content) = (path(directory, number), content(number));
