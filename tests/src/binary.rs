@@ -3,10 +3,12 @@
 use anyhow::{Context, ensure};
 use std::path::{Path, PathBuf};
 
-/// Returns the binary that `STRATA_BIN` names, or else the binary built in this test's profile.
+/// Returns the path in `STRATA_BIN`. If that variable is unset, returns the path of the binary that
+/// was built with the same Cargo profile as this test.
 ///
 /// # Panics
-/// If the built binary is missing or older than its sources, as after `cargo test -p strata-tests`.
+/// If the built binary is missing or older than its sources. This can happen with
+/// `cargo test -p strata-tests`, which does not rebuild the binary.
 pub fn strata_binary() -> PathBuf {
     if let Some(path) = std::env::var_os("STRATA_BIN") {
         return path.into();
@@ -46,9 +48,9 @@ fn check_not_older(binary: &Path, repository: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Returns the concatenated dep-info files of the libraries that the binary links. This is the
-/// fallback after `cargo test`, which, unlike `cargo build`, writes no dep-info file for the
-/// binary.
+/// Returns the concatenated dep-info files of the libraries that the binary links. They are used if
+/// the binary has no dep-info file of its own: `cargo build` writes that file, but `cargo test`
+/// does not.
 fn library_rules(binary: &Path) -> String {
     let deps = binary.with_file_name("deps");
     let rules = deps.read_dir().into_iter().flatten().filter_map(|entry| {

@@ -28,16 +28,17 @@ pub const CLIENT_DEADLINE: Duration = Duration::from_secs(600);
 const BUILD_DEADLINE: Duration = Duration::from_secs(1800);
 
 const PAUSE: Duration = Duration::from_millis(20);
-/// Number of lines from the end of a program's output that a failed test shows.
+/// Maximum number of output lines that a failed test shows. The last lines are shown.
 const SHOWN_LINES_MAX: usize = 60;
-/// Number of a failed program's last lines to include in the panic message, not counting its stack
-/// trace.
+/// How many of a failed program's last output lines the panic message includes. Lines of a stack
+/// trace are not counted.
 const REASON_LINES: usize = 4;
 /// Maximum number of characters per line in the panic message.
 const REASON_CHARS: usize = 300;
 
-/// Returns whether all `tools` of a language are installed. If not, prints to standard error that
-/// the test is skipped, even if the test harness captures output.
+/// Returns whether all `tools` of a language are installed. If a tool is missing, reports on
+/// standard error that the test is skipped. The report is visible even if the test harness captures
+/// output.
 ///
 /// # Panics
 /// If a tool is missing and `CI` is set.
@@ -78,8 +79,8 @@ pub struct ClientProgram {
 }
 
 impl ClientProgram {
-    /// Blocks other tests of the same language, in any process, until the returned lock is dropped.
-    /// These tests share a build directory and output files.
+    /// Locks a language's build directory and output files, which all tests of that language share.
+    /// The other tests, in any process, wait until the returned lock is dropped.
     ///
     /// # Panics
     /// If the file system does not support locks.
@@ -185,8 +186,8 @@ impl ClientProgram {
         }
     }
 
-    /// Returns the rest of the next line that begins with `prefix`, if such a line has been
-    /// printed.
+    /// Finds the next output line that begins with `prefix`, and returns the text after the prefix.
+    /// Returns `None` if the program has not printed such a line yet.
     fn next_line(&mut self, prefix: &str) -> Option<String> {
         loop {
             let read = self.reader.read_until(b'\n', &mut self.line);

@@ -20,7 +20,8 @@ pub fn key(number: u64) -> Bytes {
     format!("key/{number:04}").into()
 }
 
-/// Returns the value of a key. The values do not compress, so their table is the largest.
+/// Returns the value of a key. The values are incompressible, so the SST file that holds them is
+/// the node's largest.
 pub fn value(number: u64) -> Bytes {
     let mut bytes = vec![0; 2000];
     ChaCha8Rng::seed_from_u64(number).fill_bytes(&mut bytes);
@@ -83,8 +84,8 @@ pub async fn restart_corrupted(cluster: &mut Cluster) -> String {
     table.file_name().unwrap().to_str().unwrap().to_owned()
 }
 
-/// Like [`restart_corrupted`], and makes the corrupt replica the leader, so that the next scan reads
-/// the flipped bit.
+/// Like [`restart_corrupted`], but also makes the corrupt replica the leader, so that the next scan
+/// reads the flipped bit.
 pub async fn restart_corrupted_as_leader(cluster: &mut Cluster) -> String {
     let client = cluster.client().await;
     let region = cluster.region_of(&client, &key(0)).await.region.id;

@@ -4,7 +4,7 @@ use crate::{Cluster, ClusterOptions, SmallDisk, eventually_sync, strata};
 
 const MIB: u64 = 1 << 20;
 
-/// Three nodes with stable leaders, of which one has a small disk.
+/// A cluster of three nodes with stable leaders. One node has a small disk.
 pub struct FullDisk {
     /// The cluster.
     pub cluster: Cluster,
@@ -26,7 +26,7 @@ impl FullDisk {
         Self { cluster, disk }
     }
 
-    /// Leaves 12 MiB on the disk, and waits until the node has paused its replicas.
+    /// Fills the disk until 12 MiB are free, and waits until the node has paused its replicas.
     pub async fn fill(&self) {
         self.disk.fill_leaving(12 * MIB);
         let line = "pausing this store's replicas";
@@ -37,8 +37,8 @@ impl FullDisk {
         .await;
     }
 
-    /// Waits until `strata why` names the disk. Then enlarges the disk, and waits until the node has
-    /// caught up. Returns the number of raw pairs.
+    /// Waits until `strata why` reports the full disk. Then enlarges the disk, and waits until the
+    /// node has caught up. Returns the number of raw key-value pairs in the cluster.
     pub async fn explain_and_enlarge(&mut self) -> u64 {
         let endpoints = self.cluster.endpoints_flag();
         eventually_sync("the finding", || {

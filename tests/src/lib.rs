@@ -20,8 +20,8 @@
 //! | applications under access control | [`Cluster::start_shared`], [`Cluster::check_sharing`] |
 //!
 //! Invariants
-//! * A test waits for a condition for at most [`DEADLINE`], and asserts on elapsed time only if
-//!   [`is_soak`] returns true.
+//! * A test waits at most [`DEADLINE`] for any condition. It makes assertions about elapsed time
+//!   only if [`is_soak`] returns true.
 //! * No process outlives its test.
 
 mod acknowledged;

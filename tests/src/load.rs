@@ -1,9 +1,9 @@
 //! Writers that record their operations.
 //!
-//! Each writer puts unique keys, which are tracked in [`Acknowledged`]. It also puts, gets and
-//! swaps registers that all writers share, and records these operations in one history for
-//! [`strata_sim::linearizability`]. No request is sent twice, so each recorded operation is
-//! executed at most once.
+//! Each writer puts unique keys, which are tracked in [`Acknowledged`]. All writers also share a
+//! few keys, called registers, on which they run puts, gets and compare-and-swaps. These operations
+//! are recorded in one history for [`strata_sim::linearizability`]. No request is sent twice, so
+//! each recorded operation is executed at most once.
 
 use crate::{Acknowledged, Cluster};
 use bytes::Bytes;
@@ -19,7 +19,7 @@ use tokio::task::JoinSet;
 
 /// Timeout for one operation.
 const OPERATION_TIME: Duration = Duration::from_secs(5);
-/// The operations on registers.
+/// The operations that writers run on registers, with their relative frequencies.
 const MIX: &Mix = &[
     (Operation::Put, 4),
     (Operation::Get, 4),
@@ -76,9 +76,9 @@ pub struct Recorded {
 /// The state of one writer.
 struct Writer {
     worker: Worker,
-    /// The prefix of the unique keys in each region.
+    /// One key prefix for each region. The writer puts its unique keys under these prefixes.
     prefixes: Vec<Bytes>,
-    /// Each register as a group of one key.
+    /// The registers' keys. Each key has its own list, because `Worker` operates on groups of keys.
     registers: Vec<Vec<Bytes>>,
     recorder: Arc<Recorder>,
     pause: Duration,

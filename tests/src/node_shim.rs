@@ -1,8 +1,8 @@
 //! A preloaded library that gives a node its own clocks, and redirects its connections to proxies.
 //!
-//! * Clocks: `CLOCK_REALTIME` can be offset, and `CLOCK_BOOTTIME`, which measures leases, can run
-//!   faster or slower. The offset and the rate are in a small file that the test writes and the
-//!   node maps into memory, so they can change while the node runs and survive its restarts.
+//! * Clocks: `CLOCK_REALTIME` can be offset. `CLOCK_BOOTTIME`, which measures leases, can run
+//!   faster or slower. The test writes the offset and the rate to a small file, which the node maps
+//!   into memory. Both values can therefore change while the node runs, and they survive a restart.
 //!   `CLOCK_MONOTONIC`, which the kernel uses for timeouts, is unchanged.
 //! * Ports: `NEMESIS_REDIRECTS` maps the port of each other node to the port of the proxy that
 //!   leads to that node.
@@ -11,12 +11,14 @@
 //!
 //! Invariant: a node's `CLOCK_BOOTTIME` never goes backwards and never jumps.
 //!
-//! The shared clock state works like a seqlock. The node reads the real time first and the state
-//! second, and waits while the test is writing the state. The test picks the time of a rate change
-//! only after it has blocked readers. A reader that saw the old state therefore read the real time
-//! before the change, and for such a time the old and the new state give the same result. The state
-//! remembers only one earlier rate, so a reader retries if the rate has changed several times since
-//! it read the real time.
+//! The shared clock state works like a seqlock. A reader in the node first reads the real time and
+//! then the state, and waits while the test is writing the state. To change the rate, the test
+//! first blocks readers, and only then chooses the time at which the new rate starts.
+//!
+//! If a reader sees the old state, it must therefore have read the real time before the change. For
+//! any time before the change, the old and the new state give the same result, because the new
+//! state also stores the previous rate. It stores no older rates, so a reader retries if the state
+//! has changed more than once since it read the real time.
 
 use crate::shim::compile;
 use nix::time::{ClockId, clock_gettime};
@@ -198,8 +200,8 @@ pub struct NodeClocks {
     state: State,
 }
 
-/// The clock state that the node reads. Times are in nanoseconds, and rates in parts per million
-/// above the real rate.
+/// The clock state that the node reads. Times are in nanoseconds. A rate is the deviation from real
+/// time, in parts per million.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct State {
     wall_offset: i64,

@@ -2,9 +2,9 @@
 //!
 //! * Closed loop: each client sends its next call after the response to its previous call. This
 //!   measures the server's capacity.
-//! * Open loop: calls are sent on a schedule, regardless of earlier responses, as many independent
-//!   clients would send them. Latency is measured from the scheduled time, so that a server cannot
-//!   hide a stall by slowing its clients down.
+//! * Open loop: calls are sent on a fixed schedule, without waiting for earlier responses. This
+//!   models many independent clients. Latency is measured from the scheduled time, so that a server
+//!   cannot hide a stall by slowing its clients down.
 //!
 //! Responses are classified as acknowledged, `ServerIsBusy`, or other. No call is retried.
 //!

@@ -11,7 +11,8 @@ use strata_storage::bootstrap::SYSTEM_REGION_ID;
 use tokio::task::JoinSet;
 
 const CLIENTS: usize = 5_000;
-/// Number of file descriptors that this process and each node need, in addition to one per client.
+/// Number of file descriptors that a process needs besides its client connections. It applies to
+/// this process and to each node.
 const OTHER_DESCRIPTORS: u64 = 4_096;
 /// Maximum resident memory that each connection may add to a node, in bytes.
 pub const CONNECTION_MEMORY_MAX: u64 = 48 << 10;
@@ -20,8 +21,8 @@ pub const MEMORY_MAX: u64 = 150 << 20;
 /// Maximum number of clients that connect concurrently.
 const CONNECTING_MAX: usize = 64;
 
-/// Prepares puts of small values to the region of `prefix`, over `connections` connections to its
-/// leader.
+/// Opens `connections` connections to the leader of the region that holds `prefix`. Returns a
+/// sender that puts small values over these connections.
 pub async fn direct_puts(
     cluster: &Cluster,
     prefix: &'static [u8],

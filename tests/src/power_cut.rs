@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 use std::fs::OpenOptions;
 use std::path::{Path, PathBuf};
 
-/// Truncates every write-ahead log under `dir` to its length at its last recorded sync. Logs that
-/// were never synced become empty. Files of the Raft engine `log` are preallocated, so they are
-/// truncated after the last synced record instead. Returns the number of non-zero bytes that were
-/// discarded.
+/// Truncates every write-ahead log under `dir` to the length that its last recorded sync made
+/// durable. Logs that were never synced become empty. Files of the Raft engine `log` are
+/// preallocated, so their durable length is the end of the last synced record, not the file size.
+/// Returns the number of non-zero bytes that were discarded.
 ///
 /// # Errors
 /// If a file cannot be truncated.
@@ -16,8 +16,8 @@ pub fn truncate_to_synced(dir: &Path, syncs: &[SyncRecord]) -> std::io::Result<u
     let mut synced: BTreeMap<&Path, u64> = BTreeMap::new();
     for record in syncs {
         let length = synced.entry(&record.path).or_default();
-        // The Raft engine `log` overwrites a reused file from the start, so its synced length can
-        // shrink, and only the last sync counts.
+        // The Raft engine `log` overwrites a reused file from the start, so the file's synced
+        // length can shrink. For these files, use the last synced length instead of the largest.
         *length = match is_of_raft_engine(&record.path) {
             true => record.length,
             false => record.length.max(*length),

@@ -17,8 +17,8 @@ pub(crate) fn kill_with_thread(command: &mut Command) {
     }
 }
 
-/// Returns a command that runs `binary` without the `STRATA_*` variables that only the tests use. A
-/// node would report those variables as unknown settings.
+/// Returns a command that runs `binary`. Removes the test-only `STRATA_*` variables from its
+/// environment, because a node would report them as unknown settings.
 pub(crate) fn strata_command(binary: impl AsRef<std::ffi::OsStr>) -> Command {
     let mut command = Command::new(binary);
     command

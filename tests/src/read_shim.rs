@@ -48,8 +48,8 @@ impl ReadShim {
         std::fs::remove_file(&self.stall).expect("reads are stalled");
     }
 
-    /// Waits until threads whose names begin with `prefix` have begun `count` reads since the
-    /// stall.
+    /// Waits until `count` reads have begun since the last call of `stall`. Counts only reads by
+    /// threads whose names begin with `prefix`.
     pub async fn wait_for_reads(&self, prefix: &str, count: usize) {
         crate::eventually_sync(&format!("{count} reads by {prefix}"), || {
             let log = std::fs::read_to_string(&self.log).expect("the shim's log is read");

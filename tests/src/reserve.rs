@@ -1,8 +1,8 @@
 //! Kernel-assigned ports that stay reserved for the duration of a test.
 //!
-//! A socket that is bound but not listening keeps other sockets, including outgoing connections,
-//! from taking the port while a node is down. The node can still listen on the port, because both
-//! sockets set `SO_REUSEADDR`.
+//! A port is reserved by a socket that is bound but does not listen. While the node is down, this
+//! prevents other sockets, including outgoing connections, from taking the port. The node can still
+//! listen on the port, because its socket and the reserving socket both set `SO_REUSEADDR`.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use tokio::net::TcpSocket;

@@ -2,18 +2,19 @@
 //!
 //! The library is compiled once with the system's C compiler, kept next to the test binaries, and
 //! loaded into nodes with `LD_PRELOAD`. For each `fdatasync` and `fsync`, it appends a line to the
-//! file that `STRATA_SYNC_LOG` names. The line holds the call, the file's length when the sync
-//! began (the sync makes that many bytes durable), and the file's path. The line is written before
-//! the call returns, so no acknowledged write depends on an unrecorded sync.
+//! file that `STRATA_SYNC_LOG` names. The line holds the name of the call, the file's length when
+//! the sync began, and the file's path. That length is the number of bytes that the sync makes
+//! durable. The line is written before the call returns, so a sync is always recorded before the
+//! node can acknowledge a write that depends on it.
 //!
 //! Files of the Raft engine `log` (`raft/*.log`) are preallocated and reused, so their length says
 //! nothing about their content. For these files, the line instead holds the offset at which the
-//! records ended when the sync began. The library takes this offset from the last non-zero write
-//! since the file's header was written.
+//! records ended when the sync began. To find this offset, the library tracks the end of the last
+//! write that contained non-zero data. Tracking starts over when a reused file gets a new header.
 //!
 //! `STRATA_SYNC_DELAY_MS` delays each sync of a Raft engine's log, to simulate a slow disk.
-//! `STRATA_SYNC_STALL` names a file, and blocks the same syncs for as long as that file exists.
-//! Both take effect after the real sync has completed.
+//! `STRATA_SYNC_STALL` names a file. While that file exists, the same syncs do not return.
+//! Both the delay and the blocking happen after the real sync has completed.
 //!
 //! `STRATA_SYNC_KILL_AT=N` kills the process before its Nth sync. If `STRATA_SYNC_KILL_THREAD`
 //! names a thread, only syncs of the data engine are counted, and counting starts with that
@@ -30,9 +31,9 @@ use std::time::Duration;
 
 const SOURCE: &str = include_str!("sync_shim.c");
 
-/// Compiles a library for `LD_PRELOAD`, unless a test process has already done so, and returns its
-/// path. The library is stored next to the test binaries, under a name that includes a hash of its
-/// source.
+/// Compiles a library for `LD_PRELOAD` and returns its path. Reuses the library if any test process
+/// has already compiled it. The library is stored next to the test binaries, under a name that
+/// includes a hash of its source.
 ///
 /// # Panics
 /// If there is no C compiler.
@@ -62,8 +63,8 @@ pub(crate) fn compile(name: &str, text: &str) -> PathBuf {
     library
 }
 
-/// Returns the directory of this test binary, or the system's temporary directory if that path
-/// contains an `LD_PRELOAD` separator.
+/// Returns the directory of this test binary. If that path contains a character that `LD_PRELOAD`
+/// treats as a separator, returns the system's temporary directory instead.
 fn library_dir() -> PathBuf {
     let binary = std::env::current_exe().expect("the path of the test binary");
     let dir = binary
@@ -139,8 +140,8 @@ impl SyncShim {
         ]
     }
 
-    /// Returns the environment variables that load the library and set `name`, one of the
-    /// `STRATA_SYNC_*` variables in the module documentation.
+    /// Returns the environment variables that load the library and set `name` to `value`. `name` is
+    /// one of the `STRATA_SYNC_*` variables that the module documentation describes.
     pub fn with(&self, name: &str, value: impl ToString) -> [(String, String); 2] {
         [
             ("LD_PRELOAD".into(), self.library.display().to_string()),

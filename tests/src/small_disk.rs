@@ -1,9 +1,9 @@
 //! A small disk for one node, which a test can fill and enlarge.
 //!
-//! The disk is a tmpfs in a mount namespace that a sleeping process keeps alive, so its files
-//! survive a restart of the node. The node enters the namespace with `nsenter`, and the test
-//! reaches the files through `/proc/PID/root` of the sleeping process. The disk is invisible to the
-//! rest of the machine, and disappears when that process exits.
+//! The disk is a tmpfs in its own mount namespace. A sleeping process keeps the namespace alive, so
+//! the files survive a restart of the node. The node enters the namespace with `nsenter`, and the
+//! test reaches the files through `/proc/PID/root` of the sleeping process. The disk is invisible
+//! to the rest of the machine, and disappears when that process exits.
 
 use crate::process::kill_with_thread;
 use std::io::{ErrorKind, Read, Write};

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use strata_client::{Options, RawClient, RegionInfo, Scan};
 use tokio::task::JoinHandle;
 
-/// Number of a region's keys that are candidates for the split key.
+/// How many keys are read from a region. One of them becomes the split key.
 const KEYS: usize = 256;
 
 /// Delay before retrying after a failed split.
@@ -26,8 +26,9 @@ pub struct Splits {
 }
 
 impl Splits {
-    /// Starts splitting, with `pause` between splits. Waits for the first split, because a new
-    /// cluster cannot split regions until all nodes have reported that they support it.
+    /// Starts splitting, with `pause` between splits. Returns only after the first split has
+    /// succeeded, because a new cluster refuses splits until all nodes have reported that they
+    /// support splitting.
     pub async fn start(endpoints: Vec<String>, pause: Duration, seed: u64) -> Self {
         Self::begin(endpoints, pause, seed, false).await
     }
@@ -40,8 +41,9 @@ impl Splits {
     }
 
     async fn begin(endpoints: Vec<String>, pause: Duration, seed: u64, merges: bool) -> Self {
-        // Use the default timeout, which is short enough for several attempts before the deadline.
-        // A split that times out counts as failed, and is retried without waiting for `pause`.
+        // Use the client's default timeout, which is short enough to allow several attempts within
+        // `DEADLINE`. A split that times out counts as failed, and is retried without waiting for
+        // `pause`.
         let connect = || RawClient::connect(&endpoints, Options::default());
         let client = eventually("a client that splits", connect).await;
         let mut random = ChaCha8Rng::seed_from_u64(seed);
@@ -120,8 +122,8 @@ async fn run(
         // a region again.
         match change_regions(&client, &mut random, &mut to_merge).await {
             Ok(()) => {
-                // Pause longer as splits accumulate, because each new region slows the test down
-                // further on a slow machine.
+                // Lengthen the pause as the number of splits grows. On a slow machine, every
+                // additional region slows the test down.
                 let earlier = done.fetch_add(1, Ordering::Relaxed) as u32;
                 tokio::time::sleep(pause * (1 + earlier / 10).pow(2)).await;
             }
@@ -133,7 +135,7 @@ async fn run(
     }
 }
 
-/// Returns the ID of the new region.
+/// Splits a random region, and returns the ID of the new region.
 async fn split_one(client: &RawClient, random: &mut ChaCha8Rng) -> Result<u64, String> {
     let chosen = choose(client, random).await;
     let (region_id, key) = chosen.ok_or("no region has keys")?;
@@ -141,8 +143,9 @@ async fn split_one(client: &RawClient, random: &mut ChaCha8Rng) -> Result<u64, S
     Ok(parts.map_err(|error| error.to_string())?[0].id)
 }
 
-/// Splits a region. If `to_merge` names a region, first merges that region, and makes an extra
-/// split to create the region for the next merge.
+/// Runs one round, which splits a region. If `to_merge` names a region, the round has two more
+/// steps before that split. It merges the named region, and then splits off a new region for the
+/// next round to merge.
 async fn change_regions(
     client: &RawClient,
     random: &mut ChaCha8Rng,
@@ -150,8 +153,9 @@ async fn change_regions(
 ) -> Result<(), String> {
     if let Some(region_id) = to_merge {
         match client.admin().merge_region(*region_id, |_| {}).await {
-            // Either an earlier attempt has merged the region, or the scheduler does not know it
-            // yet. The round does not count, because there is no proof that a merge happened.
+            // Either an earlier attempt has already merged the region, or the scheduler does not
+            // know the region yet. There is no proof that a merge happened, so return an error to
+            // keep this round from being counted.
             Err(error) if error.to_string().contains("does not exist") => {
                 *region_id = split_one(client, random).await?;
                 return Err(error.to_string());

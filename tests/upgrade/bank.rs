@@ -1,8 +1,8 @@
 //! A transactional load: tellers move money between accounts, in both API versions and in every
 //! commit mode.
 //!
-//! The balances in every snapshot must sum to zero. Each transfer also increments a counter of its
-//! teller, so that a lost commit shows as a counter that is too low.
+//! The balances in every snapshot must sum to zero. Each teller also has a counter key, which it
+//! increments in every transfer. If a commit is lost, the counter ends up too low.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering::Relaxed};

@@ -10,8 +10,8 @@ use crate::{levels, released, wait_for_highest_level, wait_for_lowered_record};
 /// The highest cluster level that the latest release supports.
 const LEVEL: u64 = 5;
 
-/// Backs up a cluster that is below the level of keyspaces and users. The archive must have format
-/// 1, so that the release can restore it.
+/// Backs up a cluster whose level is too low to support keyspaces and users. The archive must have
+/// format 1, so that the latest release can restore it.
 async fn assert_backup_works(cluster: &Cluster) {
     let endpoints = cluster.endpoints_flag();
     let summary = eventually_sync("a backup", || {

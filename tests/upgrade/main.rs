@@ -119,8 +119,8 @@ async fn rolling_upgrade_from_the_first_release_works_under_load() {
     })
     .await;
 
-    // A downgraded node must refuse to start. After a crash it would have to replay entries of the
-    // newer version, which the old binary cannot apply.
+    // A node that is downgraded at this point must refuse to start. After a crash, it would have to
+    // replay entries that the newer version wrote, and the old binary cannot apply them.
     cluster.kill(3);
     cluster.spec_mut(3).binary = Some(released());
     cluster.start_node(3);

@@ -39,9 +39,10 @@ async fn drain(cluster: &Cluster, id: &str) -> Finished {
     .await
 }
 
-/// Asserts the behaviour of a partly upgraded cluster: upgraded nodes refuse transactions and name
-/// an outdated store, backups are refused, and `strata why KEY` works. Does nothing once all nodes
-/// are upgraded.
+/// Asserts three things about a partly upgraded cluster. Upgraded nodes refuse transactions with an
+/// error that names an outdated store. Backups are refused. `strata why KEY` works.
+///
+/// Does nothing once all nodes are upgraded.
 async fn assert_transactions_wait_for_the_upgrade(cluster: &Cluster) {
     let (old, new): (Vec<u64>, Vec<u64>) = cluster
         .running()
@@ -90,7 +91,8 @@ async fn assert_transactions_wait_for_the_upgrade(cluster: &Cluster) {
     .await;
 }
 
-/// The two versions delete ranges and lay out tables differently, but must hold the same data.
+/// The two versions differ in how they delete ranges and lay out SST files, but their replicas must
+/// hold the same data.
 #[tokio::test(flavor = "multi_thread")]
 async fn nodes_of_the_second_release_are_upgraded_and_rolled_back_under_load() {
     let mut cluster = Cluster::prepare(ClusterOptions::default());
@@ -117,8 +119,8 @@ async fn nodes_of_the_second_release_are_upgraded_and_rolled_back_under_load() {
         assert!(refused.stderr.contains("upgrade"), "{refused:?}");
         let jobs = (first..first + 3000).map(|job| (key(job).into(), "job".into()));
         eventually("a batch", || client.batch_put(jobs.clone().collect(), 0)).await;
-        // A graceful stop flushes, so the next version opens tables that the previous version
-        // wrote.
+        // A graceful stop flushes the memtables, so the binary that starts next has to open SST
+        // files that the other version wrote.
         cluster.stop(id, Signal::SIGTERM).await;
         let is_rollback = binary.is_some();
         cluster.spec_mut(id).binary = binary;

@@ -11,11 +11,12 @@ use strata_proto::stratapb::change_access_request::Change;
 use strata_proto::stratapb::change_grant::Keys;
 use strata_proto::stratapb::{AddUser, ChangeGrant, ChangeKeyspaceRequest, Role};
 
-/// For each application, its own user and the other application's user. A user is granted the
-/// prefix `NAME/` and the keyspace `NAME`.
+/// One pair for each application: its own user, and the other application's user. The user `NAME`
+/// is granted access to the key prefix `NAME/` and to the keyspace `NAME`.
 pub const APPLICATIONS: [(&str, &str); 2] = [("alice", "bob"), ("bob", "alice")];
 
-/// The node that leads region 1 throughout. Some clients need many seconds to find a new scheduler.
+/// The node that leads region 1, and so runs the scheduler, for the whole test. The scheduler stays
+/// on one node because some clients need many seconds to find it after a move.
 const SCHEDULER_NODE: u64 = 1;
 const RESTARTED_NODE: u64 = 2;
 
@@ -25,7 +26,8 @@ pub enum SharingStep {
     /// Writes and reads one more key, both raw and in a transaction.
     Write,
     /// Checks that scans return exactly the application's own keys, and that access to the other
-    /// application's keys is refused. Also calls GC with the current timestamp.
+    /// application's keys is refused. Also requests GC up to the current timestamp, which must not
+    /// move the safe point.
     Check,
 }
 
@@ -86,9 +88,9 @@ impl Cluster {
         .await;
     }
 
-    /// Restarts the node that leads all data regions while the applications write. Then moves the
-    /// leaders back to that node, and lets the applications check their isolation. `step` returns
-    /// once every application has completed the step.
+    /// Lets the applications write while the node that leads all data regions is restarted. Then
+    /// moves the leaders back to that node, and lets the applications check their isolation. The
+    /// callback `step` must run the given step in every application, and wait for all of them.
     ///
     /// # Panics
     /// If a wait times out, or an application's GC call has moved the safe point.
@@ -112,10 +114,12 @@ impl Cluster {
         );
     }
 
-    /// Like [`Cluster::check_sharing`], for programs that read each step as a line, `write` or
-    /// `check`, and print `done` after it. They exit after the check.
+    /// Like [`Cluster::check_sharing`], for applications that are separate programs. Each program
+    /// reads a step (`write` or `check`) as a line of input, runs it, and prints `done`. The
+    /// programs exit after the `check` step.
     ///
-    /// # Panics In the same cases as `check_sharing`, and if a program fails.
+    /// # Panics
+    /// In the same cases as `check_sharing`, and if a program fails.
     pub async fn check_sharing_programs(&mut self, mut programs: Vec<ClientProgram>) {
         self.check_sharing(async |step| {
             for program in &mut programs {

@@ -7,9 +7,10 @@ use anyhow::{Context, ensure};
 use serde_json::Value;
 
 impl Cluster {
-    /// Waits until the bootstrap is complete: the cluster level (like etcd's cluster version) has
-    /// reached its maximum, and every node has persisted the complete store list. Until then, a
-    /// bootstrap step may flush the data engines at any time. All nodes must be running.
+    /// Waits until the bootstrap is complete. This means that the cluster level (like etcd's
+    /// cluster version) has reached its maximum, and that every node has persisted the complete
+    /// store list. Before that point, a bootstrap step may flush the data engines at any time. All
+    /// nodes must be running.
     ///
     /// # Panics
     /// If the wait times out.

@@ -61,10 +61,12 @@ impl Cluster {
         }
     }
 
-    /// Kills the three drained nodes, and also node 4, so that clients must look up new leaders.
-    /// First waits the two minutes that `docs/operating.md` requires, because the published clients
-    /// discover new nodes only periodically. That wait is too long for ordinary test runs, so the
-    /// method does nothing outside `make soak`.
+    /// Waits two minutes, and then kills the three drained nodes. Also kills node 4, so that
+    /// clients must look up new leaders.
+    ///
+    /// `docs/operating.md` requires the wait, because the published clients discover new nodes only
+    /// periodically. Two minutes is too long for ordinary test runs, so this method does nothing
+    /// outside `make soak`.
     pub async fn retire_drained(&mut self) {
         if is_soak() {
             tokio::time::sleep(Duration::from_secs(120)).await;

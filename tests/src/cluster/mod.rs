@@ -29,8 +29,8 @@ pub struct Cluster {
     pub security: Option<Arc<Security>>,
 }
 
-/// The node that uses the Raft engine `log`, unless the test chooses an engine. The other nodes use
-/// the default, so that one cluster covers both engines.
+/// The node that uses the Raft engine named `log`. The other nodes use the default engine, so that
+/// one cluster covers both engines. This applies only if the test does not choose an engine itself.
 const LOG_FILES_NODE: u64 = 2;
 /// The common name in [`Cluster::certificates`].
 const NODE_USER: &str = "node";
@@ -428,8 +428,9 @@ impl Cluster {
         eventually("every region to serve", || serve(&client)).await;
     }
 
-    /// Returns a client for this cluster. Its operation timeout is so long that only a hang exceeds
-    /// it, but short enough to allow retries within [`crate::DEADLINE`].
+    /// Returns a client for this cluster. Its operation timeout is a quarter of
+    /// [`crate::DEADLINE`]. Only a hung operation takes that long, and a test still has time to
+    /// retry the operation.
     ///
     /// # Panics
     /// If no node responds in time.

@@ -1,7 +1,7 @@
 //! Options for starting a test cluster.
 
-/// A setting that raises the election timeout to five seconds, so that a running leader is replaced
-/// only if the machine hangs.
+/// A setting that raises the election timeout to five seconds. With it, followers replace a running
+/// leader only if the whole test machine stalls.
 pub const STABLE_LEADERS: (&str, &str) = ("STRATA_RAFT_ELECTION_TICKS", "100");
 
 /// The configuration of a test cluster.
@@ -49,7 +49,8 @@ impl Default for ClusterOptions {
 }
 
 impl ClusterOptions {
-    /// Adds an environment variable for every node. The last value of a name wins.
+    /// Adds an environment variable for every node. If a variable is added twice, the later value
+    /// is used.
     #[must_use]
     pub fn with(mut self, name: &str, value: impl ToString) -> Self {
         self.environment.push((name.into(), value.to_string()));

@@ -1,19 +1,22 @@
 //! The load of a nemesis test: several kinds of clients that work on shared keys.
 //!
-//! * Register clients put, get, delete and swap. Half of them write through a clerk, in sessions.
-//!   Each write has a unique value.
-//! * Each region has a group of keys that receives scans, batches and range deletions alongside
-//!   single reads and writes.
-//! * All clerks append to lists that all clients read.
+//! * Register clients run puts, gets, deletes and compare-and-swaps on single shared keys
+//!   (registers). Half of these clients write through a clerk, and so use sessions. Each write has
+//!   a unique value.
+//! * Each region has a small group of shared keys. Clients run scans, batches and range deletions
+//!   on the group, as well as reads and writes of its single keys.
+//! * Some shared keys hold lists. All clerks append to these lists, and all clients read them.
 //! * Unique keys are put once, and must be present at the end if the put was acknowledged.
 //! * Expiring keys are put once. The history models each expiry as a deletion with an unknown
 //!   outcome.
-//! * For each store there is a direct reader, a client that bypasses the scheduler and randomly
-//!   sends leader reads or follower reads. Its timeout is long, so the history includes the
-//!   responses that a paused or isolated store sends when it recovers.
+//! * Each store has a direct reader: a client that bypasses the scheduler and sends leader reads or
+//!   follower reads, chosen at random, to that store. Its timeout is long enough to outlast a pause
+//!   or an isolation of the store. The history therefore includes the responses that the store
+//!   sends when it recovers.
 //! * One client takes timestamps, and checks that each is larger than the previous one.
 //!
-//! The shared keys change every [`GENERATION`], so that each key's history stays short.
+//! After each [`GENERATION`], the clients switch to a new set of shared keys, so that each key's
+//! history stays short.
 
 use super::tally::Tally;
 use crate::load::{connect, prefix};
@@ -40,7 +43,7 @@ const GENERATION: Duration = Duration::from_secs(3);
 /// Number of shared registers and lists in each generation.
 const REGISTERS: usize = 12;
 const LISTS: usize = 4;
-/// Keys of a group; there is one group in each region and generation.
+/// The names of the keys in a group. Each region has one group per generation.
 const GROUP_KEYS: [&str; 3] = ["a", "b", "c"];
 /// The operations on registers and on groups, in percent.
 const REGISTER_MIX: &Mix = &[(Get, 50), (Put, 30), (Delete, 8), (Swap, 12)];
@@ -59,8 +62,8 @@ pub(super) const OPERATION_TIME: Duration = Duration::from_secs(3);
 /// Timeout for a direct read. It is longer than any pause of a store.
 const DIRECT_TIME: Duration = Duration::from_secs(20);
 const DIRECT_PAUSE: Duration = Duration::from_millis(20);
-/// Maximum number of concurrent reads of one direct reader. A reader sends about this many while
-/// its store is paused for five seconds.
+/// Maximum number of reads that one direct reader has in flight. About this many reads accumulate
+/// while the reader's store is paused for five seconds.
 const DIRECT_MAX: usize = 256;
 /// Maximum TTL of an expiring key, in seconds.
 const TTL_MAX: u64 = 4;
@@ -169,7 +172,8 @@ impl Common {
         self.stop.load(Ordering::Relaxed)
     }
 
-    /// Returns a key and its region. The region's index is `turn` modulo the number of regions.
+    /// Returns a key for `name`, and the region that holds the key. `turn` selects the region: its
+    /// index is `turn` modulo the number of regions.
     fn key(&self, turn: usize, name: &str) -> (Bytes, &RegionInfo) {
         let info = &self.regions[turn % self.regions.len()];
         let name = format!("nemesis-{}-{name}", self.run);
@@ -227,8 +231,8 @@ async fn work(mut worker: Worker, list_mix: &Mix, common: Common) {
 async fn use_expiring_key(worker: &mut Worker, common: &Common, turn: usize) {
     let (number, value) = (worker.number, worker.value());
     let (key, _) = common.key(turn, &format!("expiring-{number}-{turn}"));
-    // Model the expiry as a pending operation that may delete this value at any later time, or
-    // never.
+    // Record the expiry in the history as a conditional delete that never completes. The checker
+    // then accepts that this value disappears at any later time, or not at all.
     let expiry = Action::CompareAndSwap {
         expected: Some(value.clone()),
         new: None,

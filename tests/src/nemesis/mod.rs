@@ -11,9 +11,9 @@
 //!                 equal, and the stopped nodes' data directories have equal checksums
 //! ```
 //!
-//! All random choices come from one seed, which is printed. The seed is fixed, except in the soak
-//! tier, and `NEMESIS_SEED` overrides it. A seed reproduces the faults but not the exact run,
-//! because the operating system schedules the processes.
+//! All random choices come from one seed, which is printed. The seed is fixed, except under
+//! `make soak`. Set `NEMESIS_SEED` to override it. A seed reproduces the faults but not the exact
+//! run, because the operating system schedules the processes.
 
 mod clients;
 mod probe;
@@ -66,8 +66,9 @@ pub struct NemesisOptions {
     pub small_disks: BTreeMap<u64, u64>,
     /// Environment variables for every node.
     pub environment: Vec<(String, String)>,
-    /// A planted fault: clients reach the nodes through proxies that apply this function. The
-    /// cluster then runs on the loopback interface, and links between nodes cannot be cut.
+    /// A function that corrupts responses, to test that the final checks detect the corruption. If
+    /// it is set, clients reach the nodes through proxies that apply it. The cluster then runs on
+    /// the loopback interface, and links between nodes cannot be cut.
     pub alter_responses: Option<AlterResponses>,
 }
 
@@ -104,7 +105,7 @@ pub struct Nemesis {
     network: Network,
     clocks: Vec<NodeClocks>,
     stopped: BTreeSet<u64>,
-    /// The region that the last call of `leader` chose.
+    /// The region that `Nemesis::leader` chose most recently.
     region: u64,
     recorder: Arc<Recorder>,
     tally: Arc<Tally>,
@@ -245,7 +246,7 @@ impl Nemesis {
         nemesis
     }
 
-    /// Prints a step with its time.
+    /// Prints a step of the test, with the elapsed time.
     fn log(&self, what: &str) {
         println!("{:6} ms {what}", self.recorder.elapsed().as_millis());
     }
@@ -386,8 +387,8 @@ impl Nemesis {
         kill(Pid::from_raw(pid as i32), signal).expect("the node is running");
     }
 
-    /// Returns whether a node is down, is paused, or has exited because its disk is full. A node
-    /// that has exited counts as down from then on.
+    /// Returns whether a node is down, is paused, or has exited because its disk is full. If the
+    /// node has exited, this method also marks it as down, so that it can be started again.
     ///
     /// # Panics
     /// If the node has exited for another reason.
@@ -463,7 +464,8 @@ impl Nemesis {
         &self.disks[&id]
     }
 
-    /// Ends all faults, except that wall clocks keep their offsets. The disks must have free space.
+    /// Ends all faults, except that wall clocks keep their offsets. The caller must already have
+    /// freed space on any disk that it filled.
     ///
     /// # Panics
     /// If the cluster is not ready in time.
@@ -480,7 +482,8 @@ impl Nemesis {
         let until = Instant::now() + crate::DEADLINE;
         for id in self.ids() {
             let address = self.cluster.address(id);
-            // A node may still exit because of an error that occurred while its disk was full.
+            // Restart the node as often as necessary. Even after space is freed, the node may exit
+            // because of an earlier write that failed on the full disk.
             loop {
                 if self.is_out(id) {
                     self.cluster.start_node(id);

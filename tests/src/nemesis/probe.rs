@@ -1,5 +1,5 @@
-//! Single operations for scripted scenarios, which cannot rely on the random load to access the
-//! right key at the right moment. These operations are recorded in the same history as the load.
+//! Single operations for tests that must access a specific key at a specific moment, which the
+//! random load cannot guarantee. These operations are recorded in the same history as the load.
 
 use super::clients::{OPERATION_TIME, get_request, read_replica};
 use super::{Nemesis, POLL};
@@ -46,11 +46,13 @@ impl Nemesis {
         running.retain(|id| !self.stopped.contains(id));
         let endpoints: Vec<_> = running.iter().map(|id| self.cluster.address(*id)).collect();
         let value = Bytes::from_static(b"written");
-        // The key never gets another value, so retries are indistinguishable from a single put.
+        // Record all attempts as one put. They write the same value, and nothing else writes the
+        // key, so a reader cannot distinguish them from a single put.
         let action = Action::Put(value.clone());
         let id = self.recorder.invoke(PROBE_CLIENT, &probe.key, action);
         eventually("the probe to be written", || async {
-            // A new client has no cached route to a stopped node.
+            // Connect a new client for each attempt, because a new client has no cached route to a
+            // stopped node.
             let client = connect(&endpoints, OPERATION_TIME, self.seed).await;
             client.put(&probe.key, value.clone()).await
         })
@@ -81,8 +83,9 @@ impl Nemesis {
         .await
     }
 
-    /// Freezes `CLOCK_BOOTTIME` on all nodes at a moment when a random region has an undisputed
-    /// leader that serves reads. Returns that leader and a probe in the region.
+    /// Freezes `CLOCK_BOOTTIME` on all nodes. At the moment of the freeze, a randomly chosen region
+    /// has a leader that all nodes agree on and that serves reads. Returns that leader and a probe
+    /// in the region.
     ///
     /// Raft's ticks follow the frozen clock, so no election starts and no lease expires until
     /// [`Nemesis::set_rate`] restarts the clock.
@@ -96,7 +99,7 @@ impl Nemesis {
         loop {
             if let Some(leader) = self.undisputed_leader() {
                 self.set_all_rates(FROZEN);
-                // The read also renews a lease that expired just before the freeze.
+                // If the leader's lease expired just before the freeze, this read also renews it.
                 let serves = self.read_probe(&probe, leader).await.is_ok();
                 if serves && self.undisputed_leader() == Some(leader) {
                     return (leader, probe);

@@ -1,4 +1,4 @@
-//! Collects the results of a nemesis test that are not part of its history.
+//! Collects the results of a nemesis test that the linearizability history does not record.
 
 use crate::Acknowledged;
 use bytes::Bytes;
@@ -42,7 +42,7 @@ impl Tally {
         self.multi_key_calls.load(Ordering::Relaxed)
     }
 
-    /// Counts an error. An error that injected faults cannot cause is recorded as a violation.
+    /// Counts an error. If no injected fault can explain the error, also records it as a violation.
     pub(super) fn failed(&self, error: &Error) {
         let name = match error {
             Error::Unknown { .. } => "unknown",

@@ -105,9 +105,11 @@ impl Nemesis {
         }
     }
 
-    /// Stops all nodes and compares their data directories with `strata debug checksum`. A leader
-    /// may compact its log during the shutdown, and so apply one more entry than its followers. The
-    /// nodes are therefore restarted and stopped until all have the same applied index.
+    /// Stops all nodes and compares their data directories with `strata debug checksum`.
+    ///
+    /// The comparison requires that all replicas of a region have the same applied index. However,
+    /// a leader may compact its log during the shutdown, and so apply one more entry than its
+    /// followers. In that case, this method starts the nodes and stops them again.
     async fn compare_dirs(&mut self) {
         let until = Instant::now() + DEADLINE;
         loop {
@@ -139,7 +141,8 @@ impl Nemesis {
         }
     }
 
-    /// Returns a column of the output of `strata debug COMMAND`, by user region and node.
+    /// Runs `strata debug COMMAND` on each node's data directory. Returns the values of one output
+    /// column, keyed by user region and then by node.
     fn by_region(&self, command: &str, column: &str) -> BTreeMap<u64, BTreeMap<u64, Value>> {
         let mut all: BTreeMap<u64, BTreeMap<u64, Value>> = BTreeMap::new();
         for id in self.cluster.ids() {

@@ -3,12 +3,13 @@
 //! There are two implementations, which support the same faults:
 //! * [`Namespaces`]: each node has its own network namespace, and a bridge connects them. Cutting a
 //!   link drops its packets.
-//! * [`Proxies`]: for users who may not create namespaces. All nodes are on the loopback, and each connection
-//!   between two of them goes through a proxy for that pair.
+//! * [`Proxies`]: the fallback for users who lack permission to create namespaces. All nodes use
+//!   the loopback interface, and each connection between two nodes goes through that pair's proxy.
 //!
 //! Clients always reach every node.
 //!
-//! Invariant: only the links passed to the latest call of [`Network::cut`] are cut.
+//! Invariant: each call of [`Network::cut`] replaces the set of cut links, so earlier cuts do not
+//! accumulate.
 
 mod namespaces;
 mod proxies;
@@ -40,7 +41,8 @@ pub enum Network {
 pub enum Needs {
     /// Only network partitions.
     Cuts,
-    /// Delay and packet loss as well. Not every kernel supports these for namespaces.
+    /// Network partitions, delay and packet loss. With namespaces, delay and loss require netem,
+    /// which not every kernel has.
     Impairment,
 }
 
@@ -53,8 +55,9 @@ pub(crate) fn choose(needs: Needs, nodes: u64) -> Option<Namespaces> {
     }
     match Namespaces::create(nodes) {
         Ok(namespaces) if needs == Needs::Impairment && !namespaces.has_netem() => {
-            // Do not report the fallback to proxies as a skipped check. Proxies inject the same
-            // faults, and netem is a kernel option, so it cannot be installed like a missing tool.
+            // Do not report the fallback to proxies as a skipped check, because proxies inject the
+            // same faults. Also, netem is a kernel option, so a user cannot simply install it like
+            // a missing tool.
             println!("network: proxies, as this kernel has no netem");
             None
         }
@@ -87,8 +90,9 @@ impl Network {
         }
     }
 
-    /// Returns the port redirects for a node: the port of each other node, mapped to the port of
-    /// the proxy that leads there. The map is empty with namespaces.
+    /// Returns the port redirects for node `id`. The map's keys are the ports of the other nodes,
+    /// and its values are the ports of the proxies that `id` uses to reach them. The map is empty
+    /// with namespaces.
     pub fn redirects(&self, id: u64) -> std::collections::BTreeMap<u16, u16> {
         match self {
             Self::Namespaces(_) => Default::default(),

@@ -6,9 +6,10 @@
 //!   nodes             node 1   node 2   node 3      10.99.0.1, .2, .3
 //! ```
 //!
-//! The namespaces are anonymous: each is held by a sleeping process, which the kernel kills when
-//! the thread that started it exits. A namespace and its links disappear with its processes, so
-//! nothing is leaked even if the test is killed. The host's network is never changed.
+//! The namespaces have no names. Instead, a sleeping process keeps each namespace alive, and the
+//! kernel kills that process when the thread that started it exits. A namespace and its links
+//! disappear with its last process, so nothing is leaked even if the test is killed. The host's
+//! network is never changed.
 //!
 //! Each node has a static neighbour (ARP) table. To cut a link, the sender's entry for the receiver
 //! is pointed at a MAC address that does not exist, so packets are lost without an error.
@@ -227,7 +228,8 @@ impl Namespaces {
     }
 }
 
-/// Moves the calling thread, and threads and processes that it starts later, to a namespace.
+/// Moves the calling thread to a namespace. Threads and processes that it starts later inherit the
+/// namespace.
 ///
 /// # Panics
 /// If the user lacks permission.
@@ -281,7 +283,8 @@ mod tests {
         sockets[from - 1].send_to(packet, address).unwrap();
     }
 
-    /// Sends a packet, and returns whether it is the next one that its target receives.
+    /// Sends a packet from node `from` to node `to`. Returns whether the next packet that `to`
+    /// receives is this packet.
     fn arrives(sockets: &[UdpSocket], from: usize, to: usize) -> bool {
         send(sockets, from, to, b"open");
         let mut packet = [0; 4];
@@ -297,16 +300,16 @@ mod tests {
         let sockets = [1, 2, 3].map(|id| bound(&namespaces, id));
         assert!(arrives(&sockets, 1, 2) && arrives(&sockets, 2, 1));
         namespaces.cut(&one_way(1, &[2]));
-        // This packet must be dropped. If it got through, the last assertion would receive it and
-        // fail.
+        // This packet must be dropped. If it were delivered, the last assertion would read it
+        // instead of the expected packet, and fail.
         send(&sockets, 1, 2, b"lost");
         assert!(arrives(&sockets, 2, 1) && arrives(&sockets, 1, 3));
         namespaces.cut(&Cuts::new());
         assert!(arrives(&sockets, 1, 2));
     }
 
-    /// Namespaces must not leak when a test is killed and runs no destructors. A thread that exits
-    /// without dropping its namespaces simulates such a test.
+    /// Namespaces must not leak if a test is killed before it can run destructors. To simulate
+    /// that, a thread exits without dropping its namespaces.
     #[test]
     fn namespaces_are_destroyed_when_their_thread_exits() {
         let made = std::thread::spawn(|| {
@@ -323,8 +326,8 @@ mod tests {
         assert_eq!(holders.len(), 4);
         let until = std::time::Instant::now() + crate::DEADLINE;
         for holder in holders {
-            // Check that the holder process has lost its namespace, not that the process is gone.
-            // Nothing reaps the process, so it remains as a zombie.
+            // Wait for the holder process to lose its namespace. Waiting for the process to
+            // disappear would not work: nothing reaps it, so it remains as a zombie.
             while std::fs::read_link(format!("/proc/{holder}/ns/net")).is_ok() {
                 assert!(std::time::Instant::now() < until, "{holder} is left");
                 std::thread::sleep(Duration::from_millis(10));

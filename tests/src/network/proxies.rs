@@ -2,7 +2,8 @@
 //!
 //! The proxies are transparent: a node connects to another node's port, and the preloaded library
 //! (`node_shim`) redirects the connection to that pair's proxy. Each pair of nodes has one [`Link`]
-//! per direction, which all their connections use, whichever node opened them.
+//! per direction. All connections between the two nodes share these links, regardless of which node
+//! opened the connection.
 
 use super::Cuts;
 use crate::ReservedPort;

@@ -6,8 +6,8 @@ use std::time::Duration;
 use strata_tests::nemesis::{ClientsOptions, NemesisOptions, run_nemesis};
 
 const HOUR: i64 = 3600;
-/// `raft.max-clock-drift` allows one clock to run 10 % faster than another. A drift of 4.5 % in
-/// either direction stays within that limit.
+/// The drift of each clock, in parts per million. Two clocks that drift this much in opposite
+/// directions still differ by less than the 10 % that `raft.max-clock-drift` allows.
 const DRIFT_PPM: i64 = 45_000;
 
 fn timed() -> NemesisOptions {
@@ -89,14 +89,14 @@ fn nemesis_paused_clock_is_harmless_without_leases() {
     run_nemesis(options, async |nemesis| {
         for _ in 0..3 {
             let (leader, probe) = pause_machine_of_leader(nemesis).await;
-            // The read waits for a quorum that it cannot reach. A timeout is an accepted outcome,
-            // so a slow machine cannot fail the test.
+            // The isolated node cannot reach a quorum, so the read blocks. The test accepts a
+            // timeout as the outcome, so a slow machine cannot make it fail.
             let read = nemesis.read_probe(&probe, leader);
             let seen = tokio::time::timeout(Duration::from_secs(1), read).await;
             assert!(!matches!(seen, Ok(Ok(_))), "a stale read: {seen:?}");
             nemesis.heal().await;
-            // Also check the metric, which counts a lease read even if its response arrived after
-            // the timeout.
+            // Also check the metric, because the node may have served a lease read whose response
+            // arrived only after the timeout.
             let lease_reads = nemesis.cluster.metric(leader, "strata_store_reads_lease");
             assert_eq!(lease_reads, 0.0, "node {leader} served reads under a lease");
         }

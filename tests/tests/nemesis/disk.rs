@@ -6,11 +6,11 @@ use strata_tests::nemesis::{ClientsOptions, NemesisOptions, run_nemesis};
 
 const MIB: u64 = 1 << 20;
 const DISK: u64 = 512 * MIB;
-/// The free space below which a disk counts as full. The test fills all disks until three quarters
-/// of this amount is left.
+/// The nodes' reserved disk space: a disk with less free space counts as full. The test fills all
+/// disks until only three quarters of this amount is free.
 const RESERVE: u64 = 128 * MIB;
-/// Maximum number of responses that the clients may receive before a node with a full disk has
-/// paused or exited.
+/// How long a node may ignore its full disk, measured in responses that the clients receive. The
+/// node must pause its replicas or exit before this count is reached.
 const RESPONSES_MAX: usize = 100_000;
 
 fn small_disks() -> NemesisOptions {
@@ -32,9 +32,12 @@ fn small_disks() -> NemesisOptions {
     }
 }
 
-/// A disk without any free space makes one node pause or, if a write fails first, exit. The other
-/// nodes continue, and the node returns once there is space. Then all disks become nearly full:
-/// leaders refuse writes, and accept them again without a restart once space is freed.
+/// First, one node's disk is filled completely. That node pauses its replicas, or exits if a write
+/// fails before it can pause them. The other nodes continue, and the node rejoins once it has
+/// space.
+///
+/// Then all disks become nearly full, so the leaders refuse writes. Once space is freed, they
+/// accept writes again without a restart.
 #[test]
 fn nemesis_cluster_recovers_from_full_disks_under_load() {
     run_nemesis(small_disks(), async |nemesis| {

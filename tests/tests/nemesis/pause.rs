@@ -4,7 +4,7 @@
 use std::time::Duration;
 use strata_tests::nemesis::{NemesisOptions, run_nemesis};
 
-/// Duration of a pause. It exceeds a lease (360 ms) plus an election (800 ms).
+/// Duration of a pause. It is longer than a lease (360 ms) and an election (800 ms) together.
 const STOPPED: Duration = Duration::from_millis(1500);
 
 /// A leader that was paused for longer than its lease returns no stale values when it resumes.

@@ -19,8 +19,8 @@ fn assert_found(findings: &[String], expected: &str) {
 /// The text with which the linearizability checker reports a violation.
 const NOT_LINEARIZABLE: &str = "not linearizable";
 
-/// Increments the digit after the `-` of the first value in `bytes`. The load's values have the
-/// form `CLIENT-NUMBER`.
+/// Finds the first value of the load in `bytes`, and corrupts it. Such values have the form
+/// `CLIENT-NUMBER`, and this function increments the first digit of `NUMBER`.
 fn alter_value(bytes: &mut [u8]) -> bool {
     let digit = |byte: &u8| byte.is_ascii_digit();
     for place in 1..bytes.len().saturating_sub(3) {
@@ -37,8 +37,8 @@ fn alter_value(bytes: &mut [u8]) -> bool {
 #[test]
 fn planted_fault_nemesis_detects_altered_responses() {
     const ALTERED: isize = 10;
-    // The number of responses that remain to be altered. It is signed, because two proxies may both
-    // see 1 and both decrement it.
+    // The number of responses that remain to be altered. The counter is signed because it can drop
+    // below zero: two proxies may both read 1 and then both decrement it.
     let armed = Arc::new(AtomicIsize::new(0));
     let altered = armed.clone();
     let options = NemesisOptions {
@@ -106,8 +106,8 @@ fn planted_fault_nemesis_detects_lost_writes() {
 /// and a new key (the probe) is written. The old leader then resumes, isolated from the other
 /// nodes. Returns the old leader and the probe.
 pub async fn pause_machine_of_leader(nemesis: &mut Nemesis) -> (u64, Probe) {
-    // Freeze all clocks until the partition is in place, so that no successor is elected while the
-    // old leader could still learn of the election.
+    // Freeze all clocks until the partition is in place, which prevents elections. Otherwise a
+    // successor could be elected early enough for the old leader to learn about it.
     let (leader, probe) = nemesis.freeze_with_leader().await;
     nemesis.pause(leader);
     let others = nemesis.others(&[leader]);
@@ -122,14 +122,14 @@ pub async fn pause_machine_of_leader(nemesis: &mut Nemesis) -> (u64, Probe) {
     (leader, probe)
 }
 
-/// Pausing a machine stops the leader's lease clock, which is more drift than
-/// `raft.max-clock-drift` allows. When the isolated old leader resumes, its lease appears valid and
-/// it serves stale reads.
+/// Pausing the leader's machine stops its lease clock, so the clock drifts by more than
+/// `raft.max-clock-drift` allows. When the isolated old leader resumes, it considers its lease
+/// valid and serves stale reads.
 #[test]
 fn planted_fault_nemesis_detects_stale_read_after_a_paused_clock() {
     let options = NemesisOptions {
-        // Disable balancing. A leader transfer needs no clock, so it could end the lease even while
-        // the clocks are frozen.
+        // Disable leader balancing. A leader transfer works even while the clocks are frozen, and
+        // would end the lease that this test relies on.
         environment: vec![("STRATA_SCHEDULER_BALANCE_DELAY".into(), "24h".into())],
         ..NemesisOptions::default()
     };

@@ -5,9 +5,11 @@ use strata_tests::nemesis::{Nemesis, NemesisOptions, run_nemesis};
 use strata_tests::network::between;
 use strata_tests::{eventually_sync, strata};
 
-/// Returns whether an output gives harmful advice: it recommends salvage, or blames node 2 or 3,
-/// although both keep serving. Such advice is tolerated only if the machine stalled for so long
-/// that the command's own request to one of these nodes timed out.
+/// Returns whether a command's output gives harmful advice. Nodes 2 and 3 keep serving, so it is
+/// harmful to recommend salvage or to report either node as not responding.
+///
+/// There is one exception. If the test machine stalls, the command's own request to node 2 or 3 may
+/// time out. Output that reports such a timeout is not counted as harmful.
 fn is_harmful(nemesis: &Nemesis, text: &str) -> bool {
     let blames = |reason: &str| {
         [2, 3].into_iter().any(|id| {
@@ -18,8 +20,8 @@ fn is_harmful(nemesis: &Nemesis, text: &str) -> bool {
     (text.contains("salvage") || blames("")) && !blames("no response within")
 }
 
-/// Runs a command with the given nodes as endpoints, until it succeeds and `is_expected` holds. No
-/// attempt may give harmful advice.
+/// Runs a command with the given nodes as endpoints. Repeats it until it succeeds and its output
+/// satisfies `is_expected`. Panics if any attempt gives harmful advice.
 async fn run(
     nemesis: &Nemesis,
     nodes: &[u64],
@@ -40,7 +42,7 @@ async fn run(
     .await
 }
 
-/// Makes node 1 the scheduler's leader, once the cluster exchanges pulses.
+/// Waits until all nodes exchange pulses, and then makes node 1 the scheduler's leader.
 async fn lead_from_first_node(nemesis: &Nemesis) {
     for id in nemesis.ids() {
         nemesis.cluster.wait_for_pulses(id).await;
@@ -53,7 +55,8 @@ async fn lead_from_first_node(nemesis: &Nemesis) {
     run(nemesis, &[3], &["status"], is_moved).await;
 }
 
-/// Checks that transactions and backups work although node 1 is the first endpoint.
+/// Checks that transactions and backups work even though the first endpoint, node 1, is isolated or
+/// frozen.
 async fn use_cluster(nemesis: &Nemesis) {
     let dir = tempfile::tempdir().unwrap();
     let archive = dir.path().join("archive").display().to_string();

@@ -56,8 +56,8 @@ impl Clients {
     }
 }
 
-/// Repeats a call until it succeeds or is refused, because the client's retries do not always
-/// outlast a restart. Returns `None` if it is refused.
+/// Repeats a call until it succeeds or is refused, and returns `None` if it is refused. The
+/// repetition is needed because the client may use up its own retries during a node's restart.
 async fn settled<T, F: Future<Output = Result<T>>>(call: impl Fn() -> F) -> Option<T> {
     eventually("a call to succeed or be refused", || async {
         match call().await {

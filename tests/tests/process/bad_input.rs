@@ -35,8 +35,8 @@ async fn bad_input_writes_fail_with_retryable_errors_if_there_is_no_quorum() {
             cluster.kill(id);
         }
     }
-    // The survivor is a follower if an election happened just before the kills. In that case its
-    // `NotLeader` error may still name the dead leader.
+    // If an election happened just before the kills, the surviving node may be a follower instead
+    // of the leader. Its `NotLeader` error may then still name the killed leader.
     let state = cluster
         .region_state(survivor, place.info.region.id)
         .unwrap();
@@ -103,7 +103,7 @@ async fn bad_input_writes_fail_with_retryable_errors_if_there_is_no_quorum() {
     assert_serves(&cluster).await;
 }
 
-/// A message whose second field has the wrong type for every request.
+/// A message that fails to decode as any raw request, because its second field has the wrong type.
 #[derive(Clone, Copy)]
 struct Malformed;
 
@@ -312,8 +312,8 @@ async fn bad_input_wiped_store_is_refused() {
     let mut cluster = Cluster::start().await;
     let client = cluster.client().await;
     let mut acknowledged = write(&client, "before", 50).await;
-    // A majority can acknowledge without store 3, so wait until store 3 has participated before
-    // wiping it.
+    // Wait until store 3 has replicated the writes before wiping it. The acknowledgements do not
+    // prove this, because the other two stores form a majority.
     cluster.assert_replicas_equal().await;
     cluster.kill(3);
     std::fs::remove_dir_all(&cluster.spec(3).dir).unwrap();

@@ -49,7 +49,7 @@ async fn bad_input_import_stops_at_a_bad_row_and_can_resume() {
     let again = import(&["--resume"]).expect(3);
     assert!(again.stderr.contains("line 8500"), "{again:?}");
 
-    // The error also names the line of a row that the store refuses.
+    // If the store refuses a row, the error names that row's line too.
     let long_key = format!("import-{}\tv", "x".repeat(9 << 10));
     std::fs::write(&path, rows(&long_key)).unwrap();
     let refused = import(&["--resume"]).expect(3);

@@ -25,8 +25,8 @@ async fn assert_untouched(cluster: &Cluster, value: Option<&[u8]>) {
     cluster.assert_replicas_equal().await;
 }
 
-/// Impersonates store 3 to keep the cluster at level 0, where newer features are disabled. Accepts
-/// the other stores' handshakes, but never reports which level it supports.
+/// Impersonates store 3 to keep the cluster at level 0, where newer features are disabled. The fake
+/// store accepts the other stores' handshakes, but never reports which level it supports.
 async fn hold_level(listener: TcpListener) {
     let reply = stratapb::StoreReply {
         store_id: 3,
@@ -92,8 +92,8 @@ async fn bad_input_empty_key_is_refused_until_all_nodes_support_it() {
         "{many:?}"
     );
     let flag = cluster.endpoints_flag();
-    // The CLI does not validate the empty key itself. The cluster accepts the key once store 3 is
-    // removed, because all remaining nodes support it.
+    // The CLI passes the empty key to the cluster without validating it. Once store 3 is removed,
+    // all remaining nodes support the empty key, so the cluster accepts it.
     let kv = |args: &[&str]| strata(&[&["--endpoints", &flag, "kv"], args].concat(), b"");
     kv(&["get", ""]).expect(1);
     kv(&["put", "", "v"]).expect(3);
@@ -269,8 +269,8 @@ async fn bad_input_wrong_epoch_gets_an_epoch_not_match_error() {
         assert_eq!(same.and_then(|region| region.region_epoch), Some(epoch));
     }
     assert_untouched(&cluster, None).await;
-    // A mismatch in `conf_ver` alone is accepted. Otherwise every membership change would fail
-    // client requests.
+    // A request is accepted if its epoch differs only in `conf_ver`. Otherwise every membership
+    // change would make client requests fail.
     let mut context = place.context.clone();
     context.region_epoch = Some(metapb::RegionEpoch {
         conf_ver: epoch.conf_ver + 7,
@@ -334,7 +334,8 @@ async fn bad_input_put_to_a_follower_gets_a_not_leader_error() {
     let client = cluster.client().await;
     let place = place(&cluster, &client, KEY).await;
     let leader = place.context.peer.unwrap();
-    // A region can serve before all followers know the leader, so wait for them.
+    // A region can serve requests before all of its followers know the leader, so wait until the
+    // followers have caught up.
     cluster.assert_replicas_equal().await;
     for follower in place
         .info

@@ -17,8 +17,8 @@ async fn start_check(cluster: &Cluster, file: &str) -> Running {
     check
 }
 
-/// Waits until the running `strata check` has made enough further writes to use each of its keys
-/// many times.
+/// Waits until the running `strata check` has made several hundred more writes, which is enough to
+/// write each of its keys many times.
 async fn wait_for_writes(cluster: &Cluster) {
     let proposed = |id| cluster.metric(id, "strata_store_proposed_commands");
     let count = || cluster.running().into_iter().map(proposed).sum::<f64>();
@@ -73,8 +73,8 @@ async fn strata_check_passes_while_leaders_are_killed() {
         report["replicas"]["regions_equal_as_a_whole"], 6,
         "{report}"
     );
-    // The six regions begin with one term each, so a total of more than six terms proves that the
-    // check saw leader changes.
+    // Without leader changes, the check would see exactly one term in each of the six regions. More
+    // than six terms therefore prove that it saw a leader change.
     assert!(report["leader_terms"].as_u64() > Some(6), "{report}");
     assert!(report["answered"].as_u64() > Some(200), "{report}");
     assert!(report["keys"].as_u64() >= Some(24), "{report}");
@@ -122,8 +122,9 @@ async fn strata_check_passes_while_leaders_are_killed() {
     );
 }
 
-/// Finds a value that no read at the end of the history may return, because its put completed and a
-/// later completed put overwrote it. Returns the key and the value as they appear in the history.
+/// Finds a value that was certainly overwritten: its put completed before another successful put to
+/// the same key began. A read of this value at the end of the history is therefore stale. Returns
+/// the key and the value as they appear in the history.
 fn overwritten_value(text: &str) -> (Value, Value) {
     let operations: Vec<Value> = text
         .lines()
@@ -177,8 +178,8 @@ fn copy(from: &Path, to: &Path) {
     assert!(status.expect("cp runs").success());
 }
 
-/// All nodes lose acknowledged writes, the clients observe the loss, and the nodes are down when
-/// the check ends.
+/// All nodes lose acknowledged writes, and the clients observe the loss. The check must report it
+/// even though the nodes are down when the check ends.
 #[tokio::test(flavor = "multi_thread")]
 async fn planted_fault_strata_check_detects_lost_writes_with_nodes_down() {
     let mut cluster = Cluster::start().await;

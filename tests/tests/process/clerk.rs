@@ -18,9 +18,9 @@ const CLERKS: u64 = 4;
 const WORDS: u64 = 2_500;
 /// Number of times that a leader is killed.
 const ROUNDS: u64 = 6;
-/// Number of words that each clerk may append in each half of a round, before and after the kill.
-/// This pacing ensures that writes are in flight at the kill, and that enough writes follow to
-/// trigger log compaction, however slow the machine is.
+/// Number of words that each clerk may append before a round's kill, and again after it. The limit
+/// keeps the clerks in step with the test, however slow the machine is. As a result, writes are in
+/// flight at the kill, and enough writes follow it to trigger log compaction.
 const PART: u64 = WORDS / (2 * ROUNDS + 2);
 
 fn patient() -> Options {
@@ -31,9 +31,9 @@ fn patient() -> Options {
     }
 }
 
-/// Four clerks append 10,000 numbered words while leaders are killed, all nodes restart, and
-/// replicas catch up through snapshots, which must carry the clerks' sessions. Each word must
-/// appear exactly once, and in order.
+/// Four clerks append 10,000 numbered words. Meanwhile, leaders are killed, all nodes restart, and
+/// replicas catch up through snapshots. Each word must appear exactly once and in order, which
+/// requires that the snapshots include the clerks' sessions.
 #[tokio::test(flavor = "multi_thread")]
 async fn clerk_appends_exactly_once_across_kills_restarts_and_snapshots() {
     let mut cluster = Cluster::start_with(short_logs(&[])).await;
@@ -81,7 +81,8 @@ async fn clerk_appends_exactly_once_across_kills_restarts_and_snapshots() {
                 cluster.kill_all();
                 cluster.start_all();
             }
-            // Keep the node down until the log has been compacted past its last index.
+            // Keep the killed node down until the other nodes have compacted the log past its last
+            // index.
             2 | 4 | 5 => {
                 let last = last_index_on_disk(&cluster, victim, region);
                 compacted_past(&cluster, region, last).await;

@@ -190,8 +190,8 @@ async fn status_reports_the_cause_of_an_outage() {
         (status == 503).then_some(()).ok_or(status)
     })
     .await;
-    // Wait until node 1 itself reports the lost majority. From then on, its status page shows the
-    // outage without further waiting.
+    // Wait until node 1 itself reports the lost majority. Its status page must then show the outage
+    // immediately, so the page is fetched only once.
     eventually_sync("the node's own finding", || {
         let kinds = cluster
             .findings(1)

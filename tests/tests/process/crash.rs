@@ -64,7 +64,8 @@ async fn killing_all_nodes_between_flushes_loses_no_writes() {
                 .extension()
                 .is_some_and(|ending| ending == "log")
         });
-        // Count a missing file as empty, because a flush may remove it after it was listed.
+        // Count a missing file as empty, because a flush may delete the file after the directory
+        // was listed.
         let bytes: u64 = logs
             .map(|log| log.metadata().map_or(0, |file| file.len()))
             .sum();

@@ -1,5 +1,5 @@
-//! Flips one bit in an SST file. If there are other replicas, they take over. On a single node,
-//! only the calls that need the damaged data fail.
+//! Flips one bit in an SST file. If there are other replicas, they take over. In a single-node
+//! cluster, only the calls that need the damaged data fail.
 
 use strata_client::{TxnClient, TxnError, TxnOptions};
 use strata_tests::flipped_bit::{
@@ -8,8 +8,8 @@ use strata_tests::flipped_bit::{
 };
 use strata_tests::{Cluster, eventually_sync};
 
-/// Makes the corrupt replica the leader, so that the command `first` reads the flipped bit. Asserts
-/// that this command and later ones succeed.
+/// Makes the corrupt replica the leader, so that the command given in `first` reads the flipped
+/// bit. Asserts that this command and later commands succeed.
 async fn assert_survives(api: &str, first: &[&str]) {
     let mut cluster = written(3, api).await;
     let file = restart_corrupted_as_leader(&mut cluster).await;

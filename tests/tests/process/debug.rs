@@ -86,7 +86,8 @@ async fn debug_command_reads_the_data_dir_of_a_stopped_node() {
                 .expect(0)
                 .stdout,
         );
-        // The store's key count equals the count in the client's checksum of all regions.
+        // The key counts that `strata debug checksum` prints for the user regions add up to the
+        // count that the client got from the running cluster.
         let sums = json_lines(dir, &["checksum"]);
         let users = sums.iter().filter(|line| line["region_id"] != 1);
         let keys: u64 = users.map(|line| line["keys"].as_u64().unwrap()).sum();
@@ -110,20 +111,20 @@ async fn debug_command_reads_the_data_dir_of_a_stopped_node() {
     assert_eq!(client.checksum(b"", b"").await.unwrap().pairs, sum.pairs);
 }
 
-/// If the data engine has no log, a killed node's directory holds a consistent state as of the last
-/// flush. A gracefully stopped node's directory is up to date.
+/// If the data engine has no write-ahead log, a killed node's directory holds the consistent state
+/// of the last flush. A gracefully stopped node's directory is up to date.
 #[tokio::test(flavor = "multi_thread")]
 async fn debug_command_shows_a_killed_nodes_data_as_of_the_last_flush() {
     // A long flush interval prevents a periodic flush just before the kill.
     let (mut cluster, client) = filled(("STRATA_STORAGE_FLUSH_INTERVAL", "1h")).await;
-    // Wait for the bootstrap to finish, because it flushes the data engine and may still be running
-    // after the writes above. The next write is then certain to stay unflushed.
+    // The bootstrap flushes the data engine, and may still be running after the writes above. Wait
+    // for it to finish, so that the next write is certain to stay unflushed.
     cluster.wait_bootstrapped().await;
     client.put(b"debug-late", "v").await.unwrap();
     let sum = client.checksum(b"", b"").await.unwrap();
     let region = cluster.region_of(&client, b"debug-").await.region.id;
-    // Read the commit index before the kill, because a later leader change would add an entry that
-    // node 3 cannot have.
+    // Read the commit index before node 3 is killed. A leader change after the kill would commit
+    // another entry, which would be missing from node 3's log.
     let committed = |id| number(&cluster, id, region, "committed_index");
     let written = cluster.ids().into_iter().map(committed).max().unwrap();
     assert!(written > KEYS, "{written} entries");
@@ -169,8 +170,8 @@ async fn debug_command_shows_a_killed_nodes_data_as_of_the_last_flush() {
     cluster.assert_replicas_equal().await;
 }
 
-/// Asserts that one store's records are consistent, and that the pages of its Raft log have no
-/// gaps.
+/// Asserts that one store's records are consistent, and that reading its Raft log page by page
+/// skips no entry.
 fn check_records(dir: &Path, region: &str) {
     let one = |kind: &str| {
         let found = json_lines(dir, &[kind, "--region", region]);

@@ -107,7 +107,7 @@ async fn assert_recovers(cluster: &mut Cluster, disk: &SmallDisk, acknowledged: 
     assert!(pairs >= acknowledged.len() as u64, "{pairs} pairs");
 }
 
-/// Returns options whose Raft log files are larger than the small disk, so that the disk fills up
+/// Returns options that make a Raft log file larger than the small disk, so that the disk fills up
 /// during an append to the log.
 fn large_log_file() -> ClusterOptions {
     with_environment(&[
@@ -198,7 +198,8 @@ async fn bad_input_full_disk_during_a_kv_flush_aborts_the_node_safely() {
     let disk = move_to_small_disk(&mut cluster, "kv", 128 * MIB).await;
     cluster.start_node(VICTIM);
     cluster.wait_ready().await;
-    // The write-ahead log is already allocated, but a 4 MiB table no longer fits.
+    // The space for the write-ahead log is already allocated, so the write that fails is the flush:
+    // a 4 MiB SST file no longer fits.
     disk.fill_leaving(2 * MIB);
     let acknowledged = write_until_end(&mut cluster, &client).await;
     let line = fatal_log_line(&mut cluster, VICTIM).await;
@@ -369,8 +370,8 @@ async fn bad_input_node_refuses_writes_while_its_disk_is_nearly_full() {
     );
     client.delete(b"gone").await.expect("deletes are accepted");
     assert_eq!(client.get(b"gone").await.unwrap(), None);
-    // Unlike a raw delete, a transactional delete writes a new version, so it is refused. The error
-    // suggests `strata txn delete-range` instead.
+    // A transactional delete is refused, because it needs space for a new version, unlike a raw
+    // delete. The error suggests `strata txn delete-range` instead.
     let refused = txn("delete gone").expect(3).stderr;
     assert!(refused.contains("`strata txn delete-range`"), "{refused}");
     txn("delete-range g h").expect(0);

@@ -30,8 +30,8 @@ async fn store_is_refused_after_removal_with_store_forget() {
     store("forget", "3").expect(0);
     client.put(b"after", "2").await.unwrap();
 
-    // The removal of store 3 must survive a restart, even if no other member is running that could
-    // tell store 1 about the removal.
+    // Store 1 must remember the removal of store 3 after a restart, even if no other running member
+    // can inform it.
     eventually_sync("store 1 to persist the decision", || {
         let status: Value = serde_json::from_str(&cluster.page(1, "/status")?.body)?;
         anyhow::ensure!(status["removed"] == json!([3]), "{status}");
@@ -54,8 +54,8 @@ async fn store_is_refused_after_removal_with_store_forget() {
         is_out.then_some(()).ok_or(finished.stderr)
     })
     .await;
-    // Store 3 is refused by the other stores, and so reports them as lost. `strata status` also
-    // queries store 3, but must ignore its report.
+    // The other stores refuse store 3's connections, so store 3 reports those stores as lost.
+    // `strata status` also queries store 3, but must ignore its report.
     eventually_sync("a status that ignores store 3", || {
         let finished = strata(&["--endpoints", &endpoints, "status"], b"");
         let expected = "store 3 was removed, and its regions have one fewer replica";

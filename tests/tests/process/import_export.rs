@@ -80,8 +80,9 @@ async fn export_and_import_round_trip_in_every_format() {
     cluster.assert_replicas_equal().await;
 }
 
-/// Imports from a named pipe, like the one a shell creates for `<(zcat rows.gz)`, and from a
-/// directory where the progress file cannot be written.
+/// Covers two cases in which an import cannot save its progress. In the first, the input is a named
+/// pipe, such as a shell creates for `<(zcat rows.gz)`. In the second, the progress file cannot be
+/// written.
 #[tokio::test(flavor = "multi_thread")]
 async fn import_succeeds_when_progress_cannot_be_saved() {
     let cluster = Cluster::start_stable().await;

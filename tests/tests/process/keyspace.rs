@@ -34,7 +34,8 @@ async fn keyspaces_are_isolated_from_creation_to_deletion() {
     let txn = TxnClient::new(raw.scheduler().clone()).with_keyspace(one);
     let raw = raw.with_keyspace(one);
 
-    // Split the region of the raw keys, so that range calls have to decode a region boundary.
+    // Split the region that holds the keyspace's raw keys, so that range calls have to decode a
+    // region boundary.
     let middle = [&b"r"[..], &one.id().to_be_bytes()[1..], &b"m"[..]].concat();
     let middle = Bytes::from(memcomparable::encode(&middle));
     let region = raw.scheduler().region(&middle).await.unwrap().region;
@@ -85,7 +86,7 @@ async fn keyspaces_are_isolated_from_creation_to_deletion() {
     })
     .await;
     command(&cluster, "kv put --keyspace one a 4").expect(3);
-    // The stores also refuse clients that have already looked up the keyspace.
+    // A client that looked up the keyspace before it was disabled is refused too, by the stores.
     let put = raw.put(b"a", "4").await;
     assert!(matches!(put, Err(Error::Refused { .. })), "{put:?}");
     let put = txn.run(async |txn| txn.put(b"a", "4").await).await;

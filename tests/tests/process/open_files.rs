@@ -1,12 +1,12 @@
-//! A node must be able to open a Raft log that has more files than its initial soft limit on open
-//! files.
+//! A node must be able to open its Raft log even if the number of log files exceeds the soft limit
+//! on open files with which the node was started.
 
 use nix::sys::signal::Signal;
 use std::path::Path;
 use std::process::Command;
 use strata_tests::{Cluster, ClusterOptions, RAFT_ENGINE, WHOLE_LOGS, strata_binary};
 
-/// A scaled-down version of the soft limit on open files that systemd sets.
+/// A low soft limit on open files. It stands in for systemd's default limit, but is smaller.
 const SOFT_LIMIT: usize = 128;
 /// Number of writes, each of which fills one log file.
 const WRITES: u32 = 400;

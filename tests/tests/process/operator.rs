@@ -232,9 +232,9 @@ async fn bad_input_flipped_bit_in_the_raft_wal_prevents_startup() {
     }
 }
 
-/// A node detects a truncated Raft WAL from the marker file `synced`, which records how much of the
-/// WAL was synced. If the marker is missing too, the node can still notice that the data engine's
-/// applied index is beyond the end of the log.
+/// The marker file `synced` records how much of the Raft WAL was synced, so a node can detect that
+/// the WAL was truncated. If the marker is missing too, the node can still detect the truncation,
+/// because the data engine's applied index is beyond the end of the log.
 #[tokio::test(flavor = "multi_thread")]
 async fn bad_input_node_refuses_to_start_if_its_raft_wal_is_cut_short() {
     for raft_engine in ["rocksdb", "log"] {
@@ -296,9 +296,9 @@ async fn bad_input_node_recovers_from_a_flipped_bit_in_kv_wal() {
     assert_recovers(&mut cluster, &acknowledged).await;
 }
 
-/// Corrupts the data engine's WAL after the engine has flushed SST files. The node can recover only
-/// if no column family has an SST file that is newer than the corrupt record, because RocksDB would
-/// otherwise refuse to open.
+/// Corrupts the data engine's WAL after the engine has flushed SST files. RocksDB refuses to open
+/// if any column family has an SST file that is newer than the corrupt record. The node's recovery
+/// therefore depends on there being no such file.
 #[tokio::test(flavor = "multi_thread")]
 async fn bad_input_node_with_ssts_recovers_from_a_flipped_bit_in_kv_wal() {
     let buffer = ("STRATA_STORAGE_WRITE_BUFFER_SIZE", "128KiB");
@@ -356,8 +356,8 @@ fn flip_record(dir: &Path, key: &[u8]) {
     kv.write(&batch, Durability::Synced).unwrap();
 }
 
-/// The test also covers panics: when the cluster is dropped, the harness searches every node's
-/// output for them.
+/// This test also checks that no node panics: when the cluster is dropped, the harness searches
+/// every node's output for panic messages.
 #[tokio::test(flavor = "multi_thread")]
 async fn nodes_stop_on_signals_and_restart_without_errors() {
     let mut cluster = Cluster::start().await;

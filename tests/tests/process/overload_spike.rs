@@ -1,6 +1,6 @@
-//! Stalls the disks briefly and repeatedly while many clients write. Writes must wait until the
-//! disks recover instead of being refused as busy, because the published Rust client reports each
-//! such refusal as an error.
+//! Stalls the disks briefly and repeatedly while many clients write. The nodes must hold the writes
+//! until the disks recover. They must not refuse the writes as busy, because the published Rust
+//! client reports each such refusal as an error.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};

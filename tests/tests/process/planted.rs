@@ -15,8 +15,9 @@ use strata_tests::{
     strata, truncate_to_synced,
 };
 
-/// Checks a recorded run for linearizability, and returns a violation as the error. Tests also call
-/// this before they plant a fault, to prove that the fault is what causes the violation.
+/// Checks a recorded run for linearizability, and returns any violation as an error. Tests also
+/// call this function before they plant a fault, to prove that the run had no violation without the
+/// fault.
 fn check_registers(recorded: &Recorded) -> Result<(), String> {
     std::panic::catch_unwind(AssertUnwindSafe(|| recorded.assert_linearizable())).map_err(|cause| {
         let text = cause.downcast_ref::<String>();
@@ -49,7 +50,8 @@ async fn planted_fault_process_harness_detects_a_stale_read() {
     let (key, oldest) = registers
         .filter_map(|(key, operations)| {
             // Pick the oldest value of a key that was overwritten several times. No value is
-            // written twice, so reading that value after the final read must be stale.
+            // written twice, so a read that returns this value at the end of the history is
+            // certainly stale.
             let puts: Vec<_> = operations
                 .iter()
                 .filter(|of| of.returned.is_some())
@@ -99,7 +101,8 @@ async fn planted_fault_process_harness_detects_a_diverged_replica() {
     let leader = info.leader.expect("region_of waits for a leader").store_id;
     let follower = cluster.ids().into_iter().find(|id| *id != leader);
     let follower = follower.expect("there are three nodes");
-    // Wait until every replica has applied everything, so that no replay restores the key.
+    // Wait until every replica has applied all entries. Otherwise a log replay at the restart could
+    // restore the deleted key.
     let before = cluster.assert_replicas_equal().await;
     for id in cluster.ids() {
         cluster.stop(id, Signal::SIGTERM).await;
@@ -119,7 +122,8 @@ async fn planted_fault_process_harness_detects_a_diverged_replica() {
             .ok_or(difference)
     })
     .await;
-    // `strata check` also finds the difference, although its own clients see no violation.
+    // `strata check` also detects that the replicas differ, although its own clients see no
+    // violation.
     let endpoints = cluster.endpoints().join(",");
     let args = ["check", "--seconds", "2", "--endpoints", &endpoints];
     // Retry, because `strata check` skips a replica that responds too late.
@@ -167,7 +171,8 @@ async fn planted_fault_process_harness_detects_loss_of_synced_data() {
     let recorded = small_run(&cluster).await;
     cluster.kill_all();
     for (id, syncs) in cluster.ids().into_iter().zip(early) {
-        // Use only the early sync records, so that data synced later is lost.
+        // Truncate the logs according to the syncs that were recorded before the load, so that the
+        // data synced since then is lost.
         truncate_to_synced(&cluster.spec(id).dir, &syncs).unwrap();
     }
     cluster.start_all();

@@ -1,5 +1,5 @@
-//! Tests the conversion between the two Raft engines, both node by node in a running cluster and
-//! when the conversion is killed partway.
+//! Tests the conversion between the two Raft engines. One test converts a running cluster node by
+//! node, and another kills the conversion partway.
 
 use nix::sys::signal::Signal;
 use std::ops::ControlFlow;
@@ -100,7 +100,8 @@ async fn killing_a_raft_engine_conversion_loses_no_data() {
     let (engine, held) = seen(&dir);
     assert!(engine == "rocksdb" && held.len() > 200 * (50 << 10));
     for (from, to) in [("rocksdb", "log"), ("log", "rocksdb")] {
-        // Kill the conversion before each of its syncs in turn, until it completes.
+        // Kill the conversion before its first sync, then before its second, and so on, until a
+        // conversion completes.
         for sync in 1.. {
             assert!(sync < 200, "the change to {to} does not end");
             let status = Command::new(strata_binary())
@@ -116,8 +117,9 @@ async fn killing_a_raft_engine_conversion_loses_no_data() {
                 break;
             }
             assert_eq!(status.signal(), Some(Signal::SIGKILL as i32));
-            // Convert back to the original engine, which also cleans up after the killed
-            // conversion. Otherwise that cleanup would add a sync to each later round.
+            // Convert back to the original engine, which also removes the files that the killed
+            // conversion left. Otherwise each later round would begin with that cleanup, which adds
+            // a sync.
             strata(&convert_args(&dir, from), b"").expect(0);
         }
     }

@@ -1,4 +1,5 @@
-//! Workloads beyond a small, cached data set: reads from disk, queues, expiring values.
+//! Workloads that a small, fully cached data set does not exercise: reads from disk, queues, and
+//! expiring values.
 
 use std::ops::Range;
 use std::path::Path;
@@ -158,7 +159,8 @@ async fn idle_region_reclaims_the_space_of_expired_values() {
 /// The number of regions in a new cluster.
 const INITIAL_REGIONS: usize = 6;
 
-/// Starts a cluster that splits 6 MiB into several regions, and soon merges small ones.
+/// Starts a cluster with a split size so small that 6 MiB of data fill several regions. The cluster
+/// also merges small regions after a short delay.
 async fn start_merging() -> Cluster {
     let settings = [
         ("STORAGE_WRITE_BUFFER_SIZE", "256KiB"),

@@ -19,8 +19,8 @@ async fn cluster_with_data(nodes: u64, id: u64) -> (Cluster, Acknowledged) {
         nodes,
         ..ClusterOptions::default()
     };
-    // A store whose data cannot be opened is removed only once it has been silent for the down
-    // time, so shorten that time.
+    // If a store cannot open its data, the cluster removes the store only after it has been silent
+    // for `scheduler.store-down-time`. Shorten that time.
     let options = (options.with("STRATA_SCHEDULER_REPORT_INTERVAL", "1s"))
         .with("STRATA_SCHEDULER_STORE_DOWN_TIME", "5s");
     let mut cluster = Cluster::start_with(options).await;
@@ -78,8 +78,8 @@ async fn wait_for_line(cluster: &Cluster, id: u64, text: &str) {
     eventually_sync(text, has_line).await;
 }
 
-/// Starts a node, and waits for a condition. The node may exit if the other nodes are too slow, in
-/// which case this function restarts it, as a supervisor would.
+/// Starts a node, and waits for a condition. If the other nodes respond too slowly, the node may
+/// exit. This function then restarts it, as a process supervisor would.
 async fn start_until(cluster: &mut Cluster, id: u64, condition: impl Fn(&Cluster) -> bool) {
     cluster.start_node(id);
     eventually_sync("the next step of the repair", || {
@@ -96,7 +96,7 @@ async fn start_until(cluster: &mut Cluster, id: u64, condition: impl Fn(&Cluster
     .await;
 }
 
-/// Waits until every region has an intact replica with all values on each of the three nodes.
+/// Waits until each of the three nodes has an intact replica of every region, with all values.
 /// Returns the ID of the store on node `id`.
 async fn assert_three_good_replicas(
     cluster: &Cluster,
@@ -226,7 +226,8 @@ async fn single_node_reports_its_missing_file_and_keeps_its_data() {
     acknowledged.assert_present(&cluster.client().await).await;
 }
 
-/// Only `make soak` runs all cases. Some flips are harmless, and need no repair.
+/// `make soak` runs all cases, and other runs only the first. In some files a flipped bit is
+/// harmless and needs no repair.
 #[tokio::test(flavor = "multi_thread")]
 async fn flipped_bit_in_each_kind_of_file_ends_with_three_good_replicas() {
     // Node 2 uses the Raft engine `log`.
@@ -249,8 +250,8 @@ async fn flipped_bit_in_each_kind_of_file_ends_with_three_good_replicas() {
     let count = if is_soak() { usize::MAX } else { 1 };
     for (&(id, engine, part), is_running) in cases.take(count) {
         let (mut cluster, acknowledged) = cluster_with_data(3, id).await;
-        // Write new records to corrupt, because the restart in `cluster_with_data` emptied the
-        // write-ahead log.
+        // The restart in `cluster_with_data` emptied the write-ahead log. Write new records, so
+        // that the log has something to corrupt.
         let client = cluster.client().await;
         for _ in 0..10 {
             eventually("a deletion", || client.delete(b"absent")).await;

@@ -265,8 +265,8 @@ async fn idle_nodes_stay_below_100_mb_resident() {
     cluster.assert_replicas_equal().await;
 }
 
-/// A region lookup must name some peer as the leader even while there is none. The Python client
-/// would otherwise cache the region as leaderless until the client is restarted.
+/// Even while a region has no leader, a lookup must name one of its peers as the leader. Otherwise
+/// the Python client would cache the region as leaderless until the client is restarted.
 #[tokio::test(flavor = "multi_thread")]
 async fn lookup_of_a_leaderless_region_returns_a_live_peer_as_leader() {
     // With this long election timeout, the region stays without a leader after the kill below.

@@ -6,9 +6,9 @@ use strata_tests::{Cluster, ClusterOptions, eventually, eventually_sync};
 
 const REGIONS: u64 = 300;
 
-/// Waits until all peers of a node together get fewer ticks per second than there are regions. For
-/// comparison, a single awake peer gets about twenty ticks per second. A slow machine only makes
-/// the wait longer.
+/// Waits until a node's regions sleep, judging by the total number of ticks that its peers get. The
+/// total per second must fall below the number of regions, whereas each awake peer gets about
+/// twenty ticks per second. A slow machine only makes the wait longer.
 async fn wait_until_asleep(cluster: &Cluster, id: u64) {
     let ticks = || cluster.metric(id, "strata_store_peer_ticks_total");
     eventually("sleeping regions", || async {

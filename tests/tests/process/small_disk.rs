@@ -1,5 +1,5 @@
-//! Tests that a node works on a disk that is smaller than the space it would reserve on a large
-//! disk, and that it reclaims the space of deleted and expired values.
+//! Tests that a node works on a disk that is smaller than the reserve it would keep on a large
+//! disk. Also tests that the node reclaims the space of deleted and expired values.
 
 use crate::snapshot::{MIB, random_bytes};
 use std::time::Duration;
@@ -58,9 +58,9 @@ async fn space_of_deleted_values_is_reclaimed_with_the_data_wal_enabled() {
     fill_and_delete(&[DATA_LOG]).await;
 }
 
-/// The keys are written in ascending order, so RocksDB never compacts them on its own and the node
-/// must reclaim the space. Writes are retried, because on a fast machine the disk may be full
-/// briefly.
+/// The keys are written in ascending order, so RocksDB has no reason to compact them. The node
+/// itself must therefore reclaim the space of the expired values. Writes are retried, because a
+/// fast machine may fill the disk briefly.
 #[tokio::test(flavor = "multi_thread")]
 async fn node_reuses_the_disk_space_of_expired_values() {
     let (mut cluster, _disk) = on_small_disk(128 * MIB, &[]).await;
@@ -97,7 +97,7 @@ async fn fill_and_delete(settings: &[(&str, &str)]) {
     }
     eventually("the deletion", || client.delete_range(b"key-", b"key.")).await;
     eventually("a write after the deletes", || put(&client, 0)).await;
-    // Much of the data fits on the disk again.
+    // The space has been reclaimed, so half of the values can be written again.
     for number in 0..count / 2 {
         eventually("a write of the refill", || put(&client, number)).await;
     }

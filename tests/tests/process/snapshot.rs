@@ -110,8 +110,8 @@ pub(super) fn number(cluster: &Cluster, id: u64, region: u64, name: &str) -> u64
     state[name].as_u64().unwrap_or_default()
 }
 
-/// Returns the last log index on a killed node's disk. An index that was fetched from the node
-/// before the kill may be too low, because the node may have appended more entries before it died.
+/// Reads the last log index from a killed node's disk. Querying the node before the kill would not
+/// be reliable, because it may append more entries between the query and the kill.
 pub(super) fn last_index_on_disk(cluster: &Cluster, id: u64, region: u64) -> u64 {
     assert!(!cluster.running().contains(&id), "node {id} runs");
     let dir = cluster.spec(id).dir.display().to_string();
@@ -152,7 +152,7 @@ pub(super) async fn compacted_past(cluster: &Cluster, region: u64, last: u64) {
     }
 }
 
-/// Starts a node on which an incoming snapshot transfer stalls after at most 32 MiB. The transfer
+/// Starts a node, and makes any snapshot transfer to it stall after at most 32 MiB. The transfer
 /// continues when the returned file is dropped.
 pub(super) fn start_stalled(cluster: &mut Cluster, id: u64) -> tempfile::NamedTempFile {
     let stall = tempfile::NamedTempFile::new().unwrap();

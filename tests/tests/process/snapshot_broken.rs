@@ -13,8 +13,9 @@ use tempfile::NamedTempFile;
 const WRITTEN_MIB: u64 = 48;
 /// How many MiB of the snapshot have arrived when the test interrupts the transfer.
 const CUT_AT_MIB: u64 = 24;
-/// Maximum number of 1 MiB chunks that may be sent twice after an interruption: 16 that were not
-/// yet synced, a window of 8 in flight, and a few that were received but not yet acknowledged.
+/// Maximum number of 1 MiB chunks that may be sent again after an interruption. It allows for 16
+/// chunks that the receiver had not synced, 8 chunks in flight, and a few chunks that were received
+/// but not yet acknowledged.
 const LOST_CHUNKS_MAX: u64 = 28;
 
 fn slow() -> ClusterOptions {

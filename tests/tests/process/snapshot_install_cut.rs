@@ -28,7 +28,8 @@ async fn snapshot_install_survives_a_power_cut_at_every_sync() {
     write_mib(&client, WRITTEN_MIB).await;
     compacted_past(&cluster, region, last).await;
 
-    // Cut the power before each sync of the installation in turn, until the installation completes.
+    // Cut the power before the installation's first sync, then before its second, and so on, until
+    // the installation completes.
     let mut after_snapshot = u64::MAX;
     for cuts in 0.. {
         let kill_at = ("STRATA_SYNC_KILL_AT".into(), (cuts + 1).to_string());

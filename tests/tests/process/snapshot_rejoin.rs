@@ -1,5 +1,5 @@
-//! A node that was down while the log was compacted past its last index catches up through a
-//! snapshot.
+//! While a node is down, the other nodes compact the log past its last index. The node then catches
+//! up through a snapshot.
 
 use crate::snapshot::{
     MIB, assert_written, compacted_past, held, last_index_on_disk, leader, number, patient_client,
@@ -66,8 +66,8 @@ async fn node_catches_up_by_snapshot_after_log_compaction() {
             if size <= LOG_FILES_MAX_MIB {
                 return Ok(());
             }
-            // Write more data, because RocksDB drops deleted entries only during compactions, which
-            // further writes trigger.
+            // RocksDB frees the space of deleted entries only during compactions. Write more data
+            // to trigger a compaction.
             write_mib(&client, 8).await;
             Err(format!("node {id}: {size} MiB"))
         })

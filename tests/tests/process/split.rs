@@ -108,7 +108,7 @@ async fn splits_under_load_and_kills_lose_no_writes() {
 }
 
 /// The keys share their first eight bytes, so no memcomparable-encoded key lies between them. The
-/// regions must split anyway, at unencoded keys.
+/// regions must split anyway, using boundaries that are not encoded.
 #[tokio::test(flavor = "multi_thread")]
 async fn regions_split_automatically_as_they_grow() {
     let settings = [
@@ -214,7 +214,7 @@ async fn busy_region_is_split_and_a_hot_key_is_reported() {
 }
 
 /// A scanning client continues at the end key that the scheduler reported for the previous region.
-/// This must skip and repeat no key, even if the boundary is not memcomparable-encoded.
+/// The scan must neither skip nor repeat a key, even if that boundary is not memcomparable-encoded.
 #[tokio::test(flavor = "multi_thread")]
 async fn scans_return_each_key_once_across_unencoded_boundaries() {
     let cluster = Cluster::start_stable().await;

@@ -127,7 +127,8 @@ async fn power_cut(raft_engine: &str, data_log: &str) {
             .ids()
             .into_iter()
             .any(|id| has_reused_a_file(&cluster, id));
-        // Wait only with the Raft engine `log`, because RocksDB does not reuse its log files.
+        // Only the Raft engine `log` reuses its log files, so skip this wait if the engine is
+        // RocksDB.
         (used || raft_engine != "log")
             .then_some(())
             .ok_or("none yet")
@@ -160,8 +161,8 @@ async fn power_cut(raft_engine: &str, data_log: &str) {
     recorded.assert_all(&cluster).await;
 }
 
-/// The other tests in this file prove nothing unless the library that records syncs is loaded into
-/// every node.
+/// Checks that every node has loaded the library that records syncs. Without that library, the
+/// other tests in this file would prove nothing.
 #[tokio::test(flavor = "multi_thread")]
 async fn syncs_of_both_engines_are_recorded_on_every_node() {
     let cluster = Cluster::start_with(RECORDED).await;

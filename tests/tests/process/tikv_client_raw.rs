@@ -110,7 +110,8 @@ fn keys(pairs: &[KvPair]) -> Vec<Vec<u8>> {
 async fn tikv_client_raw_calls_work_against_strata_up() {
     let dir = tempfile::tempdir().unwrap();
     let up = Up::start_in(dir.path(), 8, &[]);
-    // Run with API v1, and with API v2 in the keyspace `DEFAULT`. Neither sees the other's keys.
+    // Run the calls twice: with API v1, and with API v2 in the keyspace `DEFAULT`. The two clients
+    // must not see each other's keys.
     for config in [Config::default(), Config::default().with_default_keyspace()] {
         let client =
             RawClient::new_with_config(up.endpoints.clone(), config.with_timeout(DEADLINE)).await;
@@ -128,7 +129,8 @@ async fn tikv_client_raw_calls_work_against_strata_up() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn tikv_client_raw_calls_work_while_regions_split_and_merge() {
-    // `tikv-client` would use up its retries while a new region elects its leader.
+    // Let requests wait on the server for up to 10 s while a new region elects its leader.
+    // Otherwise `tikv-client` would use up its retries during the election.
     let options = ClusterOptions::default().stable();
     let cluster = Cluster::start_with(options.with("STRATA_SERVER_PARK_TIME", "10s")).await;
     let splits = Splits::with_merges(cluster.endpoints(), Duration::from_millis(200), 1).await;
@@ -139,8 +141,8 @@ async fn tikv_client_raw_calls_work_while_regions_split_and_merge() {
     let is_done = AtomicBool::new(false);
     let calls = async {
         for round in 0u64.. {
-            // The last round starts after the merges, so it uses cached routes that the merges have
-            // made stale.
+            // Read the flag before the round, so that the last round runs entirely after the
+            // merges. That round then uses cached routes that the merges have made stale.
             let is_last = is_done.load(Ordering::Relaxed);
             let value = round.to_be_bytes().to_vec();
             let pairs = all_keys.iter().map(|key| (key.clone(), value.clone()));

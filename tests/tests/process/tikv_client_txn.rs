@@ -182,7 +182,7 @@ async fn basic_transaction_operations_work_in_every_mode() {
 }
 
 async fn reads_and_writes(client: &Client, mode: Mode, keys: &[Key]) {
-    // Test sizes on both sides of 255 bytes, the limit up to which a value is inlined in the lock
+    // Test sizes on both sides of 255 bytes. Values up to that size are stored inline in the lock
     // and the commit record.
     for size in [0, 255, 256, 20_000] {
         let value = vec![b'v'; size];
@@ -248,8 +248,8 @@ async fn large_transactions_scans_and_destroy_range_work() {
             client.assert_now(&keys, Some(value)).await;
         }
     }
-    // Both clients use the same keys, in different API versions. The range that the first client
-    // destroys must stay intact for the second.
+    // Both clients use the same keys, in different API versions. When the first client destroys a
+    // range, the second client's keys in that range must stay intact.
     for client in &clients {
         let mut snapshot = client.at(&client.now().await);
         let range = || key(500)..key(3500);
@@ -305,7 +305,8 @@ async fn pessimistic_lock_waits_and_deadlock_detection_work() {
             result
         };
         let (first, second) = (hold(&keys[0]).await, hold(&keys[1]).await);
-        // The surviving transaction gets its lock, because the victim's rollback is not a conflict.
+        // One transaction is aborted as the deadlock victim. The other must then get its lock,
+        // because the victim's rollback does not count as a write conflict.
         match tokio::join!(cross(first, &keys[1]), cross(second, &keys[0])) {
             (Ok(()), victim) | (victim, Ok(())) => assert_fails(victim, "deadlock: Some"),
             both => panic!("no survivor: {both:?}"),
@@ -313,8 +314,8 @@ async fn pessimistic_lock_waits_and_deadlock_detection_work() {
     }
 }
 
-/// Leaves abandoned locks on all keys but the last, by committing a transaction that has a write
-/// conflict on the last key. The client does not roll back after a conflict.
+/// Leaves abandoned locks on all keys but the last. To do so, it tries to commit a transaction that
+/// has a write conflict on the last key. The client does not roll back its locks after a conflict.
 async fn abandon(client: &Client, keys: &[Key]) {
     let mut txn = client.begin(OPTIMISTIC).await;
     client

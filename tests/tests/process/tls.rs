@@ -91,7 +91,7 @@ async fn running_cluster_migrates_to_tls_node_by_node() {
     secure.end().await;
     let client = cluster.client().await;
     assert_eq!(client.get(b"\0plain0").await.unwrap().unwrap(), "\0plain0");
-    // A connection without TLS gets a response that gives the reason for the refusal.
+    // A client that connects without TLS is refused, and the response explains why.
     let page = http_get(&cluster.address(1), "/healthz").unwrap();
     assert_eq!(page.status, 403);
     assert!(page.body.contains("only TLS connections"), "{page:?}");
@@ -162,7 +162,8 @@ fn flags(files: &CertificateFiles) -> [String; 6] {
     ]
 }
 
-/// `up` prints the flags that clients need, and a second start uses the same certificates.
+/// `strata up` prints the flags that clients need, and reuses its certificates when it is started
+/// again.
 #[test]
 fn strata_up_with_tls_prints_the_flags_that_clients_need() {
     let dir = tempfile::tempdir().unwrap();

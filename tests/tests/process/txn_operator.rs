@@ -130,8 +130,8 @@ async fn bad_input_raw_cluster_explains_why_v1_transactions_fail() {
     json_where(&cluster, "status", |status| status["api_v1"] == "raw").await;
     prints(&cluster, "status", "use API v2 or another cluster").await;
     commit(&transactions(&client, ApiVersion::V2), b"other", "1").await;
-    // Wait until every node knows that API v1 is raw. `cluster set` waits only briefly for the
-    // other nodes to persist this.
+    // Wait until every node knows that API v1 is raw. Some nodes may not know it yet, because
+    // `cluster set` waits only briefly for them to persist the setting.
     for id in cluster.ids() {
         eventually("a node to know the decision", || async {
             let address = format!("http://{}", cluster.address(id));
@@ -342,8 +342,9 @@ async fn transactional_cluster_splits_regions_only_at_encoded_keys() {
         .map(|(number, key)| (key.into(), random_bytes(number, 32 << 10)))
         .collect();
     eventually("a batch", || client.batch_put(pairs.clone(), 0)).await;
-    // After the flush, the region's first split proposal mixes two kinds of split keys. The short
-    // keys can be separated by a memcomparable-encoded boundary, but the `customer/` keys cannot.
+    // After the flush, the region's first split proposal contains split keys among both the short
+    // keys and the `customer/` keys. A memcomparable-encoded boundary can separate the short keys.
+    // It cannot separate the `customer/` keys, because they share their first eight bytes.
     flush(&mut cluster).await;
     let region_id = async |key: &[u8]| cluster.region_of(&client, key).await.region.id;
     eventually("a split between short keys", async || {
@@ -415,8 +416,8 @@ async fn api_v2_transactions_survive_a_raft_snapshot_and_a_restart() {
     for empty in ["--cf lock2", "--cf write"] {
         assert_eq!(keys(empty).stdout, "");
     }
-    // The flags that `debug keys` prints for fetching the next page must work even if the page ends
-    // between two versions of one key.
+    // `debug keys` prints the flags that fetch the next page. These flags must work even if the
+    // page ends between two versions of one key.
     let first = String::from_iter(
         [V2_PREFIX, &key(0)]
             .concat()

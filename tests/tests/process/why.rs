@@ -1,4 +1,5 @@
-//! A node's findings about a healthy cluster, as pages and commands show them.
+//! Tests the findings (diagnosed problems) that status pages and commands show for a healthy
+//! cluster.
 
 use std::time::{Duration, Instant};
 
@@ -21,8 +22,8 @@ const STALL_FINDINGS: [&str; 5] = [
     "no-majority",
 ];
 
-/// How long the cluster must stay without findings. A node that sent no summaries would be reported
-/// as silent within this time.
+/// How long the cluster must stay without findings. This is long enough for a node to be reported
+/// as silent if it sends no status summaries.
 const HEALTHY_TIME: Duration = Duration::from_secs(20);
 
 /// Fetches a page of node 1. Retries on 503, which the node returns if a lookup at the scheduler is
@@ -59,8 +60,9 @@ async fn healthy_cluster_has_no_findings_under_load() {
     while healthy_since.elapsed() < HEALTHY_TIME {
         let kinds = wrong(&cluster);
         if !kinds.is_empty() {
-            // After a stall, start measuring the time without findings again. Under `make soak` the
-            // machine is idle, so a stall fails the test instead.
+            // If the findings come from a stall of the test machine, restart the measurement of
+            // `HEALTHY_TIME`. Under `make soak` the machine is otherwise idle, so a stall fails the
+            // test instead.
             let is_stall = kinds
                 .iter()
                 .all(|kind| STALL_FINDINGS.contains(&kind.as_str()));
@@ -132,8 +134,8 @@ async fn healthy_cluster_has_no_findings_under_load() {
     assert_eq!(found.status, 303);
 }
 
-/// Requests for missing pages, an oversized request and a thousand concurrent readers all get a
-/// response, and puts continue.
+/// Sends requests for missing pages, an oversized request, and a thousand concurrent page requests.
+/// All of them get a response, and puts continue to succeed.
 #[tokio::test(flavor = "multi_thread")]
 async fn bad_input_invalid_or_excessive_page_requests_do_not_block_writes() {
     let cluster = Cluster::start_stable().await;

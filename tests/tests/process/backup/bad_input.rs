@@ -1,5 +1,6 @@
-//! Backups whose output fails, and restores of invalid archives or into incompatible clusters. The
-//! `backup` crate's own tests cover every truncation and bit flip of an archive.
+//! Tests backups that cannot write their output, and restores that get an invalid archive or an
+//! incompatible cluster. The `backup` crate's own tests cover every truncation and bit flip of an
+//! archive.
 
 use strata_tests::{SmallDisk, strata_binary};
 

@@ -10,8 +10,9 @@ use super::*;
 async fn copied_cluster_advertises_only_its_own_addresses() {
     let mut original = Cluster::start().await;
     let client = original.client().await;
-    // Write with a bulk load, which succeeds only at the highest cluster level. By then all stores
-    // have recorded their addresses, so the copy inherits the original's addresses.
+    // Write with a bulk load, which succeeds only once the cluster has reached its highest level.
+    // By then, all stores have persisted their addresses, so the copied directories will contain
+    // the original cluster's addresses.
     load(&client, RawSpace::RawV1, b"key", "original", 0).await;
     let mut copy = Cluster::prepare(ClusterOptions::default());
     for id in original.ids() {

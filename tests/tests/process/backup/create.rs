@@ -109,7 +109,8 @@ async fn backup_stays_consistent_during_transfers_and_a_node_failure() {
         let (mut archive, mut output) = head.await.unwrap();
         commit(&client, b"after", "the snapshot").await;
 
-        // The backup is blocked in the bulk data, before the first account.
+        // The backup is now blocked partway through the bulk data, and has not read any account
+        // yet.
         let boundary = Bytes::from(encode(b"0bulk/40"));
         split_at(&raw, &boundary).await;
         let region = source.region_of(&raw, &boundary).await;
@@ -231,9 +232,8 @@ async fn bad_input_aborted_backup_keeps_the_previous_archive() {
     };
     let (service, held) = new_hold(&prefix).await;
     eventually("GC to pass the snapshot", async || {
-        // Remove the service safe points of both backups. The first backup's safe point may still
-        // exist, because a backup gives up on removing its safe point if the removal takes too
-        // long.
+        // Remove the service safe points of both backups. The first backup has finished, but its
+        // safe point may still exist, because a backup abandons the removal if it takes too long.
         for service in [&prefix, &service] {
             let release = raw
                 .scheduler()

@@ -15,8 +15,8 @@ use super::*;
 
 const SPACES: [Space; 2] = [Space::RawV1, Space::TxnV1];
 const KEYS: u64 = 600;
-/// The key numbers that each round of writes overwrites or deletes. Each round is flushed to its
-/// own SST files, except the last, which stays in the logs.
+/// For each round of writes, the numbers of the keys that it overwrites or deletes. Every round but
+/// the last is flushed to its own SST files. The last round's writes exist only in the logs.
 const ROUNDS: [Range<u64>; 3] = [0..KEYS, 200..300, 400..500];
 
 type Pairs = BTreeMap<(Space, Bytes), Bytes>;
@@ -136,7 +136,8 @@ impl Rescued {
         gaps.any(|gap| keys::range_contains(&gap.start_key, &gap.end_key, &compared))
     }
 
-    /// Returns whether a key space has lost some keys, but neither the first nor the last.
+    /// Returns whether some keys of a key space are missing while its first and last keys are
+    /// present.
     fn has_inner_gap(&self, space: Space, expected: &Pairs) -> bool {
         let has = |number| self.pairs.contains_key(&(space, key(number)));
         let is_lost = |key: &(Space, Bytes)| key.0 == space && !self.pairs.contains_key(key);
@@ -150,7 +151,7 @@ fn holds_data(file: &str) -> bool {
         .any(|part| file.contains(part))
 }
 
-/// Returns the files of a directory, each paired with every kind of damage to try.
+/// Returns the test cases: every combination of a file in `directory` and a kind of damage.
 fn cases(directory: &Path) -> Vec<(PathBuf, Damage)> {
     let mut cases = Vec::new();
     for path in files(directory).into_keys() {

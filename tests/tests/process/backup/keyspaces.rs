@@ -88,8 +88,8 @@ async fn restore_recreates_keyspaces_and_adds_users_only_on_request() {
     );
     assert!(!access.enabled);
 
-    // A restore recreates a deleted keyspace with its original ID and its grant, although the
-    // cluster holds other data.
+    // A restore recreates a deleted keyspace with its original ID and its grant. This works even
+    // though the target cluster already holds other data.
     command(&target, "keyspace disable shop");
     let restore = ["backup", "restore", "-", "--users"];
     assert_fails(run(&target, &restore, &shop), "it is disabled");
@@ -173,7 +173,8 @@ async fn salvaged_data_without_a_name_can_be_named_before_the_restore() {
 
     let target = one_node().await;
     command(&target, "keyspace create shop --id 7");
-    // In a pipe, the conflict is found only after the restore has begun.
+    // When the archive is read from a pipe, the conflicting keyspace is detected only after the
+    // restore has begun.
     let refused = run(&target, &["backup", "restore", "-"], &archive);
     assert_fails(refused, "strata backup abandon");
     command(&target, "backup abandon");

@@ -26,8 +26,8 @@ use strata_tests::{Cluster, ClusterOptions, Finished, Running, eventually, strat
 use crate::snapshot::random_bytes;
 
 const MIB: usize = 1 << 20;
-/// MiB of bulk data: more than a pipe and a command's queues can buffer, so that the command blocks
-/// partway.
+/// The size of the bulk data in MiB. It exceeds what a pipe and a command's queues can buffer, so
+/// the command blocks before it has processed all of the data.
 const BULK_MIB: u64 = 24;
 
 async fn one_node() -> Cluster {

@@ -9,8 +9,8 @@ use strata_tests::strata_binary;
 
 use super::*;
 
-/// Ways to send a command's data to the file `out`: the path argument, and the shell redirection
-/// after it.
+/// Different ways to send a command's data to the file `out`. Each pair holds the command's path
+/// argument and the shell redirection that follows it.
 const REDIRECTIONS: [(&str, &str); 6] = [
     ("/dev/stdout", "| cat > out"),
     ("/dev/stdout", "> out"),
@@ -73,7 +73,8 @@ async fn command_summary_is_never_written_into_the_data_output() {
         write(&data, *to);
         verify();
     }
-    // A salvage refuses to send data and stderr to one file, because its warnings would be lost.
+    // The salvage command refuses to run if its data and its stderr go to the same file, because
+    // its warnings would be lost.
     assert_eq!(
         shell(directory.path(), &format!("\"$0\" {data} - > out 2>&1")).0,
         2
@@ -87,7 +88,8 @@ async fn backup_to_an_unreadable_directory_succeeds_with_a_warning() {
     let set_mode =
         |mode| fs::set_permissions(&directory, fs::Permissions::from_mode(mode)).unwrap();
     set_mode(0o333);
-    // Use a user namespace, so that the permissions also apply to root.
+    // Run the command in a user namespace, so that the directory's permissions are enforced even if
+    // the test runs as root.
     let script = format!(
         "unshare --user \"$0\" --endpoints {} --timeout 20 backup create out",
         cluster.endpoints_flag()

@@ -96,8 +96,8 @@ async fn a_key_that_has_expired_since_the_backup_stays_expired() {
     let cluster = one_node().await;
     let client = cluster.client().await;
     eventually("a put", || client.put(b"kept", "value")).await;
-    // Retry with twice the TTL until the backup reads the key before it expires. A slow machine
-    // needs a longer TTL.
+    // The backup must read the key before it expires, which takes a longer TTL on a slow machine.
+    // Double the TTL and retry until the archive contains the key.
     let mut ttl = 1;
     let archive = loop {
         eventually("a put", || client.put_with_ttl(b"session", "value", ttl)).await;
@@ -148,7 +148,8 @@ async fn restore_handles_maximum_size_values_and_splits_regions() {
             commit(&v2, key.as_bytes(), vec![number; 8 * MIB - 400]).await;
         }
     }
-    // Grow one value to exactly the size limit, which only an append can reach.
+    // Grow one value to exactly the size limit. Use an append, because a put cannot write a value
+    // that large.
     Clerk::new(raw.clone())
         .append(b"one/prefix/3000", vec![3; 200])
         .await
@@ -220,8 +221,8 @@ async fn bad_input_interrupted_restore_resumes_only_with_the_same_archive() {
         "is incomplete",
     );
 
-    // Start a restore that stalls. It reads the archive's header, claims the cluster's restore
-    // marker, and then blocks on its input. The next restore must take over from it.
+    // Start a restore and let it stall. It reads the archive's header, marks the cluster as being
+    // restored, and then blocks on its input. The next restore must take over from the stalled one.
     let mut stalled = start(&target, &restore);
     let mut input = stalled.take_stdin();
     input.write_all(half).unwrap();

@@ -26,8 +26,8 @@ const CALLS: &str = "offload-calls";
 struct Threads(u32);
 
 impl Threads {
-    /// Parses `file` in the `/proc` directory of each thread whose name has this prefix, and
-    /// returns the sum.
+    /// Sums a value over all threads whose names begin with `prefix`. For each thread, `parse`
+    /// extracts the value from `file` in the thread's `/proc` directory.
     fn sum(&self, prefix: &str, file: &str, parse: impl Fn(&str) -> u64) -> u64 {
         let tasks = fs::read_dir(format!("/proc/{}/task", self.0)).unwrap();
         let value = |task: std::io::Result<fs::DirEntry>| {
@@ -119,8 +119,8 @@ async fn read(mut client: TikvClient<Channel>, batch: bool, request: RawGetReque
 
 #[tokio::test(flavor = "multi_thread")]
 async fn bad_input_large_gzip_responses_do_not_occupy_the_network_threads() {
-    /// CPU time to accumulate before comparing, in clock ticks. It is large enough to make
-    /// per-thread rounding errors negligible.
+    /// The total CPU time, in clock ticks, that the threads must use before the test compares their
+    /// shares. It is large enough to make per-thread rounding errors negligible.
     const TICKS: u64 = 60;
     let (cluster, threads) = start(false).await;
     let (context, value) = write_value(&cluster).await;
@@ -133,8 +133,9 @@ async fn bad_input_large_gzip_responses_do_not_occupy_the_network_threads() {
         while network + pool < TICKS {
             assert!(read(client.clone(), batch, get(&context, b"large")).await == value);
             let now = ticks();
-            // Subtract with saturation, because the sum for the network threads may decrease: it
-            // includes Tokio's blocking threads, which have the same name and exit when idle.
+            // Use a saturating subtraction, because the network threads' total can decrease.
+            // Tokio's blocking threads have the same name and so are included in the total, but
+            // they exit when idle.
             (network, pool) = (now.0.saturating_sub(before.0), now.1 - before.1);
         }
         assert!(network < pool, "batch {batch}: {network} and {pool} ticks");

@@ -85,8 +85,8 @@ async fn bad_input_join_with_another_clusters_directory_is_refused() {
         Cluster::start_with(one_node()).await,
         Cluster::start_with(one_node()).await,
     );
-    // Wait until the other cluster has persisted its store list, which it needs to recognize a
-    // foreign data directory.
+    // Wait until the other cluster has persisted its store list. Without that list, it cannot
+    // recognize that the joining node's data directory belongs to a different cluster.
     other.wait_bootstrapped().await;
     cluster.kill(1);
     cluster.spec_mut(1).args = vec!["--join".into(), other.address(1)];

@@ -41,8 +41,8 @@ async fn all_nodes_report_the_same_cluster_id_from_bootstrap() {
     assert_eq!(status["cluster_id"], Value::Null);
     let refusal = members_id(&cluster, 1).await.unwrap_err().to_string();
     assert!(refusal.contains("choose its ID"), "{refusal}");
-    // Restart node 1 before the ID is chosen. The node must remember that the cluster is new, so
-    // that the cluster still gets a random ID.
+    // Restart node 1 before the cluster ID is chosen. The node must remember that the cluster is
+    // new, so that the cluster still gets a random ID.
     cluster.kill(1);
     cluster.start_all();
     let drawn = shown(&cluster, 1).await;
@@ -61,9 +61,9 @@ async fn all_nodes_report_the_same_cluster_id_from_bootstrap() {
     }
 }
 
-/// A cluster created by version 0.2.0 must keep the ID that was hashed from its bootstrap flags.
-/// Like a new cluster, it has no store list yet. A new cluster gets a random ID with its first
-/// store list, but the upgraded cluster must not.
+/// A cluster that version 0.2.0 created must keep its ID, which is a hash of its bootstrap flags.
+/// The risk is that such a cluster has no store list yet, and so looks like a new cluster. A new
+/// cluster gets a random ID when its first store list is written.
 #[tokio::test(flavor = "multi_thread")]
 async fn upgraded_cluster_keeps_its_original_cluster_id() {
     let mut cluster = Cluster::prepare(one_node());

@@ -84,8 +84,8 @@ async fn a_drain_waits_for_the_store_that_is_joining() {
     let usual = cluster.spec(id).clone();
     let log = usual.dir.with_extension("syncs");
     (cluster.spec_mut(id).environment).extend(SyncShim::build().environment(&log));
-    // Kill the node at each sync in turn, until its join request has been recorded. The store is
-    // then stuck in the joining state.
+    // Kill the joining node at its first sync, then at its second, and so on, until the cluster has
+    // recorded its join request. The store is then stuck in the joining state.
     for sync in 1.. {
         let kill_at = ("STRATA_SYNC_KILL_AT".into(), sync.to_string());
         cluster.spec_mut(id).environment.push(kill_at);
@@ -189,8 +189,8 @@ async fn drain_can_run_in_the_background_and_be_cancelled() {
     .await;
 }
 
-/// The drained store must learn of its removal in the hardest case: no other store connects to it
-/// any more, and the scheduler's leader is on a store that it has never heard of.
+/// The drained store must learn of its removal even in the hardest case. No other store connects to
+/// it any more, and the scheduler runs on a store that the drained store does not know.
 #[tokio::test(flavor = "multi_thread")]
 async fn store_learns_at_restart_that_it_was_drained_while_down() {
     let mut cluster = Cluster::start().await;

@@ -60,8 +60,8 @@ async fn cluster_grows_and_drains_its_original_nodes_under_load() {
         cluster.stop(id, Signal::SIGTERM).await;
     }
     load.wait_for(300).await;
-    // Node 4 must be able to restart, although every node that its `--join` flag names has left the
-    // cluster.
+    // Node 4 must be able to restart, even though its `--join` flag lists only nodes that have left
+    // the cluster.
     cluster.kill_all();
     (4..=6).for_each(|id| cluster.start_node(id));
     load.wait_for(300).await;
@@ -86,7 +86,7 @@ async fn a_lost_node_is_replaced_at_the_same_address() {
     let new = cluster.prepare_join();
     cluster.spec_mut(new).address = cluster.address(3);
     cluster.start_node(new);
-    // The replicas are repaired even before store 3 is drained.
+    // The new node gets replacements for store 3's replicas even before store 3 is drained.
     wait_for(&cluster, "store show 4", |store| store["regions"] == 6).await;
     run(&cluster, "store drain 3").expect(0);
 

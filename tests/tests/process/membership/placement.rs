@@ -59,8 +59,8 @@ async fn batch_split_succeeds_only_if_every_key_is_valid() {
     wait_repaired(&cluster).await;
     let place = place(&cluster, &cluster.client().await, b"key").await;
     let mut store = store(&cluster, 1).await;
-    // All calls use the initial epoch, so the success of the last call proves that the earlier
-    // calls changed nothing.
+    // All calls use the region's initial epoch, and any split would change the epoch. The success
+    // of the last call therefore proves that the earlier calls split nothing.
     let mut split = async |split_keys| {
         let mut request = tonic::Request::new(SplitRegionRequest {
             context: Some(place.context.clone()),

@@ -30,8 +30,8 @@ async fn wait_logged(cluster: &Cluster, id: u64, line: &str) {
     .await;
 }
 
-/// After subtracting its reserve and headroom, the new node has about enough space for its share of
-/// the data.
+/// The new node's disk is sized so that the node's share of the data roughly fits into the space
+/// that remains after the reserve and the headroom.
 #[tokio::test(flavor = "multi_thread")]
 async fn small_node_gets_only_what_fits_and_sheds_it_when_its_disk_fills() {
     const VALUES: u64 = 160;

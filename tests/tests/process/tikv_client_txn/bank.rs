@@ -54,8 +54,8 @@ async fn transfer(client: &Client, mode: Mode, random: &mut ChaCha8Rng) -> Resul
     Err(error)
 }
 
-/// Returns whether a commit ran into another transaction's write or lock, and therefore cannot have
-/// taken effect.
+/// Returns whether a commit failed because of another transaction's write or lock. Such a commit
+/// cannot have taken effect.
 fn proves_failure(error: &Error) -> bool {
     let text = format!("{error:?}");
     let causes = ["conflict: Some", "ResolveLockError", "TxnNotFound"];
@@ -106,8 +106,9 @@ impl Worker {
     }
 }
 
-/// A running bank workload. For each API version, it has one auditor, which checks the total, and
-/// one teller per transaction mode, which makes transfers.
+/// A running bank workload. For each API version, one worker (the auditor) checks the total
+/// balance. The other workers (the tellers) make transfers, with one teller for each transaction
+/// mode.
 struct Bank {
     clients: [Client; 2],
     workers: Vec<(tokio::task::JoinHandle<()>, Arc<Worker>)>,
@@ -182,8 +183,8 @@ async fn bank_keeps_its_total_in_every_mode_while_regions_split() {
     bank.close().await;
 }
 
-/// Excludes async commit, because this client's reads and writes never resolve an interrupted async
-/// commit.
+/// This test does not use async commit. If the restart interrupted an async commit, the reads and
+/// writes of `tikv-client` would never resolve its locks.
 #[tokio::test(flavor = "multi_thread")]
 async fn bank_keeps_its_total_while_regions_split_and_a_node_restarts() {
     let mut cluster = txn_cluster::for_bank().await;

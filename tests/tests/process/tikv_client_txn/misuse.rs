@@ -1,5 +1,5 @@
-//! Client calls that would partially commit or wrongly abort a transaction if the store trusted
-//! them.
+//! Tests unsafe requests that the client sends. If the store executed them without checks, a
+//! transaction would be partially committed or wrongly aborted.
 
 use super::txn_steps::{LEFTOVERS_MAX, Steps};
 use super::{Client, Mode, OPTIMISTIC, assert_fails, key, mutations, spread, txn_cluster};
@@ -22,7 +22,8 @@ async fn rollback_after_a_lost_commit_response_undoes_nothing() {
     txn.batch_mutate(mutations(&keys(), Some(b"new")))
         .await
         .unwrap();
-    // Simulate a commit whose response for the primary key is lost.
+    // Simulate a commit in which the primary key is committed, but the client never gets the
+    // response.
     let steps = Steps::resume(&cluster, txn.start_timestamp().version()).await;
     steps.commit_primary(&KEYS).await;
 

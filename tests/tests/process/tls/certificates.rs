@@ -118,8 +118,8 @@ async fn metrics_show_certificate_expiry_to_unauthenticated_clients() {
     wait_for_text(&[&gauge, &finding(0)], || get("/metrics")).await;
 
     // Replace the CA certificate with one that has a zero lifetime, and so is due for renewal
-    // immediately. From here on, fetch the metrics with the harness, which, unlike curl, ignores a
-    // CA's expiry date.
+    // immediately. From here on, fetch the metrics with the harness instead of curl, because only
+    // the harness accepts an expired CA.
     recipe.shell("openssl x509 -in ca.pem -signkey ca.key -days 0 -out new.pem; mv new.pem ca.pem");
     let metrics = || {
         cluster

@@ -28,8 +28,9 @@ impl Recipe {
         self.shell(&block("Create certificates", 1, edits));
     }
 
-    /// Runs the commands of a section against a cluster. The variables that "Add users" exports
-    /// stay in effect for later sections, as in an operator's shell.
+    /// Runs the commands of one section of the guide against a cluster. The environment variables
+    /// that the section "Add users" exports are also set for later sections, as they would be in an
+    /// operator's shell.
     pub fn follow(&self, cluster: &Cluster, heading: &str) {
         let users = block("Add users", 0, &[]);
         let export = users.lines().find(|line| line.starts_with("export "));
@@ -79,7 +80,8 @@ impl Recipe {
     }
 }
 
-/// Returns one of the scripts that follow a heading.
+/// Returns the script with this index among the scripts under a heading of the guide, with `edits`
+/// applied.
 fn block(heading: &str, index: usize, edits: Edits) -> String {
     let (_, section) = MANUAL.split_once(&format!("\n## {heading}\n")).unwrap();
     let block = section.split("```sh\n").nth(index + 1).unwrap();

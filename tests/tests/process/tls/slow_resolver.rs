@@ -58,8 +58,8 @@ async fn cluster_and_cli_work_with_a_slow_resolver() {
                 &by_name(&cluster.address(1)),
             ])
             .args(args);
-        // Retry, because a busy machine can miss the CLI's own deadlines. Retrying hides no bug,
-        // because each run has to resolve the names again.
+        // Retry, because the CLI's own deadlines can expire on a busy machine. A retry cannot pass
+        // by reusing an earlier lookup, because each run has to resolve the names again.
         eventually_sync("the command to succeed", || {
             let output = command.output().unwrap();
             output.status.success().then_some(()).ok_or(output)

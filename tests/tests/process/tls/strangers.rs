@@ -1,5 +1,5 @@
-//! Connections without a client certificate must not be able to lock out other nodes, health probes
-//! or clients by occupying all connection slots.
+//! Connections without a client certificate may occupy all of a node's connection slots. Other
+//! nodes, health probes and clients must still be able to connect.
 
 use std::io::{Read, Write};
 use std::process::{Child, Command, Stdio};
