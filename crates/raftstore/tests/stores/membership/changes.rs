@@ -364,7 +364,7 @@ fn crash_rule_lost_region_change_is_reapplied_from_the_log() {
 /// If a store crashes before it writes a membership change to the data engine, it applies the entry
 /// again, so that the Raft core and the region agree on the membership.
 #[test]
-fn crash_rule_unwritten_region_change_is_applied_again() {
+fn crash_rule_unwritten_region_change_comes_again() {
     let mut cluster = cluster(3);
     let (region_id, leader, [other, _]) = some_region(&cluster);
     let peer = peer_on(&cluster, region_id, other);
