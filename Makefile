@@ -121,9 +121,11 @@ test-containers: build ## run the commands of the Docker and Kubernetes files as
 	STRATA_BIN=$(STRATA_BIN) scripts/containers/test-containers.sh
 
 bench: build ## measure StrataKV beside etcd and rewrite docs/benchmarks.md; takes under an hour
+	@scripts/test-tools.sh go
 	scripts/bench/bench.py --seconds $(SECONDS) $(if $(QUICK),--quick) $(if $(ONLY),--only $(ONLY))
 
 bench-data: build ## print the results of the long scenarios: large data, limits, growth, backups and regions
+	@scripts/test-tools.sh go
 	@cargo build $(ALL) -q --example count --example queue
 	scripts/bench/bench_data.py --seconds $(SECONDS) $(if $(QUICK),--quick) $(if $(ONLY),--only $(ONLY)) \
 		$(if $(REGIONS),--regions $(REGIONS)) $(if $(UPDATE),--update)

@@ -1,10 +1,10 @@
 #!/usr/bin/env bash
 # Runs ruff, mypy and shellcheck on the scripts listed here, validates the Kubernetes manifests,
-# and runs go vet. Add each new script to its list.
+# and runs gofmt and go vet. Add each new script to its list.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
-python_files=(scripts/bench/bench_{backup,data,limits,regions,scheduling,txn}.py scripts/containers/*.py
+python_files=(scripts/bench/bench_{backup,data,limits,load,regions,scaling,scheduling,txn}.py scripts/containers/*.py
     scripts/bench/access_cost.py tests/clients/python/transactions.py)
 shell_files=(.ci/run packaging/debian/start-node scripts/{lint-scripts,make-fixture,nextest,test-tools}.sh
     scripts/containers/test-containers.sh)
@@ -34,6 +34,9 @@ print(yaml.safe_load(sys.stdin)["spec"]["template"]["spec"]["containers"][0]["co
 scripts/test-tools.sh go
 # The client tests use the same cache.
 export GOCACHE=${CARGO_TARGET_DIR:-$venv}/clients/go/cache
+unformatted=$("$(go env GOROOT)/bin/gofmt" -l scripts/bench/load)
+[ -z "$unformatted" ] || { echo "run gofmt on: $unformatted" >&2; exit 1; }
+go -C scripts/bench/load vet ./...
 cd tests/clients/go
 go vet ./...
 go vet -modfile=../seaweedfs/go.mod -tags=v207 ./txn

@@ -15,6 +15,11 @@ RECOVERY_MOST = 120.0
 TOLERANCE = 1.5
 # The same for ratios of single runs, which vary more than medians.
 SINGLE_RUN_TOLERANCE = 2.0
+# The loads of the Go clients: name, kind, clients, and the target for the ratio to etcd.
+SMALL_TRANSACTIONS = (("file creation, 1 client", "create", 1, 2.0),
+                      ("file creation, 8 clients", "create", 8, 2.5),
+                      ("optimistic transfer", "optimistic", 64, 1.6),
+                      ("pessimistic transfer", "pessimistic", 64, 1.2))
 
 # A figure with a tolerance of None is not compared with the recorded one.
 Figure = collections.namedtuple("Figure", "name value target lower_is_better tolerance",
@@ -86,6 +91,18 @@ def transaction_rates(part):
             ("transfer", rate["strata", "transfer"], "etcd's transfers", rate["etcd", "transfer"])]
 
 
+def small_transaction_rows(part):
+    """Each load of the Go clients: its name, StrataKV's row, etcd's row and the target ratio."""
+    for name, kind, clients, target in SMALL_TRANSACTIONS:
+        theirs = "optimistic" if kind == "pessimistic" else kind
+        yield name, fastest(part, "strata", kind, clients), fastest(part, "etcd", theirs, clients), target
+
+
+def recovery_slowdown(part):
+    """The p99 during a recovery as a multiple of the control run's; None for results without one."""
+    return part["rows"][0]["p99_us"] / part["rows"][1]["p99_us"] if len(part["rows"]) > 1 else None
+
+
 def throughput_figures(part):
     for kind in ("put", "get"):
         for clients, target in ((1, 1.5), (64, 2.0), (MOST_CLIENTS, 3.0)):
@@ -102,6 +119,11 @@ def throughput_figures(part):
 def transaction_figures(part):
     for name, ours, other, theirs in transaction_rates(part):
         yield Figure(f"{name}, ratio to {other}", ours / theirs, 1.6 if name == "transfer" else None)
+
+
+def small_transaction_figures(part):
+    for name, ours, theirs, target in small_transaction_rows(part):
+        yield Figure(f"{name}, ratio to etcd", ours["ops_per_second"] / theirs["ops_per_second"], target)
 
 
 def large_get_figures(part):
@@ -151,12 +173,16 @@ def recovery_figures(part):
                  lower_is_better=True)
     yield Figure("seconds until a region has recovered", part["whole_seconds"], RECOVERY_MOST,
                  lower_is_better=True, tolerance=None)
+    if slowdown := recovery_slowdown(part):
+        yield Figure("p99 during a recovery, ratio to the control run", slowdown, 3.0,
+                     lower_is_better=True, tolerance=None)
 
 
 FIGURES = {
     "startup": startup_figures,
     "throughput": throughput_figures,
     "txn-rates": transaction_figures,
+    "small-txn": small_transaction_figures,
     "etcd": large_get_figures,
     "batch": batch_figures,
     "scan": scan_figures,

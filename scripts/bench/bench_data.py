@@ -17,6 +17,7 @@ from typing import Any
 import bench_backup
 import bench_limits
 import bench_regions
+import bench_scaling
 import bench_scheduling
 from bench import commit
 from bench_clusters import (
@@ -128,7 +129,7 @@ PARTS: dict[str, Callable[[Run], Table]] = {
     "sizes": sizes, "ycsb": bench_limits.ycsb, "slow-disk": slow_disk, "queues": queues,
     "memory": bench_limits.memory, "sustained": bench_limits.sustained,
     "restart": lambda run: restart_table(restart(run)),
-    "grow": bench_scheduling.grow, "replace": bench_scheduling.replace,
+    "grow": bench_scheduling.grow, "replace": bench_scheduling.replace, "scale": bench_scaling.scale,
     "backup": bench_backup.backup, "sleep": bench_regions.sleeping, "merges": bench_regions.merges}
 
 

@@ -348,6 +348,7 @@ PARTS = {
     "startup": startup,
     "throughput": throughput,
     "txn-rates": bench_txn.rates,
+    "small-txn": bench_txn.small_transactions,
     "etcd": large_gets,
     "engines": engines,
     "ycsb": ycsb,

@@ -13,6 +13,8 @@ NO_LOAD_SPLITS = {"STRATA_STORE_REGION_SPLIT_LOAD": "0"}
 VALUE_BYTES = 4096
 LARGE_REGIONS = 40
 MOVE_SECONDS_MAX = 1200
+PUT_CLIENTS = 64
+PUT_KEYS = 1000
 
 
 class Growing(Strata):
@@ -35,9 +37,20 @@ class Growing(Strata):
         self.bench("get", 1, 1, keys=keys, value_bytes=VALUE_BYTES)
         self.wait_until_quiet()
 
+    def operators(self) -> list[dict[str, Any]]:
+        return self.ask("operator", "list")["operators"]
+
     def is_moving_replicas(self) -> bool:
-        operators = self.ask("operator", "list")["operators"]
-        return any(operator["reason"] == "balance-replicas" for operator in operators)
+        return any(operator["reason"] == "balance-replicas" for operator in self.operators())
+
+    def settled_puts(self, seconds: int) -> dict[str, Any]:
+        """The median of three runs, after balancing and compactions have come to rest."""
+        def is_settled() -> bool:
+            self.wait_until_quiet()
+            return not self.operators()
+
+        wait_for("the cluster to settle", is_settled, MOVE_SECONDS_MAX)
+        return self.bench_median("put", PUT_CLIENTS, seconds, keys=PUT_KEYS)
 
 
 def growing(run: Run, regions: int) -> AbstractContextManager[Growing]:
@@ -46,11 +59,11 @@ def growing(run: Run, regions: int) -> AbstractContextManager[Growing]:
 
 def grow(run: Run) -> list[str]:
     def puts() -> dict[str, Any]:
-        return cluster.bench("put", 64, run.seconds, keys=1000)
+        return cluster.bench("put", PUT_CLIENTS, run.seconds, keys=PUT_KEYS)
 
     with growing(run, LARGE_REGIONS) as cluster:
         cluster.load(run.pick(500_000, 50_000))
-        before = puts()
+        before = cluster.settled_puts(run.seconds)
         for node in (4, 5):
             cluster.start_until_ready(node)
         wait_for("the first move", cluster.is_moving_replicas)
@@ -61,11 +74,13 @@ def grow(run: Run) -> list[str]:
                 raise RuntimeError("balancing does not come to rest")
             during.append(puts())
         seconds = time.monotonic() - started
-        after = puts()
+        after = cluster.settled_puts(run.seconds)
     rate = statistics.mean(row["ops_per_second"] for row in during)
-    return table(["seconds", "puts/s before", "meanwhile", "after", "failed puts"],
+    return table(["seconds", "puts/s before", "meanwhile", "five settled nodes", "ratio",
+                  "failed puts"],
                  [[f"{seconds:.0f}", f"{before['ops_per_second']:,.0f}", f"{rate:,.0f}",
-                   f"{after['ops_per_second']:,.0f}", sum(row["failures"] for row in during)]])
+                   f"{after['ops_per_second']:,.0f}", f"{rate / after['ops_per_second']:.2f}",
+                   sum(row["failures"] for row in during)]])
 
 
 def replace_one(run: Run, regions: int, keys: int) -> list[str]:

@@ -19,12 +19,15 @@ SNAPSHOT_ROUNDS = 3
 SNAPSHOT_WAIT = 600
 # Clients that put during a recovery.
 SNAPSHOT_CLIENTS = 64
-# A recovery: a region of 3 GB, to which 10 MB/s are written from `RECOVERY_BEFORE` seconds before the
+# A recovery: a region of 3 GB, which is written to from `RECOVERY_BEFORE` seconds before the
 # follower starts until as long after the latest time at which it must have caught up.
 RECOVERY_KEYS = 3_000_000_000 // SNAPSHOT_VALUE_BYTES
-RECOVERY_RATE = 10_000_000 // SNAPSHOT_VALUE_BYTES
 RECOVERY_BEFORE = 5
 RECOVERY_SECONDS = int(RECOVERY_MOST) + 2 * RECOVERY_BEFORE
+# The offered share of the rate that three healthy replicas sustain.
+RECOVERY_LOAD_SHARE = 0.7
+# Keys that are rewritten while the follower is dead: 256 MiB, well above the limit of the log.
+RECOVERY_KEYS_AGAIN = 1 << 16
 
 
 def snapshot(run):
@@ -108,15 +111,23 @@ def snapshot_steps(cluster, place):
 
 def recovery(run):
     """A follower whose log is compacted comes back to a large region that is written to all the time:
-    snapshots and seconds until it has caught up."""
+    snapshots and seconds until it has caught up. The rows are the puts during the recovery, those of a
+    control run at the same rate without one, and those that find the sustained rate."""
     keys = run.pick(RECOVERY_KEYS, RECOVERY_KEYS // 20)
     seconds = run.pick(RECOVERY_SECONDS, RECOVERY_SECONDS // 4)
     with run.strata(environment=ONE_REGION) as cluster:
-        place = dead_follower(cluster, keys)
+        def puts(duration: int, *more: str) -> list[str]:
+            return cluster.bench_words("put", SNAPSHOT_CLIENTS, duration, "--single-region", *more,
+                                       keys=keys, value_bytes=SNAPSHOT_VALUE_BYTES)
+        fill_region(cluster, keys)
+        cluster.wait_until_quiet()
+        sustained = run_bench(puts(seconds // 2))
+        offered = puts(seconds, "--rate", str(int(sustained[0]["ops_per_second"] * RECOVERY_LOAD_SHARE)))
+        cluster.wait_until_quiet()
+        control = run_bench(offered)
+        place = dead_follower(cluster, min(keys, RECOVERY_KEYS_AGAIN))
         follower = place["follower"]
-        load = start_bench(cluster.bench_words(
-            "put", SNAPSHOT_CLIENTS, seconds, "--single-region", "--rate", str(RECOVERY_RATE),
-            keys=keys, value_bytes=SNAPSHOT_VALUE_BYTES))
+        load = start_bench(offered)
         time.sleep(RECOVERY_BEFORE)
         began = time.monotonic()
         cluster.start(follower)
@@ -147,7 +158,7 @@ def recovery(run):
         found |= {"regions": len(counts), "snapshots": sum(counts), "most_snapshots": max(counts)}
         found |= snapshot_steps(cluster, place)
         say(f"  recovery: {found}")
-        return found | {"rows": end_bench(load)}
+        return found | {"rows": end_bench(load) + control + sustained}
 
 
 def copy_seconds(folder, size):

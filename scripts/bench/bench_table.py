@@ -16,7 +16,8 @@ import bench_plots
 import bench_profile
 import bench_counts
 from bench_bounds import (
-    MIB, compared, gaps, is_worse, layouts, median_of, rates, snapshot_speed, transaction_rates)
+    MIB, compared, gaps, is_worse, layouts, median_of, rates, recovery_slowdown,
+    small_transaction_rows, snapshot_speed, transaction_rates)
 
 TOP = pathlib.Path(__file__).resolve().parents[2]
 PAGE = TOP / "docs" / "benchmarks.md"
@@ -69,6 +70,26 @@ def transactions_table(part):
              for name, ours, other, theirs in transaction_rates(part)]
     return table(["workload", "per second", "compared with", "per second", "ratio"],
                  [*lines, ["timestamp", f"{rates(part)['strata', 'timestamp']:,.0f}", "", "", ""]])
+
+
+def small_transactions_table(part):
+    def cells(row):
+        return [f"{row['ops_per_second']:,.0f}", f"{row['p99_us'] / 1000:.1f}"]
+    return table(["workload", "StrataKV per second", "p99 ms", "etcd per second", "p99 ms", "ratio"],
+                 [[name, *cells(ours), *cells(theirs),
+                   f"{ours['ops_per_second'] / theirs['ops_per_second']:.2f}"]
+                  for name, ours, theirs, _ in small_transaction_rows(part)])
+
+
+def transaction_counts_table(part):
+    """A cell is empty if the server has no such counter."""
+    rows = part["rows"]
+    names = dict.fromkeys(name for row in rows for name in row["counts"])
+    lines = [[name, *(f"{row['counts'][name]:,.2f}" if name in row["counts"] else "" for row in rows)]
+             for name in names]
+    return ["", *section("Work per transaction on all nodes together, by server, load and clients",
+                         ["counter", *(f"{NAMES[row['target']]} {row['kind']} {row['clients']}"
+                                       for row in rows)], lines)]
 
 
 def large_gets_table(part):
@@ -179,10 +200,15 @@ def snapshot_table(part):
 
 def recovery_table(part):
     row = part["rows"][0]
+    control = []
+    if slowdown := recovery_slowdown(part):
+        control = [f"The p99 is {slowdown:.1f} times that of the control run, in which "
+                   f"{part['rows'][1]['ops_per_second']:,.0f} puts complete per second."]
     return [f"The follower catches up in {part['whole_seconds']:.0f} s with "
             f"{counted(part['snapshots'], 'snapshot')} ({snapshot_steps(part)}).",
             f"The leader's log peaks at {mib(part['log_bytes'])} MiB. Of {row['rate']:,} puts offered per "
-            f"second, {row['ops_per_second']:,.0f} complete, with a p99 of {row['p99_us'] / 1e6:.1f} s.",
+            f"second, {row['ops_per_second']:,.0f} complete, with a p99 of {row['p99_us'] / 1e6:.2f} s.",
+            *control,
             f"The longest time without a completed put is {row['longest_gap_us'] / 1e6:.1f} s."]
 
 
@@ -219,6 +245,7 @@ TABLES = {
     "startup": startup_table,
     "throughput": throughput_table,
     "txn-rates": transactions_table,
+    "small-txn": small_transactions_table,
     "etcd": large_gets_table,
     "engines": engines_table,
     "ycsb": ycsb_table,
@@ -265,6 +292,8 @@ def diagnostics(results, recorded):
     if "throughput" in parts:
         puts = [row for row in parts["throughput"]["rows"] if row.get("counts")]
         lines += counts_table(puts, [counted(row["clients"], "client") for row in puts])
+    if "small-txn" in parts:
+        lines += transaction_counts_table(parts["small-txn"])
     if "regions" in parts:
         # The faster turn of each number of regions.
         rows = sorted(parts["regions"]["rows"], key=lambda row: row["ops_per_second"])

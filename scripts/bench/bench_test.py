@@ -22,6 +22,7 @@ import bench_profile
 import bench_quick
 import bench_counts
 import bench_table
+import bench_txn
 
 STAMP = {"date": "2026-01-02", "commit": "abc1234", "seconds": 10, "nodes": 3, "keys": 1000,
          "value_bytes": 256, "versions": {"strata": "strata 1", "etcd": "etcd Version: 3"},
@@ -57,6 +58,11 @@ def good():
         "throughput": {"rows": rows, "turns": [[]]},
         "txn-rates": {"rows": [row("etcd", kind, 64, 100) for kind in ("put", "transfer")] + [
             row("strata", kind, 64, 200) for kind in ("get", "txn-get", "timestamp", "txn-put", "transfer")]},
+        "small-txn": {"rows": [
+            row(target, kind, clients, speed, counts=counts)
+            for target, speed, counts in (("strata", 300, {"syncs": 3, "Raft messages": 4}),
+                                          ("etcd", 200, {"syncs": 2}))
+            for kind, clients in bench_txn.GO_LOADS if (target, kind) != ("etcd", "pessimistic")]},
         "etcd": {"rows": [row("strata", "get", 256, 200), row("etcd", "get", 256, 100)]},
         "engines": {"rows": [row("strata", "put", 256, speed) | {"raft_engine": engine}
                              for engine, speed in (("rocksdb", 90), ("log", 100))]},
@@ -72,7 +78,8 @@ def good():
                              "etcd": [kill]}},
         "snapshot": {"value_bytes": 1 << 30, "unlimited": [steps | {"copy_seconds": 3.0}]},
         "recovery": steps | {"log_bytes": 1 << 30, "snapshots": 1, "most_snapshots": 1,
-                             "rows": [row("strata", "put", 64, 2441, rate=2441, longest_gap_us=400_000)]},
+                             "rows": [row("strata", "put", 64, 2441, rate=2441, longest_gap_us=400_000),
+                                      row("strata", "put", 64, 2441, p99_us=1_250)]},
         "profile": {"rows": [{"kind": "get", "clients": 64, "regions": None,
                               "areas": {"StrataKV": 1.0}, "threads": {"network, raft shards": 1.0}}]},
         "startup": {"ready_ms": 100, "idle_resident_bytes": 1 << 20, "idle_cpu_cores": 0.01},
@@ -353,6 +360,18 @@ class Page(unittest.TestCase):
         part = good()["parts"]["ycsb"]
         part["rows"].append(part["rows"][0] | {"workload": "e"})
         self.assertEqual(bench_table.ycsb_table(part)[-1], "| E | 100 | 0.0 | not comparable |  |  |")
+
+    def test_small_transactions_are_compared_with_etcd_and_counted(self) -> None:
+        self.assertIn("| pessimistic transfer | 300 | 5.0 | 200 | 9.0 | 1.50 |", bench_table.tables(good()))
+        self.assertIn("| Raft messages | 4.00 | 4.00 | 4.00 | 4.00 |  |  |  |",
+                      bench_table.diagnostics(good(), good()))
+
+    def test_a_recovery_is_compared_with_its_control_run_if_it_has_one(self) -> None:
+        recorded = good()
+        del recorded["parts"]["recovery"]["rows"][1]
+        self.assertIn("The p99 is 4.0 times", bench_table.tables(good()))
+        self.assertNotIn("control run", bench_table.tables(recorded))
+        self.assertIn("control run | 4.00 |  | 3.00, missed |", bench_table.diagnostics(good(), recorded))
 
     def test_some_parts_alone_make_a_page(self):
         for name, part in good()["parts"].items():
