@@ -19,10 +19,10 @@ from bench_table import table
 SIZES = (3, 6, 9)
 KINDS = ("uniform", "zipfian")
 REGIONS = 72
-# About 500 puts of 4 KiB per second, so that nine nodes do not saturate two cores.
-LOG_BYTES_PER_SECOND = 2 << 20
+# About 125 puts of 4 KiB per second, so that nine nodes do not saturate two cores.
+LOG_BYTES_PER_SECOND = 512 << 10
 # More clients would make a sync take so long that the nodes report a slow disk.
-CLIENTS_PER_NODE = 8
+CLIENTS_PER_NODE = 3
 TURNS = 3
 # A cluster is balanced if no store has more than this multiple of the average number of replicas.
 REPLICA_EXCESS_MAX = 1.1
