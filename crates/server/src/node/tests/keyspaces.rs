@@ -133,7 +133,6 @@ async fn commit(nodes: &[TestNode], key: &Bytes, op: Op) {
             keys: vec![key.clone()],
             start_version,
             commit_version,
-            ..Default::default()
         };
         let response = tikv.kv_commit(request).await;
         let response = response.map_err(|status| status.to_string())?.into_inner();
