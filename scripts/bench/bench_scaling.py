@@ -26,8 +26,8 @@ CLIENTS_PER_NODE = 3
 TURNS = 3
 # A cluster is balanced if no store has more than this multiple of the average number of replicas.
 REPLICA_EXCESS_MAX = 1.1
-# Long enough for a region to move three times, with ten minutes between moves.
-BALANCE_SECONDS_MAX = 1500
+# Long enough for a replica to move twice, with ten minutes between its moves.
+BALANCE_SECONDS_MAX = 900
 BALANCE_POLL_SECONDS = 5
 
 

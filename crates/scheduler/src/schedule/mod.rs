@@ -50,7 +50,9 @@ const OPERATORS_MAX: usize = 1024;
 /// Maximum number of regions that one round examines. The limit applies separately to repair and to
 /// balancing.
 const SEARCHES_MAX: usize = 4096;
-/// After a completed move, balancing does not move the region's replicas for this long.
+/// After a completed move, balancing leaves the new replica in place for this long. The region's
+/// other replicas may move meanwhile, because a cluster that has grown a lot needs several moves of
+/// each region.
 const MOVE_COOLDOWN: Duration = Duration::from_secs(600);
 /// After a cancelled operator, balancing moves neither the region's replicas nor its leader for
 /// this long.
@@ -105,9 +107,11 @@ pub struct EndedOperator {
 /// The times until which a region is exempt from each kind of balancing.
 #[derive(Debug, Default)]
 struct Cooldown {
-    replicas: Duration,
-    /// Until this time, the replicas do not move even to improve their placement. It is set after a
-    /// user's request or a failure, but not after an automatic move.
+    /// For each store that an automatic move has given a replica, the time until which that replica
+    /// does not move to balance sizes.
+    arrived: BTreeMap<u64, Duration>,
+    /// Until this time, no replica moves, even to improve the placement. It is set after a user's
+    /// request or a failure, but not after an automatic move.
     placement: Duration,
     leader: Duration,
     /// Until this time, the leader is not transferred to balance load.
@@ -202,18 +206,20 @@ impl Schedule {
 
     fn extend_cooldown(&mut self, region_id: u64, replicas: Duration, leader: Duration) {
         let cooldown = self.cooldowns.entry(region_id).or_default();
-        cooldown.replicas = cooldown.replicas.max(replicas);
         cooldown.placement = cooldown.placement.max(replicas);
         cooldown.leader = cooldown.leader.max(leader);
     }
 
     fn advance(&mut self, now: Duration, view: &mut View, cluster: &ClusterState) {
         self.cooldowns.retain(|_, cooldown| {
-            now < cooldown
-                .replicas
-                .max(cooldown.leader)
-                .max(cooldown.load)
-                .max(cooldown.scattered)
+            cooldown.arrived.retain(|_, until| now < *until);
+            let ends = [
+                cooldown.placement,
+                cooldown.leader,
+                cooldown.load,
+                cooldown.scattered,
+            ];
+            !cooldown.arrived.is_empty() || ends.iter().any(|end| now < *end)
         });
         for (id, mut operator) in std::mem::take(&mut self.operators) {
             let Some(region) = RegionView::of(cluster, now, id) else {
@@ -247,7 +253,12 @@ impl Schedule {
                 }
                 Progress::Done if operator.plan.to.is_empty() || operator.plan.from.is_none() => {}
                 Progress::Done => {
-                    self.cooldowns.entry(id).or_default().replicas = now + MOVE_COOLDOWN
+                    let arrived = operator.plan.to.iter().map(|to| (*to, now + MOVE_COOLDOWN));
+                    self.cooldowns
+                        .entry(id)
+                        .or_default()
+                        .arrived
+                        .extend(arrived);
                 }
                 Progress::TimedOut if !operator.plan.moves_leader() => {
                     self.extend_cooldown(id, now + MOVE_COOLDOWN, now);
@@ -358,9 +369,10 @@ impl Schedule {
                 now < cooldown.scattered && cooldown.scattered_to == region.leader
             });
             let is_held = cooldown.is_some_and(|cooldown| now < cooldown.placement);
-            let cooldown =
-                cooldown.map(|cooldown| (cooldown.replicas, cooldown.leader, cooldown.load));
-            let (replicas_at, leader_at, load_at) = cooldown.unwrap_or_default();
+            let has_arrived =
+                |id| cooldown.is_some_and(|cooldown| cooldown.arrived.contains_key(&id));
+            let ends = cooldown.map(|cooldown| (cooldown.leader, cooldown.load));
+            let (leader_at, load_at) = ends.unwrap_or_default();
             // Searching for a target is the most expensive part of a round, so skip it if the
             // leader cannot send another snapshot.
             let can_send =
@@ -368,7 +380,7 @@ impl Schedule {
             let may_move =
                 can_send && !is_repairing && !is_held && repair::need(view, region).is_none();
             if may_move
-                && replicas::plan(view, region, smallest.filter(|_| now >= replicas_at))
+                && replicas::plan(view, region, smallest, has_arrived)
                     .is_some_and(|plan| self.start(now, view, region, plan))
             {
                 continue;

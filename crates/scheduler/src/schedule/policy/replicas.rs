@@ -34,12 +34,14 @@ pub(in crate::schedule) fn has_better_place(view: &View, region: &RegionView) ->
 }
 
 /// Plans a replica move for the region. `smallest` is the size of the smallest store. If a move to
-/// that store would not improve the size balance, the search for a target is skipped. If `smallest`
-/// is `None`, only moves that improve the placement are planned.
+/// that store would not improve the size balance, the search for a target is skipped. `has_arrived`
+/// tells whether a store has received its replica recently. Such a replica moves only to improve
+/// the placement.
 pub(in crate::schedule) fn plan(
     view: &View,
     region: &RegionView,
     smallest: Option<u64>,
+    has_arrived: impl Fn(u64) -> bool,
 ) -> Option<Plan> {
     view.wanted_voters(region)?;
     if !region.voters().all(|id| view.is_healthy(region, id)) {
@@ -51,9 +53,7 @@ pub(in crate::schedule) fn plan(
             region.voters().filter(move |other| *other != id),
         );
         let evens_out = |to| {
-            smallest.is_some()
-                && !region.is_system()
-                && is_worth_moving(from.bytes, to, region.bytes)
+            !has_arrived(id) && !region.is_system() && is_worth_moving(from.bytes, to, region.bytes)
         };
         let before = view.neighbours(from, staying.clone());
         if before == [0, 0] && !smallest.is_some_and(evens_out) {

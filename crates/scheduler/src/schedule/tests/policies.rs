@@ -40,6 +40,30 @@ fn growing_from_three_to_five_stores_moves_little_more_than_necessary() {
 }
 
 #[test]
+fn growing_from_three_to_nine_stores_waits_for_no_cooldown() {
+    let mut model = Model::new(3, 72, |id| (id..id + 3).map(|n| n % 3 + 1).collect());
+    model.run(30);
+    (4..=9).for_each(|id| model.join(id));
+    model.run(300);
+    let voters = model.count(PeerRole::Voter);
+    let is_even = voters.iter().all(|count| (23..=25).contains(count));
+    assert!(is_even, "{voters:?}");
+    assert!(model.moves() <= 144 * 11 / 10, "{} moves", model.moves());
+}
+
+#[test]
+fn balancing_moves_a_replica_at_most_once_per_cooldown() {
+    let mut model = Model::new(1, 12, |_| vec![1]);
+    model.join(2);
+    model.run(100);
+    model.join(3);
+    model.run(100);
+    assert_eq!(model.count(PeerRole::Voter), [3, 6, 3]);
+    model.run(600);
+    assert_eq!(model.count(PeerRole::Voter), [4, 4, 4]);
+}
+
+#[test]
 fn skewed_layouts_of_unequal_regions_converge() {
     let layouts: [fn(u64) -> Vec<u64>; 3] = [
         |_| vec![1, 2, 3],

@@ -42,7 +42,7 @@ fn pass(model: &Model, regions: &mut [(Region, u64)]) -> (Vec<[u64; 2]>, u64, u6
     for placed in regions {
         let region = region_view(placed);
         let smallest = view.stores.iter().map(|store| store.bytes).min();
-        let plan = replicas::plan(&view, &region, smallest);
+        let plan = replicas::plan(&view, &region, smallest, |_| false);
         let Some(plan) = plan.or_else(|| leaders::by_number(&view, &region)) else {
             continue;
         };
