@@ -86,8 +86,8 @@ impl Space {
         let in_keyspace = |mode: u8| {
             let (start, mut end) =
                 with_prefix([&[mode, high, middle, low][..], scope.prefix].concat());
-            // The end key is the prefix plus one, with trailing 0xFF bytes dropped. That can cut
-            // into the 3-byte keyspace ID, so pad the key with zeros to 4 bytes.
+            // `with_prefix` drops trailing 0xFF bytes, so the end key may be shorter than the mode
+            // byte plus the 3-byte keyspace ID. Pad it with zeros to those 4 bytes.
             end.resize(end.len().max(4), 0);
             (start, end)
         };

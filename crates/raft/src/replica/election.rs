@@ -226,8 +226,8 @@ impl<S: Storage> Replica<S> {
         let is_up_to_date = self.log.is_up_to_date(last);
         if !is_up_to_date && self.role != Role::Candidate {
             // This replica's log is newer than the candidate's, so this replica should campaign
-            // soon. Stop extending the election timeout for late vote responses. Those responses
-            // may have been delayed by a paused process rather than by a slow disk.
+            // soon. Drop the extra timeout that late vote responses added in earlier elections. The
+            // extra time allows for slow disks, but a paused process may have caused the delay.
             self.late_ticks = 0;
         }
         let granted = free && is_up_to_date;

@@ -82,11 +82,10 @@ counters! {
     cleanups "KvCleanup requests",
     /// Pessimistic locks whose primary key is no longer their transaction's primary key.
     leftover_locks "leftover pessimistic locks",
-    /// KvResolveLock requests for a whole region (without keys), sent after a pessimistic lock was
-    /// released.
+    /// KvResolveLock requests that roll back a transaction in a whole region, without listing keys.
+    /// The client met a pessimistic lock whose primary key was neither locked nor committed.
     region_rollbacks "regions rolled back for a pessimistic lock",
-    /// KvResolveLock requests that list a region's keys, sent after a pessimistic lock was
-    /// released.
+    /// Like `region_rollbacks`, but the requests list the keys.
     keyed_region_rollbacks "regions rolled back key by key",
     /// Rollbacks that arrived while a lock request of the same transaction was still waiting.
     cancelled_waits "lock waits rolled back",

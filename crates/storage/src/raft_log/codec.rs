@@ -2,14 +2,23 @@
 //!
 //! A file consists of a one-page header followed by records. Each record is one write batch:
 //!
-//! | bytes | header | bytes | record |
-//! |---|---|---|---|
-//! | 0..8 | `STRATAL1` | 0..4 | CRC-32 of the rest of the record |
-//! | 8..16 | generation of the file | 4..8 | payload length |
-//! | 16..24 | sequence number of its first record | 8..16 | mark of the generation |
-//! | 24..32 | oldest generation in use | 16..24 | sequence number, consecutive across records |
-//! | 32..40 | mark of the generation, a random number | 24..32 | last synced sequence number at the time of writing |
-//! | 40..44 | CRC-32 of the preceding fields | 32.. | payload: a list of changes |
+//! | bytes | file header |
+//! |---|---|
+//! | 0..8 | `STRATAL1` |
+//! | 8..16 | generation of the file |
+//! | 16..24 | sequence number of the file's first record |
+//! | 24..32 | oldest generation in use |
+//! | 32..40 | mark of the generation, a random number |
+//! | 40..44 | CRC-32 of the preceding fields |
+//!
+//! | bytes | record |
+//! |---|---|
+//! | 0..4 | CRC-32 of the rest of the record |
+//! | 4..8 | payload length |
+//! | 8..16 | mark of the generation |
+//! | 16..24 | sequence number, consecutive across records |
+//! | 24..32 | last synced sequence number at the time of writing |
+//! | 32.. | payload: a list of changes |
 //!
 //! A change starts with a type byte: 1 for a put, 2 for a delete, and 3 for a range delete. A put
 //! continues with a key and a value, a delete with a key, and a range delete with two keys. Each

@@ -8,9 +8,9 @@
 //!
 //! | command | the transaction has ended or expired | it is alive |
 //! |---|---|---|
-//! | read | is repeated | pushes `min_commit_ts`, or else waits |
+//! | read | is retried by the store | ignores the lock if the store can push the lock's `min_commit_ts` past the read; otherwise waits |
 //! | prewrite, lock request | gets a region error, and the client retries | gets a write conflict |
-//! | status check of an async commit | is repeated | sees the lock of a two-phase commit |
+//! | status check of an async commit | is retried by the store | sees the lock of a two-phase commit |
 //!
 //! A write does not wait, because its transaction may hold a lock that the hidden lock's
 //! transaction needs.

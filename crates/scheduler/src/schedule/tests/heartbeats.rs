@@ -46,8 +46,8 @@ fn receive(model: &mut Model, report: RegionHeartbeatRequest) -> bool {
     has_changed
 }
 
-/// Sends the reports. Asserts that `is_replicated` matches whether the last report was replicated,
-/// and that the scheduler's view of the region then equals `known`.
+/// Sends the reports. Asserts that the last one is replicated if and only if `is_replicated` is
+/// true, and that the scheduler's view of the region then equals `known`.
 fn check(reports: &[RegionHeartbeatRequest], is_replicated: bool, known: &RegionHeartbeatRequest) {
     let mut model = model();
     let replicated: Vec<_> = reports
