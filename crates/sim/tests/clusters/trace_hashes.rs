@@ -11,9 +11,9 @@ use strata_sim::{FaultKind, Mix, Scenario};
 
 /// Seeds of the default swarm with the hashes of their traces.
 const HASHES: [(u64, u64); 5] = [
-    (1, 0xb3d284bfa632d656),
+    (1, 0xd2fba8c3265fb9f2),
     (2, 0x1988df4a537bf1a1),
-    (3, 0xcebdc80ac5c287c3),
+    (3, 0xcba0b06f8499514f),
     (5, 0x4e1b0e6c02dade65),
     (8, 0xfd13f061bdff7587),
 ];
