@@ -54,6 +54,7 @@ fn growing_from_three_to_nine_stores_waits_for_no_cooldown() {
 #[test]
 fn balancing_moves_a_replica_at_most_once_per_cooldown() {
     let mut model = Model::new(1, 12, |_| vec![1]);
+    model.run(30);
     model.join(2);
     model.run(100);
     model.join(3);
