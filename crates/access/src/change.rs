@@ -18,7 +18,8 @@ use crate::policy::{
     role_name, shown, user_position,
 };
 
-/// Maximum size of the encoded policy. A handshake must hold both the policy and the store list.
+/// Maximum size of the encoded policy. The policy and the store list must fit together in one
+/// handshake message.
 const POLICY_BYTES_MAX: usize = 512 << 10;
 /// Maximum number of grants per user. A scan may visit each of them.
 const GRANTS_MAX: usize = 256;
@@ -59,7 +60,8 @@ pub fn apply(
     if next == *policy {
         return Ok(None);
     }
-    // Only additions count against the limit, so that a full policy can still be managed.
+    // Check the size limit only for additions, so that other changes remain possible when the
+    // policy is full.
     let is_addition = matches!(change, Change::AddUser(_) | Change::Grant(_))
         || next.keyspaces.len() > policy.keyspaces.len();
     if is_addition && next.encoded_len() > POLICY_BYTES_MAX {
@@ -230,7 +232,7 @@ fn put_keyspace(
             "a keyspace's ID must be from 1 to {KEYSPACE_ID_MAX}"
         )));
     }
-    // A deleted keyspace may share its name with a later one.
+    // A name must be unique only among the keyspaces that are not deleted.
     if state != Tombstone
         && let Some(other) = find_keyspace(policy, name).filter(|other| other.id != id)
     {
@@ -261,7 +263,8 @@ fn put_keyspace(
             known.name
         )));
     }
-    // Without this check, a delayed `enable` would restore a keyspace that has been deleted.
+    // Refuse the change if the keyspace is in neither the expected previous state nor the requested
+    // state. Otherwise a delayed `enable` would restore a deleted keyspace.
     if recorded != wanted.previous && recorded != Some(wanted.state) {
         return Err(Invalid(format!("keyspace {name:?} has changed meanwhile")));
     }

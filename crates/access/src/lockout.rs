@@ -5,9 +5,10 @@ use strata_proto::stratapb::{AccessPolicy, Role, StoreAccess};
 
 use crate::policy::{find_user, role_name};
 
-/// Returns whether replacing `known` with `next` could lock out a store, in which case the stores
-/// must first be asked for their user names. Two changes carry that risk: enabling access control,
-/// and removing a user with the node role while access control is enabled.
+/// Returns whether replacing the policy `known` with `next` could lock out a store. If so, the
+/// stores must be asked for their user names before the change is made. Two changes carry this
+/// risk: enabling access control, and removing a user with the node role while access control is
+/// enabled.
 #[must_use]
 pub fn may_lock_out(known: &AccessPolicy, next: &AccessPolicy) -> bool {
     let nodes = |policy: &AccessPolicy| {

@@ -11,7 +11,7 @@ use strata_raftstore::KeyRanges;
 
 use crate::policy::{closed_keyspace, find_user, keyspace_ranges, prefix_range, role_name, shown};
 
-/// Why a call is refused. The text names no key except those in the request.
+/// Why a call is refused. The message reveals only keys that are in the request.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{PERMISSION_DENIED}: {0}")]
 pub struct Denied(pub String);
@@ -127,7 +127,7 @@ impl Permissions {
     }
 }
 
-/// Checks a caller's use of the keys of one API version.
+/// Checks which keys of one API version a caller may access.
 pub(crate) struct KeyChecks<'a> {
     permissions: &'a Permissions,
     grants: Option<&'a Grants>,
@@ -200,8 +200,8 @@ impl<'a> KeyChecks<'a> {
         )
     }
 
-    /// Returns the ranges to which a scan is limited. The requested range may extend beyond the
-    /// grants, because clients continue an unbounded scan through all regions.
+    /// Returns the granted ranges, to which a scan must be limited. A scan that extends beyond the
+    /// grants is not refused, because clients send an unbounded scan to every region in turn.
     ///
     /// Refuses the scan only if the caller has no grant at all. Without that error, revoked access
     /// would look like an empty result.
@@ -217,9 +217,9 @@ impl<'a> KeyChecks<'a> {
         }
     }
 
-    /// Refuses a scan whose range lies within one keyspace, if the caller has no grant for that
-    /// keyspace. API v2 clients scan only their own keyspace, so they would mistake an empty page
-    /// for the end of their data.
+    /// Refuses a scan that lies within one keyspace if the caller has no grant for that keyspace.
+    /// An API v2 client scans only its own keyspace. If it got an empty page instead of an error,
+    /// it would conclude that there is no more data.
     pub(crate) fn check_keyspace(
         &self,
         start: &Bytes,

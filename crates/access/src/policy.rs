@@ -6,9 +6,9 @@ use strata_proto::stratapb::{AccessPolicy, Role, User};
 
 /// The keyspace with ID 0. It always exists, and is not recorded in the policy.
 pub const DEFAULT_KEYSPACE: &str = "DEFAULT";
-/// The highest ID of a keyspace. Region boundaries use the encoded key format only for keyspace IDs
-/// below 65,536. A keyspace ends at the start key of the next ID, so the next ID must also be below
-/// 65,536.
+/// The highest keyspace ID. Region boundaries use the encoded key format only for keyspace IDs
+/// below 65,536. The end key of a keyspace is the start key of the next ID, so the highest ID plus
+/// one must also be below 65,536.
 pub const KEYSPACE_ID_MAX: u32 = 0xfffe;
 const USER_NAME_BYTES_MAX: usize = 255;
 const KEYSPACE_NAME_BYTES_MAX: usize = 64;

@@ -67,8 +67,8 @@ impl Permissions {
     }
 
     fn admit_write(&self, command: &mut DataCommand) -> Result<(), Denied> {
-        // Tie the session to its owner. Session IDs are easy to guess and a session retains its
-        // last response, so another user could otherwise read that response.
+        // Record the caller as the session's owner. Session IDs are easy to guess, and a session
+        // retains its last response. Without an owner, another user could read that response.
         if let Some(operation) = &mut command.session {
             operation.owner = self.session_owner;
         }

@@ -9,9 +9,10 @@ use crate::permissions::{Denied, Permissions};
 impl Permissions {
     /// Checks the keys that a transactional command names.
     ///
-    /// If the caller has [grants](Permissions::grants), the transaction layer must also limit the
-    /// command to those grants, for two reasons. First, scans and commands without keys cover whole
-    /// ranges. Second, a lock may name keys that are not in the command.
+    /// If the caller has [grants](Permissions::grants), this check is not enough, and the
+    /// transaction layer must also limit the command to those grants. There are two reasons. First,
+    /// a scan or a command that names no keys can reach a whole range. Second, a lock may name keys
+    /// that are not in the command.
     ///
     /// # Errors
     /// The caller may not send the command.
@@ -41,8 +42,8 @@ impl Permissions {
             Cmd::Commit(commit) => keys.write(&commit.keys),
             Cmd::BatchRollback(rollback) => keys.write(&rollback.keys),
             Cmd::PessimisticRollback(rollback) => keys.write(&rollback.keys),
-            // These two commands need write access, because they roll a transaction back even if it
-            // is alive.
+            // `Cleanup` and `CheckSecondaryLocks` need write access, because they can roll back a
+            // transaction that is still running.
             Cmd::Cleanup(cleanup) => keys.write([&cleanup.key]),
             Cmd::CheckSecondaryLocks(check) => keys.write(&check.keys),
             Cmd::TxnHeartBeat(heartbeat) => keys.write([&heartbeat.primary_lock]),

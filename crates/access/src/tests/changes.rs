@@ -1,4 +1,4 @@
-//! Changes of the policy, and what they allow.
+//! Tests of policy changes, and of the permissions that result from them.
 
 use KeyspaceState::{Archived, Disabled, Enabled, Tombstone};
 use strata_proto::kvrpcpb::{GetRequest, Mutation, PrewriteRequest};
@@ -6,7 +6,7 @@ use strata_proto::tikvpb::batch_commands_request::request::Cmd;
 
 use super::*;
 
-/// The changes of state that delete an enabled keyspace.
+/// The state transitions, as `(from, to)`, that delete an enabled keyspace.
 const DELETION: [(KeyspaceState, KeyspaceState); 3] = [
     (Enabled, Disabled),
     (Disabled, Archived),
@@ -32,7 +32,7 @@ fn prewrite(primary: &'static str, key: &'static str, secondary: &'static str) -
 }
 
 #[test]
-fn bad_input_names_and_unknown_targets_are_refused() {
+fn bad_input_change_with_an_invalid_name_or_unknown_target_is_refused() {
     let policy = enabled();
     for name in ["", " app", "app ", "a\nb", "a\u{1b}[2J", &"n".repeat(256)] {
         assert_refused(&policy, add(name, Role::Client), "a user's name");
@@ -174,7 +174,7 @@ fn keyspace_is_disabled_before_its_deletion_and_keeps_its_id() {
     }
     assert_eq!(find_keyspace(&policy, "k"), None);
     assert_refused(&policy, keyspace("other", 1, None, Enabled), "never reused");
-    // A restore brings the keyspace back, but not its grants.
+    // Restoring the deleted keyspace enables it again, but does not restore its grants.
     change(&mut policy, keyspace("k", 1, Some(Tombstone), Enabled));
     assert_eq!(allowed(&policy), [false, true, true]);
 }

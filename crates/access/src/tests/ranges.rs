@@ -1,4 +1,5 @@
-//! Compares the ranges of grants with a model that tests the prefix of each key.
+//! Compares the key ranges built from grants with a simple model, which checks whether a key starts
+//! with a granted prefix.
 
 use super::*;
 
@@ -18,8 +19,8 @@ fn keys_up_to(length: usize) -> Vec<Vec<u8>> {
 #[test]
 fn ranges_hold_exactly_the_keys_with_a_granted_prefix() {
     let (short, mut keys) = (keys_up_to(2), keys_up_to(3));
-    // Add keys with a byte from outside the alphabet, so that every gap between two grants has a
-    // key.
+    // Also add keys that end in 0x80, which no prefix contains. This puts a test key in every gap
+    // between two grants.
     keys.extend(short.iter().map(|key| [&key[..], &[0x80]].concat()));
     keys.sort();
     let pairs =
