@@ -45,8 +45,8 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// Waits until the cluster level is at least `level`. If it does not get there, the error is
-    /// built by calling `too_old` with the current level.
+    /// Waits until the cluster level is at least `level`. If that level is not reached, returns the
+    /// error `too_old(current_level)`.
     pub(crate) async fn await_level(&self, level: u64, too_old: fn(u64) -> Error) -> Result<()> {
         let deadline = Instant::now() + LEVEL_WAIT;
         loop {
@@ -59,9 +59,9 @@ impl Cluster {
                 .iter()
                 .filter(|store| store.last_report_ago_ms.is_some());
             let is_outdated = reporting.any(|store| (1..level).contains(&store.level));
-            // Fail at the deadline, or immediately if some node runs an earlier release, because
-            // waiting cannot help then. Only an earlier release omits the API v1 mode from its
-            // status.
+            // Fail at the deadline. Fail immediately if some node runs an earlier release, because
+            // waiting cannot help. A status without an API v1 mode also indicates an earlier
+            // release.
             if is_outdated || status.api_v1.is_none() || Instant::now() >= deadline {
                 return Err(too_old(status.level));
             }

@@ -105,9 +105,10 @@ pub async fn create(
     Ok(written.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))?)
 }
 
-/// Returns the names of the archive's keyspaces whose deletion began during the backup. `start` is
-/// the policy that was read when the backup began. Deleting a keyspace removes all versions of its
-/// keys, including those that the backup's snapshot needs.
+/// Returns the names of the keyspaces in the archive that began to be deleted during the backup.
+/// `start` is the policy at the start of the backup. The backup of such a keyspace may be
+/// incomplete, because the deletion removes all versions of its keys, even those in the backup's
+/// snapshot.
 async fn deleted_since(
     cluster: &Cluster,
     start: &AccessPolicy,

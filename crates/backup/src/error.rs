@@ -19,7 +19,7 @@ pub enum Error {
     /// A transactional call failed.
     #[error(transparent)]
     Txn(#[from] strata_client::TxnError),
-    /// Some node runs an earlier version.
+    /// The cluster level is too low for backups, because some node runs an earlier version.
     #[error(
         "the cluster is at level {0}, but backups need level {needed}: upgrade all nodes, or stop them and use `strata backup salvage`",
         needed = strata_raftstore::RESTORE_LEVEL
@@ -65,9 +65,9 @@ pub enum Error {
         "API v1 is {archive} in the archive but {target} in this cluster, which is permanent: restore into a new cluster"
     )]
     ModeConflict {
-        /// The mode in the archive.
+        /// The archive's API v1 mode.
         archive: &'static str,
-        /// The mode of the target.
+        /// The target's API v1 mode.
         target: &'static str,
     },
     /// The target has data in the archive's range.
@@ -81,11 +81,11 @@ pub enum Error {
          if a client wrote to the cluster, stop it and restore into a new cluster"
     )]
     Mismatch {
-        /// The first key space that differs.
+        /// The first key space in which the cluster and the archive differ.
         space: Space,
-        /// Number of keys that the archive has in that key space.
+        /// Number of keys in `space`, according to the archive.
         expected: u64,
-        /// Number of keys that the cluster has in that key space.
+        /// Number of keys in `space` that were found in the cluster.
         found: u64,
     },
     /// A data directory cannot be salvaged.

@@ -79,8 +79,8 @@ impl Hold {
             match self.set(HOLD_TTL).await {
                 Ok(true) => return Ok(()),
                 Ok(false) => return Err(Error::HoldLapsed),
-                // Retry after any error, including a refusal. A refusal is not final, because a
-                // leader that is deposed during the call also returns one.
+                // Retry after any error. Even a refusal may be temporary, because a leader also
+                // refuses the call if it is deposed while serving it.
                 Err(_) if Instant::now() < deadline => sleep(RETRY_PAUSE).await,
                 Err(error) => return Err(error.into()),
             }

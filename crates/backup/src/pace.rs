@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep_until};
 
-/// After a stall, the rate limiter allows a burst that makes up for at most this much idle time.
+/// Maximum idle time that the rate limiter makes up for with a burst after a stall.
 const BURST: Duration = Duration::from_millis(250);
 
 /// A stage of a command. Each stage makes one pass over the data.
@@ -42,7 +42,7 @@ impl Progress for () {
 pub(crate) struct Pace {
     pub(crate) progress: Arc<dyn Progress>,
     bytes_per_second: Option<NonZeroU64>,
-    /// The earliest time at which the bytes counted so far are within the rate limit.
+    /// The time at which the rate limit will have allowed all bytes counted so far.
     due: Instant,
 }
 

@@ -35,9 +35,9 @@ pub fn keyspace_name(header: &ArchiveHeader, id: u32) -> Option<&str> {
     Some(header.keyspaces[position.ok()?].name.as_str())
 }
 
-/// Records the relevant part of the policy in the header: the keyspaces and grants that overlap the
-/// archive's scope, and the users who hold those grants. An archive of all keys records all users,
-/// and also the deleted keyspaces.
+/// Copies the relevant part of the policy into the header: the keyspaces and grants that overlap
+/// the archive's scope, and the users who hold those grants. If the archive covers all keys, the
+/// header gets all users, and also lists the deleted keyspaces.
 pub(crate) fn record(header: &mut ArchiveHeader, policy: &AccessPolicy) {
     let (scope, deleted) = (Scope::of(header), deleted_ids(policy));
     let has_keyspace = |id: u32| scope.has_keyspace(id) && !deleted.contains(&id);

@@ -8,8 +8,8 @@ use strata_client::txn::ApiVersion;
 use strata_proto::stratapb::{ArchiveHeader, RawSpace};
 use strata_storage::memcomparable;
 
-/// A key space. Transactional data comes first in an archive. A backup blocks garbage collection
-/// while it reads that data, so this order ends the block as early as possible.
+/// A key space. The variants are in archive order. Transactional data comes first, because garbage
+/// collection is paused until a backup has read all of that data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Space {
     /// Transactional keys of API v1.
@@ -102,8 +102,8 @@ impl Space {
         Some((start.into(), end.into()))
     }
 
-    /// Returns the keyspace ID in an API v2 key. Returns `None` for `DEFAULT`, and for an ID that
-    /// is too high for a named keyspace.
+    /// Returns the keyspace ID of an API v2 key. Returns `None` if the key is in the `DEFAULT`
+    /// keyspace, or if its ID is above the maximum for named keyspaces.
     pub(crate) fn keyspace_id(self, key: &[u8]) -> Option<u32> {
         let (Space::TxnV2 | Space::RawV2, &[_, high, middle, low, ..]) = (self, key) else {
             return None;

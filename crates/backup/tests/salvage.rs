@@ -241,7 +241,7 @@ fn salvage_recovers_a_write_beyond_a_followers_commit_index() {
 /// after writes to the merged region. A follower may lack the latest writes, so the test first
 /// waits for the replicas to converge.
 #[test]
-fn salvage_of_any_store_keeps_both_regions_in_every_state_of_a_merge() {
+fn salvage_of_any_store_during_a_merge_keeps_the_data_of_both_regions() {
     let mut reached = BTreeSet::new();
     for changes in 1..=16 {
         let mut cluster = started(ClusterOptions::new(3, changes % 3).with_scheduling());
@@ -258,8 +258,9 @@ fn salvage_of_any_store_keeps_both_regions_in_every_state_of_a_merge() {
             assert!(cluster.run_until(limit, |cluster| cluster.why_unconverged().is_none()));
         };
         write(&mut cluster, "before");
-        // Returns the merge state of each store. The first part says whether the target expects the
-        // merge. If the source still exists, the second says whether it is frozen and sealed.
+        // Returns a pair for each store. The first element is whether the target region expects the
+        // merge. The second is `(frozen, sealed)` for the source region, or `None` if the source no
+        // longer exists.
         let states = |cluster: &Cluster| {
             [1, 2, 3].map(|id| {
                 let kv = &cluster.store(id).engines.kv;
@@ -382,7 +383,7 @@ fn bad_input_a_hole_in_one_log_loses_only_the_entries_after_it() {
 }
 
 #[test]
-fn salvage_warns_if_an_entry_of_the_log_needs_unreadable_data() {
+fn salvage_warns_if_replaying_a_log_entry_hits_unreadable_data() {
     let mut cluster = Cluster::new(ClusterOptions::new(1, 0));
     cluster.put("a", "old");
     let kv = copy(&cluster.store(1).engines.kv);

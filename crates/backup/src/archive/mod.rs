@@ -49,7 +49,7 @@ pub enum ArchiveError {
     /// The input does not start with the archive's magic bytes.
     #[error("this is not a StrataKV archive; decompress or decrypt it first, if necessary")]
     NotAnArchive,
-    /// A later release wrote the archive.
+    /// The archive has a newer format version than this release can read.
     #[error(
         "the archive has format {0}, but this version reads only formats up to {VERSION}: use a newer version"
     )]
@@ -71,7 +71,7 @@ pub enum ArchiveError {
     /// Writing the output failed.
     #[error("cannot write the archive: {0}")]
     Write(io::Error),
-    /// The source returned a pair out of order.
+    /// A pair was added to the archive out of key order.
     #[error("the {0} keys were not read in ascending order")]
     Unordered(Space),
 }

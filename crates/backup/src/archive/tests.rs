@@ -124,7 +124,7 @@ fn only_keyspaces_and_users_need_format_2() {
 }
 
 #[test]
-fn bad_input_archive_of_a_keyspace_holds_no_other_keys() {
+fn bad_input_keyspace_archive_with_keys_outside_the_keyspace_is_rejected() {
     let [of_default, mut unknown, _] = later_headers();
     for (space, pair) in sample() {
         let is_inside = space == Space::RawV2;

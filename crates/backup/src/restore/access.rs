@@ -20,8 +20,9 @@ pub struct Added {
     pub grants: u64,
 }
 
-/// Checks that the target would accept the creations among `requests`. Only a node can tell,
-/// because a scan does not show the deleted versions that make it refuse an ID.
+/// Checks that the target would accept each `Create` request in `requests`. A node refuses to
+/// create a keyspace if its ID holds any data, even deleted versions. A scan does not show those
+/// versions, so this function asks a node.
 pub(super) async fn check_creations(
     cluster: &Cluster,
     requests: &[ChangeKeyspaceRequest],

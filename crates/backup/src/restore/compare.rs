@@ -37,8 +37,9 @@ impl Sums {
         }
     }
 
-    /// Returns the bucket for an expiry time: the milliseconds since the start of the restore,
-    /// rounded down. Bucket 0 holds the keys that had already expired at the start.
+    /// Returns the bucket for an expiry time. A bucket is identified by its start, in milliseconds
+    /// since the start of the restore. Bucket 0 holds the keys that had expired before the restore
+    /// started.
     fn bucket(&self, time_ms: u64) -> u64 {
         let after = time_ms.saturating_sub(self.start_ms);
         let dropped = after.max(1).ilog2().saturating_sub(PRECISION_BITS);

@@ -175,8 +175,8 @@ async fn complete(
     })
 }
 
-/// Checks that the archive can be restored into the target. Returns a flag and the planned keyspace
-/// changes. The flag is true if this run resumes an incomplete restore of the same archive.
+/// Checks that the archive can be restored into the target. Returns whether this run resumes an
+/// incomplete restore of the same archive, and the planned keyspace changes.
 async fn check(
     cluster: &Cluster,
     header: &ArchiveHeader,
@@ -188,8 +188,8 @@ async fn check(
     }
     let mut policy = cluster.policy().await?;
     let mut scope = Scope::of(header);
-    // A keyspace can be created only under an ID that holds no data at all. If the restore must
-    // create one, look for data outside the archive's prefix too.
+    // A keyspace can be created only if its ID holds no data at all. So if the restore must create
+    // a keyspace, also check for existing data outside the archive's prefix.
     if header
         .keyspaces
         .iter()

@@ -28,8 +28,8 @@ pub(super) struct Keyspaces {
     pub(super) after: Vec<ChangeKeyspaceRequest>,
     /// Warnings to show the user before the first change.
     pub(super) warnings: Vec<String>,
-    /// The names of the target's keyspaces that are not in the archive, by ID. Deleted keyspaces
-    /// are included.
+    /// Maps ID to name for each keyspace that is in the target but not in the archive. Includes
+    /// deleted keyspaces.
     others: BTreeMap<u32, String>,
 }
 
@@ -89,10 +89,10 @@ impl Keyspaces {
                 }
                 Some(_) => {}
             }
-            // An archive with a prefix covers only part of the keyspace, and clients may be using
-            // the rest. So if the keyspace is already enabled, do not disable it. This applies even
-            // if an earlier run of this restore created or enabled the keyspace, because a resumed
-            // restore cannot detect that.
+            // If the archive is limited to a prefix, it covers only part of the keyspace, and
+            // clients may be using the rest. In that case, never disable a keyspace that is already
+            // enabled. An earlier run of this restore may have created or enabled the keyspace, but
+            // a resumed restore cannot detect that, so the same rule applies.
             let may_be_in_use =
                 !header.prefix.is_empty() && matches!(known, Some((_, KeyspaceState::Enabled)));
             if is_disabled && may_be_in_use {
@@ -118,10 +118,10 @@ impl Keyspaces {
             if keyspace_name(header, id).is_some() {
                 continue;
             }
-            // A salvaged archive may hold a keyspace's data but have lost its name. An ID can be
-            // named only before it holds data, so the user must create that keyspace before the
-            // restore. For a salvaged archive, such a keyspace is therefore a warning and not a
-            // conflict.
+            // A salvaged archive may hold a keyspace's data without the keyspace's name. The user
+            // must then create the keyspace before the restore, because an ID cannot be given a
+            // name once it holds data. So if the archive is salvaged, an enabled keyspace that
+            // exists only in the target causes a warning instead of a conflict.
             if header.salvaged && keyspace.state() == KeyspaceState::Enabled {
                 plan.warnings.push(format!(
                     "keyspace {name:?} receives any data that the archive holds under ID {id}"
@@ -133,8 +133,8 @@ impl Keyspaces {
         Ok(plan)
     }
 
-    /// Checks that the archive's data under these keyspace IDs would not be written into an
-    /// unrelated keyspace of the target. Checking the header is not enough, because clients may
+    /// Fails if the target uses one of `ids` for a keyspace that is not in the archive. `ids` are
+    /// the keyspace IDs found in the archive's data. Checking the header is not enough: clients may
     /// write under an ID that has no name, and the header does not list such IDs.
     pub(super) fn check_data(&self, ids: impl IntoIterator<Item = u32>) -> Result<()> {
         match (ids.into_iter()).find_map(|id| self.others.get_key_value(&id)) {
@@ -243,7 +243,7 @@ mod tests {
     }
 
     #[test]
-    fn keyspaces_are_writable_until_the_end_even_in_a_resumed_restore() {
+    fn new_and_resumed_restores_disable_keyspaces_only_after_writing() {
         let first = plan(vec![keyspace(1, "shop", Tombstone)]).unwrap();
         assert_eq!(
             actions(&first.before),

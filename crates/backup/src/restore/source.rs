@@ -25,7 +25,7 @@ const INTERLEAVED_REGIONS: usize = 4;
 
 /// Where an archive comes from.
 pub enum Input {
-    /// A file that can be read twice, from its start.
+    /// A file, which can be rewound and read a second time.
     File(File),
     /// An input that can be read only once, such as a pipe.
     Stream(Box<dyn Read + Send>),
@@ -47,8 +47,8 @@ pub(super) enum Verified {
 pub(super) struct Index {
     summary: Summary,
     sums: Sums,
-    /// The number and offset of each block, grouped by the region that will hold it after
-    /// splitting.
+    /// The number and offset of each block, grouped by the region that the block will belong to
+    /// after the target is pre-split.
     regions: Vec<Vec<(u64, u64)>>,
     boundaries: Vec<Bytes>,
     /// Bytes of keys and values in each block.
@@ -154,8 +154,8 @@ impl Verified {
         }
     }
 
-    /// Sends the steps that restore block `first` and all later blocks. Returns the totals of the
-    /// whole archive, including skipped blocks. Blocks the calling thread.
+    /// Sends the steps that restore the archive from block number `first` onwards. Returns the
+    /// totals of the whole archive, including the skipped blocks. This is a blocking call.
     pub(super) fn feed(
         self,
         first: u64,

@@ -19,9 +19,9 @@ const SPLIT_ATTEMPTS: usize = 3;
 
 /// Chooses region boundaries between the blocks of an archive.
 pub(super) struct Boundaries {
-    /// Whether the API v1 mode is raw. Only then may an unencoded key be a boundary. In
-    /// transactional mode, a split at such a key is refused. While the mode is undecided, such a
-    /// split would set it to raw.
+    /// Whether the API v1 mode is raw. Only in this mode may an unencoded key be a region boundary.
+    /// In transactional mode, a split at such a key is refused. If the mode is undecided, the split
+    /// would set the mode to raw as a side effect.
     is_raw: bool,
     now_ms: u64,
     /// The last key seen and its key space. The key is encoded like a region boundary.
@@ -99,9 +99,9 @@ pub(super) async fn split(client: &RawClient, mut boundaries: Vec<Bytes>) -> Res
     Ok(())
 }
 
-/// Scatters the new regions. First waits until the scheduler has received a report of them, because
-/// it ignores regions that it does not know. If scattering fails, balancing spreads the regions
-/// later.
+/// Scatters the new regions. The scheduler ignores regions that it does not know, so this function
+/// first waits until the regions have been reported to it. If scattering fails, balancing spreads
+/// the regions later.
 async fn scatter(client: &RawClient, region_ids: &[u64]) {
     for _ in 0..SPLIT_ATTEMPTS {
         if client.scheduler().region_by_id(region_ids[0]).await.is_ok() {

@@ -70,8 +70,8 @@ pub(super) async fn write(
                     let bytes = block.bytes();
                     let mib = bytes.div_ceil(1 << 20).clamp(1, IN_FLIGHT_MIB_MAX.into());
                     let permit = capacity.acquire_many(mib as u32).await;
-                    // The send fails only after a block write has failed. That error cancels this
-                    // future too, so the result can be ignored.
+                    // The send fails only if a block write has already failed. That failure also
+                    // cancels this future, so the result of the send can be ignored.
                     let _ = admitted.unbounded_send((block, permit));
                     pace.pass(bytes).await;
                 }
@@ -129,7 +129,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn progress_never_passes_an_unwritten_block() {
+    fn progress_stops_at_the_first_unwritten_block() {
         let mut done = Done {
             leading: 2,
             later: BTreeSet::new(),

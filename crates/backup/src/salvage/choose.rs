@@ -39,7 +39,8 @@ impl Replica {
 pub(super) struct Part<'a> {
     pub(super) range: KeyRange,
     pub(super) replica: &'a Replica,
-    /// Whether a more advanced replica covers this range, but its data there is unreadable.
+    /// Whether this replica is a fallback, chosen because the range is unreadable on a more
+    /// advanced replica.
     pub(super) is_behind: bool,
 }
 
@@ -148,8 +149,8 @@ mod tests {
         chosen_with(replicas, &[])
     }
 
-    /// Like `chosen`, with unreadable ranges for each store. A `?` marks a part that is read from a
-    /// lagging replica.
+    /// Like `chosen`, but `damage` lists unreadable ranges as `(store, start, end)`. In the result,
+    /// a `?` marks a part that is read from a lagging replica.
     fn chosen_with(replicas: &[Case], damage: &[(usize, &'static str, &'static str)]) -> String {
         let replica = |(store, &(start, end, version, conf_ver, last)): (usize, &Case)| {
             let region_epoch = Some(RegionEpoch { version, conf_ver });

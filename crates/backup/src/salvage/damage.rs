@@ -43,8 +43,8 @@ pub(super) fn unreadable(
         let Err(error) = scanned else { break };
         let (mut lost_from, mut search_from) = (start.clone(), start);
         if !last.is_empty() {
-            // Scan only the versions of the last user key that was read, to check that none of them
-            // is lost. Scans read ahead, so even this short scan may reach the damaged block.
+            // Check whether all versions of the last user key are readable, by scanning only that
+            // key. Even this short scan may fail on the damaged block, because scans read ahead.
             let (first, after) = versions_of(cf, &last);
             let is_whole = view
                 .scan_once(cf, &first, Some(&after), &mut |_, _| Continue(()))
@@ -57,8 +57,8 @@ pub(super) fn unreadable(
             (first, _) if first == resumed && resumed > lost_from => resumed,
             (_, after) => after,
         };
-        // A scan that reads ahead can fail on damage beyond the end of the range. In that case,
-        // report the range's last user key as unreadable.
+        // Scans read ahead, so a scan can fail on damage that lies beyond the end of the range. In
+        // that case, report the range's last user key as unreadable.
         let lost_from = if lost_from < end {
             lost_from
         } else {
@@ -96,8 +96,9 @@ fn next_readable(from: &[u8], is_readable: impl Fn(&[u8]) -> bool) -> Vec<u8> {
     if is_readable(from) {
         return from.to_vec();
     }
-    // Find the longest prefix of `from` for which a scan succeeds if it starts just after all keys
-    // with that prefix. A shorter prefix would skip more readable blocks.
+    // Shorten `from` one byte at a time, until a scan succeeds when it starts just after all keys
+    // with that prefix. Stop at the first success, because a shorter prefix would skip more
+    // readable blocks.
     let mut prefix = from.to_vec();
     while prefix.len() > 1 && !is_readable(&after_prefix(&prefix)) {
         prefix.pop();

@@ -53,7 +53,8 @@ impl Directory {
         let key = keys::cluster_decisions();
         let decisions = record::get(&dir.kv, Cf::Raft, RecordKind::ClusterDecisions, &key);
         let lacks_decisions = decisions.is_err();
-        // If the decisions are unreadable, the API v1 mode is inferred from the data.
+        // Use the defaults if the record of cluster-wide decisions is unreadable. The salvage then
+        // infers the API v1 mode from the data.
         let decisions: ClusterDecisions = decisions.unwrap_or(None).unwrap_or_default();
         if decisions.level > strata_raftstore::KNOWN_LEVEL {
             return Err(Error::Salvage(format!(

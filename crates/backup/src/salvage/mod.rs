@@ -87,8 +87,8 @@ pub fn salvage<E: SnapshotEngine>(
     let mut missing = Vec::new();
     let ranges = Space::ALL.map(|space| plan(space, &replicas, &sources, &mut missing, progress));
     (header.salvaged, header.missing) = (true, merged(missing));
-    // Infer the API v1 mode from the data: if there is a transactional key, the mode is
-    // transactional. A follower may have applied transactions before it recorded the mode.
+    // If any transactional key of API v1 exists, set the API v1 mode to transactional. The recorded
+    // mode is not reliable, because a follower may apply transactions before it records the mode.
     read_txn(&ranges[Space::TxnV1 as usize], ApiVersion::V1, &mut |_| {
         header.set_api_v1(Version1Use::Transactional);
         ControlFlow::Break(())
@@ -168,9 +168,9 @@ fn plan<'a>(
     };
     let mut candidates = replicas.to_vec();
     if matches!(space.api(), Api::Txn(_)) {
-        // As a fallback, also consider each replica without its lock column family. Ignoring a lock
-        // loses a write only if its transaction has already committed, which is rare. Unreadable
-        // locks are therefore no reason to drop the whole range.
+        // Add a fallback candidate for each replica, which ignores the lock column family.
+        // Unreadable locks then do not cause the loss of the whole range. Ignoring a lock loses a
+        // write only if the lock's transaction has already committed, which is rare.
         let whole = replicas
             .iter()
             .filter(|replica| replica.quality == Quality::Whole);
@@ -203,8 +203,8 @@ fn plan<'a>(
                         is_behind,
                     }: Part<'_>| {
         match replica.quality {
-            // The store's region list is lost, so its data may not cover this range. Read it
-            // anyway, but list the range as missing.
+            // The store's region list is lost, so the store may not hold all data of this range.
+            // Read what it has, but list the range as missing.
             Quality::Unlisted => missing.push(range.clone()),
             Quality::WithoutLocks => warn(
                 replica,

@@ -41,8 +41,8 @@ type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
 
 /// Replays the logs of `stores[place]`, and returns that store's replicas of user regions.
 ///
-/// Corrupt data does not fail the salvage, and as few replicas as possible are skipped because of
-/// it. A store with one corrupt region may still hold the last copy of other regions.
+/// Corrupt data does not fail the salvage. This function skips as few replicas as possible, because
+/// a store with one corrupt region may still hold the last copy of other regions.
 pub(super) fn replay<E: SnapshotEngine>(
     place: usize,
     stores: &[Survivor<'_, E>],
@@ -112,7 +112,8 @@ pub(super) fn replay<E: SnapshotEngine>(
     }
     let mut replicas = Vec::new();
     while let Some(region) = waiting.pop().or_else(|| frozen.pop()) {
-        // Skip the source of a merge if replaying its target has just absorbed it.
+        // Skip a region that no longer exists. It was the source of a merge, which was completed
+        // when the target's log was replayed.
         if matches!(read_live_region(&store.kv, region.id), Ok(None)) {
             continue;
         }
@@ -252,8 +253,8 @@ fn replay_region<E: SnapshotEngine>(
                             ..
                         } => replica.region = (*changed).clone(),
                         RegionChange::Merge(step) => replica.region = (*step.region).clone(),
-                        // Stop replaying, but keep the removed replica: its data is intact, and may
-                        // be the last copy.
+                        // The entry removes this replica from its region. Stop replaying, but keep
+                        // the replica: its data is intact, and may be the last copy.
                         RegionChange::Removed { .. } => is_removed = true,
                         RegionChange::Halted(damage) => return Err(damage.into()),
                         _ => {}
@@ -291,8 +292,8 @@ fn read_entries<E: SnapshotEngine>(
     for index in (first..=last).take(BATCH_ENTRIES_MAX) {
         let entry = match read_entry(store, region_id, index) {
             Ok(Some(entry)) => entry,
-            // Return the entries read so far, so that they are applied. The next call reports the
-            // error.
+            // This entry is missing or unreadable. First return the entries before it, so that they
+            // are applied. The next call reports the error.
             _ if !entries.is_empty() => break,
             Ok(None) => return Err(format!("entry {index} is missing").into()),
             Err(error) => return Err(error),
