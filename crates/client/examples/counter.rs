@@ -1,4 +1,5 @@
-//! Increments the key `example/counter` from concurrent workers, without losing or repeating an increment.
+//! Increments the key `example/counter` from concurrent workers, without losing or repeating an
+//! increment.
 //!
 //! Start a cluster with `strata up`, then run:
 //!
@@ -6,9 +7,9 @@
 //! $ cargo run --example counter -- 127.0.0.1:2379,127.0.0.1:2380
 //! ```
 //!
-//! If the response to a plain compare-and-swap is lost, the caller cannot tell whether it was executed.
-//! A [`Clerk`] retries in a session and gets the original result, even from a new leader. It reports
-//! an unknown outcome only if the operation times out or the session expires.
+//! If the response to a plain compare-and-swap is lost, the caller cannot tell whether it was
+//! executed. A [`Clerk`] retries in a session and gets the original result, even from a new leader.
+//! It reports an unknown outcome only if the operation times out or the session expires.
 
 use std::error::Error;
 

@@ -47,9 +47,9 @@ impl Admin {
         let mut nodes = Vec::new();
         match self.scheduler.members().await {
             Ok(members) => nodes.extend(leader_address(&members)),
-            // Return the refusal, because it may mean that the client is connected to the wrong
-            // cluster. The administrative calls that follow carry no cluster ID, so they could not
-            // detect that mistake.
+            // Do not ignore a refusal: it may mean that the client is connected to the wrong
+            // cluster. The administrative calls that follow could not detect this, because they
+            // carry no cluster ID.
             Err(refused @ (Error::Scheduler { .. } | Error::Refused { .. })) => {
                 return Err(refused);
             }
@@ -66,8 +66,8 @@ impl Admin {
     /// Returns all stores with their statistics, and the leader of region 1.
     ///
     /// # Errors
-    /// [`Error::Refused`] if the caller is not an administrator, and [`Error::Exhausted`] if no node
-    /// responds in time.
+    /// [`Error::Refused`] if the caller is not an administrator, and [`Error::Exhausted`] if no
+    /// node responds in time.
     pub async fn status(&self) -> Result<stratapb::StatusResponse> {
         let mut budget = self.scheduler.budget();
         loop {
@@ -141,8 +141,8 @@ impl Admin {
     }
 
     /// Returns the store that leads a region, if known. For a user region, fails if the target
-    /// store has no replica of it. For region 1, the leader checks this itself when it receives the
-    /// transfer request.
+    /// store has no replica of the region. For region 1, that check is left to the region's leader,
+    /// which performs it when it receives the transfer request.
     async fn leader_for_transfer(&self, region_id: u64, to_store_id: u64) -> Result<Option<u64>> {
         if region_id == SYSTEM_REGION_ID {
             let leader = self.scheduler.members().await?.leader;
@@ -316,8 +316,9 @@ impl Admin {
     /// goes to the region's leader and is not retried.
     ///
     /// # Errors
-    /// [`Error::Refused`] if the cluster has no transactions in this API version; [`Error::Exhausted`] if the
-    /// leader does not respond within `time`, or no longer leads the region.
+    /// [`Error::Refused`] if the cluster has no transactions in this API version;
+    /// [`Error::Exhausted`] if the leader does not respond within `time`, or no longer leads the
+    /// region.
     pub async fn inspect_key(
         &self,
         region: &RegionInfo,

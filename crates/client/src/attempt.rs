@@ -128,8 +128,9 @@ enum Failed {
     Timeout(Duration),
 }
 
-/// The shortest request timeout whose expiry marks a store as unresponsive. A shorter timeout can
-/// expire even if the store is healthy. Such timeouts occur near the end of an operation's budget.
+/// A store is marked as unresponsive only if the request that timed out had at least this timeout.
+/// Near an operation's deadline, timeouts get so short that they can expire even if the store is
+/// healthy.
 const SILENCE_MIN: Duration = Duration::from_millis(100);
 
 impl Failed {
@@ -275,7 +276,8 @@ impl Core {
         let found = found.inspect(|store| self.scheduler.nodes().learn(&store.address));
         match found.and_then(|store| channels::normalize(&store.address)) {
             Ok(address) => Ok(Some(self.cache.set_address(store_id, &address))),
-            // The route was wrong, or the scheduler does not know the new store yet.
+            // The store's address is unavailable: either the route is wrong, or the store is new
+            // and the scheduler does not know it yet.
             Err(
                 error @ (Error::NotFound(_) | Error::Scheduler { .. } | Error::BadEndpoint { .. }),
             ) => {
@@ -348,7 +350,7 @@ impl Core {
             self.cache.on_silence(route);
             self.scheduler.nodes().avoid(&address);
         }
-        // Box the failure handler's future too, so that successful calls do not pay for its size.
+        // Box the future of `on_failure`, so that its size does not slow down successful calls.
         let target = format!("region {} on {address}", route.region.id);
         Box::pin(self.on_failure(route, kind, budget, &target, failure)).await?;
         Ok(None)
@@ -409,8 +411,8 @@ impl Core {
                 }
             }
             Verdict::Wait(at_least) => pause = Some(at_least),
-            // A store reports an oversized response with the same error as an oversized command.
-            // For a read, the error can only refer to the response.
+            // A store returns `EntryTooLarge` both for an oversized command and for an oversized
+            // response. For a read, it must mean the response.
             Verdict::Fail(Error::EntryTooLarge { size }) if kind == Kind::Read => {
                 return Err(Error::AnswerTooLarge { limit: size });
             }

@@ -100,7 +100,8 @@ impl Budget {
         self.skipped_backoffs <= max
     }
 
-    /// Adds the attempts and failures of `other`, the budget of one part of this operation.
+    /// Adds the attempts and failures recorded in `other` to this budget. `other` is the budget of
+    /// one part of the same operation.
     pub(crate) fn absorb(&mut self, other: Budget) {
         self.attempts += other.attempts;
         if other.attempts > 0 {
@@ -139,8 +140,8 @@ impl Budget {
         jittered.max(at_least.min(self.pause_max))
     }
 
-    /// Backs off before the next attempt. The pause is extended to `at_least` if it is shorter.
-    /// However, it never exceeds `pause_max`, and never lasts beyond the deadline.
+    /// Sleeps before the next attempt. `at_least` is a lower bound for the pause, but `pause_max`
+    /// and the deadline take precedence over it.
     pub(crate) async fn pause(&mut self, at_least: Duration) {
         let until = Instant::now() + self.next_pause(at_least);
         tokio::time::sleep_until(until.min(self.deadline)).await;

@@ -26,7 +26,8 @@ fn client(connection: Connection) -> BulkClient<Connection> {
 
 impl RawClient {
     /// Returns a client that routes keys as they are, without adding a keyspace prefix or encoding
-    /// them. Bulk calls need this because each of them names its key space in an argument.
+    /// them. Bulk calls need such a client, because they take the key space as an argument instead
+    /// of using the client's keyspace.
     fn without_keyspace(&self) -> Self {
         Self {
             core: self.core.clone(),

@@ -22,8 +22,8 @@ const FAILURE_MEMORY: Duration = Duration::from_secs(5);
 /// Maximum number of remembered failures. When the limit is reached, all failures are forgotten,
 /// which is safe because they are only hints.
 const FAILURES_MAX: usize = 1024;
-/// The region ID under which the failure of a whole store is recorded. Such a failure applies to
-/// all regions on that store. No real region has this ID.
+/// A placeholder region ID, used to record that a store has failed for all of its regions. No real
+/// region has this ID.
 const ALL_REGIONS: u64 = 0;
 
 /// A region and its presumed leader.
@@ -143,7 +143,8 @@ impl Cache {
         }
     }
 
-    /// Removes a route whose store neither served the request nor named a leader.
+    /// Removes a route and records the failure. Called when the route's store did not serve the
+    /// request and gave no leader hint.
     pub(crate) fn on_failure(&self, route: &Arc<Route>) {
         self.forget(route);
         self.record_failure(route.leader.store_id, route.region.id);
@@ -161,8 +162,8 @@ impl Cache {
     /// timeout once for each region that the store led.
     pub(crate) fn on_silence(&self, route: &Arc<Route>) {
         let mut routes = self.routes.write();
-        // Scan the routes only if this route is still cached. If many requests time out together,
-        // only the first of them then causes a scan.
+        // Search for the store's routes only if this route is still cached. That way, if many
+        // requests time out together, only the first one iterates over the cache.
         let current = routes.get(&route.region.start_key);
         if current.is_some_and(|current| Arc::ptr_eq(current, route)) {
             routes.retain(|_, other| other.leader.store_id != route.leader.store_id);
@@ -171,9 +172,9 @@ impl Cache {
         self.record_failure(route.leader.store_id, ALL_REGIONS);
     }
 
-    /// Returns the peer to call. That is normally `named`, the leader according to the scheduler.
-    /// If the scheduler named no leader, or the leader's store has just failed, returns the voter
-    /// whose store has gone longest without a failure.
+    /// Returns the peer to call. This is normally `named`, the leader according to the scheduler.
+    /// If there is no such leader, or its store has just failed, returns the voter whose store
+    /// failed least recently or not at all.
     pub(crate) fn choose_peer(
         &self,
         region: &metapb::Region,
@@ -299,7 +300,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn failure_affects_only_its_region_but_silence_affects_the_whole_store() {
+    async fn failed_store_is_avoided_for_one_region_and_unresponsive_store_for_all() {
         let (cache, failed) = (Cache::default(), Arc::new(route(2, "", "h", 1)));
         let peer = |store_id| metapb::Peer {
             store_id,

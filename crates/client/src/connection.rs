@@ -91,13 +91,13 @@ type Attempt = Result<Open, Arc<io::Error>>;
 /// An established connection, which may have failed since it was last used.
 type Open = Arc<Streams>;
 
-/// Opens a stream for each call, through one shared sender. Calls beyond the node's stream limit
-/// wait before sending anything.
+/// Opens the HTTP/2 stream of each call. All calls share one sender. If the node's stream limit is
+/// reached, a call waits before it sends anything.
 struct Streams {
     sender: Mutex<Sender>,
-    /// Queues the calls that wait for a free stream: the first call in the queue holds this lock. A
-    /// call that finds a free stream does not take the lock. If every call took it, a queued call
-    /// whose future is no longer polled would block the whole connection.
+    /// The queue of calls that wait for a free stream. The first call in the queue holds this lock.
+    /// A call that finds a free stream bypasses the lock. Otherwise, a queued call whose future is
+    /// no longer polled would block the whole connection.
     turn: tokio::sync::Mutex<()>,
 }
 
@@ -246,8 +246,8 @@ impl Shared {
                 Err(error) => error,
             };
             self.forget(&open);
-            // If `head` has no authority, the failed attempt has consumed it, so it cannot be
-            // resent.
+            // An attempt that consumes the request leaves an empty `head`, which has no authority.
+            // The request then cannot be sent again.
             if attempt == ATTEMPTS || head.uri().authority().is_none() {
                 return Err(never_sent(error));
             }
@@ -311,9 +311,9 @@ impl Shared {
             .initial_connection_window_size(CONNECTION_WINDOW)
             .initial_max_send_streams(STREAMS_BEFORE_SETTINGS)
             .max_concurrent_reset_streams(CANCELLED_CALLS_MAX)
-            // By default, h2 closes a connection once it has received 1,000 responses to cancelled
-            // calls in total. Disable that limit, because it is reached if a node hangs for a while
-            // or if callers cancel early.
+            // By default, h2 closes a connection after a total of 1,000 responses to cancelled
+            // calls. Disable this limit, because a node that hangs for a while, or callers that
+            // cancel early, can reach it.
             .max_local_error_reset_streams(None)
             .enable_push(false)
             .handshake(socket.clone());
@@ -481,8 +481,8 @@ async fn send_chunk(stream: &mut SendStream<Bytes>, mut chunk: Bytes) -> Result<
     Ok(())
 }
 
-/// The body of a response on a `Connection`. As soon as a chunk of data is read, its bytes are
-/// returned to the flow-control window.
+/// The body of a response on a `Connection`. Reading a chunk of data immediately releases its
+/// flow-control capacity.
 pub struct ResponseBody {
     stream: RecvStream,
     /// Dropping this sender stops the task that sends the rest of the request body.

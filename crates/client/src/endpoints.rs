@@ -58,7 +58,8 @@ impl Endpoints {
         }
     }
 
-    /// Switches to the next node if the node that has just failed is the preferred one.
+    /// Records that a call to `address` has failed. If it is the preferred node, the next node
+    /// becomes the preferred one.
     pub(crate) fn avoid(&self, address: &str) {
         let mut state = self.0.write();
         if state.addresses[state.preferred] == address {

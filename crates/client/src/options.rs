@@ -17,7 +17,7 @@ pub struct Options {
     /// Maximum backoff between attempts. Default: 400 ms.
     pub pause_max: Duration,
     /// Whether to retry a put or delete whose response was lost. Executing such a write twice in a
-    /// row is harmless. The risk is that the lost attempt is executed much later, and overwrites
+    /// row is harmless. However, the first attempt may still be executed much later, and overwrite
     /// another client's write. A compare-and-swap is never retried after a lost response. Default:
     /// true.
     pub repeat_unknown_writes: bool,

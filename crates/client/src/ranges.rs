@@ -19,8 +19,8 @@ use strata_proto::kvrpcpb;
 
 /// Row limit for the first page of a client's first scan.
 const PAGE_ROWS_FIRST: usize = 64;
-/// Maximum row limit for the first page of a scan, when that limit is estimated from the row size
-/// of the client's previous scan.
+/// Upper bound on the first page's row limit, if the limit is estimated from the row size of the
+/// client's previous scan.
 const PAGE_ROWS_ESTIMATED_MAX: usize = 1024;
 /// Maximum number of rows in a page.
 const PAGE_ROWS_MAX: usize = 4096;
@@ -132,7 +132,8 @@ impl RawClient {
                     Err(error) => return Err(error),
                 }
             };
-            // Perhaps only a few rows were large, so let the limit grow again.
+            // Let the row limit grow again. It may have been lowered because of only a few large
+            // rows.
             rows_max = (2 * rows_max).min(PAGE_ROWS_MAX);
             let full = page.len() >= limit;
             let edge = page.last().map(|pair| self.keys.user_key(pair.key.clone()));

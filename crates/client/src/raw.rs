@@ -441,8 +441,8 @@ impl RawClient {
             }
             parts.push((route, part));
         }
-        // Check that every item is in a part. Otherwise the batch would succeed although the
-        // missing item was never written.
+        // Check that every item was assigned to a part. An unassigned item would never be written,
+        // and the batch would still report success.
         let in_parts: usize = parts.iter().map(|(_, part)| part.len()).sum();
         assert!(
             in_parts == count,

@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn range_in_a_keyspace_ignores_the_boundaries_outside_it() {
+    fn clipping_ignores_region_boundaries_outside_the_keyspace() {
         let keys = RawKeys::V2(Keyspace::with_id(7).unwrap());
         let (middle, next) = (encode_key(b"r\0\0\x07m"), encode_key(b"r\0\0\x08"));
         assert_eq!(clip(keys, [b"a", &middle[..]], "", ""), "..m");

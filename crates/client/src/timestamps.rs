@@ -68,8 +68,9 @@ impl Timestamps {
     /// `physical` part.
     ///
     /// # Errors
-    /// [`Error::Exhausted`] if no leader responds in time, [`Error::Refused`] if access control does
-    /// not know the caller, and [`Error::Malformed`] if the response does not match the request.
+    /// [`Error::Exhausted`] if no leader responds in time, [`Error::Refused`] if access control
+    /// does not know the caller, and [`Error::Malformed`] if the response does not match the
+    /// request.
     pub async fn take(&mut self, count: u32) -> Result<Timestamp> {
         let mut budget = self.scheduler.budget();
         loop {
@@ -134,7 +135,8 @@ impl Timestamps {
         budget.pause(Duration::ZERO).await;
     }
 
-    /// Returns the address of the scheduler's leader. Backs off and returns `None` if it is unknown.
+    /// Returns the address of the scheduler's leader. Backs off and returns `None` if it is
+    /// unknown.
     async fn find_leader(&mut self, budget: &mut Budget) -> Result<Option<String>> {
         budget.next_attempt(Duration::ZERO)?;
         let reason = match self.scheduler.members_within(budget).await {

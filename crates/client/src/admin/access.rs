@@ -94,9 +94,9 @@ impl Admin {
             let found = policy.keyspaces.iter().find(|keyspace| {
                 keyspace.name == request.name && keyspace.state() != KeyspaceState::Tombstone
             });
-            // If the name is not found, it is either unknown or `DEFAULT`, which the policy does
-            // not list. Send 0, the ID of `DEFAULT`. The node refuses both requests: `DEFAULT`
-            // cannot be deleted, and any other name does not match ID 0.
+            // If the policy does not list the name, the name is either `DEFAULT` or unknown. Send
+            // ID 0, the ID of `DEFAULT`. The node then refuses the request in both cases: `DEFAULT`
+            // cannot be deleted, and an unknown name does not match ID 0.
             request.id = Some(found.map_or(0, |keyspace| keyspace.id));
         }
         let step_timeout = STEP_TIMEOUT.max(self.scheduler.options().operation_timeout);
@@ -129,9 +129,9 @@ impl Admin {
     }
 }
 
-/// Reduces the text of an [`Error::NotFound`] to the name of the missing item, which is all that
-/// this variant may hold. A node sends the whole message "NAME does not exist". If the message has
-/// another form, `fallback` is used as the name.
+/// Replaces the text of an [`Error::NotFound`] with just the name of the missing item. The variant
+/// is meant to hold only a name, but a node sends the whole message "NAME does not exist". If the
+/// message has another form, `fallback` is used as the name.
 fn name_missing(error: Error, fallback: &str) -> Error {
     let Error::NotFound(message) = &error else {
         return error;

@@ -56,7 +56,8 @@ pub enum Met {
     Lost,
     /// The region does not know the session. This request was not executed.
     Expired,
-    /// The sequence number does not follow the session's last one. This request was not executed.
+    /// The sequence number is not the next one that the session expects. This request was not
+    /// executed.
     OutOfOrder,
 }
 
@@ -80,8 +81,8 @@ struct Session {
     id: Bytes,
     /// Sequence number of the last executed operation.
     last_sequence: u64,
-    /// The clerk's operation count when the session was last used. It determines which session is
-    /// evicted first.
+    /// The value of the clerk's operation counter when the session was last used. The session with
+    /// the lowest value is evicted first.
     used: u64,
 }
 
@@ -162,9 +163,9 @@ impl Sessions {
         let Some(sent_to) = self.sent_to.take() else {
             panic!("{met:?} is a response to an operation that was not sent");
         };
-        // The operation must be bound to a session, or its sequence number would not be recorded as
-        // used. The next operation would then reuse the number, and receive the response to this
-        // operation.
+        // The operation must be bound to a session. Otherwise its sequence number would not be
+        // recorded as used, and the next operation would reuse the number and receive this
+        // operation's response.
         assert!(
             self.bound.is_some(),
             "{met:?} is a response to an operation without a session"
@@ -264,7 +265,7 @@ mod tests {
         }
     }
 
-    /// Returns a state with an operation started and a session open in region 2.
+    /// Returns a `Sessions` that has begun an operation and has opened a session in region 2.
     fn opened() -> Sessions {
         let mut sessions = Sessions::default();
         sessions.begin();
@@ -297,7 +298,7 @@ mod tests {
             assert_eq!(sessions.next(2), execute(1, 1));
             assert_eq!(sessions.on_met(met), Course::Again);
         }
-        // Region 2 has split off region 7, and both regions have a copy of the session.
+        // Region 7 has been split from region 2, and both regions have a copy of the session.
         assert_eq!(sessions.next(7), execute(1, 1));
         assert_eq!(sessions.on_met(Met::Executed), Course::Done);
     }

@@ -268,9 +268,9 @@ impl Clerk {
         match self.sessions.on_met(met) {
             Course::Again => {
                 budget.note(reason);
-                // Back off before opening a new session. A region holds a limited number of
-                // sessions. If there are more clerks than that, they would evict each other's
-                // sessions in a busy loop without this pause.
+                // Back off before opening a new session. A region holds only a limited number of
+                // sessions. Without this pause, too many clerks would evict each other's sessions
+                // in a busy loop.
                 budget.pause(Duration::ZERO).await;
                 Ok(None)
             }

@@ -410,7 +410,7 @@ async fn connection_to_an_unresponsive_node_is_closed() {
     drop(server);
 }
 
-/// Responses to cancelled calls never close the connection, however many arrive.
+/// The connection stays open, no matter how many responses to cancelled calls arrive.
 #[tokio::test]
 async fn late_responses_do_not_close_the_connection() {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};

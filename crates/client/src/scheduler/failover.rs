@@ -17,7 +17,7 @@ use strata_proto::pdpb::{self, GetMembersResponse};
 pub(crate) const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(1500);
 /// How long to wait for a node's member list before the next node is called as well.
 const NEXT_NODE_DELAY: Duration = Duration::from_millis(250);
-/// The client stops calling further nodes once this many have responded that they know no leader.
+/// A search for the leader stops calling more nodes after this many have reported no leader.
 const LEADERLESS_MAX: usize = 3;
 
 /// Why a call to one node failed.

@@ -35,7 +35,7 @@ pub struct RegionInfo {
     pub leader: Option<metapb::Peer>,
 }
 
-/// Which region a lookup by key asks for.
+/// The position of the requested region relative to a key.
 #[derive(Clone, Copy)]
 pub(crate) enum Place<'a> {
     /// The region that contains the key.
@@ -181,8 +181,8 @@ impl Scheduler {
     }
 
     /// Returns the scheduler's members and leader, and adds their addresses to the known endpoints.
-    /// If a node knows no leader, other nodes are asked. The response lacks a leader only if none
-    /// of the nodes that were asked knows one.
+    /// If a node does not know the leader, the client asks other nodes. If none of those nodes
+    /// knows the leader either, the response has no leader.
     ///
     /// # Errors
     /// [`Error::Exhausted`] if no node responds in time.
@@ -323,8 +323,8 @@ impl Scheduler {
                 return Ok(all);
             };
             let next = last.region.end_key.clone();
-            // Regions at the end of the previous page may have merged into this page's first region
-            // since that page was fetched. Drop those regions.
+            // Between the two page fetches, the last regions of the previous page may have been
+            // merged into the first region of this page. Remove those stale regions.
             let first = &page[0].region.start_key;
             all.truncate(all.partition_point(|known| known.region.start_key < *first));
             all.extend(page);
@@ -434,7 +434,7 @@ fn region_info(response: pdpb::GetRegionResponse, what: impl Fn() -> String) -> 
     })
 }
 
-/// Filters out a peer with ID 0, which the protocol also uses for "no peer".
+/// Maps a peer with ID 0 to `None`, because ID 0 means "no peer" in the protocol.
 fn known_peer(peer: Option<metapb::Peer>) -> Option<metapb::Peer> {
     peer.filter(|peer| peer.id != 0)
 }

@@ -19,7 +19,7 @@ const BATCH_BYTES: usize = 16 << 10;
 /// Maximum number of batches of one operation that are in flight at a time.
 const BATCHES_IN_FLIGHT: usize = 16;
 /// Number of failed attempts that are retried without backoff. Most failures are caused by a stale
-/// route, and handling the failure updates the route, so waiting would not help.
+/// route, which is updated when the failure is handled. The retry can then succeed at once.
 const IMMEDIATE_RETRIES: u32 = 2;
 
 /// A key or mutation, which is routed to the region that contains its key.
@@ -129,9 +129,9 @@ impl<'a> Attempts<'a> {
         let (backend, options) = (self.client.backend(), self.client.options());
         let pause = self.client.next_pause(&mut self.backoff);
         backend.sleep(pause.min(left)).await;
-        // The wait for the lock may have used up the operation timeout, so restart it. Otherwise
-        // the next request could time out, and the caller would get a timeout instead of the lock
-        // error.
+        // Restart the operation timeout, because waiting for the lock may have used it up.
+        // Otherwise the next request could time out, and the caller would get a timeout instead of
+        // the lock error.
         self.deadline = backend.now().saturating_add(options.operation_timeout);
         Ok(())
     }
@@ -261,8 +261,8 @@ impl TxnClient {
         Ok(batches)
     }
 
-    /// Sends an idempotent command for all of the sorted keys. Returns each response with the number of
-    /// keys in its request.
+    /// Sends an idempotent command for all of the sorted keys. Returns each response with the
+    /// number of keys in its request.
     pub(super) async fn send_all<C: Command>(
         &self,
         keys: &[Bytes],

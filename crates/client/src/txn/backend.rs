@@ -27,9 +27,9 @@ pub trait Backend: Send + Sync {
         timeout: Duration,
     ) -> BoxFuture<'_, Result<Arc<Route>, Failure>>;
 
-    /// Sends a request to the route's leader at most once. The request's context is already filled
-    /// in. If the response has a region error (see [`take_region_error`]), the backend must update
-    /// its cached route, if any, and return a failure.
+    /// Sends a request to the route's leader, without retrying. The request's context is already
+    /// filled in. If the response has a region error (see [`take_region_error`]), the backend must
+    /// update its cached route, if any, and return a failure.
     fn send(
         &self,
         route: Arc<Route>,
@@ -51,9 +51,9 @@ pub trait Backend: Send + Sync {
 
     /// Runs a task in the background.
     ///
-    /// Dropping a pessimistic transaction also calls this method. If a backend simulates a crash by
-    /// dropping futures, it can therefore be called during the crash, and must then discard the
-    /// task.
+    /// This method is also called when a pessimistic transaction is dropped. A backend that
+    /// simulates a crash by dropping futures may therefore receive this call during the crash. It
+    /// must then discard the task.
     fn spawn(&self, task: BoxFuture<'static, ()>);
 }
 
