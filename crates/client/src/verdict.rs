@@ -35,7 +35,7 @@ pub(crate) enum Verdict {
     Leader(metapb::Peer),
     /// The region's epoch has changed. Holds the current regions that the store listed, if any.
     Regions(Vec<metapb::Region>),
-    /// The route is stale: back off and look it up again.
+    /// The route is stale: back off, and look up the region again.
     Forget,
     /// Both the route and the store's address are stale.
     ForgetStore,

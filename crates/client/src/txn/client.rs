@@ -15,8 +15,8 @@ use std::time::Duration;
 
 /// Runs transactions. Clones share connections, the region cache and one stream of timestamps.
 ///
-/// [`Options::operation_timeout`] limits each step of a call, such as one page of a scan, one batch of a
-/// commit, or the wait for a lock. It does not limit a transaction.
+/// [`Options::operation_timeout`] limits each step of a call, such as one page of a scan, one batch
+/// of a commit, or the wait for a lock. It does not limit the total duration of a transaction.
 #[derive(Clone)]
 pub struct TxnClient {
     shared: Arc<Shared>,
@@ -94,9 +94,8 @@ impl TxnClient {
     /// Sets how long to wait for other transactions' locks. By default, the operation timeout
     /// applies.
     ///
-    /// A call that is still blocked after `timeout` fails with [`TxnError::Locked`]. A commit does
-    /// not wait for a lock if waiting could cause a deadlock, and fails with that error
-    /// immediately.
+    /// A call that is still blocked after `timeout` fails with [`TxnError::Locked`]. A commit fails
+    /// with that error immediately if waiting for the lock could cause a deadlock.
     ///
     /// [`Self::run_with`] retries after that error until `timeout` has elapsed in total, regardless
     /// of [`TxnOptions::attempts`].

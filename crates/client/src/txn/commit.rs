@@ -60,7 +60,7 @@ struct Prewritten<'a> {
     /// Nonzero if the transaction was committed in one phase.
     one_pc_commit_ts: u64,
     error: Option<TxnError>,
-    /// Why a response was lost, or `None` if no response was lost.
+    /// The error that accompanied a lost response, or `None` if no response was lost.
     lost: Option<String>,
 }
 
@@ -130,8 +130,8 @@ impl<'a> Commit<'a> {
         let use_async_commit = self.options.commit_mode != CommitMode::TwoPhase
             && self.mutations.len() <= ASYNC_KEYS_MAX
             && key_bytes.sum::<usize>() <= ASYNC_KEY_BYTES_MAX;
-        // A two-phase commit also sets `min_commit_ts`. A reader can then push that value above its
-        // own timestamp, instead of waiting for the lock.
+        // Set `min_commit_ts` for a two-phase commit too. A reader can then push `min_commit_ts`
+        // above its read timestamp, instead of waiting for the lock.
         let mut after = self.start.version.max(self.for_update_version());
         let mut max_commit_ts = 0;
         if use_async_commit {
@@ -242,7 +242,8 @@ impl<'a> Commit<'a> {
         }
     }
 
-    /// Commits the primary and the keys that fit in the same request, and removes them from `keys`.
+    /// Commits the primary, together with any other keys that fit in the same request. Removes the
+    /// committed keys from `keys`.
     async fn commit_primary(&self, keys: &mut Vec<Bytes>, minimum: u64) -> TxnResult<u64> {
         let mut attempts = Attempts::new(self.client);
         let result = self.send_commit(&mut attempts, keys, minimum).await;
@@ -299,9 +300,9 @@ impl<'a> Commit<'a> {
     }
 }
 
-/// Returns the combined result of the prewrites. An async commit has certainly failed only if one
-/// of its keys was never locked and never will be. A batch that failed after a lost response does
-/// not prove that, so its outcome is unknown.
+/// Returns the combined result of the prewrites. An async commit is known to have failed only if
+/// one of its keys is certain never to be locked. If a batch failed after a lost response, the lost
+/// attempt may have locked its keys. Such a failure alone leaves the outcome unknown.
 fn check_prewrites(batches: &[Prewritten<'_>], are_deciding: bool) -> TxnResult<()> {
     let mut result = Ok(());
     for batch in batches {

@@ -6,8 +6,8 @@ use bytes::Bytes;
 /// Result of a transactional call.
 pub type TxnResult<T> = Result<T, TxnError>;
 
-/// Why a transactional call failed. Except after [`TxnError::Unknown`], a transaction that failed has
-/// changed nothing.
+/// Why a transactional call failed. A failed transaction has changed nothing, unless the error is
+/// [`TxnError::Unknown`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum TxnError {

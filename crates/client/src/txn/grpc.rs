@@ -182,8 +182,8 @@ impl Backend for Grpc {
             let mut budget = self.budget(timeout);
             let send = |target| self.dispatch(target, request);
             let response = self.core.attempt(&route, kind, &mut budget, send).await;
-            // If there is no response, the error comes from the budget, which has recorded whether
-            // the request may have been executed.
+            // If there is no response, take the error from `budget`, which has recorded whether the
+            // request may have been executed.
             let response = response.map_err(failure)?;
             response.ok_or_else(|| failure(budget.timeout_error()))
         })

@@ -44,7 +44,7 @@ impl Start {
     }
 }
 
-/// Sends heartbeats until it is dropped.
+/// A guard that sends heartbeats until the guard is dropped.
 pub(super) struct Heartbeat {
     _stop: oneshot::Sender<()>,
 }
@@ -71,8 +71,8 @@ async fn beat(client: &TxnClient, start: Start, primary: Bytes) {
             start_version: start.version,
             advise_lock_ttl: start.ttl(client),
         };
-        // Ignore errors. The primary lock may not be written yet. If the lock has been lost
-        // instead, the commit detects that.
+        // Ignore errors. A heartbeat fails if the primary lock has not been written yet, which is
+        // harmless. It also fails if the lock has been lost, which the commit detects.
         let _ = Box::pin(Attempts::new(client).send_to(&primary, request)).await;
     }
 }

@@ -9,7 +9,7 @@ use strata_proto::kvrpcpb::{Mutation, PrewriteRequest};
 
 /// Maximum number of keys in one commit.
 const COMMIT_KEYS_MAX: usize = 1024;
-/// Maximum bytes of keys and values in one commit, unless it has a single key.
+/// Maximum bytes of keys and values in one commit. A commit with a single key may be larger.
 const COMMIT_BYTES_MAX: usize = 256 << 10;
 
 impl TxnClient {
@@ -43,9 +43,8 @@ impl TxnClient {
         Ok(())
     }
 
-    /// Commits as many mutations from the start of the slice as fit in one request, and returns how
-    /// many. Each attempt is a new transaction, so the outcome of an earlier attempt does not
-    /// matter.
+    /// Commits the longest prefix of `mutations` that fits in one request, and returns its length.
+    /// Each attempt is a new transaction, so the outcome of an earlier attempt does not matter.
     async fn commit_first(&self, mutations: &[Mutation]) -> TxnResult<usize> {
         let mut bytes = 0;
         let fitting = mutations
@@ -65,9 +64,9 @@ impl TxnClient {
             let start_version = attempts.timestamp().await?;
             let request = PrewriteRequest {
                 mutations: mutations[..count].to_vec(),
-                // The data may contain the empty key, because other clients can write it, but the
-                // empty key cannot be a primary. Naming another key as the primary is harmless,
-                // because 1PC writes no locks.
+                // The empty key cannot be a primary, but the data may contain it, because other
+                // clients can write it. In that case, name another key as the primary. This is
+                // harmless, because 1PC writes no locks.
                 primary_lock: if first.is_empty() {
                     Bytes::from_static(b"\0")
                 } else {

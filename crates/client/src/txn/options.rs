@@ -52,12 +52,12 @@ pub struct TxnOptions {
     /// async or one-phase commit needs one extra timestamp request for this.
     ///
     /// Regardless of this setting, a transaction sees all transactions that committed before it
-    /// *began*, and is ordered after them. The reason is that a store never picks a commit
-    /// timestamp above the latest allocated timestamp plus one. A start timestamp that is allocated
-    /// later is therefore at least as high.
+    /// *began*, and is ordered after them. This holds because a commit timestamp that a store picks
+    /// is at most one above the latest allocated timestamp. Any start timestamp that is allocated
+    /// later is therefore at least as high as that commit timestamp.
     pub strict_commit_order: bool,
-    /// How far the timestamp of an async or one-phase commit may lie after the call to `commit`. If
-    /// the timestamp would be later, the commit falls back to two phases.
+    /// Maximum time between the call to `commit` and the timestamp of an async or one-phase commit.
+    /// If the timestamp would be later, the commit falls back to two phases.
     pub commit_window: Duration,
     /// Maximum number of times that [`super::TxnClient::run_with`] runs a transaction that keeps
     /// conflicting.

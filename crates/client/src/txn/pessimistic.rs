@@ -15,7 +15,7 @@ use strata_proto::kvrpcpb::{self, Mutation, Op};
 /// Maximum wait for a lock within one request, in milliseconds. This is also the stores' limit.
 const WAIT_MILLIS_MAX: u128 = 1000;
 
-/// A transaction's pessimistic locks. Dropping it releases them in the background.
+/// A transaction's pessimistic locks. Dropping this value releases the locks in the background.
 pub(super) struct Locks {
     client: TxnClient,
     start: Start,
@@ -29,7 +29,7 @@ pub(super) struct Locks {
     requested: BTreeSet<Bytes>,
 }
 
-/// The information about the locks that the commit needs.
+/// What the commit needs to know about the pessimistic locks.
 pub(super) struct Held {
     pub(super) primary: Bytes,
     pub(super) for_update_version: u64,
@@ -67,8 +67,8 @@ impl Locks {
 
     /// Locks a key and returns its latest value.
     pub(super) async fn acquire_and_read(&mut self, key: &Bytes) -> TxnResult<Option<Bytes>> {
-        // If the key is already locked, read it without locking it again. The lock may have been
-        // lost in the meantime, and a new lock would hide that loss from the commit.
+        // If the key is already locked, read it without locking it again. If the first lock has
+        // been lost, a second lock would prevent the commit from detecting the loss.
         if let Some(version) = self.version(key) {
             return Snapshot::new(self.client.clone(), version).read(key).await;
         }
@@ -87,15 +87,17 @@ impl Locks {
     /// caller's future is dropped while the request is in flight.
     async fn prepare(&mut self, keys: &[Bytes]) -> TxnResult<()> {
         if self.primary.is_none() && !self.requested.is_empty() {
-            // Get a new timestamp. An earlier request has failed, and may have left locks that name
-            // another primary. A request replaces those locks only if it has a later timestamp.
+            // An earlier lock request has failed, and may have left locks that name another
+            // primary. Get a new timestamp, because only a request with a later timestamp can
+            // replace those locks.
             self.for_update_version = Attempts::new(&self.client).timestamp().await?;
         }
         self.requested.extend(keys.iter().cloned());
         Ok(())
     }
 
-    /// Locks as many keys from the start of the slice as fit in one request, and returns how many.
+    /// Locks the longest prefix of `keys` that fits in one request. Returns the number of keys
+    /// locked.
     async fn acquire_first(
         &mut self,
         keys: &[Bytes],
@@ -158,8 +160,8 @@ impl Locks {
         });
     }
 
-    /// Transfers the locks on the mutations' keys to the commit, which must then commit or release
-    /// them. Heartbeats continue.
+    /// Passes responsibility for the locks on the mutations' keys to the commit, which must then
+    /// commit or release them. Heartbeats continue.
     pub(super) fn hand_over(&mut self, mutations: &mut Vec<Mutation>) -> Option<Held> {
         let primary = self.primary.as_ref()?.0.clone();
         // Add the primary to the mutations if it is missing, because a commit must always include

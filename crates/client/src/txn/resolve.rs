@@ -27,7 +27,7 @@ enum Resolution {
 
 /// A transaction's status, according to its primary key.
 enum Status {
-    /// Committed at this timestamp, or rolled back if it is 0.
+    /// The transaction committed at this timestamp. A timestamp of 0 means that it was rolled back.
     Ended(u64),
     Locked {
         primary: LockInfo,
@@ -36,8 +36,8 @@ enum Status {
     },
     /// The primary key has no record of the transaction.
     NotFound,
-    /// The key that was checked as the primary is locked by the transaction, but its lock names a
-    /// different key as the primary.
+    /// The key that was checked is not the primary: the transaction's lock on it names a different
+    /// primary key.
     NotPrimary(LockInfo),
 }
 
@@ -87,7 +87,7 @@ impl Attempts<'_> {
             return Ok(());
         };
         self.or_fail(first)?;
-        // Boxed, because few requests encounter locks and the future is large.
+        // Box the future, because it is large and few requests encounter locks.
         match Box::pin(self.resolve(locks, read_version)).await?.first() {
             Some(lock) => self.back_off_from(lock).await,
             None => Ok(()),
@@ -133,8 +133,8 @@ impl Resolver<'_> {
             Status::Locked { pushed: true, .. } => Ok(Resolution::Ignorable),
             // If the primary has no record, its prewrite may still be in flight.
             Status::Locked { .. } | Status::NotFound => Ok(Resolution::Alive),
-            // The primary key holds a leftover pessimistic lock, which hides the transaction's
-            // status until it is released.
+            // The primary key holds a leftover pessimistic lock. The transaction's status cannot be
+            // checked until that lock is released.
             Status::NotPrimary(other) if is_pessimistic(&other) => {
                 if self.is_expired(lock) {
                     self.release(&[other]).await?;
@@ -222,8 +222,8 @@ impl Resolver<'_> {
             self.client.api.check(response.error.as_ref())?;
             if response.locks.len() < keys {
                 // A secondary is not locked, so the transaction has ended. If one response reports
-                // a commit and another finds no record, the transaction has committed. GC may have
-                // deleted the second response's commit record after the primary was read.
+                // a commit and another finds no record, treat the transaction as committed. GC may
+                // have deleted the missing commit record after the primary was read.
                 let known = decided.unwrap_or(0);
                 if known != 0 && ![0, known].contains(&response.commit_ts) {
                     return Err(TxnError::Malformed(format!(

@@ -19,8 +19,8 @@ const PAGE_ROWS_FIRST: usize = 256;
 const PAGE_ROWS_MAX: usize = 4096;
 /// Target size of each page after the first, in bytes.
 const PAGE_BYTES: usize = 1 << 20;
-/// Maximum size of a page with several rows. Without this limit, large rows that follow small ones
-/// could produce a page of hundreds of megabytes.
+/// Maximum size in bytes of a page that has more than one row. Without this limit, a page could
+/// reach hundreds of megabytes when a scan moves from small rows to large ones.
 const PAGE_BYTES_MAX: u32 = 4 << 20;
 
 impl KeyRange {
@@ -201,8 +201,8 @@ impl Pages<'_> {
             version: self.snapshot.version,
             key_only: self.scan.keys_only,
             reverse: self.scan.reverse,
-            // Set no size limit when requesting a single row. A store counts a row's lock as well
-            // as its value towards the limit, so even one row could exceed it.
+            // Set no size limit when requesting a single row. A store counts both a row's value and
+            // its lock towards the limit, so even one row could exceed the limit.
             strata_max_response_bytes: if limit > 1 { PAGE_BYTES_MAX } else { 0 },
             ..Default::default()
         }

@@ -125,7 +125,7 @@ fn prepare(request: &mut Request, time: Duration) -> bool {
         Request::Commit(commit) => &mut commit.context,
         _ => return false,
     };
-    // Send at least 1 ms, because zero would select the store's default timeout.
+    // Set a timeout of at least 1 ms, because zero would select the store's default timeout.
     context.get_or_insert_default().max_execution_duration_ms = (time.as_millis() as u64).max(1);
     true
 }
@@ -186,8 +186,9 @@ mod tests {
         })
     }
 
-    /// Asserts that the request fails with an unknown outcome. If it failed as "never sent" or with
-    /// a final error, the client could report a successful commit as failed.
+    /// Asserts that the request fails with an unknown outcome. Neither a "never sent" error nor a
+    /// final error is acceptable, because the client could then report a successful commit as
+    /// failed.
     async fn assert_unknown(sent: oneshot::Receiver<Response>) {
         let status = response(sent).await.unwrap_err();
         assert!(!was_never_sent(&status) && !is_final(&status), "{status:?}");

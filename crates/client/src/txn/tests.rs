@@ -115,7 +115,7 @@ macro_rules! key_error {
     };
 }
 
-// Declared after the macros, because it uses them.
+// This module is declared after the macros, because it uses them.
 mod lock_timeout;
 
 fn lost() -> Reply {
@@ -178,7 +178,7 @@ async fn failed_commit_rolls_back_keys_that_may_be_locked() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn async_commit_uses_highest_min_commit_ts_or_falls_back() {
+async fn async_commit_uses_the_highest_min_commit_ts_or_falls_back_to_two_phases() {
     let replies = vec![prewritten(START + 7), prewritten(START + 3)];
     let (result, sent) = commit(CommitMode::Async, replies).await;
     assert_eq!(result, Ok(7));
@@ -316,7 +316,7 @@ async fn transaction_is_retried_after_losing_a_pessimistic_lock() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn denied_commit_is_unknown_only_after_a_lost_response() {
+async fn denied_commit_has_an_unknown_outcome_only_if_an_earlier_response_was_lost() {
     const DENIED: &str = "permission denied: no grant";
     let denied = || reply!(Commit CommitResponse, error: Some(key_error!(abort: DENIED.into())));
     let replies = vec![prewritten(0), prewritten(0), denied()];

@@ -3,8 +3,8 @@
 use super::*;
 use crate::Scan;
 
-/// Used as both lock timeout and operation timeout, as the command line does. It is deliberately
-/// not a multiple of the longest time that a store waits for a lock.
+/// Both the lock timeout and the operation timeout. The command line also uses one value for both.
+/// The value is deliberately not a multiple of a store's maximum wait for a lock.
 const TIMEOUT: Duration = Duration::from_millis(2500);
 /// Latency of each request, excluding its wait for the lock.
 const LATENCY: Duration = Duration::from_millis(20);
@@ -82,9 +82,9 @@ impl Backend for Store {
 /// Runs each kind of call against each kind of lock. `check` gets the result, the lock holder and
 /// the elapsed time.
 async fn each_wait(until: Duration, check: impl Fn(TxnResult<()>, u64, Duration)) {
-    // The last holder in this list starts after the caller's first attempt, but before its second.
-    // To the first attempt, the holder is a younger transaction, so the commit fails at once. To
-    // the second attempt, the holder is older, so the commit waits for the lock.
+    // The last lock holder in this list starts between the caller's first and second attempts. The
+    // holder is younger than the first attempt, so that attempt's commit fails at once. It is older
+    // than the second attempt, so that attempt's commit waits for the lock.
     let holders = [
         (Op::PessimisticLock, START - 1),
         (Op::Put, START - 1),

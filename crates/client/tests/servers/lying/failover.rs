@@ -28,8 +28,8 @@ async fn frozen() -> Liar {
     server(|_, _| Some(Reply::Hang)).await
 }
 
-/// Starts a working node. In its responses to region lookups, the failed node's peer is the first
-/// peer of every region. If `names_leader` is set, that peer is also named as the leader.
+/// Starts a working node. Its responses to region lookups list the failed node's peer first in
+/// every region. If `names_leader` is set, they also name that peer as the leader.
 async fn beside(failed: &Liar, names_leader: bool) -> Liar {
     let address = failed.address.clone();
     server(move |path, request| match path {
@@ -124,7 +124,7 @@ async fn other_replica_is_tried_if_the_scheduler_names_no_leader_or_a_wrong_one(
 }
 
 #[tokio::test(start_paused = true)]
-async fn frozen_leader_of_several_regions_costs_one_timeout() {
+async fn client_times_out_only_once_when_the_leader_of_several_regions_freezes() {
     crate::clock::drive();
     let freeze = Arc::new(OnceLock::new());
     let is_frozen = freeze.clone();

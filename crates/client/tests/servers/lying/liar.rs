@@ -105,7 +105,8 @@ macro_rules! services {
 
 services!(Pd "pdpb.PD", Tikv "tikvpb.Tikv", Clerk "stratapb.Clerk", Strata "stratapb.Strata");
 
-/// One call. On the wire, a unary call is a stream with one message.
+/// The handler for one call. It also serves unary calls, because on the wire they are streams with
+/// one message.
 struct Call {
     script: Script,
     path: String,

@@ -59,8 +59,8 @@ async fn stale_range_from_the_scheduler_does_not_rewind_a_scan() {
     assert_eq!(seen.len(), 7, "the first region's keys, once");
 }
 
-/// The next page starts after the last key of a full page, so accepting a misplaced key could make
-/// the scan skip keys or loop forever.
+/// After a full page, the scan continues from that page's last key. If the client accepted a key
+/// that is out of range or out of order, the scan could skip keys or loop forever.
 #[tokio::test(start_paused = true)]
 async fn scan_rejects_pairs_that_are_out_of_range_or_out_of_order() {
     crate::clock::drive();

@@ -188,8 +188,8 @@ async fn split_with_a_lost_response_is_confirmed_by_region_lookup() {
     let parts = split(&["p", "h"]).await.unwrap();
     let ids: Vec<u64> = parts.iter().map(|part| part.id).collect();
     assert_eq!(ids, [2, 3, 4]);
-    // The lookup finds no region that starts at `q`, which shows that the request whose response
-    // was lost did not split the region.
+    // The response to this split is lost. The client's lookup then finds no region that starts at
+    // `q`, so the split did not happen.
     server.plant([Fault::Lose]);
     let refused = split(&["h", "q"]).await;
     assert!(matches!(refused, Err(Error::Refused { .. })), "{refused:?}");

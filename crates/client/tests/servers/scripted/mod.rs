@@ -229,8 +229,8 @@ impl Pd for Scripted {
     }
 }
 
-/// Refuses every split. A real store does that when a split is retried after a lost response, and
-/// the first attempt has already split the region.
+/// Refuses every split. This imitates a real store that receives the retry of a split that has
+/// already succeeded, but whose response was lost.
 #[tonic::async_trait]
 impl Strata for Scripted {
     async fn split_region(
