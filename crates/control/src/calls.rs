@@ -20,7 +20,7 @@ pub trait SystemCall: Into<Call> {
 
 macro_rules! calls {
     ($($(#[$doc:meta])+ $name:ident($request:ty) -> $response:ty;)+) => {
-        /// Any call.
+        /// A call of any kind, with its request.
         #[derive(Clone, Debug)]
         #[allow(clippy::large_enum_variant, reason = "calls are not stored")]
         pub enum Call {
@@ -102,7 +102,7 @@ calls! {
     GetRegion(GetRegionRequest) -> GetRegionResponse;
     /// Returns the region before the one that contains a key.
     GetPrevRegion(GetRegionRequest) -> GetRegionResponse;
-    /// Returns the region with an ID.
+    /// Returns the region that has the given ID.
     GetRegionById(GetRegionByIdRequest) -> GetRegionResponse;
     /// Returns the regions in a key range.
     ScanRegions(ScanRegionsRequest) -> ScanRegionsResponse;
@@ -153,8 +153,8 @@ pub enum CallError {
     /// The store cannot serve the call now, for example because region 1 has no quorum.
     #[error("{0}")]
     Unavailable(String),
-    /// The call is waiting for something that may take longer than the call's timeout. The caller
-    /// displays the reason while it retries.
+    /// The call is waiting for something that may take longer than the call's timeout. The string
+    /// says what. The caller displays it while retrying.
     #[error("{0}")]
     Pending(String),
     /// The request is invalid for this cluster.

@@ -183,7 +183,8 @@ impl Control {
         if self.containment() == Containment::Withdrawn {
             return Some("this node's data is damaged".to_owned());
         }
-        // Read the missing stores before checking admission, because admission empties the list.
+        // Read the list of awaited stores before checking whether this store is admitted, because
+        // the list is cleared on admission.
         let (cluster, missing) = (self.cluster(), self.cluster().awaited_stores());
         if !cluster.is_admitted() {
             return Some(format!(
@@ -234,7 +235,8 @@ impl Control {
         self.context.pulses.connectivity()
     }
 
-    /// Returns the health of a store, or `None` if it is another store and is unreachable.
+    /// Returns the health of a store, which may be this one. Returns `None` for an unreachable
+    /// store.
     pub fn health_of(&self, store_id: u64) -> Option<StoreHealth> {
         match store_id == self.cluster().store_id {
             true => Some(self.context.pulses.health()),
@@ -262,7 +264,8 @@ impl Control {
         }
     }
 
-    /// Records that a store's machine refuses connections, which means that no process listens.
+    /// Records that a store's machine refuses connections, which means that no process is listening
+    /// at the store's address.
     pub fn on_refused(&self, store_id: u64) {
         if let Some(leader) = self.leading() {
             leader.on_refused(store_id);
@@ -280,15 +283,14 @@ impl Control {
         self.locator.wait_for_other_term(term).await;
     }
 
-    /// Waits until the caller should stop waiting for a response from `leader`. That is when
-    /// another store is known to lead region 1, or when `leader` is unreachable and no leader is
-    /// known.
+    /// Waits until another store is known to lead region 1, or until `leader` is unreachable and no
+    /// leader is known. The caller should then stop waiting for a response from `leader`.
     pub async fn wait_until_replaced(&self, leader: u64) {
         self.locator.wait_until_replaced(leader).await;
     }
 
-    /// Finds the leader of region 1 on behalf of a stream. Unlike a call, a stream cannot be
-    /// retried.
+    /// Finds the leader of region 1 before a stream is served or forwarded. The leader must be
+    /// known in advance, because a stream cannot be retried on another store.
     ///
     /// # Errors
     /// No store responded as the leader in time, or the stream must not be forwarded.
@@ -409,11 +411,11 @@ impl Control {
         self.splitter.is_busy()
     }
 
-    /// Requests an API v1 mode on behalf of an administrator, and waits until this store learns the
-    /// decision.
+    /// Requests an API v1 mode on behalf of an administrator, and waits until this store learns
+    /// which mode region 1 has chosen.
     ///
     /// # Errors
-    /// The other mode was decided, or region 1 did not decide in time.
+    /// Region 1 chose the other mode, or did not choose in time.
     pub async fn set_api_v1(&self, wanted: Version1Use, time: Duration) -> Result<(), CallError> {
         store::set_api_v1(&self.context, wanted, self.context.now() + time).await
     }
@@ -450,7 +452,7 @@ impl Control {
     }
 }
 
-/// The steps of a repair, which the node carries out.
+/// The methods that a node calls to repair its damaged store.
 impl Control {
     /// Waits until this store is damaged.
     pub async fn await_damage(&self) {
@@ -463,8 +465,8 @@ impl Control {
         rebuild::await_removal(&self.context, &self.repair, dialer, can_set_aside).await
     }
 
-    /// Waits until all replicas of the damaged store `old_id` are rebuilt. This store is the
-    /// replacement for that store.
+    /// Waits until all replicas of the damaged store `old_id`, which this store replaces, are
+    /// rebuilt.
     pub async fn await_rebuilt(&self, old_id: u64) {
         rebuild::await_rebuilt(&self.locator, &self.repair, old_id).await;
     }
@@ -478,8 +480,8 @@ impl Control {
 
 /// The methods with which a node implements [`strata_txn::Host`].
 impl Control {
-    /// Returns the deadline for a lookup. It is earlier than the caller's `deadline`, so the lookup
-    /// waits only briefly for a leader, and the caller has time left to use the result.
+    /// Returns the deadline for a lookup, which is earlier than the caller's `deadline`. The lookup
+    /// then waits only briefly for a leader, which leaves the caller time to use the result.
     fn lookup_deadline(&self, deadline: Duration) -> Duration {
         let left = self.context.host.time_until(deadline);
         self.context.now() + self.options().forward_time.min(left * 3 / 4)

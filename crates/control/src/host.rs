@@ -1,4 +1,4 @@
-//! What the control plane needs from the node around it.
+//! The interface through which the control plane uses its node's clock, store, disk and network.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -22,10 +22,10 @@ pub trait Clock: Send + Sync {
     /// Returns the current time.
     fn now(&self) -> Duration;
 
-    /// Completes at or after this time.
+    /// Completes at or after the time `at`.
     fn sleep_until(&self, at: Duration) -> BoxFuture<'_, ()>;
 
-    /// Completes after this much time.
+    /// Completes after `length` has elapsed.
     fn sleep(&self, length: Duration) -> BoxFuture<'_, ()> {
         self.sleep_until(self.now() + length)
     }
@@ -65,7 +65,7 @@ pub trait Host: Clock + 'static {
     /// Takes the samples of the keys that clients have accessed since the last call.
     fn take_key_samples(&self) -> Vec<KeySample>;
 
-    /// Returns the time of the last tick of the Raft shard that has gone longest without one.
+    /// Returns the earliest of the Raft shards' last tick times.
     fn oldest_tick(&self) -> Option<Duration>;
 
     /// Returns the approximate size of the store's raw API v1 data.
@@ -84,11 +84,12 @@ pub trait Host: Clock + 'static {
     /// Measures how close the busier engine is to a write stall, in percent.
     fn measure_write_pressure(&self) -> BoxFuture<'_, u64>;
 
-    /// Returns the description of the data engine's recorded damage, which names the file.
+    /// Returns a description of the damage that the data engine has recorded, including the name of
+    /// the damaged file.
     fn damage(&self) -> Option<String>;
 
-    /// Returns the node's name, whether the node requires TLS, and a list of recent callers. The
-    /// list has the callers that the store's policy would refuse if access control were enabled.
+    /// Returns the node's name, whether the node requires TLS, and the recent callers that would be
+    /// refused if access control were enabled.
     fn access_state(&self) -> StoreAccess;
 
     /// Returns the statistics of the Raft log's syncs.
@@ -152,7 +153,7 @@ pub enum StoreInput {
     FreeSpace(u64),
     /// The rate at which each shard may propose writes, in bytes per second.
     WriteRate(Option<u64>),
-    /// How the store behaves while it is damaged.
+    /// Sets whether the damaged store keeps serving.
     Containment(strata_raftstore::Containment),
     /// The wall clock of most stores. The store uses this time if its own clock is far ahead.
     MajorityClock(Option<WallOffset>),
@@ -200,7 +201,7 @@ pub struct DiskUsage {
 pub struct LogSyncs {
     /// Number of completed syncs.
     pub count: u64,
-    /// Their total duration.
+    /// Total duration of the completed syncs.
     pub total: Duration,
     /// When the oldest sync that is still in progress began.
     pub pending_since: Option<Duration>,

@@ -25,8 +25,8 @@ use crate::leader::Leader;
 
 /// Pause between two attempts to reach the leader.
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
-/// Timeout for a store to prove its leadership. It is short, because a healthy leader responds
-/// immediately, and a hung leader must not use up the time needed to try other stores.
+/// Timeout for a store to confirm that it is the leader. A healthy leader responds immediately. The
+/// timeout is short, so that time remains to try other stores if the leader hangs.
 const CONFIRM_TIME: Duration = Duration::from_millis(500);
 /// How often to ask the local peer of region 1 who the leader is.
 const LEADER_POLL: Duration = Duration::from_millis(50);
@@ -127,8 +127,9 @@ impl Locator {
             && self.context.local_region(SYSTEM_REGION_ID).is_some()
     }
 
-    /// Stops relying on the local peer of region 1 to name the leader. Called when no leader has
-    /// been reached for a while, because region 1 may have moved without that peer's knowledge.
+    /// Stops asking the local peer of region 1 who the leader is. Called when no leader has been
+    /// reached for a while. In that case the local peer may be stale: region 1 may have moved to
+    /// other stores without notifying it.
     pub(crate) fn doubt_own_peer(&self) {
         self.doubts_own_peer.store(true, Ordering::Relaxed);
     }
@@ -163,7 +164,8 @@ impl Locator {
         if let Some(leader) = self.leading() {
             return Ok(LeaderAt::Here(leader));
         }
-        // Any cheap call will do, because only the leader serves a forwarded call.
+        // Find the leader by forwarding a cheap call. The kind of call does not matter, because
+        // only the leader serves a forwarded call.
         let call = Call::GetStore(GetStoreRequest::default());
         let (store_id, _) = self.forward(call, origin, deadline, CONFIRM_TIME).await?;
         match store_id == self.context.cluster.store_id {
@@ -179,7 +181,8 @@ impl Locator {
         loop {
             match self.find_leader(Origin::Direct, deadline).await {
                 Ok(LeaderAt::Store(store_id)) => return Some(store_id),
-                // During a partition, this store may believe that it leads but be unable to read.
+                // Confirm the leadership with a read. During a partition, this store may still
+                // believe that it is the leader, but the read then fails.
                 Ok(LeaderAt::Here(leader)) => {
                     let until = deadline.min(host.now() + CONFIRM_TIME);
                     if leader.read(until).await.is_ok() {
@@ -228,8 +231,8 @@ impl Locator {
                     Some(Err(reason @ CallError::Unavailable(_))) => {
                         failure = Some((store_id, reason))
                     }
-                    // The called store is a follower. Keep the earlier `Unavailable` error only if
-                    // it came from the store that the follower names as the leader.
+                    // The called store is a follower, and may have named the leader. If the saved
+                    // `Unavailable` error came from that leader, keep it. Otherwise discard it.
                     Some(Err(CallError::NotLeader(hint))) => {
                         failure = failure.filter(|(id, _)| hint == Some(*id))
                     }
@@ -245,9 +248,9 @@ impl Locator {
         }
     }
 
-    /// Sends a call to one store, and remembers what the result reveals about the leader. Returns
-    /// `None` if the call times out, if another store becomes known as the leader meanwhile, or if
-    /// the store's address may belong to another process.
+    /// Sends a call to one store, and uses the result to update the last known leader. Returns
+    /// `None` if the call times out, or if another store is found to be the leader during the call.
+    /// Also returns `None` if another process may be listening at the store's address.
     async fn call_store(
         &self,
         store_id: u64,
@@ -261,7 +264,8 @@ impl Locator {
         }
         let sent = host.call(store_id, call.clone(), timeout);
         let sent = pin!(within(&**host, host.now() + timeout, sent));
-        // Do not wait for a former leader that hangs.
+        // Stop waiting once another store is the leader, because the former leader may never
+        // respond.
         let replaced = pin!(self.wait_until_replaced(store_id));
         let Either::Left((result, _)) = select(sent, replaced).await else {
             return None;
@@ -274,7 +278,7 @@ impl Locator {
                 hint.filter(|id| cluster.others().contains(id))
             }
             Some(Err(CallError::Unreachable(_) | CallError::Unavailable(_))) | None => None,
-            // Any store may refuse a request, so a refusal does not show who the leader is.
+            // Followers can refuse a request too, so a refusal does not identify the leader.
             Some(Err(_)) => return result,
         };
         *self.last_responder.lock() = responder;
@@ -289,8 +293,9 @@ impl Locator {
         loop {
             let changed = system_changed.listen();
             let by_own_peer = self.leader_by_own_peer();
-            // Trust the local peer again if it names a new leader, which a stale peer never does.
-            // Also trust it if it names the store that last responded as the leader.
+            // Trust the local peer again if its leader has changed, because the leader of a stale
+            // peer never changes. Also trust the peer if its leader is the store that last
+            // responded as the leader.
             let has_changed = std::mem::replace(&mut last_leader, by_own_peer) != by_own_peer;
             if by_own_peer.is_some() && (has_changed || by_own_peer == *self.last_responder.lock())
                 || self.leading().is_some()

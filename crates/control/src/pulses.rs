@@ -20,8 +20,8 @@ use strata_raftstore::Liveness;
 
 /// Interval between the pulses of a store.
 pub(crate) const PULSE_INTERVAL: Duration = Duration::from_millis(100);
-/// A store stops supporting another store once the last echo is this old. A long election timeout
-/// extends this time.
+/// A store stops supporting another store (see the module documentation) once that store's last
+/// echo is this old. A long election timeout extends this time.
 const SUPPORT_TIME_MIN: Duration = Duration::from_secs(1);
 /// Minimum time without a pulse after which a store counts as late (see [`Liveness`]). It spans
 /// several pulse intervals.
@@ -58,7 +58,7 @@ struct State {
     /// The links that appear to be cut, and since when. In each key, the lower store ID comes
     /// first.
     suspected: BTreeMap<(u64, u64), Duration>,
-    /// `None` until the other stores have had time to respond.
+    /// The failed stores and links. `None` until the other stores have had time to respond.
     connectivity: Option<Connectivity>,
 }
 
@@ -67,13 +67,13 @@ struct Peer {
     last: Pulse,
     /// When `last` arrived.
     last_contact: Duration,
-    /// When this store sent the newest pulse that the peer has echoed.
+    /// The send time of this store's newest pulse that the peer has echoed.
     echoed: Option<Duration>,
     is_supported: bool,
 }
 
 impl Pulses {
-    /// Creates the state of a process that is identified by `boot`.
+    /// Creates the state for a new process. `boot` identifies that process.
     pub(crate) fn new(own_id: u64, boot: u64, election_timeout: Duration) -> Self {
         Pulses {
             own_id,
@@ -170,8 +170,9 @@ impl Pulses {
             }
         }
         *suspected = cut;
-        // Report only the cuts that last. When a store stops or starts, the other stores notice at
-        // different times, so its links briefly appear to be cut.
+        // Report a link only after it has appeared cut for `support_time`. When a store stops or
+        // starts, the other stores notice at different times, so its links briefly appear to be
+        // cut.
         let lasting = (suspected.iter()).filter(|(_, since)| now >= **since + self.support_time);
         let reached = own.supported.iter().filter(|id| active.contains(id));
         Connectivity {
@@ -191,9 +192,9 @@ impl Pulses {
         self.state.lock().connectivity.clone()
     }
 
-    /// Returns which stores are alive, with their boot numbers. Sleeping regions rely on this
-    /// instead of heartbeats. A store counts as alive until its last echo is older than twice
-    /// `support_time`.
+    /// Returns which stores are alive, with their boot numbers. Sleeping regions exchange no
+    /// heartbeats, so they use this result to detect failures. A store counts as alive until its
+    /// last echo is older than twice `support_time`.
     pub(crate) fn liveness(&self, now: Duration, may_sleep: bool) -> Liveness {
         let state = self.state.lock();
         let is_alive =
@@ -219,9 +220,9 @@ impl Pulses {
 
     /// Returns whether the pulses show that this store cannot reach another store.
     ///
-    /// Always returns false while this store is cut off from the majority. This matters for a
-    /// removed store: it gets no pulses and so appears to be cut off, but it must still try the
-    /// other stores to find the scheduler.
+    /// Always returns false while this store is cut off from the majority. A removed store depends
+    /// on this exception. It receives no pulses and therefore appears to be cut off, but it must
+    /// still call the other stores to find the scheduler.
     pub(crate) fn is_unreachable(&self, store_id: u64) -> bool {
         let state = self.state.lock();
         let peer = state.peers.get(&store_id);
@@ -322,7 +323,7 @@ mod tests {
     }
 
     #[test]
-    fn isolated_store_is_silent_and_never_causes_a_cut_link() {
+    fn isolated_store_is_reported_as_silent_and_not_as_a_cut_link() {
         let mut stores = Stores::new(3);
         // Store 1 loses contact with the isolated store before store 3 does.
         stores.run(5, |from, to| (from, to) == (2, 1));

@@ -36,8 +36,8 @@ pub trait RegionLeaders: Sync {
 pub(super) struct Part {
     /// The store that leads the region.
     store_id: u64,
-    /// Carries the region's epoch. If the region has changed, it may no longer cover the whole
-    /// part, and the stale epoch makes the command fail.
+    /// The request context, with the region's epoch. A region that has changed may no longer cover
+    /// the whole part. The epoch is then stale, so the command fails.
     context: Context,
     is_raw: bool,
     start: Bytes,
@@ -173,8 +173,8 @@ impl Data<'_> {
         self.send(part, command).await.map(drop)
     }
 
-    /// Sends a command to the leader of a part's region. Returns whether the command found a
-    /// record.
+    /// Sends a command to the leader of a part's region. Returns whether the command found any
+    /// data.
     async fn send(&self, part: &Part, command: Request) -> Result<bool, CallError> {
         let host = &*self.locator.context.host;
         let time = COMMAND_TIME.min(host.time_until(self.deadline));
@@ -188,8 +188,8 @@ impl Data<'_> {
     }
 }
 
-/// Returns whether a response reports a record, or the error that the response carries. For a
-/// command that deletes data, only the error is meaningful.
+/// Returns whether the command found any data, or the error in its response. For a command that
+/// deletes data, only the error is meaningful.
 fn has_found(response: Response) -> Result<bool, String> {
     let of_key = |error: KeyError| match error.abort.is_empty() {
         true => "a key is being written".to_owned(),

@@ -44,7 +44,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// would hide the original error.
 const RETRY_TIME_MIN: Duration = Duration::from_millis(500);
 
-/// Runs the changes of keyspaces that this node receives.
+/// Executes the keyspace changes that this node receives.
 #[derive(Default)]
 pub(crate) struct Keyspaces {
     /// The progress of incomplete deletions, by keyspace ID. Each entry holds the keyspace's record
@@ -87,8 +87,8 @@ impl Keyspaces {
     }
 }
 
-/// Returns the keyspace with this name, unless it has been deleted. If this store's copy of the
-/// policy has the name, region 1 is not asked, so clients can connect while region 1 is
+/// Returns the keyspace with this name, unless it has been deleted. Asks region 1 only if the name
+/// is missing from this store's copy of the policy. Clients can therefore connect while region 1 is
 /// unavailable.
 pub(crate) async fn load(
     locator: &Locator,
@@ -131,7 +131,7 @@ struct Work<'a> {
     caller: &'a str,
     action: Action,
     name: String,
-    /// The ID that the keyspace must have.
+    /// The keyspace's expected ID, or `None` if any ID is acceptable.
     id: Option<u32>,
     response: ChangeKeyspaceResponse,
 }
@@ -227,9 +227,9 @@ impl Work<'_> {
         })
     }
 
-    /// Records the keyspace's new state in region 1, whose leader sends it to all stores. `found`
-    /// is the state that the caller last saw. The call fails if the keyspace has since moved to a
-    /// state other than `state`. Returns the keyspace's newest record.
+    /// Records the keyspace's new `state` in region 1, whose leader sends it to all stores. `found`
+    /// is the state that the caller last saw. The call fails if the current state is neither
+    /// `found` nor `state`. Returns the keyspace's newest record.
     async fn put(
         &mut self,
         id: u32,
@@ -241,8 +241,8 @@ impl Work<'_> {
             caller: self.caller.to_owned(),
             change: Some(self.change_to(id, found, state)),
         });
-        // Use only half of the remaining time. The leader waits for unresponsive stores, and would
-        // otherwise leave no time for the next steps.
+        // Give this call only half of the remaining time. The leader waits for unresponsive stores,
+        // so the call could otherwise use up the time for the later steps.
         let until = locator.context.now() + locator.context.host.time_until(deadline) / 2;
         self.response.unconfirmed = locator.call(call, until).await?.unconfirmed;
         let policy = read_policy(locator, deadline).await?;
@@ -353,8 +353,9 @@ impl Work<'_> {
     }
 
     /// Archives a keyspace, and checks that every running store has confirmed the change. A store
-    /// that has confirmed refuses writes to the keyspace. A silent store need not confirm, because
-    /// it cannot commit a write, and it gets the policy in the handshakes when it reconnects.
+    /// that has confirmed refuses writes to the keyspace. An unreachable store need not confirm,
+    /// because it cannot commit a write. When it reconnects, it receives the new policy in the
+    /// handshakes.
     async fn archive(&mut self, keyspace: &KeyspaceMeta) -> Result<KeyspaceMeta, CallError> {
         let (id, found) = (keyspace.id, Some(keyspace.state()));
         let archived = self.put(id, found, KeyspaceState::Archived).await?;

@@ -49,8 +49,8 @@ impl Lookup {
 }
 
 impl Leader {
-    /// Returns regions with their leaders. Waits until every region has a leader, ignoring leaders
-    /// that are known to be dead. After `deadline`, a region may be returned without a leader.
+    /// Returns regions with their leaders. Waits until every region has a leader that is not known
+    /// to be dead. After `deadline`, a region may be returned without a leader.
     async fn look_up(
         &self,
         deadline: Duration,

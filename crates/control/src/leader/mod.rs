@@ -79,7 +79,8 @@ impl Leader {
     /// Reads the state of region 1 for a new term. Returns `None` if that fails.
     pub(crate) async fn load(context: Arc<Context>, term: u64) -> Option<Self> {
         let view = read(&context, context.now() + LOAD_TIME).await.ok()?;
-        // With many regions, this takes too long for a thread that runs Raft.
+        // Load the state on a blocking thread. With many regions, loading takes too long for a
+        // thread that runs Raft.
         let (shared, (done, loaded)) = (context.clone(), oneshot::channel());
         let load = move || drop(done.send(Self::from_state(shared, term, &*view)));
         context.host.run_blocking(Box::new(load)).await;
@@ -122,7 +123,7 @@ impl Leader {
         })
     }
 
-    /// Lets a checker inspect the scheduler's state.
+    /// Calls `inspect` with the scheduler's state, and returns its result.
     pub fn inspect<T>(&self, inspect: impl FnOnce(&LeaderState) -> T) -> T {
         inspect(&self.state.lock())
     }

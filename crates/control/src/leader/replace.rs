@@ -15,8 +15,9 @@ use super::Leader;
 use crate::calls::CallError;
 use crate::pulses::Impairment;
 
-/// How long a successful verification stays valid. All results must be valid at once, so the
-/// slowest store must finish at most this long after the fastest.
+/// How long a successful verification stays valid. A replacement needs valid results from all
+/// verifying stores at the same time. The slowest store must therefore finish within this time of
+/// the fastest.
 const VERIFIED_TIME: Duration = Duration::from_secs(24 * 3600);
 /// The minimum pause before a failed verification is repeated. If the failed attempt took longer
 /// than this, the pause equals that attempt's duration.

@@ -57,8 +57,8 @@ pub(super) fn region(
     }
 }
 
-/// Fills in a substitute leader if the response names no leader. This function runs on the store
-/// that the client called. See [`substitute_leader`].
+/// If the response names no leader, fills in another peer of the region (see
+/// [`substitute_leader`]). This function runs on the store that the client called.
 #[must_use]
 pub fn with_leader(mut found: GetRegionResponse, own_store: u64) -> GetRegionResponse {
     if let (Some(region), None) = (&found.region, found.leader) {

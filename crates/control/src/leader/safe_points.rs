@@ -25,8 +25,8 @@ impl Leader {
         }
     }
 
-    /// Records a request to collect garbage up to `point`. An inner error belongs in the response's
-    /// header, and an outer error fails the call.
+    /// Records a request to collect garbage up to `point`. The caller must put an inner error in
+    /// the response's header, and fail the call on an outer error.
     async fn request_safe_point(
         &self,
         point: u64,
@@ -66,9 +66,9 @@ impl Leader {
         })
     }
 
-    /// Advances the safe point towards `target`, and returns the point reached. The caller then
-    /// removes all locks up to the returned point. The safe point therefore never passes a service
-    /// safe point or a running transaction.
+    /// Advances the safe point towards `target`, and returns the point reached. That point never
+    /// passes a service safe point or a running transaction, because the caller then removes all
+    /// locks up to it.
     pub(super) async fn advance_safe_point(
         &self,
         target: u64,
@@ -123,7 +123,8 @@ impl Leader {
                 });
             }
         };
-        // Report the transaction safe point as the minimum, because no service safe point is below it.
+        // Return the transaction safe point as `min_safe_point`, because no service safe point is
+        // lower.
         Ok(UpdateServiceGcSafePointResponse {
             header: self.header(None),
             service_id: Bytes::from_static(GC_WORKER),

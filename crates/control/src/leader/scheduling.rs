@@ -17,7 +17,8 @@ use crate::calls::CallError;
 use crate::host::Observation;
 
 impl Leader {
-    /// Returns the stores that must support a cluster level before it is raised.
+    /// Returns the stores that must support a new cluster level before the cluster can move to that
+    /// level.
     fn members(&self) -> Vec<u64> {
         // The planted fault considers only the stores that have reported.
         let members = self.context.cluster.addresses().into_keys();

@@ -121,7 +121,8 @@ impl Leader {
         for group in keys.chunks(MAX_SPLIT_KEYS) {
             match self.send_split(region_id, group, step_deadline()).await {
                 Ok(()) => done.extend_from_slice(group),
-                // A bad key fails only its own group.
+                // An invalid key fails only the group that contains it, so continue with the next
+                // group.
                 Err(error @ CallError::Invalid(_)) => failure = Some(error),
                 Err(error) => {
                     failure = Some(error);
@@ -130,7 +131,7 @@ impl Leader {
             }
         }
         if let Some(error) = failure {
-            // The response has no field for the error, so log it.
+            // Log the error, because the response has no field for it.
             info!(self.context.logger, "a requested split failed"; "region" => region_id, "reason" => %error);
         }
         let deadline = step_deadline();

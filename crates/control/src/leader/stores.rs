@@ -20,9 +20,9 @@ const RETRY_PAUSE: Duration = Duration::from_millis(10);
 
 impl Leader {
     /// Returns all stores. Each member is listed with the address that it last reported, or else
-    /// with its address in this node's address book. The address stored in region 1 is the last
-    /// resort: if the data directories were copied from another cluster, it still points to that
-    /// cluster.
+    /// with its address in this node's address book. The address stored in region 1 is used only if
+    /// neither exists. That address may point to another cluster, if the data directories were
+    /// copied from there.
     fn stores(&self) -> Vec<Store> {
         let (now, wall_ms) = (self.context.now(), self.context.host.wall_ms());
         let state = self.state.lock();
@@ -115,9 +115,10 @@ impl Leader {
         deadline: Duration,
     ) -> Result<JoinResponse, CallError> {
         let (store, incarnation) = (request.store.unwrap_or_default(), request.incarnation);
-        // Another join attempt may have left a record for the same address. This call may be the
-        // older of the two, if it was delayed and its sender has restarted since. Before replacing
-        // that record, probe the address again to see which incarnation is listening there.
+        // Another join attempt may have left a record for the same address. That record may be
+        // newer than this call, if this call was delayed and its sender has restarted since. Before
+        // replacing the record, probe the address again to see which incarnation is listening
+        // there.
         let mut outlived = None;
         loop {
             let mut rival = None;

@@ -53,8 +53,8 @@ impl Cluster {
         members.retain(|id, _| *id == self.store_id || !known.left_out.contains(id));
     }
 
-    /// Returns false if a different store, possibly of another cluster, may be listening at this
-    /// store's address.
+    /// Returns whether the store's known address still belongs to it. Returns false if a different
+    /// store, possibly of another cluster, may be listening there.
     pub(crate) fn is_at_its_address(&self, store_id: u64) -> bool {
         let address = self
             .members

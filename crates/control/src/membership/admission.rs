@@ -24,8 +24,9 @@ impl Cluster {
             self.admission.lock().is_admitted = true;
             Ok(())
         } else if initial.len() == 1 || !initial.contains(&self.store_id) {
-            // This store needs no handshakes. Either it bootstrapped the cluster alone, or it
-            // joined the cluster, in which case region 1 has already recorded its incarnation.
+            // This store is admitted without handshakes. Either it bootstrapped the cluster alone,
+            // or it joined an existing cluster. In the second case, region 1 has already recorded
+            // its incarnation.
             self.admit()
         } else {
             self.admission.lock().awaited = self.others().into_iter().collect();

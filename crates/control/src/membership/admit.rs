@@ -52,9 +52,9 @@ impl Cluster {
         )))
     }
 
-    /// Responds to a node that restarts with `--join`, and records the caller's address. The
-    /// response does not announce a change of this node's own address. The caller learns of such a
-    /// change when this node connects to it.
+    /// Responds to a node that restarts with `--join`, and records that node's address. If this
+    /// node's own address has changed, the response does not say so. The restarted node learns the
+    /// new address when this node connects to it.
     pub(crate) fn on_restart(&self, request: &JoinRequest) -> JoinResponse {
         if let Some(store) = &request.store
             && self.listed_incarnation(store.id) == Some(request.incarnation)
@@ -80,8 +80,8 @@ impl Cluster {
         }
         let level = reports.store.as_ref().map_or(0, level_of);
         match self.refusal(store_id, level) {
-            // Accept reports from a drained store, because the responses tell it of its removal and
-            // of the remaining members.
+            // Accept reports from a drained store, so that it learns from the responses that it was
+            // removed and which members remain.
             Some(_) if is_removed && level >= MEMBERSHIP_LEVEL => Ok(()),
             Some(refusal) => Err(CallError::Invalid(refusal)),
             None => Ok(()),

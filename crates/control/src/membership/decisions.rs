@@ -70,8 +70,8 @@ impl Cluster {
     /// Returns whether this store must stop, because the store list assigns its ID to another data
     /// directory.
     ///
-    /// This applies only to a store that bootstrapped its cluster alone. Every other store was
-    /// admitted by its cluster before it began to serve. For such a store, a conflicting store list
+    /// Only a store that bootstrapped its cluster alone can be superseded. Any other store was
+    /// admitted by its cluster before it began to serve, so a store list that conflicts with it
     /// must come from another cluster.
     pub fn is_superseded(&self) -> bool {
         self.superseded.load(Ordering::Relaxed) && self.ident.initial_stores == [self.store_id]
@@ -135,7 +135,8 @@ impl Cluster {
         let access_version = access.version;
         *self.access.lock() = access;
         self.access_version.store(access_version, Ordering::Release);
-        // Publish the decisions last, so that a thread that sees them also sees their effects.
+        // Publish the new decisions last. A thread that reads them then also sees the updated
+        // level, cluster ID and address book.
         self.follow_decisions(&next);
         *self.decisions.lock() = Arc::new(next);
         self.changed.notify(usize::MAX);
@@ -175,18 +176,19 @@ impl Cluster {
     pub(super) fn follow_decisions(&self, known: &ClusterDecisions) {
         self.level_in_use.raise(known.in_use);
         if let Some(id) = client_cluster_id(known, self.cluster_id) {
-            // If the ID is already set, later decisions yield the same value.
+            // Setting the ID a second time fails. Ignore that error, because the ID never changes.
             let _ = self.client_id.set(id);
         }
         self.follow_store_list(known);
     }
 }
 
-/// The status of a data directory according to a store list.
+/// Whether a store list recognizes a data directory as the owner of its store ID.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Standing {
     Listed,
-    /// The list is missing, predates the store's join, or belongs to another cluster.
+    /// There is no store list, or the list is from before the store joined, or it belongs to
+    /// another cluster.
     Unlisted,
     /// Another data directory has served under the same store ID.
     Superseded,

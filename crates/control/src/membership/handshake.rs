@@ -59,8 +59,9 @@ impl Cluster {
             met.map_err(|error| error.to_string())
         });
         if let Err(refusal) = accepted {
-            // Other stores never connect to a removed store. A store that was down when it was
-            // removed can therefore learn of its removal only from this refusal.
+            // Include the decisions when refusing a removed store. If that store was down during
+            // its removal, it has no other way to learn of it, because other stores never connect
+            // to a removed store.
             let is_removed =
                 hello.cluster_id == self.cluster_id && self.was_removed(hello.store_id);
             return StoreReply {
@@ -80,11 +81,12 @@ impl Cluster {
         }
     }
 
-    /// Like [`Cluster::check_reply`], for the stream of Raft messages. Also records whether the
-    /// handshake succeeded. That result decides whether calls are forwarded to the store's address.
+    /// Like [`Cluster::check_reply`], but for the stream of Raft messages. Also records whether the
+    /// handshake was rejected. If it was, the store's address may belong to another process, so no
+    /// calls are forwarded to it.
     ///
     /// # Errors
-    /// The stream must be closed.
+    /// The handshake failed. The caller must close the stream.
     pub fn on_reply(&self, store_id: u64, reply: &StoreReply) -> Result<(), HandshakeError> {
         let checked = self.check_reply(store_id, reply);
         if let Some(member) = self.members.lock().get_mut(&store_id) {
@@ -103,7 +105,7 @@ impl Cluster {
     /// admission. Blocks while records are synced.
     ///
     /// # Errors
-    /// The stream must be closed.
+    /// The handshake failed. The caller must close the stream.
     pub fn check_reply(&self, store_id: u64, reply: &StoreReply) -> Result<(), HandshakeError> {
         if !reply.refusal.is_empty() {
             if let Some(remote) = &reply.decisions {
@@ -124,13 +126,14 @@ impl Cluster {
         (self.on_recorded_by(store_id)).map_err(HandshakeError::NotPersisted)
     }
 
-    /// Applies the decisions that came with a refusal, but only if they list this store's
-    /// incarnation. The store ID alone proves nothing, because clusters that were bootstrapped with
-    /// the same flags have the same cluster ID.
+    /// Applies the decisions that came with a refusal, but only if their store list has this
+    /// store's incarnation. A matching store ID is not enough, because the list could be from
+    /// another cluster: clusters that were bootstrapped with the same flags have the same cluster
+    /// ID.
     fn accept_removal(&self, remote: &ClusterDecisions) {
         let record = (remote.stores.as_ref()).and_then(|list| find_record(list, self.store_id));
         if record.is_some_and(|(_, record)| record.incarnation == self.incarnation) {
-            // If this fails, the next refusal carries the decisions again.
+            // Ignore a failed merge, because the next refusal carries the decisions again.
             let _ = self.merge(remote);
         }
     }

@@ -35,8 +35,8 @@ impl Cluster {
     /// Returns the recorded incarnation of a store. If there is none, records and returns
     /// `incarnation`.
     fn first_incarnation(&self, store_id: u64, incarnation: u64) -> Result<u64, String> {
-        // The lock is held during the write, so that two handshakes with the same ID cannot both be
-        // recorded as the first.
+        // Hold the lock during the write, so that concurrent handshakes with the same store ID
+        // cannot each record their own incarnation.
         let mut known = self.incarnations.lock();
         if let Some(first) = known.get(&store_id) {
             return Ok(*first);

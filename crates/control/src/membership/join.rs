@@ -41,7 +41,7 @@ const JOIN_TIME: Duration = Duration::from_secs(60);
 const ATTEMPT_TIME: Duration = Duration::from_secs(15);
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
-/// The network of a node that may have no store yet.
+/// The network calls that a node can make before it has a store.
 pub trait Dialer: Clock {
     /// Calls `Join` on the node at an address. [`CallError::Invalid`] means that the node refused
     /// the call.
@@ -62,9 +62,9 @@ pub trait Dialer: Clock {
 /// A store's identity and its cluster's decisions, both of which the node must persist.
 #[derive(Debug)]
 pub struct Joined {
-    /// The identity.
+    /// The store's identity.
     pub ident: StoreIdent,
-    /// The decisions.
+    /// The cluster-wide decisions.
     pub decisions: ClusterDecisions,
 }
 
@@ -91,7 +91,7 @@ impl<D: Dialer> Joiner<D> {
     /// node can start with that list.
     ///
     /// # Errors
-    /// Why the node must exit: it was refused, or no node responded in time.
+    /// The node was refused, or no other node responded in time. The node must then exit.
     pub async fn join(
         &self,
         incarnation: u64,
@@ -119,8 +119,8 @@ impl<D: Dialer> Joiner<D> {
         while self.dialer.now() < end {
             let (mut calls, mut refusal) = (self.call_all(&request, time), None);
             while let Some((address, response)) = calls.next().await {
-                // An unrelated process may be listening at a retired node's address. Its errors
-                // must not prevent a member from starting.
+                // A member that restarts must not exit because a call returns an error. The error
+                // may come from an unrelated process that now listens at a removed node's address.
                 let may_refuse = !is_optional || response.is_ok();
                 match response.and_then(|response| accept(response, own, known, incarnation)) {
                     Ok(joined) => return self.merged(joined, known).map(Some),
@@ -149,9 +149,9 @@ impl<D: Dialer> Joiner<D> {
         ))
     }
 
-    /// Announces a running store's address to the other nodes. The caller repeats this until the
-    /// store has caught up, because all addresses in the store's copy of the store list may be
-    /// outdated.
+    /// Announces a running store's address to the nodes listed in `--join`. The store may be unable
+    /// to reach the cluster in any other way, because all addresses in its store list may be
+    /// outdated. The caller repeats the announcement until the store has caught up.
     pub async fn announce(&self, cluster: &Cluster) {
         let request = JoinRequest {
             store: Some(cluster.process.store.clone()),
@@ -207,10 +207,9 @@ fn accept(
     );
     let ident = own.unwrap_or(&remote_ident).clone();
     let standing = standing(&decisions, ident.store_id, incarnation);
-    // Handle a cluster that a single node bootstrapped. If the response contradicts the known store
-    // list, that first node may have lost its data and started a new cluster. Do not treat this as
-    // fatal. This node must start, because the wiped node stops only when it gets this node's
-    // handshake.
+    // If a single node bootstrapped the cluster, that node may have lost its data and started a new
+    // cluster. Its response then contradicts the known store list. This node must start anyway,
+    // because the wiped node stops only after it receives this node's handshake.
     if let [first] = ident.initial_stores[..]
         && first != ident.store_id
         && contradict(known, &decisions)

@@ -71,8 +71,8 @@ pub struct Cluster {
     pub(crate) ident: StoreIdent,
     pub(crate) process: Process,
     records: Box<dyn Records>,
-    /// Serializes changes to `decisions` and `admission` while they are synced. Network threads lock
-    /// those two fields, so neither may stay locked during a sync.
+    /// Held while a change to `decisions` or `admission` is synced, to serialize such changes. The
+    /// locks of those two fields must not be held during a sync, because network threads take them.
     writing: Mutex<()>,
     /// The decisions without the access policy. The policy is kept separately, because it is too
     /// large to copy whenever the decisions are copied.
@@ -93,7 +93,8 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Loads what the store has persisted. `addresses` are those from the command line. Blocks.
+    /// Loads the membership state that the store has persisted, blocking while it reads.
+    /// `addresses` are the store addresses from the command line.
     ///
     /// # Errors
     /// The engine failed, a record is corrupt, or the cluster needs a newer binary.

@@ -31,7 +31,7 @@ pub trait Records: Send + Sync {
     fn mark_admitted(&self) -> Result<(), String>;
 }
 
-/// For engines without a data directory, where there is no directory format to mark.
+/// The implementation for engines without a data directory. It has no directory format to mark.
 impl<E: Engine> Records for Engines<E> {
     fn view(&self) -> &dyn ReadView {
         &self.kv

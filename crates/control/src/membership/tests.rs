@@ -14,7 +14,7 @@ use strata_storage::{Engines, Fault, MemEngine, ReadView, WriteBatch};
 use super::decisions::{Standing, contradict, standing};
 use super::*;
 
-/// Bootstraps one of the stores 1 to 3.
+/// Creates the data directory of a bootstrapped store. `store_id` is 1, 2 or 3.
 fn directory(store_id: u64, incarnation: u64) -> Engines<MemEngine> {
     let spec = ClusterSpec::new(&[1, 2, 3], "test", 6, 3).unwrap();
     let engines = MemEngine::new_pair();
@@ -100,7 +100,7 @@ fn admission_needs_a_response_from_every_other_store_and_survives_a_restart() {
     assert!(start(&engines).is_admitted());
 }
 
-/// Engines whose first attempt to record the admission fails.
+/// Wraps engines so that the first attempt to record the admission fails.
 struct FailsOnce(Engines<MemEngine>, AtomicBool);
 
 impl Records for FailsOnce {
@@ -185,7 +185,7 @@ fn bad_input_handshake_with_wrong_cluster_store_or_level() {
 /// Election timeouts must match, because a leader's lease relies on how long the other stores
 /// refuse to vote.
 #[test]
-fn bad_input_store_with_another_election_timeout() {
+fn bad_input_store_with_another_election_timeout_is_refused() {
     let (one, two) = (store(1), store(2));
     for election_timeout_us in [0, 200_000, 399_999, 400_001, u64::MAX] {
         let hello = StoreHello {
@@ -209,7 +209,7 @@ fn only_other_members_can_update_their_address() {
 }
 
 #[test]
-fn removed_store_stays_only_in_its_own_address_book() {
+fn address_book_drops_removed_stores_except_the_local_store() {
     let one = store(1);
     one.merge(&decided(1, &[1, 3])).unwrap();
     assert_eq!(one.others(), [2]);
@@ -247,7 +247,7 @@ fn decisions_are_persisted_and_never_reverted() {
 }
 
 #[test]
-fn binary_below_the_persisted_level_does_not_start() {
+fn store_does_not_start_if_its_binary_is_too_old_for_the_persisted_level() {
     let engines = directory(1, 10);
     start(&engines).merge(&decided(3, &[])).unwrap();
     assert!(try_start(&engines, 3).is_ok());
@@ -293,7 +293,7 @@ fn hashed_cluster_id_is_used_after_contact_with_an_older_version() {
 }
 
 #[test]
-fn directory_is_superseded_only_by_another_one_that_has_served() {
+fn data_dir_is_superseded_only_if_another_dir_has_served_under_its_store_id() {
     use NodeState::{Preparing, Serving};
     let list = listed(
         1,

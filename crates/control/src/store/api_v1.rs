@@ -1,4 +1,4 @@
-//! The permanent decision whether API v1 keys are raw or transactional.
+//! Sets the API v1 mode, which permanently determines whether API v1 keys are raw or transactional.
 
 use std::time::Duration;
 
@@ -37,8 +37,8 @@ pub(crate) async fn set_api_v1(
                     "API v1 is already transactional, which is permanent",
                 ));
             }
-            // The mode is permanent, so request it only once the cluster is upgraded. From then on,
-            // the nodes can no longer be downgraded.
+            // Request the mode only once the whole cluster is upgraded. The mode is permanent, so
+            // it must not be set while nodes can still be downgraded.
             Version1Use::Undecided if is_upgraded => cluster.request_v1(wanted),
             Version1Use::Undecided => {}
         }
@@ -52,8 +52,8 @@ pub(crate) async fn set_api_v1(
     }
 }
 
-/// Estimates the size of the cluster's raw API v1 data. If there is such data, a stray transaction
-/// must not set the mode to transactional.
+/// Estimates the size of the cluster's raw API v1 data. The estimate is used to stop a stray
+/// transaction from setting the API v1 mode to transactional in a cluster that has raw data.
 ///
 /// The estimate uses the sizes of all stores. This store's own size is only a lower bound, because
 /// the store may have just joined.

@@ -5,8 +5,8 @@
 //! it can still read.
 //!
 //! The first decision assumes that all other stores are healthy, because a restarted store has not
-//! received their pulses yet. Afterwards, the store switches between withdrawing and serving only
-//! when the condition for the switch has held for a while.
+//! received their pulses yet. Later decisions are delayed: the store withdraws or resumes serving
+//! only after the reason to do so has lasted for a while.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -21,13 +21,15 @@ use crate::host::StoreInput;
 use crate::pulses::Impairment;
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
-/// A withdrawn store serves again when a region has lacked a healthy majority for this long.
+/// A damaged store resumes serving once one of its regions has lacked a majority on healthy stores
+/// for this long.
 const RETURN_DELAY: Duration = Duration::from_secs(1);
-/// A serving store withdraws when all regions have had a healthy majority for this long.
+/// A damaged store stops serving once all its regions have had a majority on healthy stores for
+/// this long.
 const WITHDRAW_DELAY: Duration = Duration::from_secs(5);
 
-/// Waits for damage. From then on, repeatedly decides whether to withdraw, records the result in
-/// `decision`, and passes it to the store.
+/// Waits until the store is damaged, and then repeatedly decides whether it should stop serving
+/// (withdraw). Each decision is saved in `decision` and sent to the store.
 pub(crate) async fn contain_damage(context: &Context, decision: &Mutex<Containment>) {
     let host = &*context.host;
     let damage = loop {
@@ -62,8 +64,8 @@ pub(crate) async fn contain_damage(context: &Context, decision: &Mutex<Containme
         let mut confirmed_at = context.now();
         while context.now() < confirmed_at + delay {
             host.sleep(CHECK_INTERVAL).await;
-            // Count only unimpaired stores as healthy. Even a cut link matters, because the stores
-            // at its ends may be unable to elect each other.
+            // A store counts as healthy only if it has no impairment, not even a cut link. The two
+            // stores at the ends of a cut link may be unable to elect each other.
             let mut reachable = context.pulses.reachable();
             reachable
                 .retain(|id, health| context.pulses.impairment(*id, *health) == Impairment::None);

@@ -33,7 +33,7 @@ use crate::pulses::PULSE_INTERVAL;
 /// also read the live values in the same files.
 const COMPACTION_PAUSE: Duration = Duration::from_secs(5);
 
-/// What this store has concluded about its disk.
+/// The state of this store's disk: whether it is short of space or slow.
 #[derive(Default)]
 pub(crate) struct DiskCondition {
     shortage: Mutex<Option<DiskShortage>>,
@@ -63,7 +63,7 @@ impl DiskCondition {
     }
 }
 
-/// Decides when space is low, and when there is enough again.
+/// A free space threshold with hysteresis. Tracks whether space is currently low.
 #[derive(Debug, Clone, Copy)]
 struct Threshold {
     bytes: u64,
@@ -115,7 +115,7 @@ async fn measure_space(context: &Context, disk: &DiskCondition) {
     let (mut reserve, mut next_compaction) = (Threshold::new(options.reserve_bytes), host.now());
     let mut floor = Threshold::new(space_floor(options.reserve_bytes));
     loop {
-        // A failed measurement changes nothing.
+        // If the measurement fails, keep the previous state.
         if let Some(free_bytes) = host.measure_free_space().await {
             host.send(StoreInput::FreeSpace(reserve.above(free_bytes)));
             if let Some(is_short) = reserve.measured(free_bytes) {
@@ -130,8 +130,9 @@ async fn measure_space(context: &Context, disk: &DiskCondition) {
                 }
                 (context.pulses).change_health(|health| health.disk_short = is_short);
             }
-            // Pause only if the cluster level enables pulses. Without them, leaders would not learn
-            // of the pause, and would keep proposing writes that depend on this store.
+            // Pause the replicas only if the cluster level enables pulses. Leaders learn of the
+            // pause from pulses, so without pulses they would keep proposing writes that depend on
+            // this store.
             if floor.bytes > 0 && context.cluster.level_in_use().get() >= PULSE_LEVEL {
                 host.send(StoreInput::SnapshotSpace(SnapshotSpace {
                     above_reserve: reserve.above(free_bytes),

@@ -36,9 +36,9 @@ const CONCURRENT_TRANSFERS: usize = 64;
 /// Number of passes over the remaining leaders. A pass tries each target of a region only once.
 const PASSES: usize = 2;
 
-/// Transfers as many leaders as possible until `end`. A store that lags or has an impaired disk
-/// gets leaders only if no other store is available. In that case, it would win the elections
-/// anyway once this store stops.
+/// Transfers as many leaders as possible until `end`. Stores that lag or have an impaired disk get
+/// leaders only if no better store is available. They would then win the elections anyway once this
+/// store stops.
 pub(crate) async fn evacuate(context: &Context, peers: &PeerConditions, end: Duration) {
     let host = &*context.host;
     if led_regions(context).is_empty() || context.cluster.others().is_empty() {
@@ -105,7 +105,7 @@ fn unfit_stores(context: &Context, peers: &PeerConditions) -> BTreeSet<u64> {
 pub(super) struct Pass {
     /// The stores that took over at least one region.
     pub(super) new_leaders: BTreeSet<u64>,
-    /// Transfers were succeeding, but the time ran out before all leaders had moved.
+    /// Whether time ran out before all leaders had moved, although transfers were succeeding.
     pub(super) is_cut_short: bool,
 }
 

@@ -1,15 +1,15 @@
 //! Moves the leaders of an impaired store to stores that are less impaired.
 //!
-//! Raft replaces a leader only if a majority cannot hear it. Raft does not replace a leader that
-//! cannot reach the scheduler or one follower, or whose disk is slow, full or damaged. Each store
-//! detects these conditions from the [pulses](crate::pulses). It transfers its leaders itself,
-//! because the fault may keep the scheduler from reaching the store.
+//! Raft replaces a leader only if a majority stops receiving its messages. A leader stays in place
+//! if it cannot reach the scheduler or one follower, or if its disk is slow, full or damaged. Each
+//! store detects these conditions from the [pulses](crate::pulses). The store transfers its leaders
+//! itself, because the scheduler may be unable to reach it.
 //!
 //! A transfer goes to a less impaired store, so leaders cannot move in a cycle. Leaders return by
 //! ordinary balancing once the store has recovered.
 //!
-//! A store that is paused for lack of space may also hand over a region to a store with a slow
-//! disk. It does so if most of the region's voters have disks that are slow but not full.
+//! A store that is paused for lack of space may also transfer a region to a store with a slow disk.
+//! The paused store does this if most of the region's voters have disks that are slow but not full.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -34,8 +34,8 @@ const SETTLE_TIME: Duration = Duration::from_millis(600);
 const SHARD_BLOCKED_MIN: Duration = Duration::from_millis(500);
 /// Timeout for one pass of leader transfers.
 const TRANSFER_TIME: Duration = Duration::from_secs(3);
-/// Minimum and maximum pause after a pass that left leaders behind. The pause grows, because a
-/// transfer that fails blocks the region's writes for an election timeout.
+/// Minimum and maximum pause after a pass that failed to transfer some leaders. The pause grows,
+/// because a failed transfer blocks the region's writes for an election timeout.
 const RETRY_PAUSE_MIN: Duration = Duration::from_millis(200);
 const RETRY_PAUSE_MAX: Duration = Duration::from_secs(10);
 
@@ -75,7 +75,7 @@ pub(crate) async fn hand_over_leaders(context: &Context, disk: &DiskCondition) {
         host.sleep(PULSE_INTERVAL).await;
         let own = context.pulses.own_impairment();
         match own {
-            // A node that is shutting down already transfers all its leaders.
+            // Stop here, because the shutdown transfers all leaders anyway.
             Impairment::Stopping => return,
             _ if own == last => {}
             Impairment::None => info!(logger, "this store accepts leaders again"),
@@ -111,7 +111,7 @@ fn reason(impairment: Impairment) -> &'static str {
     }
 }
 
-/// Everything that decides which leaders can move.
+/// The inputs that determine which leaders can be transferred.
 #[derive(PartialEq)]
 struct Situation {
     regions: RegionsStamp,
@@ -174,9 +174,10 @@ async fn transfer_to_healthier(
         is_complete &= has_left;
     }
     if is_paused {
-        // A leader on a paused store accepts no writes that store values, so even a store with a
-        // slow disk is a better leader. The new leader will not hand the region back: the ordinary
-        // transfer above needs a majority of working disks, which these regions lack.
+        // A leader on a paused store rejects all writes that add data, so even a store with a slow
+        // disk is a better leader. The new leader will not transfer the region back. The ordinary
+        // transfer above requires a majority of voters with working disks, and these regions have
+        // no such majority.
         let with_space = reachable.iter().filter(|(id, health)| {
             !health.disk_short && pulses.impairment(**id, **health) <= Impairment::DiskSlow
         });

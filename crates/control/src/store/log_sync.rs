@@ -42,10 +42,12 @@ pub const HANGING_SYNC: Duration = Duration::from_secs(3);
 /// The store becomes impaired after this many slow samples with no fast sample between them.
 const IMPAIRING_SAMPLES: usize = 6;
 /// The impairment ends after [`SAMPLES`] fast samples, or after this many samples without any sync.
-/// The second rule is needed because the disk may get no writes until the store leads again.
+/// Samples without a sync must count too, because the disk may get no writes until the store leads
+/// regions again.
 const IDLE_SAMPLES: usize = 120;
-/// The score at which the impairment begins or ends. It is a multiple of the three sample counts
-/// above, so that each sample adds a whole number.
+/// The value of `SyncTimes::evidence` at which the store becomes impaired or recovers. It is
+/// divisible by `IMPAIRING_SAMPLES`, `SAMPLES` and `IDLE_SAMPLES`, so that each sample adds a whole
+/// number.
 const EVIDENCE: usize = 120;
 /// Timeout for the leader transfers.
 const TRANSFER_TIME: Duration = Duration::from_secs(3);
@@ -57,8 +59,9 @@ pub(crate) struct PendingSync {
 }
 
 impl PendingSync {
-    /// Returns the age of the oldest pending sync, or zero if there is none. A probe counts only
-    /// once it hangs, because its duration does not reflect the latency of the log.
+    /// Returns the age of the oldest pending sync, or zero if there is none. A probe is ignored
+    /// until it has been pending for `HANGING_SYNC`, because its duration does not reflect the
+    /// latency of the log.
     fn age(&self, context: &Context) -> Duration {
         let age = |began: Duration| context.now().saturating_sub(began);
         let probe = self.probe_began.lock().map(age);
@@ -71,8 +74,9 @@ impl PendingSync {
     }
 }
 
-/// Syncs a probe while the log is idle. Without the probe, a disk that hangs during a read could go
-/// unnoticed. Writes would be stuck behind that read, so no sync would ever start.
+/// Performs a test sync (a probe) periodically while the log is idle. Without probes, a disk that
+/// hangs during a read could go unnoticed: writes would wait for that read, so no log sync would
+/// ever start.
 pub(crate) async fn probe_idle_disk(context: &Context, pending: &PendingSync) {
     let host = &context.host;
     loop {
@@ -109,7 +113,7 @@ pub(crate) async fn watch_log_syncs(
             Some(SyncEvent::Hangs) => {
                 warn!(logger, "the disk is unresponsive: transferring leadership to other nodes";
                     "sync_ms" => in_flight.as_millis() as u64, "folder" => dir);
-                // A node that is shutting down already transfers all its leaders.
+                // Skip the transfers during a shutdown, which transfers all leaders anyway.
                 if context.cluster.level_in_use().get() < PULSE_LEVEL && !context.is_leaving() {
                     transfer_stuck_leaders(context).await;
                 }
@@ -123,8 +127,9 @@ pub(crate) async fn watch_log_syncs(
 async fn transfer_stuck_leaders(context: &Context) {
     let others: BTreeSet<u64> = context.cluster.others().into_iter().collect();
     let end = context.now() + TRANSFER_TIME;
-    // Select regions with committed but unapplied entries. Such an entry is still waiting for the
-    // sync on this disk. It was committed regardless, so a majority has synced it on working disks.
+    // Select the regions that have committed but unapplied entries. Such an entry is still waiting
+    // for this disk to sync it. The entry was committed without this disk, so a majority of the
+    // region's replicas must have working disks.
     let waits = |local: &LocalRegion| !local.view.is_applied_to_commit();
     let pass = transfer_leaders(context, &others, waits, end).await;
     let healthy = pass.new_leaders;
@@ -194,9 +199,9 @@ impl SyncTimes {
         }
     }
 
-    /// Updates `is_impaired` from the syncs of one sample. The average over all samples would react
-    /// too late: a disk completes far more syncs while it is fast, so the fast samples dominate the
-    /// average.
+    /// Updates `is_impaired` from the syncs of one sample. The average over all samples is not
+    /// used, because it rises too slowly. A disk completes far more syncs while it is fast, so the
+    /// fast samples dominate that average.
     fn judge(&mut self, syncs: u64, total: Duration, in_flight: Duration) {
         let syncs = u32::try_from(syncs).unwrap_or(u32::MAX);
         let is_slow = in_flight.max(total / syncs.max(1)) >= SLOW_SYNC;
@@ -260,7 +265,7 @@ mod tests {
     }
 
     #[test]
-    fn only_lasting_slowness_impairs_the_store() {
+    fn store_is_impaired_only_after_several_slow_samples() {
         let mut times = SyncTimes::default();
         let (mut count, mut sum) = (0, Duration::ZERO);
         let mut sample = |repeats: usize, syncs: u32, each: Duration| {

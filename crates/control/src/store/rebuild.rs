@@ -1,4 +1,4 @@
-//! The damaged node's side of a repair.
+//! How a damaged node replaces its store.
 //!
 //! 1. The node asks region 1 to remove its store. The leader agrees once the other replicas are
 //!    verified, and every region can do without the store (`leader::replace`). The request goes
@@ -25,7 +25,7 @@ use crate::host::{DiskUsage, within};
 use crate::locator::Locator;
 use crate::membership::Dialer;
 
-/// Interval between the checks for damage, and between the requests.
+/// Interval between checks for damage, and between a repair's requests to region 1.
 const POLL: Duration = Duration::from_secs(1);
 /// Timeout of one request. It allows for an election in region 1.
 const CALL_TIME: Duration = Duration::from_secs(5);
@@ -55,7 +55,7 @@ impl DamagedStore<'_> {
     /// Waits until region 1 has removed this store. Used when the store cannot be opened.
     ///
     /// # Errors
-    /// Why the store is not replaced.
+    /// Returns the reason why the store cannot be replaced.
     pub async fn await_removal(&self, dialer: &impl Dialer, logger: &Logger) -> Result<(), String> {
         let (mut deadline, mut logged) = (dialer.now() + PATIENCE, String::new());
         loop {
@@ -112,8 +112,8 @@ impl DamagedStore<'_> {
         Err(failure)
     }
 
-    /// Returns why the node cannot rebuild its data in place, if it cannot. Does not check free
-    /// space.
+    /// Returns the reason why the node cannot rebuild its data in place, or `None` if it can. Does
+    /// not check free space.
     fn obstacle(&self) -> Option<&'static str> {
         match self.can_set_aside {
             _ if self.damage.contains("Input/output error") => {
@@ -145,8 +145,8 @@ pub(crate) type RepairState = Mutex<String>;
 /// Waits until this store is damaged.
 pub(crate) async fn await_damage(context: &Context) {
     let (host, cluster) = (&context.host, &context.cluster);
-    // Also check whether the store was already replaced. A crash may have lost both the record of
-    // the damage and the response that granted the replacement.
+    // Also stop waiting if the cluster has already replaced this store. After a crash, the node may
+    // have no record of the damage or of the granted replacement.
     let is_removed = || was_replaced(cluster.decisions().stores.as_ref(), cluster.store_id);
     while host.damage().is_none() && !is_removed() {
         host.sleep(POLL).await;
@@ -194,15 +194,14 @@ pub(crate) async fn await_removal(
     }
 }
 
-/// Waits until no region has a replica on the damaged store `old_id`. This store is the replacement
-/// for that store.
+/// Waits until no region has a replica on the damaged store `old_id`, which this store replaces.
 pub(crate) async fn await_rebuilt(locator: &Locator, state: &RepairState, old_id: u64) {
     let host = &locator.context.host;
     loop {
         let call = calls::Scheduling(SchedulingRequest::default());
-        // Use a response only if it shows the removal of the old store. It may then even come from
-        // a deposed leader, because a leader that knows of the removal also knows every region of
-        // the old store.
+        // Use a response only if it shows that the old store was removed. Such a response is
+        // reliable even if its sender is a deposed leader: a leader that knows of the removal also
+        // knows every region of the old store.
         let response = locator.call(call, host.now() + CALL_TIME).await.ok();
         let response = response.filter(|known| was_replaced(known.stores.as_ref(), old_id));
         let left = response.map(|known| known.replicas.get(&old_id).copied().unwrap_or(0));

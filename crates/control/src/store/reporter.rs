@@ -60,15 +60,15 @@ impl Reporter<'_> {
         }
     }
 
-    /// Returns the store that leads region 1, and its term. The term matters because a re-elected
-    /// leader has lost the earlier reports.
+    /// Returns the store that leads region 1, and its term. The term is included because a leader
+    /// discards all reports when its term ends, even if it is then re-elected.
     fn current_leader(&self) -> Option<(u64, u64)> {
         let context = &self.locator.context;
         let own = context.cluster.store_id;
         match self.locator.leading() {
             Some(leader) => Some((own, leader.term)),
-            // If this store itself is the leader, it has not loaded the scheduler's state yet.
-            // Return `None` in that case.
+            // If the locator names this store as the leader, the scheduler's state is not loaded
+            // yet, so return `None`.
             None => Some((
                 self.locator.leader().filter(|id| *id != own)?,
                 context.system_term(),
@@ -78,9 +78,8 @@ impl Reporter<'_> {
 
     /// Returns the next message to send, if any.
     ///
-    /// `led_nothing_at` caches the result of a scan of the local regions. If the scan finds that
-    /// this store leads no region, the regions' current stamp is saved there. The scan is skipped
-    /// until the stamp changes.
+    /// `led_nothing_at` holds the stamp that the local regions had when this store was found to
+    /// lead none of them. While the stamp is unchanged, the regions need not be scanned again.
     fn next_message(&self, led_nothing_at: &mut Option<RegionsStamp>) -> Option<RegionReports> {
         let context = &*self.locator.context;
         let cluster = &context.cluster;

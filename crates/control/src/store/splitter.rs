@@ -19,14 +19,15 @@ use crate::context::Context;
 use crate::host::Observation;
 use crate::locator::Locator;
 
-/// How often the samples of accessed keys are processed. The split policy counts them per second.
+/// How often the samples of accessed keys are processed. The split policy expects one batch of
+/// samples per second.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Executes region splits, with IDs allocated from region 1.
 pub(crate) struct Splitter {
     locator: Arc<Locator>,
     ids: Mutex<IdBlock>,
-    /// Each split in progress holds a clone.
+    /// Counts the splits in progress: each split holds a clone of this `Arc`.
     in_progress: Arc<()>,
 }
 
@@ -53,8 +54,8 @@ impl Splitter {
         self.drive(Split::new(header, keys, limit)).await
     }
 
-    /// Like [`Splitter::split`], but the new boundaries are only temporarily protected from
-    /// automatic merges. The protection lasts as long as after a size-based split.
+    /// Like [`Splitter::split`], but the new boundaries are protected from automatic merges only
+    /// for a limited time, like those of a size-based split.
     pub(crate) async fn split_temporarily(
         &self,
         header: RequestHeader,
@@ -141,7 +142,8 @@ pub(crate) async fn sample_load(context: &Arc<Context>, reports: &Arc<StoreRepor
     loop {
         context.host.sleep(SAMPLE_INTERVAL).await;
         let (shared, reports, now) = (context.clone(), reports.clone(), context.now());
-        // Sorting the samples takes too long for a thread that runs Raft.
+        // Process the samples on a blocking thread, because sorting them takes too long for a
+        // thread that runs Raft.
         let process = move || {
             let samples = shared.host.take_key_samples();
             let keys = (samples.iter()).map(|sample| (sample.region_id, SAMPLED_EVERY));

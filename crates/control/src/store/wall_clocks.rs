@@ -1,8 +1,8 @@
 //! Compares the wall clocks of the stores.
 //!
 //! Handshakes and pings carry the sender's wall clock. If this machine's clock is a minute ahead of
-//! most stores, this store uses their time instead. A fast clock would expire values and sessions
-//! early, and issue timestamps that are too high. Neither can be undone.
+//! most stores, this store uses their time instead. With a fast clock, the store would expire
+//! values and sessions early and issue timestamps that are too high. Both effects are irreversible.
 //!
 //! Jumps of the local clock and its offset from the other stores are logged and exported as
 //! metrics.
@@ -129,11 +129,11 @@ impl Comparison {
     /// pause.
     const SKEWED_CHECKS: u32 = 2;
 
-    /// Returns the offset of the reference clock. A clock that is ahead of the reference is ahead
-    /// of a majority of the stores.
+    /// Returns the offset of the reference clock. The reference is chosen so that any clock ahead
+    /// of it is also ahead of the clocks of a majority of the stores.
     ///
-    /// If too few clocks are known to choose such a reference, uses the known clock that is
-    /// furthest ahead. Returns `None` if this store and the stores with known clocks are not a
+    /// If too few clocks are known for that choice, the reference is the known clock that is
+    /// furthest ahead. Returns `None` if the known clocks, including this store's, are not a
     /// majority. When in doubt, an earlier time is safer, because a value that expires too early is
     /// lost.
     fn majority_offset(&self) -> Option<WallOffset> {
@@ -196,8 +196,8 @@ mod tests {
     fn majority_offset_needs_more_than_half_of_the_stores() {
         let majority_offset = |stores, others: &[_]| comparison(stores, others).majority_offset();
         assert_eq!(majority_offset(1, &[]), None);
-        // With two stores, either could be wrong. The earlier clock is safe, because it expires
-        // nothing early.
+        // With two stores, either clock could be wrong. Using the earlier clock is safe, because no
+        // value then expires too early.
         assert_eq!(majority_offset(2, &[0]), Some(0));
         assert_eq!(majority_offset(3, &[0]), Some(0));
         assert_eq!(majority_offset(5, &[0]), None);
