@@ -1,9 +1,9 @@
 //! Settings of one replica.
 //!
-//! The election timeout is configured twice. The value in ticks drives elections and heartbeats.
-//! The duration on the driver's clock determines how long a lease lasts and how long a replica
-//! withholds its vote. Leases cannot be counted in ticks, because late or dropped ticks would make
-//! them last too long.
+//! The election timeout is configured both in ticks and as a duration. The value in ticks drives
+//! elections and heartbeats. The duration on the driver's clock determines how long a lease lasts
+//! and how long a replica withholds its vote. Leases cannot be counted in ticks, because late or
+//! dropped ticks would make them last too long.
 
 use std::time::Duration;
 
@@ -53,10 +53,10 @@ pub struct Config {
     /// Whether a replica runs a pre-vote before it increments its term. Default true.
     pub pre_vote: bool,
     /// Whether to piggyback the commit index on the next append or heartbeat instead of sending a
-    /// separate message. Followers then apply entries up to `heartbeat_ticks` later. In three
-    /// cases, the commit index is still sent immediately to a follower whose log is known to match:
-    /// during a membership change, during a leader transfer, and while the follower has a pending
-    /// read. Default false.
+    /// separate message. Followers then apply entries up to `heartbeat_ticks` later. A follower
+    /// whose log is known to match still gets the commit index immediately in three cases: during a
+    /// membership change, during a leader transfer, and while the follower has a pending read.
+    /// Default false.
     pub lazy_commit: bool,
     /// Whether a committed change waits until the commit index is synced. Until that sync, the
     /// replica neither applies the change nor reports it to followers as committed. Here, a
@@ -100,7 +100,7 @@ impl Default for Config {
 }
 
 impl Config {
-    /// Refuses settings under which the protocol cannot work.
+    /// Validates the settings. Fails if the protocol cannot work with them.
     pub fn check(&self) -> Result<(), Error> {
         let rules = [
             (self.id != NO_PEER, "the ID must not be 0"),

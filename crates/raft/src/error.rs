@@ -1,8 +1,8 @@
 //! Errors that a raw node returns.
 //!
-//! An error leaves the node unchanged, with one exception. If a message is refused because of its
-//! contents, it may already have raised the replica's term or counted as contact with a leader. The
-//! driver can count refused messages, but does not have to handle them otherwise.
+//! An error leaves the node unchanged, with one exception. A message that is refused because of its
+//! contents may already have raised the replica's term, or been recorded as contact with a leader.
+//! The driver may count refused messages, but needs to take no other action.
 
 use std::time::Duration;
 
@@ -64,7 +64,7 @@ pub enum Error {
         /// The sender named in the message.
         from: PeerId,
     },
-    /// A message that no correct replica sends.
+    /// The message is invalid: no correct replica would send it.
     #[error("malformed message from peer {from}: {reason}")]
     Malformed {
         /// The sender named in the message.
@@ -107,9 +107,10 @@ pub enum ConfChangeError {
     /// The replica has no membership yet, and is waiting for a snapshot.
     #[error("the membership is unknown")]
     UnknownMembership,
-    /// The driver tried to apply a change that a newly received snapshot already includes, so there
-    /// is nothing to do. A change that follows the snapshot in the log never causes this error,
-    /// because the driver reports a snapshot as applied before it applies later entries.
+    /// The driver tried to apply a membership change that a newly received snapshot already
+    /// includes. The driver can ignore this error. It never occurs for a change after the
+    /// snapshot's index, because the driver reports a snapshot as applied before it applies later
+    /// entries.
     #[error("a snapshot has replaced the log")]
     CoveredBySnapshot,
     /// The entry's data cannot be decoded.

@@ -107,8 +107,8 @@ impl MemStorage {
         Ok(())
     }
 
-    /// Replaces the whole log with a snapshot. Fails with `Compacted` if the truncation point or an
-    /// installed snapshot is newer.
+    /// Replaces the whole log with a snapshot. Fails with `Compacted` if the snapshot is older than
+    /// the log's truncation point.
     pub fn apply_snapshot(&self, snapshot: Snapshot) -> Result<(), StorageError> {
         let meta = snapshot.metadata.clone().unwrap_or_default();
         let mut core = self.lock();

@@ -54,8 +54,9 @@ impl<S: Storage> RawNode<S> {
         let replica = Replica::new(config, storage, now)?;
         Ok(Self {
             soft_state: replica.soft_state(),
-            // Start from the saved hard state, so that the first Ready reports any change made
-            // during startup, such as a commit index that was raised to the truncation point.
+            // Initialize this field with the saved hard state, so that the first Ready reports any
+            // change made during startup. For example, startup may raise the commit index to the
+            // truncation point.
             hard_state: saved,
             replica,
             number: 0,
@@ -106,7 +107,8 @@ impl<S: Storage> RawNode<S> {
         self.replica.log.shrink_to_fit();
     }
 
-    /// Returns a leader's view of the other members. Unlike [`RawNode::status`], it copies nothing.
+    /// Returns the progress of the other members, as tracked by a leader. Unlike
+    /// [`RawNode::status`], it copies nothing.
     pub fn followers(&self) -> impl Iterator<Item = (PeerId, &Progress)> {
         let members = self.replica.tracker.all_progress();
         members.filter(|(id, _)| *id != self.replica.id)
@@ -304,12 +306,13 @@ impl<S: Storage> RawNode<S> {
         (messages, persisted)
     }
 
-    /// Takes the messages that can be sent now. While the term or vote is unsynced, messages that
-    /// depend on it are moved to `held`. There are two reasons:
+    /// Takes the messages that can be sent now. While the term or vote is unsynced, the messages
+    /// that depend on them are moved to `held`. Holding them back is necessary for two reasons:
     /// * A sole voter could otherwise send entries, lose its term in a crash, and then lead the
     ///   same term again with different entries.
-    /// * A heartbeat response extends the leader's lease. After a restart, the follower honours
-    ///   that lease only if it had synced the term ([`Config::quiet_after_start`]).
+    /// * A heartbeat response extends the leader's lease. A restarted follower withholds its vote
+    ///   for that lease only if it synced the term before the restart
+    ///   ([`Config::quiet_after_start`]).
     fn take_sendable_messages(&mut self, held: &mut Vec<Message>) -> Vec<Message> {
         let messages = take_if_nonempty(&mut self.replica.messages);
         if !self.replica.log.has_unsynced_term_or_vote() {
@@ -523,7 +526,7 @@ fn check_hard_state(saved: &HardState, new: &HardState) {
     );
 }
 
-/// Takes the messages from a queue. An empty queue keeps its allocation.
+/// Takes the messages from `queue`. If the queue is empty, leaves its allocation in place.
 fn take_if_nonempty(queue: &mut Vec<Message>) -> Vec<Message> {
     if queue.is_empty() {
         return Vec::new();

@@ -3,14 +3,14 @@
 //! Rounds are numbered from 1 within a term, and followers echo the number. The lease starts at the
 //! send time of the latest round that a quorum has acknowledged. A follower withholds its vote for
 //! a fixed period after it receives the heartbeat, and that period may begin right after the round
-//! was sent. A lease that started only when the responses arrive could outlast that period, which
+//! was sent. If the lease started when the responses arrived, it could outlast that period, which
 //! would be unsafe.
 
 use std::collections::VecDeque;
 use std::time::Duration;
 
-/// Maximum number of unacknowledged rounds. Beyond that the oldest are dropped, which can only
-/// shorten the lease.
+/// Maximum number of unacknowledged rounds. Beyond this limit, the oldest rounds are dropped. That
+/// is safe, because it can only shorten the lease.
 const AWAITED_MAX: usize = 1024;
 
 /// The rounds of one leader's term.

@@ -31,10 +31,10 @@ pub trait Storage {
     /// `low < first_index`, and with `Unavailable` if `high > last_index + 1`.
     fn entries(&self, low: Index, high: Index, max_bytes: u64) -> Result<Vec<Entry>, StorageError>;
 
-    /// Returns whether `entries` can read from `low` without waiting for the disk. If not, the
-    /// storage starts a background fetch on behalf of the peer `reader`. The fetch should read
-    /// enough for `entries` to be called about `calls` times. The driver reports the end of the
-    /// fetch with [`RawNode::on_entries_fetched`](crate::RawNode::on_entries_fetched).
+    /// Returns whether the `entries` method can read from index `low` without waiting for the disk.
+    /// If not, the storage starts a background fetch on behalf of the peer `reader`. The fetch
+    /// should read enough data to serve about `calls` calls of `entries`. The driver reports the
+    /// end of the fetch with [`RawNode::on_entries_fetched`](crate::RawNode::on_entries_fetched).
     fn prefetch(&self, reader: PeerId, low: Index, calls: usize) -> bool {
         let _ = (reader, low, calls);
         true

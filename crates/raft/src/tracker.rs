@@ -101,8 +101,8 @@ impl Tracker {
         for id in self.membership.members() {
             if let Err(at) = self.progress.binary_search_by_key(&id, |&(id, _)| id) {
                 let mut progress = Progress::new(next, self.max_inflight_messages);
-                // A new member has had no time to respond, so it counts as active. It needs a first
-                // append to find where its log ends.
+                // Count a new member as active, because it has had no time to respond yet. Also
+                // send it an append, to find out where its log ends.
                 progress.recent_active = true;
                 progress.resend = true;
                 self.progress.insert(at, (id, progress));

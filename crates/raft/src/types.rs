@@ -48,7 +48,7 @@ pub enum Role {
     /// Accepts entries from a leader, and votes in elections.
     #[default]
     Follower,
-    /// Asks whether it could win an election, without raising its term (Raft thesis, 9.6).
+    /// Checks whether it could win an election, without raising its term (Raft thesis, 9.6).
     PreCandidate,
     /// Requests votes in its term.
     Candidate,
@@ -80,7 +80,8 @@ pub struct ReadState {
 pub enum SnapshotStatus {
     /// The follower has received the whole snapshot.
     Finish,
-    /// The snapshot was not delivered. The leader probes, and sends another if needed.
+    /// The snapshot was not delivered. The leader probes the follower again, and sends another
+    /// snapshot if needed.
     Failure,
 }
 
@@ -160,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn size_bound_holds_for_maximum_field_values() {
+    fn entry_size_bound_holds_even_when_all_fields_are_at_their_maximum() {
         let largest = Entry {
             entry_type: -1,
             term: u64::MAX,

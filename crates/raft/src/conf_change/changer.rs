@@ -65,7 +65,8 @@ pub(crate) fn change_membership(
     Ok(next)
 }
 
-/// Panics if more than one voter differs, because the two majorities might then not overlap.
+/// Panics if `old` and `new` differ by more than one voter, because their majorities might then not
+/// overlap.
 fn check_one_step(old: &Majority, new: &Majority) {
     let removed = old.voters().iter().filter(|id| !new.contains(**id));
     let added = new.voters().iter().filter(|id| !old.contains(**id));

@@ -56,8 +56,8 @@ pub(crate) struct RaftLog<S> {
     persisted: Index,
     applying: Index,
     applied: Index,
-    /// Index of the latest snapshot from a leader. The snapshot is pending while this exceeds
-    /// `applied`.
+    /// Index of the latest snapshot received from a leader. The snapshot is pending until `applied`
+    /// reaches this index.
     restored: Index,
     /// Number of times that a later leader overwrote entries.
     conflicts: u64,
@@ -324,8 +324,9 @@ impl<S: Storage> RaftLog<S> {
     }
 
     /// Finds the last entry at or before `index` whose term is at most `term`. Returns that entry's
-    /// index, and its term if known. If another log has `term` at `index`, the two logs cannot
-    /// match after the returned index (section 5.3, fast backtracking).
+    /// index, and its term if known. This helps to repair another log whose entry at `index` has
+    /// `term`: the two logs cannot match between the returned index and `index` (section 5.3, fast
+    /// backtracking).
     pub fn find_conflict_by_term(&self, index: Index, term: Term) -> (Index, Option<Term>) {
         let mut at = index;
         if at > self.last_index() {
@@ -383,7 +384,7 @@ impl<S: Storage> RaftLog<S> {
         }
     }
 
-    /// Reuses the buffer of `entries`, which the driver has written.
+    /// Keeps the allocation of `entries` for reuse, after the driver has written them.
     pub fn recycle(&mut self, entries: &mut Vec<Entry>) {
         self.unstable.recycle(entries);
     }
@@ -473,8 +474,9 @@ impl<S: Storage> RaftLog<S> {
         self.writes.has_term_or_vote()
     }
 
-    /// Returns the highest index that may be applied. The entry at that index is committed and
-    /// locally persisted, and precedes any change that is waiting for a synced commit index.
+    /// Returns the highest index that may be applied. Entries must be committed and locally
+    /// persisted. If a change is waiting for the commit index to be synced, the result is below the
+    /// index of that change.
     fn applicable_index(&self) -> Index {
         // The planted fault applies entries before they are synced locally (rule
         // `apply-after-sync`).

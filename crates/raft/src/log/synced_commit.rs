@@ -28,9 +28,8 @@ pub(super) struct SyncedCommit {
     unsynced: VecDeque<(u64, Index)>,
     /// Index of the change that is waiting to be applied, or 0.
     waiting: Index,
-    /// Set on a leader that hides the commit of a change from its followers. The first index is
-    /// that of the last hidden change. The second is the older commit index that the leader sends
-    /// to followers in the meantime.
+    /// Set while a leader delays reporting a committed change to its followers. Holds the index of
+    /// the last such change, and the older commit index that the leader sends in the meantime.
     withheld: Option<(Index, Index)>,
 }
 
@@ -53,8 +52,8 @@ impl SyncedCommit {
         }
     }
 
-    /// Hides the commit of `change` from followers until the commit index is synced. `before` is
-    /// the previous commit index, which followers receive in the meantime.
+    /// Delays reporting `change` to followers as committed until the commit index is synced. In the
+    /// meantime, followers receive `before`, the previous commit index.
     pub fn withhold(&mut self, change: Index, before: Index) {
         if !self.covers(change) {
             let announced = self.withheld.filter(|(change, _)| !self.covers(*change));
@@ -77,8 +76,8 @@ impl SyncedCommit {
         }
     }
 
-    /// Returns whether another sync is needed. That is the case if a waiting change is covered
-    /// neither by the synced commit index nor by a commit index whose write is in flight.
+    /// Returns whether another sync is needed. This is the case if a waiting change is above every
+    /// commit index that is synced or is being written.
     pub fn needs_sync(&self) -> bool {
         let written = self.unsynced.back().map_or(0, |(_, commit)| *commit);
         let covered = written.max(self.synced);

@@ -143,7 +143,7 @@ fn entries_truncated_during_their_write_do_not_count_as_persisted() {
 }
 
 #[test]
-fn entries_replaced_before_advance_are_written_again() {
+fn entries_replaced_during_a_write_are_written_by_the_next_ready() {
     let (storage, mut log) = stored(&[1], 1, 1);
     log.append_from_leader(id(1, 1), run(2, &[1, 1])).unwrap();
     let taken = log.take_write(1, false);
@@ -202,6 +202,6 @@ fn committing_past_the_last_index_panics() {
 
 #[test]
 #[should_panic(expected = "applied 0 -> 2, applying 0")]
-fn applied_index_beyond_the_returned_entries_panics() {
+fn reporting_entries_as_applied_before_they_are_taken_panics() {
     stored(&[1, 1], 2, 0).1.applied_to(2);
 }

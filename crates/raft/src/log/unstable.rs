@@ -36,7 +36,8 @@ impl Unstable {
         }
     }
 
-    /// Returns the index of the first unstable entry, or of the next entry if there are none.
+    /// Returns the index of the first unstable entry. If there are no unstable entries, returns the
+    /// index of the next entry to be appended.
     #[inline]
     pub fn offset(&self) -> Index {
         self.prev.index + 1
@@ -161,7 +162,7 @@ impl Unstable {
         self.spare = Vec::new();
     }
 
-    /// Removes all entries after `last`, which may be a stored entry.
+    /// Removes all entries after `last`. The entry `last` may already be in the storage.
     pub fn truncate_after(&mut self, last: EntryId) {
         if let Some(id) = self.snapshot_id() {
             assert!(
@@ -203,7 +204,8 @@ impl Unstable {
         self.shrink();
     }
 
-    /// Drops the pending snapshot if it is at `index`, because the storage now has it.
+    /// Records that the storage has the snapshot at `index`. Drops the pending snapshot if it has
+    /// that index.
     pub fn stable_snapshot(&mut self, index: Index) {
         if self.snapshot_id().is_some_and(|id| id.index == index) {
             self.snapshot = None;
@@ -275,7 +277,7 @@ mod tests {
     }
 
     #[test]
-    fn truncation_works_inside_and_before_the_unstable_entries() {
+    fn log_can_be_truncated_at_an_unstable_or_a_stored_entry() {
         let mut unstable = from_5(&[1, 1, 1]);
         unstable.truncate_after(id(1, 5));
         assert_eq!(unstable.last(), id(1, 5));

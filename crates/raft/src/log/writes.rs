@@ -16,7 +16,7 @@ pub(super) struct Record {
     pub snapshot: Option<Index>,
     /// Index of the last entry in this write that is still part of the log.
     pub last: Option<Index>,
-    /// Whether term or vote changed.
+    /// Whether this write contains a new term or vote.
     new_term_or_vote: bool,
 }
 
@@ -72,8 +72,8 @@ impl Writes {
         }
     }
 
-    /// Records that a snapshot has replaced the log, so that no write in flight advances the
-    /// persisted index.
+    /// Records that a snapshot has replaced the log. The writes that are already in flight will no
+    /// longer advance the persisted index.
     pub fn forget_entries(&mut self) {
         for record in &mut self.records {
             record.last = None;
@@ -81,7 +81,8 @@ impl Writes {
         }
     }
 
-    /// Removes the records up to `number`; returns the highest index that they persisted.
+    /// Removes the records of all Readys up to `number`, which are now synced. Returns the highest
+    /// log index that those Readys persisted.
     #[inline]
     pub fn synced(&mut self, number: u64) -> Option<Index> {
         let mut reached = None;
@@ -111,7 +112,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn syncing_writes_returns_the_highest_persisted_index() {
+    fn completed_sync_returns_the_highest_persisted_index() {
         let mut writes = Writes::default();
         writes.add(1, None, Some(3), true);
         writes.add(2, None, None, true);
@@ -124,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn truncation_applies_to_writes_in_flight() {
+    fn truncation_limits_the_index_that_an_in_flight_write_persists() {
         let mut writes = Writes::default();
         writes.add(1, None, Some(10), false);
         writes.truncate_after(7);

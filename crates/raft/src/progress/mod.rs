@@ -60,9 +60,9 @@ pub struct Progress {
     /// Whether to send an append even without new entries, because the follower is lagging and may
     /// have missed the previous append.
     pub resend: bool,
-    /// The last index that the leader had sent when the follower's latest heartbeat response
-    /// arrived. It is used to detect lost appends in Replicate. If this index is still
-    /// unacknowledged at the next heartbeat response, the leader sends another append.
+    /// Used in the Replicate state to detect lost appends. When a heartbeat response arrives, the
+    /// leader records the last index that it has sent so far. If that index is still unacknowledged
+    /// at the next heartbeat response, the leader sends another append.
     pub sent_before_heartbeat: Index,
     /// Highest heartbeat round in the leader's term that the follower has acknowledged.
     pub acked_round: u64,
@@ -160,14 +160,14 @@ impl Progress {
         advanced
     }
 
-    /// Handles a rejected append. `rejected` is the index just before that append's entries, and
-    /// the follower suggests continuing after index `hint`. Returns false if the rejection is
+    /// Handles a rejected append. `rejected` is the index just before that append's entries. `hint`
+    /// is the index after which the follower suggests continuing. Returns false if the rejection is
     /// stale.
     pub fn maybe_decrease(&mut self, rejected: Index, hint: Index) -> bool {
         if rejected <= self.matched {
-            // Ignore the rejection, because a matched entry stays matched for the whole term. A
-            // follower that rejects a matched entry has lost its log. If the leader acted on such
-            // rejections, it would probe that follower forever.
+            // Ignore the rejection of an entry that is known to match, because it stays matched for
+            // the whole term. Such a rejection is either stale, or the follower has lost its log.
+            // In the second case, acting on it would make the leader probe the follower forever.
             return false;
         }
         match self.state {

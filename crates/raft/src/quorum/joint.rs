@@ -68,14 +68,14 @@ mod tests {
     }
 
     #[test]
-    fn joint_quorum_index_is_the_lower_of_both_halves() {
+    fn joint_quorum_index_is_the_minimum_of_the_incoming_and_outgoing_indexes() {
         let reached = |id: PeerId| [0, 9, 9, 9, 2, 1][id as usize];
         assert_eq!(joint().agreed(reached), 2);
         assert_eq!(joint().voters().collect::<Vec<_>>(), [1, 2, 3, 4, 5]);
     }
 
     #[test]
-    fn joint_vote_needs_a_majority_in_both_halves() {
+    fn joint_vote_needs_majorities_of_both_incoming_and_outgoing_voters() {
         let yes = |ids: &'static [PeerId]| move |id| ids.contains(&id).then_some(true);
         assert_eq!(joint().vote_result(yes(&[1, 2, 3])), VoteResult::Pending);
         assert_eq!(joint().vote_result(yes(&[1, 3, 4])), VoteResult::Won);

@@ -75,8 +75,8 @@ impl Majority {
             *slot = number_of(id);
         }
         numbers.sort_unstable();
-        // The `quorum()` voters with the highest numbers form a quorum, and all of them have
-        // reached the lowest of those numbers.
+        // The voters with the `quorum()` highest numbers form a quorum. Return the lowest of those
+        // numbers, because every voter in that quorum has reached it.
         numbers[numbers.len() - self.quorum()]
     }
 

@@ -18,14 +18,14 @@
 //! index. (`log::synced_commit` may substitute an older commit index.) This is needed because a
 //! membership takes effect only when it is applied. Suppose that a change is committed, but a
 //! candidate does not know that yet. The candidate may then request votes from the voters that the
-//! change removed, and they reject it if their logs are longer. Their responses are the candidate's
-//! only way to learn that the change is committed.
+//! change removed, and they reject the requests if their logs are longer. The candidate can learn
+//! that the change is committed only from those voters' responses.
 //!
-//! A vote request implies the candidate's vote for itself, so it waits for a sync like any other
-//! vote. An election thus takes two syncs in sequence, which on a slow disk may exceed the election
-//! timeout. While there is no leader, the timeout is therefore extended by twice the time that the
-//! local vote took to sync. If a vote response still arrives too late, its latency is added as
-//! well. The two lease rules above still apply.
+//! A candidate votes for itself, and must sync that vote before it sends its vote requests. Each
+//! voter then syncs its own vote. An election thus takes two syncs in sequence, which on a slow
+//! disk may exceed the election timeout. While there is no leader, the timeout is therefore
+//! extended by twice the time that the local vote took to sync. If a vote response still arrives
+//! too late, its latency is added as well. The two lease rules above still apply.
 
 use std::time::Duration;
 
@@ -39,8 +39,9 @@ use crate::quorum::VoteResult;
 use crate::storage::Storage;
 use crate::types::{EntryId, NO_PEER, Role, Term};
 
-/// A slow vote sync or a late vote response extends the election timeout by at most this number
-/// times `election_ticks_max`.
+/// Limits how much slow disks can extend the election timeout, as a multiple of
+/// `election_ticks_max`. The limit applies separately to a slow vote sync and to a late vote
+/// response.
 const SLOW_DISK_TIMEOUTS: usize = 16;
 
 impl<S: Storage> Replica<S> {
@@ -59,8 +60,8 @@ impl<S: Storage> Replica<S> {
         }
     }
 
-    /// Returns whether this replica is waiting for the sync of a vote that it cast for itself or
-    /// for another candidate. No vote request can be sent until that vote is synced.
+    /// Returns whether this replica has cast a vote, for itself or another candidate, that is not
+    /// synced yet. It cannot send vote requests until that vote is synced.
     pub(super) fn awaits_vote_sync(&self) -> bool {
         self.leader.is_none() && self.log.has_unsynced_term_or_vote()
     }
@@ -71,8 +72,8 @@ impl<S: Storage> Replica<S> {
         self.election_timeout + disks + self.late_ticks
     }
 
-    /// Returns the maximum number of ticks that a slow vote sync or a late vote response may each
-    /// add to the election timeout.
+    /// Returns the maximum number of ticks by which a slow vote sync can extend the election
+    /// timeout. A late vote response can extend it by the same amount.
     fn extra_ticks_max(&self) -> usize {
         SLOW_DISK_TIMEOUTS * self.config.election_ticks_max
     }
@@ -114,8 +115,8 @@ impl<S: Storage> Replica<S> {
         }
     }
 
-    /// Returns the time until which this replica must not campaign, because a leader may still hold
-    /// a lease. Returns `None` if it may campaign now.
+    /// Returns the earliest time at which this replica may campaign without violating a leader's
+    /// lease. Returns `None` if it may campaign now.
     fn no_campaign_until(&self) -> Option<Duration> {
         let contact = self.last_contact.filter(|_| self.config.check_quorum);
         let mut contact = contact.map_or(Duration::ZERO, |at| {
@@ -132,10 +133,9 @@ impl<S: Storage> Replica<S> {
     /// Returns whether this replica could become leader: it is a voter, no snapshot is pending, and
     /// all committed membership changes are applied.
     ///
-    /// The last condition stops an outdated membership from electing a second leader. The condition
-    /// is sufficient, because a candidate's log then contains at most one unapplied change. The
-    /// reason is that an append that carries a change also reports the previous change as
-    /// committed.
+    /// The last condition prevents an outdated membership from electing a second leader. An append
+    /// that carries a change also reports the previous change as committed. A candidate's log
+    /// therefore contains at most one unapplied change, so the condition is sufficient.
     pub(super) fn is_promotable(&self) -> bool {
         self.tracker.is_voter(self.id)
             && self.term < u64::MAX
@@ -166,7 +166,7 @@ impl<S: Storage> Replica<S> {
         self.request_votes(MessageType::MsgRequestVote, transfer);
     }
 
-    /// Panics if this replica is still in the quiet period after its start, when it must not vote.
+    /// Panics during the quiet period after startup, in which this replica must not vote.
     fn check_may_vote(&self) {
         assert!(
             self.now >= self.quiet_until,
@@ -197,7 +197,8 @@ impl<S: Storage> Replica<S> {
         }
     }
 
-    /// Returns whether a vote request for this term or a later one must be ignored.
+    /// Returns whether this replica must ignore a vote request. The request is for the current term
+    /// or a later term.
     pub(super) fn withholds_vote(&self, message: &Message, msg_type: MessageType) -> bool {
         if self.now < self.quiet_until {
             return true;
@@ -226,8 +227,9 @@ impl<S: Storage> Replica<S> {
         let is_up_to_date = self.log.is_up_to_date(last);
         if !is_up_to_date && self.role != Role::Candidate {
             // This replica's log is newer than the candidate's, so this replica should campaign
-            // soon. Drop the extra timeout that late vote responses added in earlier elections. The
-            // extra time allows for slow disks, but a paused process may have caused the delay.
+            // soon. Stop extending the election timeout for earlier late vote responses. The
+            // extension is meant for slow disks, but those responses may have been late only
+            // because a process was paused.
             self.late_ticks = 0;
         }
         let granted = free && is_up_to_date;

@@ -33,7 +33,8 @@ impl<S: Storage> Replica<S> {
         }
     }
 
-    /// Sends a round at the driver's request. Returns its number, or 0 if this is not the leader.
+    /// Sends a heartbeat round at the driver's request. Returns the round's number, or 0 if this
+    /// replica is not the leader.
     pub fn send_heartbeats(&mut self) -> u64 {
         if self.is_leader() {
             self.send_round();
@@ -101,10 +102,10 @@ impl<S: Storage> Replica<S> {
         match progress.state {
             ProgressState::Probe => progress.paused = false,
             ProgressState::Replicate => {
-                // Entries may be lost if they were sent before the previous heartbeat response and
-                // are still unacknowledged. In that case, send another append to learn the
-                // follower's match index. Entries that were sent later get one more heartbeat
-                // interval, because the follower may still be syncing them.
+                // If entries that were sent before the previous heartbeat response are still
+                // unacknowledged, assume that they were lost, and send another append to learn the
+                // follower's match index. Wait one more heartbeat interval for newer entries,
+                // because the follower may still be syncing them.
                 if progress.inflights.is_full() {
                     progress.inflights.free_first();
                 }

@@ -107,7 +107,7 @@ impl<S: Storage> Replica<S> {
             self.become_follower(self.term, None);
             return Ok(state);
         }
-        // If voters were removed, the smaller quorum may already have replicated more entries.
+        // Removing voters can shrink the quorum, so more entries may now be committed.
         self.maybe_commit();
         self.on_round_acknowledged();
         if self.transferee.is_some_and(|id| !self.tracker.is_voter(id)) {

@@ -76,14 +76,16 @@ pub(crate) struct Replica<S> {
     /// Term and start time of this replica's last two campaigns, latest first. They are used to
     /// measure the latency of late vote responses.
     campaigns: [(Term, Duration); 2],
-    /// The seed of the election timeouts, and the position in its random stream. The generator
-    /// itself is not stored, because it is rarely needed and would add 320 bytes to every replica.
+    /// The seed for the random election timeouts, and the current position in the random stream.
+    /// The generator itself is not stored, because it is rarely needed and would add 320 bytes to
+    /// every replica.
     seed: u64,
     random_position: u64,
 
     /// Index of the first entry of this leader's term.
     term_start: Index,
-    /// Index that must be applied before another change can be proposed.
+    /// The leader accepts another change, such as a membership change, only once it has applied
+    /// this index.
     pending_conf_index: Index,
     /// Total size of this leader's uncommitted proposals. A proposal counts from when the leader
     /// accepts it until a Ready returns it as committed.
@@ -131,8 +133,8 @@ impl<S: Storage> Replica<S> {
                 "term {term}, term of the last entry {last_term}"
             )));
         }
-        // The planted fault skips the quiet period, so the replica may vote during a lease that it
-        // acknowledged before the restart.
+        // The planted fault skips the quiet period. The replica may then vote while a leader still
+        // holds a lease that is based on a heartbeat response from before the restart.
         let quiet = if config.quiet_after_start && !planted!(LeaseForgottenAfterRestart) {
             config.election_timeout
         } else {
@@ -372,9 +374,9 @@ impl<S: Storage> Replica<S> {
         Ok(index)
     }
 
-    /// Subtracts the size of the committed `entries` from `uncommitted_bytes`. Entries that the
-    /// leader generated itself were never added to that count, but are subtracted like any other.
-    /// The subtraction therefore saturates at 0.
+    /// Subtracts the size of the committed `entries` from `uncommitted_bytes`, saturating at 0.
+    /// Saturation is needed because `entries` may include entries that the leader generated itself,
+    /// which were never added to the count.
     pub fn release_uncommitted(&mut self, entries: &[Entry]) {
         if self.uncommitted_bytes == 0 {
             return;

@@ -99,8 +99,9 @@ impl<S: Storage> Replica<S> {
         message.index = index;
         message.context = context;
         self.send(message);
-        // If the follower does not have the commit index yet, send it promptly. The follower can
-        // serve the read only once it knows that the read index is committed.
+        // If the follower has not been sent a commit index that covers the read index, send it the
+        // commit index promptly. The follower cannot serve the read until it knows that the read
+        // index is committed.
         if let Some(progress) = self.tracker.progress_mut(to) {
             progress.needs_commit = progress.sent_commit < index;
         }

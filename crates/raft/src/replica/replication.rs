@@ -134,7 +134,7 @@ impl<S: Storage> Replica<S> {
         };
         let mut response = self.message(message.from, MessageType::MsgAppendResponse);
         if prev.index < self.log.committed() {
-            // A stale append: report that the logs already match up to the commit index.
+            // The append is stale. Respond that the logs already match up to the commit index.
             response.index = self.log.committed();
             self.send_after_sync(response);
             return Ok(());
@@ -188,8 +188,8 @@ impl<S: Storage> Replica<S> {
 
     fn on_append_rejected(&mut self, message: &Message) {
         let hint = if message.log_term > 0 {
-            // The hint names one of the follower's entries. Skip the leader's entries that have a
-            // higher term than that entry, because they cannot match.
+            // The hint and `log_term` identify one of the follower's entries. Skip the leader's
+            // entries that have a higher term, because they cannot match the follower's log.
             self.log
                 .find_conflict_by_term(message.reject_hint, message.log_term)
                 .0
@@ -265,8 +265,8 @@ impl<S: Storage> Replica<S> {
             self.role,
             self.term_start
         );
-        // Scan the newly committed entries for changes only if they may contain one. A leader's log
-        // has no change after `pending_conf_index`.
+        // Scan the newly committed entries only if they may contain a change, such as a membership
+        // change. A leader's log has no change after `pending_conf_index`.
         if moved && self.pending_conf_index > before {
             self.log.withhold_changes(before);
         }

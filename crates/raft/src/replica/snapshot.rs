@@ -100,8 +100,8 @@ impl<S: Storage> Replica<S> {
         let meta = snapshot.metadata.clone().unwrap_or_default();
         let membership = Membership::from_conf_state(&meta.conf_state.unwrap_or_default());
         // Do not require the snapshot's membership to include this replica, because the snapshot
-        // may have been taken before this replica was added. In that case a later entry adds the
-        // replica, which cannot campaign until then.
+        // may have been taken before this replica was added. In that case, the replica cannot
+        // campaign until it has applied the later entry that adds it.
         let known = |membership: &Membership| !membership.voters.incoming.is_empty();
         let Some(membership) = membership.ok().filter(known) else {
             return Err(Error::Malformed { from, reason });

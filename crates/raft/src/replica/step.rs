@@ -16,7 +16,7 @@ use crate::log::snapshot_id;
 use crate::storage::Storage;
 use crate::types::{Index, NO_PEER, Role};
 
-/// Highest index accepted in a message. No real log grows that long, and the limit keeps index
+/// Highest index accepted in a message. No real log reaches this index. The limit keeps index
 /// arithmetic from overflowing.
 const INDEX_MAX: Index = u64::MAX >> 1;
 
@@ -100,7 +100,7 @@ impl<S: Storage> Replica<S> {
             | MessageType::MsgHeartbeat
             | MessageType::MsgTimeoutNow
             | MessageType::MsgReadIndexResp => self.check_term(message)?,
-            // These are forwarded on behalf of clients, so they may have no term.
+            // These requests are forwarded on behalf of clients, so they may have no term.
             MessageType::MsgTransferLeader | MessageType::MsgReadIndex => {}
         }
         Ok(msg_type)
@@ -160,7 +160,8 @@ impl<S: Storage> Replica<S> {
         }
     }
 
-    /// Compares terms. Returns whether the message is to be handled.
+    /// Compares the message's term with this replica's term. Returns whether the message should be
+    /// passed to its handler.
     fn pass_term(&mut self, message: &Message, msg_type: MessageType) -> Result<bool, Error> {
         let vote = matches!(
             msg_type,
@@ -220,9 +221,9 @@ impl<S: Storage> Replica<S> {
     /// leader's messages and vote requests get such a response.
     fn respond_to_lower_term(&mut self, message: &Message, msg_type: MessageType) {
         let response = match msg_type {
-            // The old leader steps down when it sees the higher term in this response. A replica
-            // whose term is higher than the leader's needs this to rejoin the group, because
-            // pre-vote requests do not raise the leader's term.
+            // The old leader steps down when it sees the higher term in this response. Without the
+            // response, this replica could not rejoin the group: it ignores the leader's messages,
+            // and its pre-vote requests do not raise the leader's term.
             MessageType::MsgAppend | MessageType::MsgHeartbeat | MessageType::MsgSnapshot => {
                 MessageType::MsgAppendResponse
             }
@@ -241,8 +242,8 @@ impl<S: Storage> Replica<S> {
         match self.role {
             Role::Follower => {
                 self.leader = Some(message.from);
-                // A leader is known, so stop extending the election timeout by the delays that were
-                // measured in the last election.
+                // A leader is known now, so remove the extensions of the election timeout that slow
+                // votes caused in the last election.
                 (self.vote_sync_ticks, self.late_ticks) = (0, 0);
             }
             Role::PreCandidate | Role::Candidate => {

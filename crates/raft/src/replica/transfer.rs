@@ -12,8 +12,8 @@
 //!    reads with heartbeat rounds.
 //!
 //! Limitation: the old leader's final commit index is sent after `MsgTimeoutNow`. By then the
-//! transferee has a new term, and drops the message with that index. The transferee's commit index
-//! therefore advances only when the first entry of its own term commits.
+//! transferee is in a new term, so it drops the message that carries the commit index. The
+//! transferee's commit index therefore advances only when the first entry of its own term commits.
 
 use strata_planted::planted;
 use strata_proto::eraftpb::{Message, MessageType};
@@ -72,7 +72,7 @@ impl<S: Storage> Replica<S> {
         }
     }
 
-    /// Tells the transferee to campaign if it has the whole log.
+    /// Sends `MsgTimeoutNow` to `id` if that peer is the transferee and has the leader's whole log.
     pub(super) fn maybe_finish_transfer(&mut self, id: PeerId) {
         let caught_up = self
             .tracker
@@ -87,7 +87,7 @@ impl<S: Storage> Replica<S> {
 
     /// Handles the leader's request to campaign immediately.
     pub(super) fn on_timeout_now(&mut self, message: &Message) {
-        // Only the current leader may request this. The planted fault accepts any sender.
+        // Only the current leader may send `MsgTimeoutNow`. The planted fault accepts any sender.
         let leads = self.leader == Some(message.from) || planted!(LateTimeoutNow);
         let from_leader = self.role == Role::Follower && leads;
         if from_leader && self.now >= self.quiet_until && self.is_promotable() {

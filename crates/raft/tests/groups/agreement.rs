@@ -28,8 +28,8 @@ fn rpc_byte_count_shows_each_command_is_sent_once() {
     let sent = scenario.group.counters.bytes - before;
     let expected = 3 * 10 * 5_000;
     assert!(sent <= expected + 50_000, "{sent} bytes for {expected}");
-    // Each command is sent to both followers, so a lower count would mean that the byte counter is
-    // broken.
+    // Each command is sent to both followers. If fewer bytes than that were counted, the byte
+    // counter is broken.
     assert!(sent >= 2 * 10 * 5_000, "{sent} bytes were counted");
     scenario.end();
 }
@@ -180,7 +180,7 @@ fn leader_backs_up_quickly_over_conflicting_logs() {
     let mut scenario = Scenario::begin(title, 5, Baseline::seconds(25.5));
     scenario.one(5, true);
 
-    // The leader and one follower, in a minority, accept commands that are never committed.
+    // The leader and one follower form a minority. They accept commands that are never committed.
     let first = scenario.check_one_leader();
     let rest: Vec<PeerId> = (2..=4).map(|step| scenario.after(first, step)).collect();
     rest.iter().for_each(|id| scenario.disconnect(*id));
@@ -193,7 +193,7 @@ fn leader_backs_up_quickly_over_conflicting_logs() {
     rest.iter().for_each(|id| scenario.connect(*id));
     (0..50).for_each(|_| _ = scenario.one(3, true));
 
-    // Disconnect one follower of those three. The remaining two servers accept more commands that
+    // Disconnect one follower among those three servers. The other two accept more commands, which
     // are never committed.
     let second = scenario.check_one_leader();
     let other = *rest
