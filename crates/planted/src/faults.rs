@@ -19,7 +19,7 @@ macro_rules! faults {
         impl Fault {
             /// The faults that the simulator must detect.
             pub const ALL: &'static [Fault] = &[$(Fault::$fault),+];
-            /// The faults that the simulator must detect in a scenario that is written for the
+            /// The faults that the simulator must detect in a dedicated scenario, one for each
             /// fault.
             pub const DIRECTED: &'static [Fault] = &[$(Fault::$directed),+];
             /// The remaining faults, which the scripted tests of `strata-txn` must detect.
@@ -63,12 +63,12 @@ faults! {
     /// Committed entries are applied before they are synced locally.
     AppliedBeforeOwnSync = "apply before the local sync",
     /// A replica votes immediately after a restart, although a leader may still hold a lease that
-    /// this replica acknowledged.
+    /// is based on this replica's earlier heartbeat response.
     LeaseForgottenAfterRestart = "forget the lease after a restart",
     /// The lease starts when a quorum responds, instead of when the heartbeats were sent.
     LeaseFromResponse = "lease measured from the response time",
-    /// Missed ticks are replayed in a burst. In addition, a replica measures the period in which it
-    /// refuses to vote in ticks, instead of by the clock.
+    /// Missed ticks are replayed in a burst. In addition, a replica counts ticks to decide how long
+    /// to withhold its vote, instead of using the clock.
     TickBurst = "burst of missed ticks",
     /// A replica obeys a `TimeoutNow` from a leader of an earlier term, and campaigns.
     LateTimeoutNow = "TimeoutNow accepted late",
@@ -86,26 +86,30 @@ faults! {
     ConfChangeNotSynced = "conf change applied before its commit index is synced",
     /// Installing a snapshot does not update the Raft engine.
     SnapshotMetaInOneEngine = "snapshot metadata in only one engine",
-    /// A peer that is created by a message starts without its saved term and vote.
+    /// When a Raft message causes a peer to be created, the peer does not load its saved term and
+    /// vote.
     VoteForgottenAtCreation = "vote forgotten when a peer is created by a message",
-    /// The data engine flushes its state records before its data.
+    /// The data engine does not flush its column families atomically. After a crash, the applied
+    /// index is ahead of the data.
     AppliedAheadOfData = "applied index ahead of data after a flush",
     /// A snapshot's index is older than the data in it.
     SnapshotIndexFromMemory = "snapshot's index taken from memory",
-    /// A snapshot transfer resumes from the partial files of a different snapshot, and does not
-    /// verify the result.
+    /// A snapshot transfer resumes from partial files that belong to a different snapshot. The
+    /// resulting files are not verified.
     ResumeOntoForeignParts = "resume from another snapshot's partial files",
     /// The region worker reports a range as cleared before it clears it.
     LateClear = "late clear deletes a new peer's data",
     /// A leader returns read indexes before it has committed an entry of its term.
     ReadIndexBeforeOwnTerm = "ReadIndex before the current term's entry",
-    /// A store with a new data directory participates before it is admitted.
+    /// A store whose data directory was wiped takes part in Raft before the cluster has admitted
+    /// it.
     WipedStoreVotes = "a wiped store votes",
     /// Entries that were truncated stay in the entry cache.
     TruncatedKeptInMemory = "truncated entries stay in memory",
     /// After a split, the new region's clock starts at 0, instead of at the parent region's clock.
     ClockLostBySplit = "clock lost by a split",
-    /// A message creates a peer although another region covers its range.
+    /// A store creates a peer for an incoming Raft message, although another region on the store
+    /// covers the peer's range.
     CoveredRangeIgnored = "peer created in a covered range",
     /// A reported range overlaps only part of a region in the scheduler's directory. The scheduler
     /// drops that whole region, instead of keeping the part outside the reported range.
@@ -124,15 +128,16 @@ faults! {
     IncarnationNotChecked = "incarnation not checked",
     /// The cluster level is raised without waiting for the stores that have not reported yet.
     LevelIgnoresSilentStores = "level raised without the silent stores",
-    /// A stopping store transfers its leaders to stores that are stopping too.
+    /// A store that is shutting down transfers its leaders to other stores that are also shutting
+    /// down.
     EvacuatedToStoppingStore = "leaders evacuated to a stopping store",
-    /// The stores at both ends of a cut link keep their leaders.
+    /// When the link between two stores is cut, neither store transfers its leaders away.
     LeadersStayAtCutLink = "leaders stay at a cut link",
     /// A transactional command's writes are proposed even if the term has changed since the command
     /// took its snapshot.
     ChangesInAnotherTerm = "changes proposed in another term",
-    /// Latches and in-flight locks are released at the caller's deadline, while the entry is still
-    /// pending.
+    /// A command releases its latches and in-flight locks at the caller's deadline, although its
+    /// Raft entry is still pending.
     LatchesReleasedAtDeadline = "latches released at the deadline",
     /// A command takes its snapshot before it holds its latches.
     SnapshotBeforeLatches = "snapshot before the latches",
@@ -142,7 +147,7 @@ faults! {
     ReadIgnoresInFlight = "read ignores in-flight locks",
     /// A read takes its snapshot before it waits for in-flight locks.
     SnapshotBeforeInFlightWait = "snapshot before the wait for in-flight locks",
-    /// A prewrite reads `max_ts` when it arrives, before it registers its locks as in flight.
+    /// A prewrite reads `max_ts` on arrival, before it has registered its locks as in flight.
     MaxTsBeforeInFlight = "max_ts read before the locks are in flight",
     /// A new leader serves transactions without fetching a timestamp and the safe points from
     /// region 1.
@@ -154,7 +159,8 @@ faults! {
     /// Before GC, a leader scans for old locks without first waiting for earlier commands to
     /// finish.
     RoundWithoutBarrier = "locks resolved before earlier commands finish",
-    /// Versions are deleted up to the safe point of an incomplete GC round.
+    /// GC deletes versions up to a new safe point before the round that resolves the locks below
+    /// that safe point is complete.
     CollectedBeforeRoundEnds = "versions deleted before the round is complete",
     /// GC removes a key's delete marker, but keeps an older version of the key.
     MarkerDeletedFirst = "delete marker removed first",
@@ -168,31 +174,33 @@ faults! {
     /// KvResolveLock rolls a prewritten lock back without checking whether its transaction has
     /// committed.
     ResolveTrustsCaller = "lock resolution trusts its caller",
-    /// A lock request keeps waiting although a rollback of its transaction should have cancelled
-    /// it.
+    /// A lock request stays in the wait queue after its transaction has been rolled back.
     WaiterSurvivesRollback = "waiter survives its rollback",
-    /// A client's status check with the maximum timestamp expires a live transaction.
+    /// A status check with the maximum timestamp, as a client's GC sends it, expires the lock of a
+    /// transaction that is still running.
     MaximumExpiresLiveLock = "a client's GC expires a live lock",
     ;
     /// A sleeping leader keeps its lease, although it has stopped sending periodic heartbeats.
     QuietLeaderKeepsLease = "keep the lease while asleep",
     /// A peer without a leader falls asleep.
     LeaderlessPeerSleeps = "sleep without a leader",
-    /// A vote request wakes neither a leader nor a follower.
+    /// Sleeping leaders and followers do not wake up when they receive a vote request.
     VoteRequestDoesNotWake = "vote request does not wake",
-    /// A follower considers its leader alive even if the leader's store has restarted with a new
-    /// boot number. In addition, vote requests do not wake the follower.
+    /// A sleeping follower considers its leader alive even if the leader's store has restarted with
+    /// a new boot number. In addition, vote requests do not wake the follower.
     BootNumberIgnored = "boot number ignored",
-    /// A link counts as working even if the other store echoes only outdated pulses. In addition,
-    /// vote requests wake no peer.
+    /// A store considers its link to another store to be working, even if the other store echoes
+    /// only outdated pulses (liveness messages). In addition, vote requests do not wake sleeping
+    /// peers.
     EchoIgnored = "echo of a pulse ignored",
-    /// Balancing moves replicas to a store regardless of its free space. It also ignores earlier
-    /// moves that the store's reports do not reflect yet. In addition, no replicas are moved off a
-    /// full store.
+    /// Balancing moves replicas to a store regardless of the store's free space. It also ignores
+    /// recent moves that do not appear in the store's reports yet. In addition, no replicas are
+    /// moved off a full store.
     DiskSpaceIgnored = "disk space ignored by moves",
     /// The source of a merge is sealed once a majority of its replicas has confirmed.
     SealedByMajority = "source sealed by a majority",
-    /// A read that was admitted before its region froze is served afterwards.
+    /// A read is served from a frozen region, because the read was admitted before the freeze and
+    /// is not checked for it again.
     FrozenCheckedTooEarly = "freeze checked before the engine snapshot",
     /// A replica confirms a merge without flushing the data engine.
     ConfirmedBeforeFlush = "merge confirmed before the flush",
@@ -201,26 +209,27 @@ faults! {
     ConfirmedWithoutTarget = "merge confirmed without the target",
     /// The source of a merge applies `Thaw` although it has already applied `Seal`.
     ThawedAfterSeal = "thaw after the seal",
-    /// The target of a merge stops expecting the source, although the source may still be sealed
-    /// for this merge attempt.
+    /// The target of a merge abandons the merge attempt, although the source may still be sealed
+    /// for that attempt.
     ReleasedTooEarly = "target released too early",
     /// The source of a merge is destroyed before the target's snapshot is installed, as soon as the
     /// snapshot's range is reserved.
     SourceRemovedBeforeInstall = "source removed before the install",
-    /// A snapshot of a merge target omits the record of the expected merge.
+    /// A snapshot of a merge target does not record that the target is expecting a merge.
     SnapshotWithoutExpectation = "snapshot without the expected merge",
     /// Applying `Seal` rewrites the source's region record, although `Absorb` may already have
     /// replaced that record with a tombstone.
     SealWritesRecord = "seal writes the region record",
-    /// A target absorbs a source that was sealed for another version of the target.
+    /// The target of a merge absorbs a source that was sealed for a different merge attempt, and
+    /// thus for a different version of the target.
     TargetVersionIgnored = "target version not compared",
-    /// A merged source is destroyed although the target on its store has yet to absorb it.
+    /// The source replica of a merge is destroyed before the target replica on the same store has
+    /// absorbed it.
     SourceRemovedWhileExpected = "source removed while it is expected",
-    /// A replica's region is assumed to have been absorbed in a merge whenever any newer region
-    /// overlaps it.
+    /// A replica concludes that its region was absorbed in a merge as soon as any newer region
+    /// overlaps its range.
     MergedByAnyOverlap = "any overlap proves a merge",
-    /// A frozen peer asks the scheduler whether its region was absorbed only if the peer has no
-    /// leader.
+    /// A frozen peer that has a leader never asks the scheduler whether its region was absorbed.
     OnlyLeaderlessPeersAsk = "only leaderless peers ask",
     /// The target keeps its client sessions when it absorbs the source.
     SessionsSurviveMerge = "sessions survive a merge",
@@ -228,7 +237,7 @@ faults! {
     TargetClockKept = "source's clock lost by a merge",
     /// The clock of a frozen region advances.
     ClockRunsWhileFrozen = "clock runs while frozen",
-    /// A write that follows the freeze in the log is executed.
+    /// A write is executed although an earlier log entry has frozen the region for a merge.
     WrittenWhileFrozen = "write executed while frozen",
     /// The merged region's version is derived from the target's version alone, although the
     /// source's version is higher.
@@ -247,11 +256,13 @@ faults! {
     /// A request that must wait for a lock releases its latch before it joins the wait queue,
     /// instead of afterwards.
     EnqueuedAfterLatch = "waiter enqueued after releasing its latch",
-    /// A read is checked against a GC safe point that was loaded before the read took its snapshot.
+    /// A read loads the GC safe point before it takes its snapshot, and is checked against that
+    /// possibly outdated value.
     SafePointBeforeSnapshot = "safe point read before the snapshot",
     /// A rollback at or below the transaction safe point writes a rollback record.
     RollbackBelowSafePoint = "rollback recorded below the safe point",
-    /// A leader does not synchronize with region 1 again after its region has absorbed another.
+    /// After its region has absorbed another region, a leader does not fetch a new timestamp from
+    /// region 1.
     WidenedRegionNotSynced = "merged region served without a new timestamp",
     /// A merge widens a region while GC searches it for locks. The GC round counts the added range
     /// as resolved, although it has not searched that range.
@@ -293,8 +304,8 @@ pub fn is_planted(fault: Fault) -> bool {
     PLANTED.get() == Some(fault)
 }
 
-/// Makes the current store's wall-clock time available to planted faults. The code that contains
-/// the faults normally has no access to that clock.
+/// Makes the current store's wall-clock time available to planted faults, which read it with
+/// `wall_ms`. The faults are in code that normally has no access to the wall clock.
 pub fn show_wall_ms(wall_ms: u64) {
     WALL_MS.set(wall_ms);
 }

@@ -10,9 +10,10 @@
 //! release builds contain neither the faults nor the checks for them.
 //!
 //! The planted fault is thread-local state, although the project otherwise avoids globals. The
-//! faults are deep in the call stack, so passing a switch down to them would change the code under
-//! test. The thread-local state is safe, because it exists only in test builds. Also, a simulated
-//! cluster runs on one thread, so a fault affects only the clusters of the thread that planted it.
+//! faults are deep in the call stack, so passing the planted fault down as a parameter would change
+//! the code under test. The thread-local state is safe, because it exists only in test builds.
+//! Also, a simulated cluster runs on one thread, so a fault affects only the clusters of the thread
+//! that planted it.
 //!
 //! Faults outside the core, such as disks that ignore syncs, are in `planted` in `strata-sim`.
 
