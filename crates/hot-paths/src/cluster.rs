@@ -64,7 +64,7 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Starts the stores with this number of user regions, and waits for leaders.
+    /// Starts the stores with `regions` user regions, and waits until every region has a leader.
     ///
     /// # Errors
     /// A store fails to start or produces an unexpected effect, or no leaders are elected.
@@ -117,7 +117,7 @@ impl Cluster {
         self.now
     }
 
-    /// Returns the core of the store at this index.
+    /// Returns the core of the store at `index`.
     pub fn core(&self, index: usize) -> &StoreCore<MemEngine> {
         &self.stores[index].core
     }
@@ -128,7 +128,8 @@ impl Cluster {
         self.stores[index].inbox.push(event);
     }
 
-    /// Tells each store that the others are running, as their pulses would.
+    /// Reports to each store that the other stores are alive, so that idle regions can sleep. In a
+    /// real cluster, the stores learn this from each other's liveness messages (pulses).
     pub fn allow_sleep(&mut self) {
         for (own_boot, store) in STORES.into_iter().zip(&mut self.stores) {
             let others = STORES.into_iter().filter(|id| *id != own_boot);
@@ -238,8 +239,9 @@ impl Cluster {
             }
             StoreEffect::Apply(work) => store.inbox.push(StoreEvent::Apply(work)),
             StoreEffect::WriteData(write) => {
-                // Fail if some apply tasks did not fit in this batch. They would have to run before
-                // the events that are already in the inbox, which this driver does not support.
+                // Fail if some apply tasks did not fit in this batch. The remaining tasks would
+                // have to run before the events that are already in the inbox, and this driver
+                // cannot reorder events.
                 ensure!(!write.has_rest(), "a batch of applied entries is full");
                 store
                     .engines

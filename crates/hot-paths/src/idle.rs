@@ -8,8 +8,8 @@ use strata_raftstore::StoreOptions;
 use crate::cluster::Cluster;
 use crate::paths::HotPath;
 
-/// Number of user regions. With the system region, there are `REGIONS + 1` regions, and every run's
-/// operation count must be a multiple of that total.
+/// Number of user regions. A run's operation count must be a multiple of the total number of
+/// regions, which is `REGIONS + 1` including the system region.
 const REGIONS: u32 = 31;
 /// Followers of region 1. Each receives a heartbeat and responds to it.
 const FOLLOWERS: u64 = 2;
@@ -59,8 +59,8 @@ impl HotPath for IdleTick {
         let ticks = self.ticks(operations)?;
         let round = StoreOptions::default().heartbeat_ticks as u64;
         let in_round = FOLLOWERS * 2;
-        // Allow a range, because region 1 may be anywhere in its heartbeat interval when the run
-        // begins.
+        // Accept a range of message counts, because region 1 may be anywhere in its heartbeat
+        // interval when the run begins.
         let least = ticks / round * in_round;
         let most = ticks.div_ceil(round) * in_round;
         let sent = self.cluster.messages_sent() - self.sent_before;

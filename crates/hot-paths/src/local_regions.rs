@@ -12,7 +12,7 @@ use crate::paths::HotPath;
 /// Number of regions on the store.
 const REGIONS: u64 = 50_000;
 
-/// Updates a store's regions, one per operation.
+/// Benchmarks updates of a store's region map. Each operation updates one region.
 pub struct RegionChange {
     local_regions: LocalRegions,
     changed: u64,

@@ -49,22 +49,22 @@ struct Options {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Print a line for each path: name, operations, and what an operation is, with tabs
-    /// between them
+    /// Print one tab-separated line per path: its name, its operation count, and a description of
+    /// one operation
     List {
-        /// List the paths that measure the cost of access control instead
+        /// List the access control paths instead of the default paths
         #[arg(long)]
         access: bool,
     },
     /// Run one path
     Run {
-        /// The path
+        /// Name of the path to run
         name: String,
-        /// An empty directory for those that need a disk
+        /// An empty directory, for paths that store files on disk
         #[arg(long, value_name = "DIR")]
         dir: PathBuf,
     },
-    /// Check that each path does its work
+    /// Check that each path completes all of its operations
     Check {
         /// An empty directory
         #[arg(long, value_name = "DIR")]

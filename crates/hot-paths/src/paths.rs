@@ -31,7 +31,7 @@ pub trait HotPath {
     fn check(&self, operations: u64) -> anyhow::Result<()>;
 }
 
-/// Checks that a count has the expected value. `what` names the count in the error.
+/// Checks that `found` equals `expected`. The error message uses `what` as the name of the count.
 ///
 /// # Errors
 /// The count differs.
@@ -46,7 +46,7 @@ pub fn check_count(what: &str, found: u64, expected: u64) -> anyhow::Result<()> 
 /// Prepares a benchmark. Benchmarks that need a disk keep their files in the given directory.
 type Prepare = fn(&Path) -> anyhow::Result<Box<dyn HotPath>>;
 
-/// The name, size and constructor of one benchmark.
+/// The name, operation count and constructor of one benchmark.
 pub struct PathEntry {
     /// Name on the command line and in `docs/benchmarks.json`.
     pub name: &'static str,
@@ -55,11 +55,11 @@ pub struct PathEntry {
     pub operations: u64,
     /// Description of one operation.
     pub operation: &'static str,
-    /// Prepares the path.
+    /// The function that sets up the benchmark.
     pub prepare: Prepare,
 }
 
-/// All paths, starting with the Raft core.
+/// The default paths. The benchmarks of the Raft core are listed first.
 pub static PATHS: [PathEntry; 18] = [
     PathEntry {
         name: "raft-commit-1",

@@ -16,7 +16,8 @@ use crate::paths::{HotPath, check_count};
 const ENTRIES: u64 = 16;
 /// Size of an entry's data.
 const ENTRY_BYTES: usize = 256;
-/// Number of appends before the first read. All their entries fit in the cache.
+/// Number of appends that fill the log before the read benchmark starts. All appended entries fit
+/// in the cache.
 const APPENDS_TO_READ: u64 = 64;
 /// Term of all entries.
 const TERM: u64 = 7;

@@ -19,7 +19,7 @@ const CLOSING_ROUNDS: u64 = 10;
 /// Index of the leader in `replicas`.
 const LEADER: usize = 0;
 
-/// Benchmarks proposing entries, up to the point where all replicas have applied them.
+/// Benchmarks entries from their proposal until all replicas have applied them.
 pub struct RaftCommit {
     replicas: Vec<Replica>,
     inboxes: [Vec<Message>; PEERS.len()],

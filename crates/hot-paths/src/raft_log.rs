@@ -28,8 +28,8 @@ pub struct RaftLogWrite {
 }
 
 impl RaftLogWrite {
-    /// Opens an empty Raft engine of this kind, with files small enough to trigger garbage
-    /// collection.
+    /// Opens an empty Raft engine of the kind `raft_engine`. Its files are small enough to trigger
+    /// garbage collection.
     ///
     /// # Errors
     /// The engine does not open.

@@ -14,13 +14,13 @@ pub const PEERS: [u64; 3] = [1, 2, 3];
 /// out.
 const NOW: Duration = Duration::from_secs(1);
 /// Minimum number of entries that the log retains. The log is compacted when it reaches twice this
-/// length. Fewer entries than this are ever in flight or unapplied.
+/// length. The number of in-flight or unapplied entries always stays below this minimum.
 const KEPT_ENTRIES: usize = 1024;
 
 /// A summary of the applied entries, to compare replicas.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Applied {
-    /// Number of entries with data.
+    /// Number of non-empty entries that were applied.
     pub entries: u64,
     /// A hash of each entry's first byte, in order.
     hash: u64,
@@ -68,7 +68,7 @@ impl Replica {
         self.node.soft_state().role == Role::Leader
     }
 
-    /// Steps the replica with a message.
+    /// Passes `message` to the replica's Raft core.
     pub fn step(&mut self, message: Message) {
         self.node.step(NOW, message).expect("the message is valid");
     }

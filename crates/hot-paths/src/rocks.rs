@@ -43,7 +43,7 @@ fn value() -> Bytes {
     Bytes::from(vec![b'v'; VALUE_BYTES])
 }
 
-/// Writes batches of new keys.
+/// Benchmarks writing batches of new keys.
 pub struct RocksWrite {
     engine: RocksEngine,
     value: Bytes,
@@ -83,7 +83,7 @@ impl HotPath for RocksWrite {
     }
 }
 
-/// Reads values from an SST file.
+/// Benchmarks reading values from an SST file.
 pub struct RocksGet {
     engine: RocksEngine,
     at: u64,

@@ -32,7 +32,7 @@ pub const START_MAX: Duration = Duration::from_secs(600);
 /// Pause between two lookups of the leader.
 pub const POLL: Duration = Duration::from_millis(50);
 
-/// The measured call.
+/// The kind of call that a benchmark measures.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Call {
     /// `RawGet` of an existing key.
@@ -162,8 +162,8 @@ pub fn prepare(dir: &Path, call: Call) -> anyhow::Result<Box<dyn HotPath>> {
     load(caller, call)
 }
 
-/// Returns a configuration with long timeouts. They keep calls from failing on a slow machine, and
-/// keep timer ticks from adding much to the instruction count.
+/// Returns a configuration with long timeouts, so that calls do not fail on a slow machine and
+/// timer ticks add little to the instruction count.
 pub fn config() -> Config {
     let mut config = Config::default();
     config.raft.tick_interval = Duration::from_millis(250);
@@ -189,7 +189,8 @@ async fn connect(address: &str) -> anyhow::Result<(TikvClient<Channel>, kvrpcpb:
     };
     let scheduler = Scheduler::connect(&[address], options).await?;
     let until = Instant::now() + START_MAX;
-    // Retry, because a lookup waits only briefly for the first election to finish.
+    // Retry until the region has a leader, because a lookup may return before the first election
+    // has finished.
     let found = loop {
         let found = scheduler.region(&key(0)).await?;
         if found.leader.is_some() {
