@@ -171,8 +171,8 @@ impl Mutator {
     }
 
     /// Returns a corrupted copy of an encoded message. Usually the result is still well-formed, but
-    /// a field at some depth has a different value, number or position. Occasionally the raw bytes
-    /// are corrupted instead, with [`Mutator::bytes`].
+    /// one of its fields, possibly a nested one, has a different value, field number or position.
+    /// Occasionally the raw bytes are corrupted instead, with [`Mutator::bytes`].
     pub fn message(&mut self, encoded: &[u8]) -> Vec<u8> {
         if self.one_in(8) {
             return self.bytes(encoded);
@@ -265,7 +265,7 @@ mod tests {
         assert_ne!(drawn(7), drawn(8));
     }
 
-    /// Messages change, shrink and grow, and most of them stay well-formed.
+    /// Mutations produce changed, shorter and longer messages. Most of the results are well-formed.
     #[test]
     fn most_mutated_messages_stay_well_formed() {
         let inner = wire::write(&[Field {

@@ -47,8 +47,8 @@ pub fn seeds(name: &str, cases: u64) -> Vec<u64> {
     (0..cases).map(|case| first.wrapping_add(case)).collect()
 }
 
-/// Returns whether the run uses the default seeds, which means that no `FUZZ_*` variable is set. A
-/// test may assert how often its cases reached certain code only in such a run.
+/// Returns whether the run uses the default seeds, which is the case if no `FUZZ_*` variable is
+/// set. A test must check this before it asserts how often its cases reached certain code.
 #[must_use]
 pub fn is_whole_run() -> bool {
     [SEED_VARIABLE, CASES_VARIABLE, SALT_VARIABLE]
