@@ -98,8 +98,8 @@ fn run(
     let mut skipping = Node::new(voters, pre_vote, seed);
     let (mut waiting, mut skipped) = (0, 0);
     for round in 0..400 {
-        // Skip ticks as a driver would. The driver can rely on `idle_ticks` until the next message
-        // arrives.
+        // Skip ticks as a driver would. The result of `idle_ticks` stays valid until the next
+        // message arrives.
         let expected = every.tick();
         if waiting < skipping.raft.idle_ticks() {
             waiting += 1;

@@ -102,7 +102,7 @@ fn vote_requests_wait_for_the_candidates_sync() {
 }
 
 #[test]
-fn granted_vote_waits_for_its_sync() {
+fn vote_is_synced_before_it_is_sent() {
     let (mut node, storage) = node(&[1, 2, 3], &[]);
     let ask = from(2, MessageType::MsgRequestVote, 4);
     node.step(NOW, ask).unwrap();
@@ -209,8 +209,8 @@ fn membership_change_waits_for_its_commit_index_to_be_synced() {
     assert!(last > following && announced_commit(&ready.messages) == following);
 }
 
-/// A commit index that is loaded at startup must be synced again, because it may exist only in the
-/// page cache.
+/// A commit index that is loaded at startup must be synced before it is relied on, because it may
+/// exist only in the page cache.
 #[test]
 fn membership_change_loaded_at_startup_waits_for_a_sync() {
     let (_, storage) = node(&[1, 2, 3], &[]);
@@ -304,10 +304,10 @@ fn heartbeat_responses_do_not_wait_for_unsynced_entries() {
     assert_eq!(ready.messages[0].index, 7, "the round is echoed");
 }
 
-/// The term must be on disk before the first heartbeat response is sent. That response grants the
-/// leader a lease. After a crash, the replica must honour the lease by withholding its vote. It
-/// does so only if its saved hard state differs from the bootstrap state. Syncing the new term
-/// guarantees that difference.
+/// The term must be on disk before the first heartbeat response is sent, because that response
+/// grants the leader a lease. After a crash, the replica must honour the lease by withholding its
+/// vote. A restarted replica withholds its vote only if its saved hard state differs from the
+/// bootstrap state. Syncing the new term guarantees that the two differ.
 #[test]
 fn first_heartbeat_response_waits_for_the_term_to_be_synced() {
     let (mut node, storage) = node(&[1, 2, 3], &[]);
@@ -322,11 +322,11 @@ fn first_heartbeat_response_waits_for_the_term_to_be_synced() {
     assert_eq!(types(&ready.persisted_messages), response);
 }
 
-/// Vote responses carry the commit index. A membership takes effect only when it is applied. If a
-/// candidate does not know that the last change is committed, it still requests votes from the
-/// voters that the change removed. Those voters can no longer become leader, but they reject the
-/// candidate if their logs are longer. The candidate can then make progress only by learning the
-/// commit index from their responses.
+/// A membership change takes effect only when it is applied. Suppose that a candidate does not know
+/// that the last change is committed. It then still requests votes from the voters that the change
+/// removed. Those voters can no longer become leader, but they reject the candidate if their logs
+/// are longer. Their responses must therefore carry the commit index, or the candidate could never
+/// make progress.
 #[test]
 fn candidate_learns_the_commit_index_from_vote_responses() {
     let (mut node, storage) = node(&[1, 2, 3], &[]);

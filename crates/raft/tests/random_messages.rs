@@ -1,9 +1,9 @@
-//! Sends hundreds of thousands of random messages. None may make a replica panic, decrease its
-//! commit index or flood its queues.
+//! Sends hundreds of thousands of random messages. No message may make a replica panic, decrease
+//! its commit index or flood its queues.
 //!
-//! Numbers are chosen near the replica's own values and at both ends of their range, so that many
-//! messages pass validation. A minimal driver runs between messages. State that one message creates
-//! (a term, a leader, entries) is kept for the next.
+//! Numeric fields are set either close to the replica's own values or to extreme values. Many
+//! messages therefore pass validation. A minimal driver runs between messages. The replica keeps
+//! its state (term, leader and entries) from one message to the next.
 
 use std::time::Duration;
 

@@ -369,8 +369,8 @@ impl History {
         }
     }
 
-    /// Checks that all servers get the same result for the membership change at `index`. `None`
-    /// means that the change was refused.
+    /// Checks that all servers get the same result for the membership change at `index`. `state` is
+    /// the resulting membership, or `None` if the change was refused.
     pub fn on_conf_change(&mut self, id: PeerId, index: Index, state: Option<ConfState>) {
         self.conf_changes += u64::from(state.is_some());
         let first = self

@@ -21,7 +21,7 @@ use crate::harness::options::{Options, SNAPSHOT_INTERVAL};
 use crate::rules::{Coverage, Rule, Violation};
 use crate::schedule::Schedule;
 
-/// How long after healing a group may take to agree.
+/// The time that a group has to reach agreement after all faults are healed.
 const HEALING: Duration = Duration::from_secs(30);
 /// Weight of proposals among the actions.
 const PROPOSALS: u32 = 100;
@@ -149,8 +149,8 @@ impl<'a> Run<'a> {
         }
     }
 
-    /// Randomly repairs faults. Otherwise the group would rarely have a leader, and a schedule that
-    /// commits nothing proves little.
+    /// Randomly repairs faults. Without repairs, the group would rarely have a leader. It would
+    /// then commit almost nothing, and the run would prove little.
     fn recover(&mut self) {
         if self.group.rng.random_bool(0.02) {
             self.group.network.disconnected.clear();
@@ -354,9 +354,9 @@ impl<'a> Run<'a> {
             {
                 return self.final_checks();
             }
-            // Keep proposing, and wait until the lowest index proposed so far is applied. Even if
-            // that proposal is lost with a deposed leader, a later entry takes its index, so the
-            // wait still ends.
+            // Keep proposing, and wait until the lowest index proposed so far is applied. The
+            // proposal at that index may be lost if its leader is deposed. The wait still ends,
+            // because a later entry then takes the same index.
             let newer = self.propose_at_newest_leader();
             proposed = proposed.min(newer).or(proposed).or(newer);
         }
@@ -436,8 +436,8 @@ impl<'a> Run<'a> {
             return Ok(());
         };
         // Crashes may have lost checkpoints, so apply enough entries to trigger another snapshot
-        // before checking the log limits. This may take retries: a leader refuses commands during a
-        // transfer, and a deposed leader loses them.
+        // before checking the log limits. This may need retries, because a leader refuses commands
+        // during a transfer, and a deposed leader's commands may be lost.
         let goal = self.applied_by_newest_leader() + interval;
         for _ in 0..100 {
             if self.applied_by_newest_leader() >= goal {

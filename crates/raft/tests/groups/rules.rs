@@ -34,13 +34,14 @@ pub enum Rule {
     ReplicasEqual,
     /// If the service takes snapshots, the log stays within its size limit.
     LogLimit,
-    /// After a restart, truncated <= applied <= last, and no vote is forgotten.
+    /// After a restart, the applied index lies between the truncation point and the last index, and
+    /// the server still remembers its vote.
     Restart,
     /// A read sees every write that was acknowledged before the read started.
     StaleRead,
     /// No two leaders hold a lease at the same time.
     OneLease,
-    /// After all faults are healed the group makes progress.
+    /// The group makes progress once all faults are healed.
     Liveness,
 }
 
@@ -76,21 +77,21 @@ pub struct View {
     pub commit: Index,
 }
 
-/// Event counts of a run. A test uses them to assert that the events it is meant to cover really
-/// happened.
+/// Event counts of a run. A test checks these counts to make sure that the run exercised the
+/// intended events.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Coverage {
-    /// Leaders elected.
+    /// Number of leaders elected.
     pub elections: u64,
-    /// Commands committed.
+    /// Number of commands committed.
     pub commands: u64,
-    /// Servers started.
+    /// Number of server starts.
     pub starts: u64,
-    /// Snapshots installed.
+    /// Number of snapshots installed.
     pub installs: u64,
-    /// Membership changes applied, by any server.
+    /// Number of membership changes applied, summed over all servers.
     pub conf_changes: u64,
-    /// Reads completed.
+    /// Number of reads completed.
     pub reads: u64,
     /// Number of simulation steps during which a leader held a lease.
     pub leased_steps: u64,

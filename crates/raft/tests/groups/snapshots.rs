@@ -115,12 +115,13 @@ fn crashed_server_installs_snapshots_on_an_unreliable_network() {
     );
 }
 
-/// All servers crash at once and resume where they stopped, five times.
+/// All servers crash at once, restart, and resume where they stopped. This is repeated five times.
 #[test]
 fn snapshots_survive_a_crash_and_restart_of_all_servers() {
     let title = "(2D): crash and restart all servers";
-    // Two runs were published: one took 255 calls for 59 commands, and the other took 268 calls for
-    // 58 commands. Use the first as the limit, because it is stricter.
+    // Two runs of the original MIT 6.824 test were published. One took 255 calls for 59 commands,
+    // and the other took 268 calls for 58 commands. Use the first as the limit, because it is
+    // stricter.
     let mut scenario = Scenario::begin_with_snapshots(title, 3, Baseline::limited(19.5, 255, 59));
     scenario.one(3, true);
     for _ in 0..5 {

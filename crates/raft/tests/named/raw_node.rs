@@ -28,9 +28,8 @@ fn raw_node_commits_a_proposed_command_and_conf_change() {
             learners_next: next.to_vec(),
             auto_leave,
         };
-    // Each case has three parts. The first is a change that node 1, the only member, proposes. The
-    // second is the resulting membership. If that membership is joint, the third is the membership
-    // after the group has exited it.
+    // Each case lists a change, the resulting membership and, if that membership is joint, the
+    // membership after leaving it. Node 1 is the only member and proposes the change.
     let cases: [(ConfChangeV2, ConfState, Option<ConfState>); 7] = [
         (
             change(AddNode, 2),
@@ -145,7 +144,7 @@ fn raw_node_accepts_proposed_addition_of_a_duplicate_node() {
     node.lead();
     let first = node.propose_change(change(AddNode, 1)).unwrap();
     let again = node.propose_change(change(AddNode, 1)).unwrap();
-    // The redundant changes do not block the next one.
+    // Adding node 1 again had no effect, and does not block the next change.
     let other = node.propose_change(change(AddNode, 2)).unwrap();
     assert_eq!((first, again, other), (2, 3, 4));
     let applied: Vec<_> = node

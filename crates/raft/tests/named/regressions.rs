@@ -130,7 +130,7 @@ fn temporarily_unavailable_snapshot_is_requested_again() {
 }
 
 #[test]
-fn probe_below_first_index_leads_to_snapshot_without_panic() {
+fn leader_sends_a_snapshot_if_a_probe_needs_compacted_entries() {
     // The follower rejects the probe at the truncation point. Any earlier entry is compacted, so
     // the leader must send a snapshot whatever the follower's hint is.
     for hint in [0, 1, 4, 5] {
@@ -165,7 +165,7 @@ fn probe_below_first_index_leads_to_snapshot_without_panic() {
 }
 
 #[test]
-fn append_below_the_truncation_point_returns_the_commit_index() {
+fn append_below_the_truncation_point_is_acknowledged_at_the_commit_index() {
     let mut node = Node::of(2, &[1, 2]);
     node.step(snapshot_message(1, 2, 2, snapshot(11, 1, &[1, 2])));
     node.sent();

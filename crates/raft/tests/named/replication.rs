@@ -8,8 +8,8 @@ use crate::support::node::{Node, append, append_response, message};
 
 #[test]
 fn log_replication_delivers_proposals_to_all_nodes() {
-    // The first case proposes only on the first leader. The second case then elects another leader
-    // and proposes there too.
+    // In the first case, only the first leader receives a proposal. In the second case, another
+    // leader is then elected and also receives a proposal.
     for (then, commit) in [(None, 2), (Some((2, "somedata2")), 4)] {
         let mut net = Network::of(3);
         net.campaign(1);
@@ -280,7 +280,8 @@ fn leader_increases_next_index_only_when_replicating() {
         match state {
             // The match index is known, so `next` advances without waiting for responses.
             ProgressState::Replicate => node.step(append_response(2, 1, 2, 4)),
-            // The match index is unknown. The follower's hint sets `next` to 2, where it stays.
+            // The match index is unknown. The follower's hint sets `next` to 2, and sending appends
+            // does not advance it.
             _ => node.step(Message {
                 index: 3,
                 reject: true,

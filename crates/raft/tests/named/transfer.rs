@@ -298,9 +298,9 @@ fn transfer_waits_while_the_target_is_sent_a_snapshot() {
     assert_eq!((net.role(1), transferee(&net, 1)), (Role::Leader, Some(3)));
 }
 
-/// Right after it starts, a node does not vote even for a transferee, because the transfer may come
-/// from a deposed leader. A newer leader may hold a lease at the same time. That lease may depend
-/// on a heartbeat that this node acknowledged before it restarted.
+/// Right after it starts, a node does not vote even for a transferee. The transfer may have been
+/// started by a deposed leader while a newer leader holds a lease. That lease may depend on a
+/// heartbeat that this node acknowledged before it restarted.
 #[test]
 fn newly_started_node_withholds_its_vote_even_from_a_transferee() {
     let disk = disk_at(&[1, 2, 3], 1, 1, &[1], 1);

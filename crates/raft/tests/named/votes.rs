@@ -292,10 +292,10 @@ fn recv_msg_beat_from_a_peer_is_refused() {
     }
 }
 
-/// Late vote responses normally extend the next election timeout, because they suggest a slow disk.
-/// However, a paused process can also cause them. The replica must therefore return to the normal
-/// timeout when it receives a vote request from a candidate with a shorter log. In that situation,
-/// the group may need this replica as its leader.
+/// A replica normally extends its next election timeout if vote responses arrive late, because that
+/// suggests a slow disk. However, responses also seem late after the process was paused. The
+/// replica must therefore return to the normal timeout when a candidate with a shorter log requests
+/// its vote, because the group may need this replica as its leader.
 #[test]
 fn replica_with_the_longest_log_campaigns_soon_after_a_pause() {
     let disk = disk_at(&[1, 2, 3], 1, 0, &[1, 1], 0);

@@ -169,9 +169,9 @@ impl Disk {
         state.synced = state.written.clone();
     }
 
-    /// Makes `content`, an earlier copy of the written state, the durable state. Writes made since
-    /// that copy stay unsynced. The membership is an exception: its latest written value becomes
-    /// durable, even if it was applied after the copy.
+    /// Makes `content` the durable state. `content` is an earlier copy of the written state, so
+    /// writes made since that copy stay unsynced. The membership is an exception: its latest
+    /// written value becomes durable, even if it was applied after the copy.
     pub fn sync_to(&self, content: Content) {
         let mut state = self.0.borrow_mut();
         let conf_state = state.written.conf_state.clone();

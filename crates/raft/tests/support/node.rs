@@ -28,7 +28,8 @@ pub const ELECTION_TIMEOUT: Duration = Duration::from_millis(50 * ELECTION_TICKS
 /// distinguished from one that never happened.
 pub const START: Duration = Duration::from_secs(100);
 
-/// Returns settings for basic Raft as in the paper: no pre-vote, quorum check or quiet period.
+/// Returns settings for basic Raft as in the paper: no pre-vote, no quorum check, and no
+/// withholding of votes after a start.
 pub fn config(id: PeerId) -> Config {
     Config {
         id,

@@ -17,8 +17,8 @@ use std::rc::Rc;
 use strata_proto::eraftpb::{ConfState, Entry, HardState, Snapshot, SnapshotMetadata};
 use strata_raft::{EntryId, Index, PeerId, RaftState, Storage, StorageError, Term};
 
-/// The truncation point that the logs of the initial members start with. Its index is above 0, so a
-/// server that joins later needs a snapshot. That snapshot gives the server the membership.
+/// The initial truncation point of the initial members' logs. Its index is above 0, so a server
+/// that joins later needs a snapshot. The server learns the membership from that snapshot.
 pub const BOOTSTRAP: EntryId = EntryId { term: 5, index: 5 };
 
 /// The service's state at one applied index, in the form that is written to disk and sent in
@@ -27,7 +27,7 @@ pub const BOOTSTRAP: EntryId = EntryId { term: 5, index: 5 };
 pub struct Checkpoint {
     /// The last entry that was applied to this state.
     pub at: EntryId,
-    /// Membership after that entry.
+    /// The membership as of the entry `at`.
     pub conf_state: ConfState,
     /// The service's encoded state.
     pub data: bytes::Bytes,
@@ -66,7 +66,7 @@ impl Image {
         self.entry(index).map(|entry| entry.term)
     }
 
-    /// Returns whether the log contains the entry, or has compacted past it.
+    /// Returns whether the log contains the entry, or `index` is below the truncation point.
     pub fn holds(&self, index: Index, term: Term) -> bool {
         index < self.truncated.index || self.term(index) == Some(term)
     }

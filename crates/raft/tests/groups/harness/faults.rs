@@ -22,7 +22,7 @@ pub enum Fault {
     ApplyOther,
     /// An append claims that all its entries are committed.
     CommitUncommitted,
-    /// Requests for votes claim a log that is longer than any other.
+    /// Every vote request claims that the candidate's log is longer than any other log.
     ClaimLongLog,
     /// An append's entries are corrupted in transit.
     ChangeEntries,

@@ -35,13 +35,13 @@ pub enum Event {
     Synced(u64),
     /// The service applies its pending entries.
     Apply,
-    /// A request to this peer failed. The flag is set if the request carried a snapshot.
+    /// A request to the given peer failed. The boolean is true if the request carried a snapshot.
     Failed(PeerId, bool),
-    /// The snapshot to this peer has arrived.
+    /// The snapshot that was sent to the given peer has arrived.
     SnapshotDelivered(PeerId),
 }
 
-/// An event, and the incarnation of the server that it is for.
+/// A scheduled event and the server that it is addressed to.
 #[derive(Debug)]
 struct Scheduled {
     server: PeerId,
@@ -406,8 +406,8 @@ impl Group {
     }
 
     /// Reports a server's current state to the checkers. `written` says whether the server's Ready
-    /// has been written. Until then, a follower's new commit index is not reported, because it may
-    /// cover entries that are not on the follower's disk yet.
+    /// has been written. A follower's new commit index is reported only after that write. Before
+    /// the write, the index may cover entries that are not on the follower's disk yet.
     pub fn observe(&mut self, id: PeerId, written: bool) {
         let server = self.servers.get_mut(&id).expect("the server exists");
         let Some(process) = server.process.as_mut() else {

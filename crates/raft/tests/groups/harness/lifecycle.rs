@@ -1,4 +1,4 @@
-//! Starts and crashes of servers.
+//! Starts and crashes servers.
 //!
 //! * Start: the service is restored from its checkpoint, and the replica is restored from the disk.
 //!   The commit index is raised to the service's applied index.

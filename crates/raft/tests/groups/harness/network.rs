@@ -30,8 +30,8 @@ pub struct Network {
     pub unreliable: bool,
     /// Delays two out of three responses by 200 ms to 2.2 s.
     pub long_reordering: bool,
-    /// Delays the report of a lost request to its sender by up to 7 s. Otherwise the delay is at
-    /// most 100 ms.
+    /// If set, a sender learns that its request was lost after up to 7 s. If not set, the delay is
+    /// at most 100 ms.
     pub long_delays: bool,
     /// Percent of messages that arrive twice.
     pub duplicate_percent: u32,
@@ -114,12 +114,13 @@ pub struct Counters {
     /// Number of requests: appends, votes, pre-votes, snapshots, heartbeats, read indexes and
     /// leader transfers. Responses are not counted.
     pub calls: u64,
-    /// The number of `calls` that commands and real elections caused. Pre-votes and heartbeats are
-    /// not counted, nor are appends that only replicate or commit a new leader's empty entry.
+    /// The number of `calls` caused by commands and by real elections. This excludes pre-votes and
+    /// heartbeats. It also excludes appends that only replicate or commit a new leader's empty
+    /// entry.
     pub busy_calls: u64,
     /// `busy_calls` by message type.
     pub busy_by_kind: BTreeMap<i32, u64>,
-    /// Encoded bytes of all messages including responses, as 6.824 counts them.
+    /// Total encoded size of all messages. Responses are included, as in MIT 6.824.
     pub bytes: u64,
 }
 
@@ -141,8 +142,7 @@ impl Counters {
         let idle = match message.msg_type() {
             MessageType::MsgRequestPreVote => true,
             // Heartbeats count as idle, because they are sent on a timer regardless of proposals.
-            // Reads would trigger extra heartbeats, but the scenarios with an RPC limit do not
-            // perform reads.
+            // Reads also trigger heartbeats, but no scenario with an RPC limit performs reads.
             MessageType::MsgHeartbeat => true,
             MessageType::MsgAppend if message.entries.is_empty() => context.commit_is_no_op,
             MessageType::MsgAppend => message.entries.iter().all(|entry| entry.data.is_empty()),

@@ -20,7 +20,7 @@ pub struct Options {
     pub seed: u64,
     /// The initial members, all voters.
     pub voters: Vec<PeerId>,
-    /// The service takes a snapshot and compacts the log once per this many entries.
+    /// The number of entries after which the service takes a snapshot and compacts the log.
     pub snapshot_interval: Option<Index>,
     /// Number of entries that compaction retains below a snapshot's index, so that a slightly
     /// lagging follower can catch up from the log.

@@ -280,9 +280,9 @@ impl Group {
         let Some(process) = server.process.as_mut() else {
             return;
         };
-        // Report the applied index before compacting. Otherwise the truncation point would be ahead
-        // of the replica's applied index, and the replica would assume that a snapshot had just
-        // been installed.
+        // Report the applied index before compacting. If the truncation point were ahead of the
+        // replica's applied index, the replica would assume that a snapshot had just been
+        // installed.
         process.node.advance_apply_to(entry.index);
         let checkpoint = Rc::new(process.service.checkpoint());
         let truncated = server.disk.current(|log| {

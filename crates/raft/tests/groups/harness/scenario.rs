@@ -29,10 +29,10 @@ const LOG_BYTES_MAX: usize = 2_000;
 /// Maximum log length in the snapshot scenarios. It allows for one snapshot interval, plus a burst
 /// of up to 15 commands, plus the empty entries of new leaders.
 const LOG_ENTRIES_MAX: usize = 3 * SNAPSHOT_INTERVAL as usize;
-/// Timeout for agreeing on one command, and for all servers to converge. It is three times the
-/// timeout in MIT 6.824, because few elections succeed in the unreliable Figure 8 scenario. In that
-/// scenario, most responses are up to two seconds late, and pre-vote doubles the round trips that
-/// an election needs.
+/// Timeout for committing one command, and for all servers to converge. It is three times as long
+/// as the timeout in MIT 6.824, because few elections succeed in the unreliable Figure 8 scenario.
+/// In that scenario, most responses are up to two seconds late, and pre-vote doubles the round
+/// trips that an election needs.
 const AGREEMENT_TIMEOUT: Duration = Duration::from_secs(30);
 /// Polling interval of a waiting client.
 const POLL: Duration = Duration::from_millis(20);
@@ -272,7 +272,7 @@ impl Scenario {
     fn propose_anywhere(&mut self, padding: usize) -> Option<(Index, CommandId)> {
         let connected: Vec<PeerId> = self.connected.iter().copied().collect();
         // Try the server with the highest term first. An old leader that has just reconnected does
-        // not know yet that it was replaced. It would accept the command, which would then be lost.
+        // not know yet that it was replaced. It would accept the command but never commit it.
         let mut order: Vec<(Term, PeerId)> = connected
             .into_iter()
             .filter_map(|id| Some((self.group.process(id)?.view.term, id)))

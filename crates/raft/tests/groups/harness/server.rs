@@ -63,7 +63,8 @@ pub struct Process {
     pub apply_scheduled: bool,
     /// The state that was last reported to the checkers.
     pub view: View,
-    /// For each pending read, the group's highest committed index at the time of the request.
+    /// For each pending read, the group's highest committed index at the time when the read was
+    /// requested.
     pub reads: BTreeMap<u64, Index>,
 }
 

@@ -19,8 +19,7 @@ use crate::support::node::{
     Node, append, append_response, change, changes, config, disk_at, message, vote_response,
 };
 
-/// Returns several instances of node 1 of the group {1, 2, 3}: one for each role and state that
-/// affects how messages are handled.
+/// Returns node 1 of the group {1, 2, 3} in each role and state that affects message handling.
 fn nodes() -> Vec<(&'static str, Node)> {
     let with_log = || {
         let mut node = Node::at(1, &[1, 2, 3], 3, 0, &[1, 2, 3, 3], 2);
@@ -383,7 +382,7 @@ fn responses_out_of_range_do_no_harm() {
 }
 
 #[test]
-fn highest_term_stops_elections_without_panic() {
+fn message_with_the_maximum_term_causes_no_panic() {
     for kind in 0..=18 {
         for (_, mut node) in nodes() {
             let highest = Message {

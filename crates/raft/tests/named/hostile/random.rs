@@ -122,8 +122,8 @@ fn any_message() -> impl Strategy<Value = Message> {
     )
 }
 
-/// Sends random messages to the node that `nodes` lists under `name`. A list of messages that fails
-/// the test is shrunk.
+/// Sends random messages to the node called `name` in `nodes`. If a list of messages fails the
+/// test, proptest shrinks the list.
 fn random_messages_against(name: &str) {
     let cases = Cases {
         cases: 300,

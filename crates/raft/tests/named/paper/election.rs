@@ -253,7 +253,7 @@ fn candidate_election_timeout_is_randomized() {
     election_timeout_is_randomized(Role::Candidate);
 }
 
-/// Section 5.2: timeouts differ enough that usually only one node campaigns first.
+/// Section 5.2: election timeouts are spread out, so two nodes rarely time out at the same time.
 fn timeouts_rarely_conflict(role: Role) {
     let voters = [1, 2, 3, 4, 5];
     let mut nodes: Vec<Node> = voters.iter().map(|&id| Node::of(id, &voters)).collect();

@@ -153,7 +153,8 @@ fn follower_applies_each_committed_entry_in_order() {
     }
 }
 
-/// Section 5.3: a follower rejects an append if it lacks the previous entry, and returns a hint.
+/// Section 5.3: if a follower lacks the entry that precedes an append, it rejects the append and
+/// returns a hint.
 #[test]
 fn follower_checks_msg_append_against_its_log() {
     // Each case is the (index, term) of the entry that precedes an append, and the expected
