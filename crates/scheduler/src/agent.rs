@@ -53,12 +53,12 @@ pub enum Action {
 #[derive(Debug, Default)]
 pub struct Agent {
     waiting: BTreeMap<(u64, bool), RegionHeartbeatRequest>,
-    /// The leader of region 1 that was last sent a report of all regions, and that leader's term if
-    /// it is known.
+    /// The last leader of region 1 to which this store reported all its regions, and that leader's
+    /// term if it is known.
     reported_to: Option<(u64, u64)>,
     /// The term of region 1 in the scheduler's last response, or 0 if unknown.
     term: u64,
-    /// The number of store restarts in the scheduler's last response.
+    /// The count of store restarts, as given in the scheduler's last response.
     restarts: u64,
     next_at: Duration,
     pause: Duration,
@@ -69,8 +69,9 @@ pub struct Agent {
     pins: BTreeMap<u64, Duration>,
     has_sent_pins: bool,
     loads: LoadMeter,
-    /// The ID of a region in which this store lags, according to the scheduler's last response. It
-    /// is `None` before the first response. Once the store has caught up, it stays `Some(0)`.
+    /// The ID of a region in which this store lags, according to the scheduler's last response. The
+    /// field is `None` before the first response. Once the store has caught up, the field stays
+    /// `Some(0)`.
     lagging_region: Option<u64>,
 }
 
@@ -107,7 +108,7 @@ impl Agent {
         self.loads.count(now, keys);
     }
 
-    /// Returns the reason why the store has not caught up since it started, or `None` once it has
+    /// Returns the reason why the store is still catching up after its start, or `None` once it has
     /// caught up.
     #[must_use]
     pub fn lag(&self) -> Option<String> {
@@ -173,7 +174,8 @@ impl Agent {
         (self.next_at, self.has_sent_pins) = (Duration::ZERO, false);
     }
 
-    /// Handles the response to a message, and schedules the next message within `interval`.
+    /// Handles the response to a message. Schedules the next message for at most `interval` from
+    /// now.
     pub fn on_reply(
         &mut self,
         now: Duration,
@@ -197,8 +199,8 @@ impl Agent {
         if self.sent.catching_up {
             self.lagging_region = Some(reply.lagging_region_id);
         }
-        // Report all regions again if the response has a new term. A store without a peer of region
-        // 1 has no other way to see that the scheduler's leader was re-elected.
+        // Report all regions again if the response has a new term. If this store has no peer of
+        // region 1, only the new term shows it that the scheduler's leader was re-elected.
         let is_new_term = ![0, reply.term].contains(&std::mem::replace(&mut self.term, reply.term));
         // Likewise, report all regions again if any store has restarted. Only reports sent after
         // the restart can show that the restarted store has caught up.
@@ -241,10 +243,10 @@ fn request(step: RegionStep) -> Option<Action> {
     })
 }
 
-/// Returns a report's key in the queue, which consists of the region ID and whether the report has
-/// a term. An inquiry, in which a peer asks whether it is stale, has no term, so it never replaces
-/// a queued report. This matters because the leader of a region that is frozen for a merge sends
-/// both reports and inquiries.
+/// Returns a report's key in the queue: the region ID, and whether the report has a term. A report
+/// without a term is an inquiry, in which a peer asks whether it is stale. The separate keys keep
+/// an inquiry from replacing a queued report. This matters while a region is frozen for a merge,
+/// because its leader then sends both reports and inquiries.
 fn key_of(report: &RegionHeartbeatRequest) -> (u64, bool) {
     let region_id = report.region.as_ref().map_or(0, |region| region.id);
     (region_id, report.term != 0)

@@ -18,9 +18,9 @@ use strata_storage::bootstrap::{FIRST_ALLOCATED_ID, is_fixed_boundary};
 
 /// The protection deadline of a boundary that automatic merges must never remove.
 pub(crate) const FOREVER: u64 = u64::MAX;
-/// How long a boundary is protected after a split by load, as a multiple of the merge delay. By
-/// default, this is a day and a half, so a load that recurs daily renews the protection before it
-/// expires.
+/// How long a boundary is protected after a split by load, as a multiple of the merge delay. With
+/// the default delay, the protection lasts a day and a half. A load that recurs daily therefore
+/// renews the protection before it expires.
 pub(crate) const LOAD_DELAYS: u32 = 36;
 
 /// Returns the time until which a split's new boundaries are protected from automatic merges, in

@@ -42,7 +42,7 @@ struct Counted {
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Replicas {
     pub count: u64,
-    /// The sum of their [assumed](assumed_bytes) sizes.
+    /// The sum of the replicas' [assumed](assumed_bytes) sizes.
     pub bytes: u64,
 }
 

@@ -20,8 +20,8 @@
 
 use strata_proto::stratapb::ClusterDecisions;
 
-/// Returns the cluster ID that a store shows to clients, given the decisions that the store knows.
-/// Returns `None` if the ID is not decided yet.
+/// Returns the cluster ID that a store shows to clients, based on the store's copy of the cluster
+/// decisions. Returns `None` if the ID is not decided yet.
 #[must_use]
 pub fn client_cluster_id(known: &ClusterDecisions, hashed_id: u64) -> Option<u64> {
     match &known.stores {

@@ -78,7 +78,8 @@ impl ClusterState {
         self.stores.list().is_some_and(|list| list.paused)
     }
 
-    /// Returns whether all live stores and their regions have reported in this term.
+    /// Returns whether this leader has received a report of every live store and its regions in
+    /// this term.
     pub fn is_informed(&self, now: Duration) -> bool {
         let is_known = |id| {
             let record = self.stores.list().and_then(|list| find_record(list, id));

@@ -37,7 +37,8 @@ pub struct RegionDirectory {
 pub(crate) enum Change {
     /// The new record of a region, or `None` if the region no longer has a range.
     Region(u64, Option<Region>),
-    /// The range that starts at a key, or `None` if no range starts there any more.
+    /// The new record of the range that starts at this key, or `None` if no range starts there any
+    /// more.
     Range(Bytes, Option<Region>),
 }
 
@@ -48,7 +49,7 @@ pub enum ReportVerdict {
     Known,
     /// The region is new or has changed, and may overlap older regions.
     Changed {
-        /// The IDs of the other regions that it overlaps, in ascending order.
+        /// The IDs of the other regions that the reported region overlaps, in ascending order.
         replaced: Vec<u64>,
     },
 }
@@ -131,9 +132,9 @@ impl RegionDirectory {
         (region.end_key.is_empty() || end <= &region.end_key[..]).then_some(region)
     }
 
-    /// Returns whether another region has absorbed this one in a merge. A region's end key never
-    /// changes. So the region was absorbed if and only if the last key of its range belongs to
-    /// another region with a higher version.
+    /// Returns whether another region has absorbed `region` in a merge. A region's end key never
+    /// changes. Therefore, `region` was absorbed if and only if the last key of its range belongs
+    /// to another region with a higher version.
     ///
     /// Returns false if the end key is empty. That is the case for the last region, and for a peer
     /// that does not know its range yet.
@@ -287,8 +288,8 @@ impl RegionDirectory {
             .cloned()
             .collect();
         // This call could create a gap only directly before or after the new range. Remember a
-        // covered key on each side, to assert below that both are still covered. The assertion
-        // ignores existing gaps, which releases below cluster level 2 could leave.
+        // covered key on each side, to assert below that both keys are still covered. The assertion
+        // ignores existing gaps, because releases below cluster level 2 may have left some.
         let first = overlapped.first().map(|other| other.start_key.clone());
         let end = self.find(&region.end_key).map(|_| region.end_key.clone());
         for other in overlapped {

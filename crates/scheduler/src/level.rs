@@ -49,8 +49,8 @@ pub fn is_removed_store(store: &Store) -> bool {
 }
 
 /// Builds a store's new record from its report. `level` is the cluster level. If the old record had
-/// reached that level, the new record stays at or above it, even if the store was downgraded. A
-/// removed store stays removed.
+/// reached the cluster level, the new record never drops below that level, even if the store was
+/// downgraded. A removed store stays removed.
 #[must_use]
 pub fn record_of(known: Option<&Store>, reported: &Store, level: u64) -> Store {
     let mut record = Store {
@@ -146,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn level_is_in_use_when_every_store_follows_it() {
+    fn level_is_in_use_once_every_store_has_acknowledged_it() {
         let stores = [store(1, 2), store(2, 1)];
         let stores = stores.map(|store| (store.id, store)).into();
         for (followed, in_use) in [
@@ -154,7 +154,7 @@ mod tests {
             (vec![(1, 1)], 0),
             (vec![(1, 1), (2, 0)], 0),
             (vec![(1, 1), (2, 1)], 1),
-            // The stores report that they follow a higher level than the one in their records.
+            // The stores acknowledge a level that is higher than the levels in their records.
             (vec![(1, 9), (2, 9)], 1),
         ] {
             let decided = decisions([1, 2], &stores, &followed.into_iter().collect());

@@ -9,7 +9,8 @@ use std::time::Duration;
 
 /// Time over which load is averaged.
 const PERIOD: Duration = Duration::from_secs(30);
-/// A region that is not reported for this long is no longer hot. This tolerates one lost report.
+/// A region stops counting as hot if its load is not reported for this long. The duration is long
+/// enough to tolerate one lost report.
 const LIFETIME: Duration = Duration::from_secs(75);
 /// Minimum load of a hot region, in keys per second.
 const LOAD_MIN: u64 = 100;
@@ -44,7 +45,8 @@ impl LoadMeter {
         self.unreported = hot.into_iter().take(REGIONS_MAX).collect();
     }
 
-    /// Returns each hot region's keys per second, once per period.
+    /// Takes the load of each hot region, in keys per second. Each period's measurements are
+    /// returned only once.
     pub(crate) fn take(&mut self) -> BTreeMap<u64, u64> {
         std::mem::take(&mut self.unreported)
     }
@@ -63,9 +65,9 @@ pub(crate) struct Loads(BTreeMap<u64, Reported>);
 
 impl Loads {
     pub(crate) fn on_report(&mut self, at: Duration, region_id: u64, store_id: u64, load: u64) {
-        // When a region's leader has changed, do not let the first report lower the region's load.
-        // That report covers only part of a period, so it understates the load, and balancing would
-        // move more load to the new leader's store.
+        // The first report from a region's new leader must not lower the region's load. That report
+        // covers only part of a period, so it understates the load. If the lower value were used,
+        // balancing would move more load to the new leader's store.
         let inherited = self
             .0
             .get(&region_id)

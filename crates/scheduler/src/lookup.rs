@@ -88,7 +88,7 @@ mod tests {
     }
 
     #[test]
-    fn substitute_leader_prefers_the_local_peer_then_a_live_one() {
+    fn substitute_leader_is_the_local_peer_or_else_a_live_peer() {
         let substitute = |own_store, down: &[u64]| {
             let is_down = |peer: &Peer| down.contains(&peer.store_id);
             substitute_leader(&region(2, "", "", 1, 1), own_store, is_down)
@@ -101,7 +101,8 @@ mod tests {
     #[test]
     fn leader_that_is_not_a_member_is_ignored() {
         let region = region(2, "", "", 1, 1);
-        // An unknown peer on one of the region's stores, and a known peer on the wrong store.
+        // The cases are an unknown peer on one of the region's stores, and a known peer on the
+        // wrong store.
         for (id, store_id) in [(999, 1), (peer(1).id, 9)] {
             let stranger = Peer {
                 id,

@@ -392,8 +392,8 @@ pub(crate) mod tests {
         assert_eq!(state.directory.find(b"z").unwrap().id, 3);
     }
 
-    /// Whether reports are applied in one command or one by one, the records end up identical and
-    /// match an in-memory directory.
+    /// Applying reports in one command produces the same records as applying them one by one. The
+    /// records also match an in-memory directory.
     #[test]
     fn batched_and_single_reports_produce_the_same_directory() {
         let split = [
@@ -503,8 +503,8 @@ pub(crate) mod tests {
         assert!(replica.records.0.is_empty());
     }
 
-    /// If an older replica only refused an unknown command and continued, it would diverge from the
-    /// replicas that execute the command.
+    /// An older replica must stop at an unknown command. If it refused the command and continued,
+    /// it would diverge from the replicas that execute the command.
     #[test]
     fn command_of_a_newer_version_stops_the_replica() {
         let replica = Replica::new();

@@ -44,7 +44,8 @@ const OVERFLOW_MS_MAX: u64 = 100;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Grant {
-    /// The last timestamp of the batch; the batch is `logical - count + 1 ..= logical`.
+    /// The batch was allocated. The fields give its last timestamp, so its logical parts are
+    /// `logical - count + 1 ..= logical`.
     Timestamp {
         /// The physical part, in Unix milliseconds.
         physical_ms: u64,
@@ -185,7 +186,8 @@ impl TimestampOracle {
         Duration::from_millis(self.clock_ms(now).max(self.physical_ms) - now.wall_ms)
     }
 
-    /// Returns the time that the physical part follows, which is never behind the wall clock.
+    /// Returns the clock reading that is used for the physical part. It is the wall clock time, or
+    /// a later time while timestamps are ahead of the wall clock.
     fn clock_ms(&self, now: Now) -> u64 {
         let (anchor_ms, anchored_at) = self.anchor;
         let advance = now.monotonic.saturating_sub(anchored_at) / SLOWDOWN;
@@ -386,7 +388,7 @@ mod tests {
 
     /// Each leader has a different monotonic clock, and inherits only the mark.
     #[test]
-    fn timestamps_ahead_of_the_clock_advance_across_leader_changes() {
+    fn timestamps_keep_advancing_after_a_failover_while_ahead_of_the_clock() {
         let mut oracle = leading(0);
         let mut last = take(&mut oracle, 1, 2 * DAY_MS);
         for (term, began_ms) in (1..).zip([500_000, 0, 70]) {
@@ -410,8 +412,9 @@ mod tests {
         }
     }
 
-    /// A store that has regained leadership can write a mark to region 1, but its old oracle must
-    /// not use that mark, because another store led in between.
+    /// A store loses the leadership of region 1 and regains it. The store can then write a mark
+    /// again. However, the oracle from its earlier term must not use that mark, because another
+    /// store led in between.
     #[test]
     fn mark_written_in_a_later_term_is_ignored() {
         let mut oracle = leading(0);
@@ -453,8 +456,8 @@ mod tests {
         assert!(first >= 53_000, "{first} is below the old mark");
     }
 
-    /// The old leader's timestamps stay below the mark and the new leader's start at the mark,
-    /// regardless of their clocks.
+    /// The old leader's timestamps stay below the mark, and the new leader's timestamps start at
+    /// the mark. This holds regardless of the leaders' clocks.
     #[test]
     fn two_leaders_never_allocate_the_same_timestamp() {
         for window_ms in [1, 2, 7] {

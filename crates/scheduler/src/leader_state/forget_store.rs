@@ -14,7 +14,7 @@ use crate::stores::set_state;
 use crate::update::Update;
 
 /// Maximum number of removed stores. The limit exists because every handshake between stores lists
-/// all of them.
+/// all removed stores.
 pub const REMOVED_STORES_MAX: usize = 256;
 
 /// Why a store cannot be forgotten.

@@ -19,13 +19,13 @@ impl LeaderState {
         self.schedule.merges.wall_ms = wall_ms;
     }
 
-    /// Records whether a restore is incomplete. No merge starts meanwhile.
+    /// Records whether a restore is incomplete. No merge starts during an incomplete restore.
     pub fn on_restore(&mut self, is_incomplete: bool) {
         self.schedule.merges.is_restoring = is_incomplete;
     }
 
-    /// While automatic merging is off, returns the number of regions that it would merge. Returns 0
-    /// while it is on.
+    /// Returns the number of regions that would be merged if automatic merging were turned on.
+    /// Returns 0 if automatic merging is already on.
     #[must_use]
     pub fn mergeable_regions(&self) -> u64 {
         let is_on = self.cluster.stores.list().is_some_and(|list| list.merges);

@@ -55,8 +55,8 @@ pub use store_requests::ChangeRefused;
 
 /// Maximum number of regions in one update.
 const REGIONS_IN_UPDATE: usize = 256;
-/// Maximum number of regions in one round of retries of failed updates. Rounds are `RETRY_PAUSE`
-/// apart.
+/// Maximum number of regions whose failed updates are retried in one round. Rounds are
+/// `RETRY_PAUSE` apart.
 const REGIONS_IN_RETRY: usize = 4 * REGIONS_IN_UPDATE;
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
@@ -73,13 +73,13 @@ pub struct ReportOutcome {
     pub reply: RegionReportsReply,
 }
 
-/// The result of an update that was replicated or has failed.
+/// The result of handling an update's success or failure.
 #[derive(Debug, Default, PartialEq)]
 pub struct UpdateOutcome {
     /// The next update to replicate, if the regions changed again during the write.
     pub next: Option<Update>,
-    /// The last region that the directory refused because a newer report superseded it, and the
-    /// reason.
+    /// The ID of the last region that the directory refused, and the reason. A region is refused if
+    /// a newer report has superseded it.
     pub refused: Option<(u64, ReportRefused)>,
 }
 
@@ -388,8 +388,8 @@ impl LeaderState {
                 }
             }
             Update::V1Mode(requested) => {
-                // At most one write of the API v1 mode is in flight, and none starts after one has
-                // succeeded.
+                // At most one write of the API v1 mode is in flight. Once a write has succeeded, no
+                // further write starts.
                 assert!(
                     self.writing_v1 && self.v1 == Version1Use::Undecided,
                     "the API v1 mode is {:?}, but {requested:?} was written",
@@ -470,7 +470,7 @@ impl LeaderState {
     pub fn leader(&self, now: Duration, region: &Region, own: Option<&Peer>) -> Option<Peer> {
         let reported = self.cluster.reports.leader(region.id);
         choose_leader(region, reported, own, |store_id| {
-            // This store is up, regardless of the reports.
+            // This store is running, so never treat it as down, whatever the reports say.
             store_id != self.own_store && self.cluster.reports.is_down(now, store_id)
         })
     }
@@ -535,7 +535,8 @@ impl LeaderState {
         begins
     }
 
-    /// Returns whether a store has been removed, or may have been.
+    /// Returns whether a store has been removed, or its removal is in flight or has an unknown
+    /// outcome.
     fn may_be_removed(&self, store_id: u64) -> bool {
         self.leaving.contains(&store_id)
             || self.stores().get(&store_id).is_some_and(is_removed_store)

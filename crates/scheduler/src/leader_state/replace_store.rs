@@ -38,8 +38,8 @@ pub enum Integrity {
     Damaged,
     /// The verification failed for this reason.
     Unverifiable(String),
-    /// The store cannot be relied on at the moment. The text gives the reason, and follows the
-    /// words "store N" in a message.
+    /// The store cannot be relied on at the moment. The text gives the reason. It is worded so that
+    /// it can be appended to "store N" in a message.
     Impaired(&'static str),
 }
 
@@ -50,12 +50,12 @@ pub enum Replacement {
     Blocked(String),
     /// These stores must verify their files first.
     Verify(Vec<u64>),
-    /// The replacement is safe, but the node has no disk space for both the damaged and the rebuilt
-    /// data.
+    /// The replacement is safe, but the node lacks the disk space to hold both the damaged and the
+    /// rebuilt data.
     NoSpace,
-    /// The store is removed once this update is replicated.
+    /// Replicate this update, which removes the store.
     Remove(Update),
-    /// The store is removed.
+    /// The store has been removed.
     Granted,
 }
 
@@ -178,7 +178,8 @@ impl LeaderState {
         }
         let reported = report.and_then(|report| report.region.as_ref());
         let epoch = reported.ok_or("has no leader")?.region_epoch;
-        // A surplus voter may be removed at any moment, and it may be one of the healthy ones.
+        // If the region has too many voters, the scheduler may remove one at any moment, and may
+        // pick a healthy voter.
         let has_surplus = region.id != SYSTEM_REGION_ID && voters > list.replicas as usize;
         if epoch != region.region_epoch || is_joint(region) || has_surplus {
             return Err("is changing its replicas".to_owned());
@@ -187,8 +188,9 @@ impl LeaderState {
     }
 }
 
-/// Returns an error if the region is still being repaired after the replacement of another node's
-/// store. `own` lists the requesting node's replaced stores, which are ignored.
+/// Returns an error if the region is still being repaired because another node's store was
+/// replaced. `own` lists the replaced stores of the requesting node. Repairs for those stores are
+/// ignored.
 fn check_no_other_repair(list: &StoreList, region: &Region, own: &[u64]) -> Result<(), String> {
     let is_replaced = |id: &u64| find_record(list, *id).is_some_and(|(_, record)| record.replaced);
     let mut stores = region.peers.iter().map(|peer| peer.store_id);

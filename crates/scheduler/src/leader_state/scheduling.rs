@@ -59,7 +59,7 @@ impl LeaderState {
             && self.schedule.queue_scatter(now, region_id)
     }
 
-    /// Returns the reason for a region's waiting or running operator.
+    /// Returns why a region's waiting or running operator was created.
     #[must_use]
     pub fn operator_reason(&self, region_id: u64) -> Option<&'static str> {
         self.schedule.operator_reason(region_id)

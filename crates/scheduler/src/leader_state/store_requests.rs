@@ -19,8 +19,8 @@ use crate::records::FIRST_ID;
 use crate::stores::{entries, find_record, set_state};
 use crate::update::Update;
 
-/// Limits on the number and size of records, because every handshake between stores carries the
-/// whole list.
+/// Limits on the number and size of the records in the store list. The list must stay small,
+/// because every handshake between stores carries all of it.
 const RECORDS_MAX: usize = 768;
 const RECORD_BYTES_MAX: usize = 1200;
 /// Maximum time between a store's join and its first report. Until this time has passed, a request
@@ -203,9 +203,9 @@ impl LeaderState {
         Ok(())
     }
 
-    /// Checks whether joining stores could satisfy a request that needs `missing` more stores. Only
-    /// stores for which `would_help` returns true are counted. If there are enough of them, returns
-    /// an error that names a joining store.
+    /// Returns an error if a request needs `missing` more stores and at least that many are still
+    /// joining. The error names one of the joining stores. Only stores for which `would_help`
+    /// returns true are counted.
     ///
     /// Without this check, the caller would tell the user to add a node, although the node is
     /// already running and has merely not sent its first report.

@@ -12,9 +12,9 @@ use crate::schedule::Settings;
 use crate::stores::set_state;
 use crate::update::Update;
 
-/// While a store is silent, the duration of its silence is replicated at intervals of
-/// `max_store_down_time` divided by this number. A new leader therefore underestimates the silence
-/// by at most one interval.
+/// While a store is silent, the leader periodically replicates how long the silence has lasted. The
+/// interval is `max_store_down_time` divided by this number. A new leader therefore underestimates
+/// the silence by at most one interval.
 const SILENCE_STEPS: u32 = 10;
 
 impl LeaderState {
@@ -66,7 +66,7 @@ impl LeaderState {
                 false => 0,
             },
             // Enable merging only in a new cluster. An upgraded cluster has no record of which
-            // boundaries users requested, so merges could remove them.
+            // region boundaries were requested by users, so merges could remove those boundaries.
             merges: known.in_use >= MERGE_LEVEL && self.may_generate_cluster_id(known),
             ..StoreList::default()
         }
@@ -116,9 +116,9 @@ impl LeaderState {
         }
     }
 
-    /// Returns whether the store has no replicas left. A delayed step from an earlier leader of
-    /// region 1 may still promote a learner on the store. This check cannot miss such a voter,
-    /// because a learner is always recorded in the directory before it is promoted.
+    /// Returns whether the store has no replicas left. A delayed operator step from an earlier
+    /// leader of region 1 may still promote a learner on the store. This check finds that replica
+    /// too, because a learner is always recorded in the directory before it is promoted.
     fn is_drained(&self, now: Duration, store_id: u64) -> bool {
         let mut regions = self
             .cluster

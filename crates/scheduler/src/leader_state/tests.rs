@@ -1,4 +1,4 @@
-//! The updates that the leader replicates after reports and after failed writes.
+//! Tests which updates the leader replicates after reports and after failed writes.
 
 use super::*;
 use crate::command::{report_region, report_regions};
@@ -102,7 +102,7 @@ fn lookups_see_a_split_only_after_it_is_replicated() {
 }
 
 #[test]
-fn second_split_is_replicated_after_the_write_in_flight() {
+fn second_split_of_a_region_waits_for_the_first_to_be_replicated() {
     let mut leader_state = at_split_level();
     let first = receive(&mut leader_state, reports(1, parts())).updates;
     let again = vec![region(10, "f", "h", 1, 3), region(2, "h", "m", 1, 3)];
@@ -187,7 +187,7 @@ fn first_request_decides_the_api_v1_mode() {
 
 /// The write that removes the store fails with an unknown outcome.
 #[test]
-fn possibly_removed_store_counts_as_removed_until_it_reports() {
+fn store_with_an_unconfirmed_removal_counts_as_removed_until_it_reports() {
     let mut leader_state = at_split_level();
     let later = NOW * 100;
     let update = leader_state
