@@ -93,13 +93,13 @@ pub enum EngineError {
         /// The requested column family.
         cf: Cf,
     },
-    /// A search for a key was abandoned because it would have to skip too many tombstones.
+    /// A search for a key was abandoned because it would have had to skip too many tombstones.
     #[error("{engine} engine: too many deleted keys precede the next key")]
     TooManyDeleted {
         /// The engine.
         engine: EngineKind,
     },
-    /// A read that must not block needs data from disk.
+    /// A cache-only read failed because the data must be read from disk.
     #[error("the data is not in memory")]
     NotCached,
     /// The node that this handle belonged to has crashed (simulator only).
@@ -140,7 +140,7 @@ pub trait ReadView {
     /// `ForeignColumnFamily`, `ReadFailed`, `Corruption`.
     fn get(&self, cf: Cf, key: &[u8]) -> Result<Option<Bytes>, EngineError>;
 
-    /// Like [`ReadView::get`], but a data engine does not read from disk.
+    /// Like [`ReadView::get`], but a data engine returns `NotCached` instead of reading from disk.
     ///
     /// # Errors
     /// The errors of `get`, and `NotCached`.
@@ -163,8 +163,8 @@ pub trait ReadView {
         visit: Visitor<'_>,
     ) -> Result<(), EngineError>;
 
-    /// Like [`ReadView::scan`], but a snapshot of the data engine returns `NotCached` instead of
-    /// reading from disk or skipping many tombstones.
+    /// Like [`ReadView::scan`], but does not block on a snapshot of the data engine. There, it
+    /// returns `NotCached` if it would have to read from disk or skip many tombstones.
     ///
     /// # Errors
     /// The errors of `scan`, and `NotCached`, possibly after some keys were visited.
@@ -194,10 +194,10 @@ pub trait ReadView {
         self.scan(cf, start, end, Direction::Forward, visit)
     }
 
-    /// Visits the first key in `[start, end)`. Each call of `visit` returns a key to seek to, and
-    /// the first key at or after it is visited next. This is cheaper than one scan per seek.
-    /// However, the iteration may stop early when it meets tombstones, and the caller must then
-    /// continue with [`ReadView::scan`].
+    /// Iterates over `[start, end)` by seeking, starting at the first key. Each call of `visit`
+    /// returns a seek target, and the first key at or after that target is visited next. This is
+    /// cheaper than one scan per seek. However, the iteration may stop early when it meets
+    /// tombstones, and the caller must then continue with [`ReadView::scan`].
     ///
     /// # Errors
     /// The errors of `scan`.
@@ -277,8 +277,8 @@ pub trait Engine: ReadView + Clone + Send + Sync + 'static {
 
     /// Writes the batch without a sync if the write would not block, and returns whether the batch
     /// was written. It is written only if writes are not throttled, no other writer is waiting for
-    /// the disk, and the batch needs no read. The call can still block if another writer starts
-    /// waiting for the disk at the same moment.
+    /// the disk, and writing the batch requires no reads. The call can still block if another
+    /// writer starts waiting for the disk at the same moment.
     ///
     /// # Errors
     /// The errors of [`Engine::write`].
@@ -292,15 +292,15 @@ pub trait Engine: ReadView + Clone + Send + Sync + 'static {
     /// `WriteFailed` and `Poisoned`, both fatal.
     fn make_durable(&self) -> Result<(), EngineError>;
 
-    /// Returns whether [`Engine::make_durable`] flushes memtables, which is the case in an engine
-    /// without a WAL. Frequent flushes create small tables. A caller that can wait should therefore
-    /// poll [`Engine::get_durable`] until an automatic flush has happened.
+    /// Returns whether [`Engine::make_durable`] flushes memtables, as it must in an engine without
+    /// a WAL. Frequent flushes create small tables. A caller that can wait should therefore poll
+    /// [`Engine::get_durable`] until an automatic flush has happened.
     fn is_durable_by_flush(&self) -> bool {
         false
     }
 
-    /// Returns a value of `key` that is known to be durable, which may not be the latest one. An
-    /// engine that does not track durability returns `None`.
+    /// Returns a value of `key` that is known to be durable, though not necessarily the latest
+    /// value. An engine that does not track durability returns `None`.
     ///
     /// # Errors
     /// The errors of [`ReadView::get`].
@@ -365,8 +365,8 @@ pub trait Engine: ReadView + Clone + Send + Sync + 'static {
 
     /// Compacts one group of tables that contain many tombstones. Without this call, their space
     /// would be reclaimed only after more writes. A group is chosen only if the output of its
-    /// compaction is certain to fit in half of `free_bytes`. Returns whether a compaction ran. This
-    /// may take a long time, but does not block writes.
+    /// compaction is certain to fit in half of `free_bytes`. Returns whether a compaction ran. The
+    /// call may take a long time, but does not block writes.
     ///
     /// # Errors
     /// The errors of [`Engine::make_durable`] and [`ReadView::scan`].
@@ -375,9 +375,9 @@ pub trait Engine: ReadView + Clone + Send + Sync + 'static {
         Ok(false)
     }
 
-    /// Samples new tables for deleted and expiring data, one table at a time while `proceed`
-    /// returns true. Returns the key range of every sampled table that contains values expired at
-    /// `now_ms`.
+    /// Samples new tables to find deleted and expiring data. Tables are sampled one at a time, for
+    /// as long as `proceed` returns true. Returns the key range of every sampled table that
+    /// contains values expired at `now_ms`.
     ///
     /// # Errors
     /// The errors of [`Engine::make_durable`] and [`ReadView::scan`].
@@ -390,9 +390,9 @@ pub trait Engine: ReadView + Clone + Send + Sync + 'static {
         Ok(Vec::new())
     }
 
-    /// Compacts the tables in which `find_garbage` found a lot of deleted or expired data. Tables
-    /// are compacted one at a time, for as long as `proceed` returns true. The published region
-    /// clocks determine which values have expired. Returns the number of compactions.
+    /// Compacts the tables in which `find_garbage` found large amounts of deleted or expired data.
+    /// Tables are compacted one at a time, for as long as `proceed` returns true. The published
+    /// region clocks determine which values have expired. Returns the number of compactions.
     ///
     /// # Errors
     /// The errors of [`ReadView::scan`].
@@ -401,8 +401,8 @@ pub trait Engine: ReadView + Clone + Send + Sync + 'static {
         Ok(0)
     }
 
-    /// Returns the engine's damage record. Only a data engine exposes its damage here; a Raft
-    /// engine returns an empty record.
+    /// Returns the damage recorded for this engine. Only a data engine reports damage through this
+    /// method; a Raft engine returns an empty record.
     fn damage(&self) -> Damage {
         Damage::default()
     }

@@ -17,7 +17,7 @@ use strata_raft::entry_bytes;
 pub(crate) struct EntryCache {
     entries: VecDeque<Entry>,
     /// Index of the first entry, if any. It is stored separately because every append needs it, and
-    /// reading it from the oldest entry would usually miss the CPU cache.
+    /// reading the index from the entry itself would usually cause a CPU cache miss.
     first: Option<u64>,
     /// Index and term of the last evicted entry. An append message to a follower may need them as
     /// the previous log index and term.

@@ -108,7 +108,7 @@ pub enum IdentError {
         "the {engine} engine has lost the store's identity; treat the node as lost (docs/operating.md)"
     )]
     Missing {
-        /// The engine without identity.
+        /// The engine that has no identity.
         engine: EngineKind,
     },
     /// The engines come from different directories. Each tuple is (cluster ID, store ID,
@@ -157,7 +157,7 @@ pub enum Error {
         /// The entry's index according to its key.
         index: u64,
     },
-    /// A raw value is corrupt.
+    /// The stored value of a raw key is corrupt.
     #[error(
         "{cf}: the value under key {key} is corrupt: {detail}; treat the node as lost (docs/operating.md)"
     )]

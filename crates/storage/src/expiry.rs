@@ -31,10 +31,10 @@ use crate::key_range::KeyRange;
 use crate::keys::DATA_PREFIX;
 use crate::raw_value;
 
-/// Maps a column family and engine key to the clock of the region that contains the key. The clock
-/// is the last value that was synced in the data engine, in Unix milliseconds. The function returns
-/// `None` if the key belongs to no live region, or if its region is installing a snapshot; the key
-/// is then kept. The function is called on RocksDB's threads and must not panic.
+/// Maps a column family and engine key to the clock of the region that contains the key. The result
+/// is the region clock as last synced in the data engine, in Unix milliseconds. The function
+/// returns `None` if the key belongs to no live region, or if its region is installing a snapshot;
+/// the key is then kept. The function is called on RocksDB's threads and must not panic.
 pub type ExpiryLookup = dyn Fn(Cf, &[u8]) -> Option<u64> + Send + Sync;
 
 /// A range whose tables contain values that have expired according to the wall clock.
@@ -42,7 +42,7 @@ pub type ExpiryLookup = dyn Fn(Cf, &[u8]) -> Option<u64> + Send + Sync;
 pub struct ExpiredRange {
     /// The range.
     pub range: KeyRange,
-    /// The region clock at which the values can be dropped.
+    /// The values can be dropped once the region clock reaches this time.
     pub expired_at_ms: u64,
     /// Whether enough values have expired to justify a compaction.
     pub is_due: bool,
@@ -66,8 +66,8 @@ struct State {
     next: u64,
     open: BTreeSet<u64>,
     in_use: Option<Arc<ExpiryLookup>>,
-    /// Pending publications, oldest first, each with the number of the first snapshot taken after
-    /// it.
+    /// Publications that are waiting for older snapshots to close, oldest first. Each is paired
+    /// with the number of the first snapshot taken after it was published.
     waiting: VecDeque<(u64, Arc<ExpiryLookup>)>,
 }
 
@@ -102,8 +102,8 @@ impl ExpiryClocks {
         Self::default()
     }
 
-    /// Registers a snapshot. Call this *before* the engine takes the snapshot, so that clocks
-    /// published between the two steps also wait for the snapshot to close.
+    /// Registers a snapshot. Call this *before* the engine takes the snapshot, so that any clocks
+    /// published between the two steps stay unused until the snapshot closes.
     #[must_use]
     pub fn register_snapshot(&self) -> SnapshotGuard {
         let mut state = self.state.lock();
@@ -121,9 +121,8 @@ impl ExpiryClocks {
     pub fn publish(&self, clocks: Arc<ExpiryLookup>) {
         let mut state = self.state.lock();
         state.promote();
-        // At the limit, replace the newest pending publication. If the oldest one were replaced
-        // instead, a series of overlapping snapshots could prevent every publication from becoming
-        // usable.
+        // If too many publications are waiting, replace the newest. Replacing the oldest would let
+        // a series of overlapping snapshots prevent every publication from becoming usable.
         if state.waiting.len() >= WAITING_MAX {
             state.waiting.pop_back();
         }
@@ -207,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn overlapping_snapshots_do_not_block_new_clocks_forever() {
+    fn new_clocks_become_usable_even_if_some_snapshot_is_always_open() {
         let clocks = ExpiryClocks::new();
         let mut open = clocks.register_snapshot();
         for clock in 1..100 {

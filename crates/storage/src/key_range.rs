@@ -41,8 +41,8 @@ impl KeyRange {
         (&self.start, Some(&self.end))
     }
 
-    /// Narrows the range to the part that a scan visits before `key`. Does nothing if `key` is
-    /// outside the range.
+    /// Narrows the range to the keys that a scan in `direction` visits before it reaches `key`.
+    /// Does nothing if `key` is outside the range.
     pub(crate) fn stop_at(&mut self, key: &[u8], direction: Direction) {
         match direction {
             _ if !self.contains(key) => {}

@@ -43,7 +43,7 @@ const LOCAL_INCARNATION: u8 = 0x06;
 const LOCAL_DECISIONS: u8 = 0x07;
 const LOCAL_FLUSH: u8 = 0x08;
 
-/// Key that stores the number of the last requested flush.
+/// Key that stores the sequence number of the last flush request.
 pub(crate) const FLUSH_NUMBER: [u8; 2] = [LOCAL, LOCAL_FLUSH];
 
 const SUFFIX_LOG: u8 = 0x01;
@@ -202,8 +202,8 @@ pub fn system_range() -> (Vec<u8>, Vec<u8>) {
     (vec![LOCAL, LOCAL_SYSTEM], vec![LOCAL, LOCAL_SYSTEM + 1])
 }
 
-/// Returns the scheduler-defined suffix in the key of a system region record, or `None` for any
-/// other key.
+/// Returns the suffix of a system region record's key, or `None` for any other key. The scheduler
+/// defines the suffixes.
 #[must_use]
 pub fn parse_system(key: &[u8]) -> Option<&[u8]> {
     key.strip_prefix(&[LOCAL, LOCAL_SYSTEM])
@@ -325,8 +325,8 @@ pub fn may_be_boundary(compared: &[u8]) -> bool {
     !is_api_v2 || memcomparable::is_encoding(compared)
 }
 
-/// Returns a region boundary in `(before, after]`, where both arguments are data keys without the
-/// `z` prefix. The result is a memcomparable encoding if possible, and otherwise `after` itself.
+/// Returns a region boundary in `(before, after]`. Both arguments are data keys without the `z`
+/// prefix. The result is a memcomparable encoding if possible, and otherwise `after` itself.
 /// Returns `None` if no valid boundary is found, or if both keys are versions of the same key.
 ///
 /// # Panics
@@ -341,9 +341,9 @@ pub fn boundary_between(before: &[u8], after: &[u8]) -> Option<Vec<u8>> {
     if memcomparable::is_encoding(unversioned) {
         return (before < unversioned).then(|| unversioned.to_vec());
     }
-    // Try the encoding of the first eight bytes of `before`. If `before` has that many bytes, the
-    // encoding continues with the marker 0xFF, so it sorts after most plain keys with the same
-    // prefix.
+    // Try the encoding of the first eight bytes of `before` as the boundary. If `before` has at
+    // least eight bytes, the ninth byte of the encoding is the marker 0xFF. The encoding then sorts
+    // after most plain keys that start with the same eight bytes.
     let encoded = memcomparable::encode(&before[..before.len().min(8)]);
     let fits = before < &encoded[..] && &encoded[..] <= after;
     let boundary = if fits { encoded } else { after.to_vec() };

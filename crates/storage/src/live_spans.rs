@@ -4,8 +4,8 @@
 //! exclude such data, this module narrows a range to its first and last live key. It then
 //! repeatedly halves the largest span and narrows both halves, until all spans are small. The gaps
 //! between the spans hold no live keys and are not counted. Both ends of a span are existing keys.
-//! If all keys in the span share a prefix, the midpoint therefore has that prefix too, and no step
-//! is wasted on halving the empty key space before and after those keys.
+//! So if all keys in a span share a prefix, the midpoint has that prefix too. No steps are wasted
+//! on halving the empty key space around those keys.
 //!
 //! Limitation: expired values count as live, and so do deleted keys that are evenly mixed with live
 //! keys.
@@ -14,16 +14,15 @@ use bytes::Bytes;
 
 use crate::engine::{Cf, Direction, Engine, EngineError};
 
-/// Maximum number of times that spans are halved, per requested part. If the keys are unevenly
-/// distributed, it takes several halvings to separate one part.
+/// Limits the number of times that a span is halved: the limit is this number times `parts`. If the
+/// keys are unevenly distributed, it takes several halvings to produce one part.
 const HALVINGS_PER_PART: u64 = 8;
 /// Maximum number of tombstones that one search for a live key skips.
 const DELETED_MAX: u64 = 1_000_000;
-/// Size estimates count whole blocks. If the gap between two spans has at most this many bytes, its
-/// size may therefore be a rounding error rather than deleted data.
+/// Maximum error of a size estimate that is attributed to rounding, since estimates count whole
+/// blocks. A gap between two spans that is no larger than this need not contain deleted data.
 const ROUNDING_BYTES: u64 = 32 << 10;
-/// The number of bytes that `halfway` reads after the common prefix of two keys, and interprets as
-/// an integer.
+/// Number of bytes after the common prefix of two keys that `halfway` interprets as an integer.
 const COMPARED_BYTES: usize = 15;
 
 /// Consecutive live keys.

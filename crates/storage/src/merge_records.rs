@@ -4,8 +4,8 @@
 //! In a source region, the `RegionLocalState` has the state `Merging`, and identifies the attempt
 //! for which the source is frozen.
 //!
-//! Whether the source is sealed is stored in its apply state instead. The reason is that the
-//! source's replica may apply `Seal` late, after the target has replaced the source's
+//! The source's `is_sealed` flag is stored in its apply state, not in its `RegionLocalState`. The
+//! source's replica may apply `Seal` late, when the target has already replaced that
 //! `RegionLocalState` with a tombstone.
 
 use strata_proto::metapb::Region;
@@ -17,7 +17,7 @@ use crate::error::Error;
 use crate::region_records::{read_apply_state, read_region_state};
 use crate::snapshot::overlaps;
 
-/// Returns the record of a live replica with the given merge status.
+/// Returns the `RegionLocalState` of a live replica with the given merge status.
 #[must_use]
 pub fn live_region_state(region: &Region, merge: &MergeStatus) -> RegionLocalState {
     let recorded = MergeStatus {
@@ -37,7 +37,8 @@ pub fn live_region_state(region: &Region, merge: &MergeStatus) -> RegionLocalSta
     }
 }
 
-/// Combines a replica's record and apply state into its merge status.
+/// Builds a replica's merge status from the part stored in its `RegionLocalState` and the part
+/// stored in its apply state.
 #[must_use]
 pub fn merge_status(recorded: Option<MergeStatus>, apply: &RaftApplyState) -> MergeStatus {
     let recorded = recorded.unwrap_or_default();

@@ -40,16 +40,16 @@ pub struct SalvagedDir {
     pub kv: RocksEngine,
     /// The Raft engine. If it is damaged, this is the earlier state that could be recovered.
     pub raft: Box<dyn ReadView + Send + Sync>,
-    /// A copy of the snapshots whose installation was interrupted.
+    /// Copies of the region snapshots whose installation was interrupted.
     pub snapshots: SnapshotManager<DiskFiles>,
-    /// The damage that was found, one line each.
+    /// The damage that was found, with one line of text per problem.
     pub damage: Vec<String>,
-    /// Whether a WAL, a manifest or the Raft log is damaged, so that unflushed writes may be lost.
+    /// Whether a WAL, a manifest or the Raft log is damaged. If so, unflushed writes may be lost.
     pub lacks_logs: bool,
     _lock: Option<Arc<DataDirLock>>,
 }
 
-/// The state of [`SalvagedDir::open`].
+/// Working state of a call to [`SalvagedDir::open`].
 struct Opening<'a> {
     path: &'a Path,
     scratch: &'a Path,
@@ -143,8 +143,8 @@ fn ident_in(engine: &dyn ReadView, cf: Cf) -> Option<StoreIdent> {
 impl Opening<'_> {
     fn open_kv(&mut self) -> Result<RocksEngine, DataDirError> {
         let (kind, copy) = (EngineKind::Kv, self.copy_database("kv")?);
-        // Open the copy once with `Purpose::Copy`, the only mode that replays a corrupt WAL up to
-        // the corruption. This leaves the WAL empty for the final open below.
+        // First open the copy with `Purpose::Copy`, because only that mode replays the intact start
+        // of a corrupt WAL. Afterwards the WAL is empty, and the copy is reopened below.
         if RocksEngine::open_copy(kind, &copy, self.options, Purpose::Copy).is_err() {
             self.truncate_manifest("kv")?;
             for log in wal::log_files(&copy).map_err(|error| self.failure(&error))? {
@@ -227,8 +227,8 @@ impl Opening<'_> {
         let manifest = Path::new(current.trim_end())
             .file_name()
             .unwrap_or_default();
-        // Check that `CURRENT` really names a manifest. Tables are links to the original files, so
-        // they must never be written.
+        // Check that `CURRENT` really names a manifest. If it named a table, the write below would
+        // modify the original directory, because the copy's tables are links to the original files.
         let is_manifest = manifest
             .to_str()
             .is_some_and(|name| name.starts_with("MANIFEST-") && !name.ends_with(".sst"));
@@ -248,8 +248,8 @@ impl Opening<'_> {
         &mut self,
         kv: &RocksEngine,
     ) -> Result<SnapshotManager<DiskFiles>, DataDirError> {
-        // Errors can be ignored here: the caller gets the same error when it reads the region
-        // states.
+        // A read error can be ignored here, because the caller gets the same error when it reads
+        // the region states.
         let states = read_all_region_states(kv).unwrap_or_default().into_iter();
         let installing = states.filter(|state| state.state() == PeerState::Applying);
         let prefixes = Vec::from_iter(

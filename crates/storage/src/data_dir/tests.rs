@@ -173,14 +173,14 @@ fn bad_input_newer_format_folder_is_refused() {
             ..
         }
     ));
-    // The newer format is recorded only in the identity.
+    // Only the `IDENT` file has the newer format version; `FORMAT` has the current version.
     fs::write(dir.path().join("FORMAT"), "strata 2\n").unwrap();
     let mut ident = files::read_ident(dir.path()).unwrap().unwrap();
     ident.format_version = 3;
     files::write_ident(dir.path(), &ident).unwrap();
     let error = refused(dir.path(), &expected());
     assert!(matches!(error, DataDirError::NewerFormat { found: 3, .. }));
-    // Without the spare copy, the version in a damaged `FORMAT` is unknown, so opening is refused.
+    // If `FORMAT` is damaged and has no spare copy, the version is unknown, so opening fails.
     fs::remove_file(dir.path().join("FORMAT.spare")).unwrap();
     for damage in ["strata", "strata 0\n", "other 1\n", "", "\u{fffd}"] {
         fs::write(dir.path().join("FORMAT"), damage).unwrap();
@@ -204,7 +204,7 @@ fn bad_input_folder_in_use_is_refused() {
     let first = open(dir.path(), &expected()).unwrap();
     let engines = first.engines().clone();
     drop(first);
-    // The engine handles alone keep the directory locked.
+    // The directory stays locked as long as any engine handle exists.
     let error = refused_while_open(dir.path(), &expected());
     let process_id = Some(std::process::id());
     assert_eq!(
@@ -224,7 +224,7 @@ fn bad_input_read_only_folder_is_refused() {
     let mode = |path: &Path, mode| {
         fs::set_permissions(path, fs::Permissions::from_mode(mode)).unwrap();
     };
-    // The mode is enforced even for the root user, whom the operating system would let write.
+    // Opening checks the permission bits itself, so it fails even for root, who could write anyway.
     for part in ["", "kv", "raft"] {
         let part = dir.path().join(part);
         mode(&part, 0o555);
@@ -250,7 +250,7 @@ fn bad_input_read_only_folder_is_refused() {
 fn bad_input_read_only_file_system_is_detected() {
     assert!(files::forbids_writing(0o755, true).is_some());
     assert!(files::forbids_writing(0o755, false).is_none());
-    // Errors that appear only when a write is attempted.
+    // These errors from a failed write must also be reported as a read-only directory.
     for errno in [nix::errno::Errno::EROFS, nix::errno::Errno::EACCES] {
         let error = files::file_error(Path::new("/data"), "open", &errno.into());
         assert!(matches!(error, DataDirError::ReadOnly { .. }), "{error}");
@@ -301,7 +301,8 @@ fn bad_input_foreign_cluster_folder_is_refused() {
 
 #[test]
 fn bad_input_foreign_dir_is_refused_despite_a_corrupt_ident_file() {
-    // A corrupt `IDENT` file does not bypass the check, because the engines also hold the identity.
+    // The identity is checked even if the `IDENT` file is corrupt, because the engines store it
+    // too.
     let dir = initialised();
     let ident_file = dir.path().join("IDENT");
     let mut bytes = fs::read(&ident_file).unwrap();
@@ -349,7 +350,7 @@ fn missing_engine_is_refused_and_not_recreated() {
 }
 
 #[test]
-fn path_of_a_regular_file_is_refused() {
+fn regular_file_is_refused_as_a_data_dir() {
     let parent = tempfile::tempdir().unwrap();
     let path = parent.path().join("data");
     fs::write(&path, "").unwrap();
@@ -389,7 +390,7 @@ fn reader_reads_data_without_modifying_the_dir() {
         assert_eq!(reader.ident().store_id, 1);
         let found = reader.engines().kv.get(Cf::Raw2, b"zk").unwrap();
         assert_eq!(found.as_deref(), Some(&b"v"[..]), "the log is replayed");
-        // The reader allows other readers, but excludes a node.
+        // While a reader is open, other readers can open the directory, but a node cannot.
         DataDirReader::open(dir.path(), &options()).unwrap();
         let error = refused(dir.path(), &expected());
         assert!(matches!(error, DataDirError::InUse { .. }), "{error}");

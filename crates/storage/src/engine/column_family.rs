@@ -104,7 +104,7 @@ impl Cf {
         }
     }
 
-    /// Returns false for the column families of logs and state records.
+    /// Returns whether this column family holds user data, rather than logs or state records.
     pub(crate) fn holds_user_data(self) -> bool {
         !matches!(self, Self::Raft | Self::RaftLog)
     }

@@ -31,7 +31,7 @@ impl MemEngine {
         !self.shared.corrupt.read().is_empty()
     }
 
-    /// Like [`MemEngine::kill`], but the new engine has neither corruption nor a record of it.
+    /// Like [`MemEngine::kill`], but the new engine has no corrupt ranges and no recorded damage.
     #[must_use]
     pub fn restored(&self) -> Self {
         let durable = std::mem::take(&mut self.kill().shared.state.write().durable);
@@ -39,8 +39,8 @@ impl MemEngine {
         Self::with_state(self.shared.kind, durable, intact)
     }
 
-    /// Scans `[start, end)` forward on behalf of a checker. The scan ignores simulated corruption,
-    /// and records no damage.
+    /// Scans `[start, end)` forward for the simulator's invariant checks. The scan ignores
+    /// simulated corruption, and records no damage.
     ///
     /// # Errors
     /// The errors of [`ReadView::scan`](crate::ReadView::scan), except `Corruption`.

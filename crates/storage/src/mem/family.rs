@@ -11,7 +11,8 @@ use bytes::Bytes;
 
 use crate::engine::{Direction, Visitor};
 
-/// The number of batches written so far. A snapshot sees all versions up to its own.
+/// A version is the number of batches written so far. A snapshot sees the writes up to and
+/// including the version at which it was taken.
 pub(super) type Version = u64;
 
 /// The values of one key.
@@ -19,7 +20,7 @@ struct Cell {
     /// `None` marks a deleted key, which is kept only while a snapshot sees an older value.
     newest: Option<Bytes>,
     since: Version,
-    /// Older values with the versions that wrote them, ascending.
+    /// Older values, oldest first, each with the version at which it was written.
     older: Vec<(Version, Option<Bytes>)>,
 }
 
@@ -85,7 +86,7 @@ impl Family {
     }
 
     /// Writes a key at `version`, or deletes it if `value` is `None`. The old value is kept only if
-    /// `newest_snapshot`, the newest open snapshot, can see it.
+    /// the newest open snapshot, at version `newest_snapshot`, can see it.
     pub(super) fn set(
         &mut self,
         key: &Bytes,
@@ -140,8 +141,8 @@ impl Family {
             let Some(cell) = self.cells.get_mut(&key) else {
                 continue;
             };
-            // Drop the values written before `version`: they were already overwritten at that
-            // version.
+            // The key was overwritten at `version`, so no open snapshot can see the values written
+            // before then.
             cell.older.retain(|(since, _)| *since >= version);
             if cell.newest.is_none() && cell.older.is_empty() && cell.since <= oldest {
                 self.cells.remove(&key);

@@ -35,8 +35,8 @@ use crate::engine::{
 use corrupt::CorruptRanges;
 use family::{Family, Version};
 
-/// Above this many unsynced bytes, the oldest batches become durable automatically, as if a full
-/// memtable were flushed. This bounds the engine's memory.
+/// Limit on the size of the unsynced batches. Above it, the oldest batches become durable
+/// automatically, as if a full memtable were flushed. This bounds the engine's memory.
 const UNSYNCED_BYTES_MAX: usize = 64 << 20;
 
 /// A fault to inject once.
@@ -48,7 +48,7 @@ pub enum Fault {
     Write,
     /// The next get or scan fails.
     Read,
-    /// The next [`Engine::write_at_once`] would block.
+    /// The next [`Engine::write_at_once`] writes nothing and reports that it would block.
     Busy,
 }
 
@@ -385,7 +385,7 @@ impl Engine for MemEngine {
         self.shared.sync(&mut state)
     }
 
-    /// Returns true for the data engine, because the real data engine has no WAL.
+    /// Returns true for the data engine, to match the RocksDB data engine, which has no WAL.
     fn is_durable_by_flush(&self) -> bool {
         self.shared.kind == EngineKind::Kv
     }

@@ -53,8 +53,8 @@ pub struct FetchedLog {
 #[derive(Debug)]
 struct Run {
     low: u64,
-    /// Term of the preceding entry, which an append message needs. `None` if that entry was
-    /// deleted.
+    /// Term of the entry just before these entries, which an append message needs. `None` if that
+    /// entry was deleted.
     previous_term: Option<u64>,
     entries: Vec<Entry>,
 }
@@ -83,7 +83,7 @@ pub(super) struct Fetches {
     /// Incremented whenever log entries are overwritten, so that fetches requested earlier can be
     /// recognized as stale.
     generation: u64,
-    /// Readers with a fetch that is requested or running.
+    /// IDs of the peers for which a fetch is requested or running.
     readers: BTreeSet<u64>,
     requested: Vec<LogFetch>,
     runs: Vec<Run>,

@@ -174,7 +174,8 @@ impl<E: Engine> PeerStorage<E> {
         self.region = region;
     }
 
-    /// Returns false for a replica that was created by a message and is waiting for a snapshot.
+    /// Returns whether the replica is initialized. A replica that was created by a Raft message is
+    /// uninitialized until it receives a snapshot.
     pub fn is_initialized(&self) -> bool {
         !self.region.peers.is_empty()
     }
@@ -267,8 +268,8 @@ impl<E: Engine> PeerStorage<E> {
             );
             self.hard_state = *new;
         }
-        // Before writing, run the same checks as a startup (rule `start-check`). Otherwise the node
-        // could store a state from which it would refuse to restart.
+        // Before writing, run the same checks that startup runs (rule `start-check`). Otherwise the
+        // node could store a state that prevents it from restarting.
         assert!(
             self.hard_state.term >= self.last_term && self.hard_state.commit <= self.last_index,
             "region {}: {:?} does not fit a log that ends in {:?}",
@@ -347,7 +348,7 @@ impl<E: Engine> PeerStorage<E> {
         }
     }
 
-    /// Adds deletions to the batches `kv` and `raft` that remove this region's records and log. To
+    /// Adds the deletion of this region's records and log to the batches `kv` and `raft`. To
     /// destroy the peer, the caller then adds the tombstone to `kv`, and syncs `kv` before `raft`
     /// (rule `tombstone-before-log`).
     pub fn clear_meta(&self, kv: &mut WriteBatch, raft: &mut WriteBatch) {

@@ -48,7 +48,7 @@ pub(super) struct SnapshotState {
 }
 
 impl SnapshotState {
-    /// Returns the generated snapshot to Raft, or records the request.
+    /// Returns the generated snapshot to Raft. If there is none, records that Raft requested one.
     pub(super) fn offer(&mut self, request_index: u64, to: u64) -> Result<Snapshot, StorageError> {
         if let Phase::Generated(meta) = &self.phase {
             // A snapshot generated before the follower joined does not list it as a member, so the
@@ -138,7 +138,7 @@ impl<E: Engine> PeerStorage<E> {
     }
 
     /// Puts the replica back in the Applying phase. Called at startup if the region's stored state
-    /// is Applying, in which case the interrupted installation is repeated.
+    /// is Applying, so that the interrupted installation can be repeated.
     pub fn resume_applying(&mut self) {
         self.snapshot.get_mut().phase = Phase::Applying;
     }
@@ -187,7 +187,7 @@ impl<E: Engine> PeerStorage<E> {
         // Mark the snapshot's own index as unpersisted until the batch is synced.
         self.unpersisted.push_back((number, self.last_index));
         // Raise the commit index to the snapshot's index. Startup uses the stored commit index to
-        // determine whether this batch was written.
+        // determine whether this batch reached the Raft engine.
         let hard_state = HardState {
             commit: hard_state.commit.max(self.last_index),
             ..*hard_state

@@ -52,7 +52,7 @@ pub(super) fn check<E: Engine>(engines: &Engines<E>, region_id: u64) -> Result<C
             let applied = apply.applied_index;
             return Err(failure(StartCheckError::MissingRaftState { applied }));
         }
-        // A replica that was created by a message may have voted, but cannot have a log.
+        // An uninitialized replica, created by a Raft message, may have voted but has no log.
         (Some(raft), None) if raft.last_index == 0 => (raft, RaftApplyState::default()),
         (Some(raft), None) => {
             let last = raft.last_index;
@@ -167,7 +167,8 @@ fn check_log(
             cause = Some(StartCheckError::EntryAfterLast { index, last });
             ControlFlow::Break(())
         }
-        // A later index or a malformed key means that `next` is missing.
+        // The scan found a higher index or a malformed key, so the entry at index `next` is
+        // missing.
         _ => ControlFlow::Break(()),
     };
     raft.scan(

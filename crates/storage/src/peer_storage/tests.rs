@@ -155,7 +155,7 @@ fn peer_storage_entries_respect_range_and_size_limit() {
     write_kv(&engines, &apply_state((3, 3), (3, 3)));
     write_raft(&engines, 5, hard_state(6, 0, 3), &[(4, 4), (5, 5)]);
     let mut storage = load(&engines).unwrap();
-    // 4 and 5 are read from disk, 6 from the cache.
+    // Entries 4 and 5 are read from disk, and entry 6 from the cache.
     append(&mut storage, 1, &[(6, 6)], None);
     let size = |index: u64| entry_bytes(&entry(index, index));
     let all = u64::MAX;
@@ -169,7 +169,7 @@ fn peer_storage_entries_respect_range_and_size_limit() {
         (4, 7, all, Ok(vec![(4, 4), (5, 5), (6, 6)])),
         (6, 7, all, Ok(vec![(6, 6)])),
         (4, 8, all, Err(StorageError::Unavailable)),
-        // At least one entry, whatever the limit.
+        // At least one entry is returned, even if it exceeds the limit.
         (4, 7, 0, Ok(vec![(4, 4)])),
         (4, 7, two, Ok(vec![(4, 4), (5, 5)])),
         (4, 7, three - 1, Ok(vec![(4, 4), (5, 5)])),
@@ -196,9 +196,9 @@ fn peer_storage_append_replaces_conflicting_entries() {
         (&[(4, 4), (5, 5)], start),
         (&[(4, 4), (5, 6)], &[(4, 4), (5, 6)]),
         (&[(4, 4), (5, 5), (6, 5)], &[(4, 4), (5, 5), (6, 5)]),
-        // Deletes the entries after the new last entry.
+        // Replacing entry 4 also deletes entry 5.
         (&[(4, 5)], &[(4, 5)]),
-        // Direct append.
+        // An append at the end of the log replaces nothing.
         (&[(6, 5)], &[(4, 4), (5, 5), (6, 5)]),
     ];
     for (appended, expected) in rows {
@@ -212,7 +212,7 @@ fn peer_storage_append_replaces_conflicting_entries() {
             assert_eq!(storage.term(last.0), Ok(last.1));
         };
         check(&storage);
-        // The startup check verifies that no entry remains after the last index.
+        // Reload the replica. Its startup check fails if any entry remains after the last index.
         let engines = Engines::new(engines.kv.kill(), engines.raft.kill());
         check(&load(&engines).unwrap());
     }
@@ -232,8 +232,8 @@ fn reading_an_entry_missing_from_disk_is_an_error() {
     }
 }
 
-/// The index of a restored snapshot counts as persisted only once the batch that clears the log is
-/// synced.
+/// The index of a restored snapshot counts as persisted only after the batch that clears the old
+/// log has been synced.
 #[test]
 fn restored_snapshot_is_persisted_only_after_its_batch_syncs() {
     let (_, mut storage) = three_four_five();
@@ -316,7 +316,7 @@ fn peer_storage_clear_meta_deletes_only_its_own_region() {
 }
 
 #[test]
-fn new_apply_state_frees_truncated_entries() {
+fn set_apply_state_drops_truncated_entries_from_the_cache() {
     let (_, mut storage) = three_four_five();
     append(
         &mut storage,

@@ -1,7 +1,7 @@
 //! The RocksDB Raft engine.
 //!
 //! RocksDB replays its write-ahead log (WAL) after a crash, but none of its recovery modes is
-//! adequate for synced votes and entries. Some modes silently lose data if the WAL is corrupt or
+//! adequate for synced votes and entries. Some modes silently lose data when the WAL is corrupt or
 //! has a gap: they drop the rest of the WAL, or skip the corrupt part. The other modes refuse to
 //! open the database even if a power cut merely tore the last write. This module therefore tracks
 //! which batches were synced, and checks that the WAL contains them before RocksDB opens the
@@ -60,7 +60,7 @@ const MARK_BYTES: usize = 16;
 struct Mark {
     /// The batch's number, starting at 1.
     number: u64,
-    /// Last batch that was synced when this one was written.
+    /// Number of the last batch that had been synced when this batch was written.
     synced: u64,
 }
 
@@ -79,7 +79,7 @@ impl Mark {
     fn decode(bytes: &[u8]) -> Option<Self> {
         let both = u128::from_be_bytes(bytes.try_into().ok()?);
         let (number, synced) = ((both >> 64) as u64, both as u64);
-        // The next batch number must not overflow.
+        // Reject `u64::MAX`, because the next batch number would overflow.
         (synced < number && number < u64::MAX).then_some(Self { number, synced })
     }
 }
@@ -97,7 +97,7 @@ struct Shared {
     last: Mutex<u64>,
     /// Last batch that is known to be synced.
     synced: AtomicU64,
-    /// Held by the thread that syncs.
+    /// Locked for the duration of a sync, so that only one thread syncs at a time.
     syncing: Mutex<Syncing>,
     /// Total size of the batches written since the engine was opened.
     written_bytes: AtomicU64,
@@ -124,8 +124,8 @@ impl RaftDbEngine {
         let reach = Reach::of(dir, options, &with)?;
         let truncated_at = reach.repair(dir)?;
         // The WAL has been repaired and synced, so record its last batch in the synced marker. If
-        // RocksDB then recovers fewer batches, this startup fails. Because of the marker, the next
-        // startup fails too.
+        // RocksDB then recovers fewer batches, this startup fails, and the marker ensures that the
+        // next startup fails too.
         let point = SyncedPoint {
             generation: 0,
             sequence: reach.last(),
@@ -152,8 +152,8 @@ impl RaftDbEngine {
         })
     }
 
-    /// Returns where the WAL was truncated during opening, if a crash had left a torn write after
-    /// the synced batches.
+    /// Returns the position at which opening truncated the WAL to remove a torn, unsynced write.
+    /// Returns `None` if nothing was truncated.
     #[must_use]
     pub fn truncated_at(&self) -> Option<&WalDamage> {
         self.shared.truncated_at.as_ref()
@@ -194,9 +194,9 @@ impl RaftDbEngine {
             let family = self.db.inner.handle(change.cf())?;
             match change {
                 Change::Put { key, value, .. } => {
-                    // Use range tombstones for any later range deletion in this batch. Point
-                    // deletes could miss this put, because `remove` finds the keys to delete by
-                    // reading the database, which does not contain the put yet.
+                    // Use range tombstones for any later range deletion in this batch. `remove`
+                    // finds the keys for point deletes by reading the database. The database does
+                    // not contain this put yet, so point deletes could miss it.
                     singles = 0;
                     native.put_cf(family, key, value);
                 }
@@ -294,7 +294,7 @@ impl Engine for RaftDbEngine {
         let mut native = self.native_batch(batch)?;
         let number = {
             let mut last = self.shared.last.lock();
-            // Another thread's write may have failed while this one waited.
+            // Another thread's write may have failed while this thread waited for the lock.
             inner.check_writable()?;
             let number = *last + 1;
             let family = inner.handle(Cf::RaftLog)?;

@@ -19,7 +19,7 @@ use crate::rocks::{
 };
 use crate::wal::{WalDamage, WalError, log_files};
 
-/// How far the valid batches in the tables and WAL files extend.
+/// The result of scanning the tables and WAL files: where the valid batches end.
 pub(super) struct Reach {
     /// Number of the last batch before the first gap or corruption.
     last: u64,
@@ -82,7 +82,7 @@ pub(crate) fn truncate_at_damage(dir: &Path, options: &EngineOptions) -> Result<
 }
 
 impl Reach {
-    /// Scans a directory, and returns an error if it must not be opened.
+    /// Scans a directory. Returns an error if the database in it is not safe to open.
     pub fn of(dir: &Path, options: &EngineOptions, with: &OpenWith<'_>) -> Result<Self, OpenError> {
         let unreadable = |error: io::Error| OpenError::unreadable_logs(dir, &error);
         let marker = read_marker(&marker_dir(dir));
@@ -101,8 +101,8 @@ impl Reach {
         }
         let tables = number_in_tables(dir, options, with)?;
         let logs = scan_logs(dir).map_err(unreadable)?;
-        // After a power cut, the synced marker may be stale. Each mark in the WAL also names a
-        // synced batch, so take the highest of all these numbers.
+        // After a power cut, the synced marker may be stale. Each batch in the WAL also records the
+        // number of the last synced batch, so use the highest number from either source.
         let synced = logs.iter().fold(synced, |max, log| max.max(log.synced));
         let reach = reach(tables, synced, logs);
         if reach.last >= synced {
@@ -126,8 +126,8 @@ impl Reach {
         self.last
     }
 
-    /// Truncates the WAL at the first corruption and syncs the rest. Returns the truncation point,
-    /// if any.
+    /// Truncates the WAL at the first corruption and syncs what remains. Returns the truncation
+    /// point, if any.
     pub fn repair(&self, dir: &Path) -> Result<Option<WalDamage>, OpenError> {
         let sync = || {
             for log in log_files(dir)? {
@@ -144,9 +144,9 @@ impl Reach {
 
     fn truncate(&self, dir: &Path) -> io::Result<()> {
         if let Some((damage, later)) = &self.stop {
-            // Remove the later WAL files before truncating the corrupt one. The corruption is then
-            // removed last, so if this repair crashes, the next startup finds the same truncation
-            // point.
+            // Remove the later WAL files before truncating the corrupt file. If the process crashes
+            // between these steps, the corruption is still there, so the next startup finds the
+            // same truncation point.
             for file in later.iter().rev() {
                 fs::remove_file(file)?;
             }
@@ -158,7 +158,8 @@ impl Reach {
         Ok(())
     }
 
-    /// Checks that `found`, the last batch that RocksDB recovered, matches the scan.
+    /// Checks that RocksDB recovered the batches that the WAL scan expected. `found` is the number
+    /// of the last batch that RocksDB recovered.
     pub fn check(&self, dir: &Path, found: u64) -> Result<(), OpenError> {
         if found == self.last {
             return Ok(());
@@ -192,7 +193,7 @@ fn number_in_tables(
     last_number(&inner.db).map_err(|detail| OpenError::refused(dir, detail))
 }
 
-/// Determines the last contiguous batch from the tables and the scanned WAL files.
+/// Finds the last batch that follows the tables without a gap or corruption in the WAL files.
 fn reach(tables: u64, synced: u64, logs: Vec<ScannedLog>) -> Reach {
     let mut last = tables;
     let mut logs = logs.into_iter().peekable();
@@ -260,13 +261,14 @@ mod tests {
     }
 
     #[test]
-    fn wal_is_needed_only_after_the_last_batch_in_tables() {
+    fn wal_may_lack_batches_that_are_already_in_tables() {
         assert_eq!(found(0, &[]), (0, None));
         assert_eq!(found(7, &[log(3, None, false)]), (7, None));
         let whole = [log(3, Some((1, 10)), false), log(5, Some((11, 20)), false)];
         assert_eq!(found(0, &whole), (20, None));
         assert_eq!(found(15, &whole), (20, None));
-        // Obsolete WAL files may be deleted in any order.
+        // RocksDB may delete obsolete WAL files in any order, so the remaining files can have a
+        // gap.
         let left = [log(3, Some((1, 10)), true), log(7, Some((21, 22)), false)];
         assert_eq!(found(20, &left), (22, None));
         let hole = (10, Some(("7.log".to_owned(), 0, 0)));

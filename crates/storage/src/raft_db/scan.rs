@@ -35,7 +35,7 @@ pub(super) struct ScannedLog {
     pub file: PathBuf,
     /// Numbers of the first and last batch, or `None` if there are no batches.
     pub batches: Option<(u64, u64)>,
-    /// The byte offset at which the valid part ends, and the reason.
+    /// The byte offset at which the valid part of the file ends, and why it ends there.
     pub stop: Option<(u64, WalError)>,
     /// The highest batch number that any mark reports as synced, including the marks after `stop`.
     pub synced: u64,
@@ -64,7 +64,7 @@ pub(super) fn scan_logs(dir: &Path) -> io::Result<Vec<ScannedLog>> {
 struct Partial {
     offset: u64,
     bytes: usize,
-    /// The last bytes read so far, enough to hold the mark that ends the batch.
+    /// The most recently read bytes of the batch. Enough are kept to hold the batch's final mark.
     end: Vec<u8>,
 }
 
@@ -135,8 +135,9 @@ impl ScannedLog {
                 let batch = match kind {
                     WHOLE | FIRST if is_intact => Some(Partial::begin(offset)),
                     MIDDLE | LAST if is_intact => begun,
-                    // If only the payload is corrupt, the length in the header is used to skip the
-                    // record. An unknown type, as in unwritten space, ends the scan of this block.
+                    // Skip a record with a corrupt payload, using the length in its header. If the
+                    // record type is unknown, as it is in unwritten space, stop scanning this
+                    // block.
                     WHOLE..=LAST => None,
                     _ => break,
                 };

@@ -263,8 +263,8 @@ fn crash_rule_raft_db_detects_corruption_despite_a_stale_marker() {
 }
 
 /// A power cut may keep any part of the unsynced data. After its last synced byte, a WAL file may
-/// be truncated or have holes. A new file may vanish, and the synced marker may have any earlier
-/// value.
+/// be truncated or have holes. A new file may vanish, and the synced marker may revert to any
+/// earlier value.
 #[test]
 fn crash_rule_raft_db_keeps_synced_writes_after_power_cuts() {
     let mut cuts = 0;
@@ -407,7 +407,8 @@ fn raft_db_matches_the_in_memory_engine() {
                     assert_eq!(content(&open(crashed.path())), content(&memory));
                 }
                 3 | 4 => {
-                    // Some ranges exceed the limit for deleting entries individually.
+                    // Some of these ranges are too long for point deletes, and need a range
+                    // tombstone.
                     let from = keys::raft_log(region_id, 0);
                     let to = keys::raft_log(region_id, rng.random_range(0..=*end));
                     batch.delete_range(Cf::RaftLog, from, to);

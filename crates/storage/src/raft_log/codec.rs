@@ -333,8 +333,8 @@ mod tests {
         assert_eq!((header.mark, header.sequence, header.synced), (3, 44, 43));
         assert!(header.checksum_matches(&record));
         let payload = &record[RECORD_HEADER_BYTES..];
-        // The value's offset: one type byte, one byte of key length, three key bytes, and two bytes
-        // of value length.
+        // The value is preceded by one type byte, one byte of key length, three key bytes, and two
+        // bytes of value length.
         let first = 1 + 1 + 3 + 2;
         let expected = [
             Ok(StoredChange::Put(b"key", &[9; 300], first)),

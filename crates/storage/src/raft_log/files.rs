@@ -21,7 +21,7 @@ const NEW_EXTENSION: &str = "new";
 /// File name of the synced marker.
 const MARKER: &str = "synced";
 
-/// Exclusive upper limit for the number of an existing file. The limit ensures that a higher number
+/// Exclusive upper limit for the file numbers found on disk. The limit ensures that a higher number
 /// is always available for a new file.
 const NUMBER_END: u32 = 1 << 30;
 
@@ -257,7 +257,7 @@ impl DiskFile {
 
 /// Adds the file's path to an error.
 fn named(path: &Path, error: &io::Error) -> io::Error {
-    // The log keeps all its files open, so it can reach the open file limit.
+    // The log keeps all its files open, so the process can reach its limit on open files.
     let advice = match error.raw_os_error() {
         Some(nix::libc::EMFILE) => "; raise the open file limit (`ulimit -Hn`)",
         _ => "",
@@ -273,7 +273,7 @@ mod tests {
     /// then treats the page as written.
     #[test]
     fn all_syncs_fail_after_the_first_failure() {
-        // A device that cannot be synced.
+        // Syncing `/dev/null` always fails.
         let null = File::open("/dev/null").unwrap();
         let mut file = DiskFile::new(null, PathBuf::from("000001.log"));
         let first = file.sync().unwrap_err().to_string();

@@ -15,14 +15,14 @@ use smallvec::SmallVec;
 use super::codec::{RECORD_HEADER_BYTES, StoredChange, StoredChanges, Unparsed};
 use crate::keys;
 
-/// Bytes counted for each value in addition to its length, to cover its key and record overhead.
+/// Bytes added to each value's length to account for its key and record overhead.
 const VALUE_OVERHEAD_BYTES: u64 = 48;
 
 /// A region's queue of entry locations is shrunk when its capacity is more than this many times its
 /// length.
 const CAPACITY_RATIO_MAX: usize = 4;
-/// A queue that is shorter than this is treated as having this length in the `CAPACITY_RATIO_MAX`
-/// check. This keeps short queues from being shrunk repeatedly.
+/// Minimum queue length assumed by the `CAPACITY_RATIO_MAX` check. It keeps short queues from being
+/// shrunk repeatedly.
 const QUEUE_LEN_MIN: usize = 16;
 
 /// The location of a value on disk.
@@ -39,8 +39,8 @@ pub(super) struct Location {
 }
 
 impl Location {
-    /// Returns the location of `value`. Its record starts at offset `at` in the file, and the value
-    /// starts at offset `begin` in the record's payload.
+    /// Returns the location of `value`. `at` is the offset of its record in the file, and `begin`
+    /// is the offset of the value in that record's payload.
     pub fn of(file: u32, at: u64, begin: usize, value: &[u8]) -> Self {
         Self {
             file,
@@ -57,7 +57,7 @@ impl Location {
 pub(super) enum IndexedValue {
     /// A log entry, which must be read from a file.
     Entry(Location),
-    /// Any other value, which is kept in memory.
+    /// A value that is not a log entry. Such values are kept in memory.
     Record(Bytes),
 }
 
@@ -69,7 +69,7 @@ pub(super) type Item = (Key, IndexedValue);
 pub(super) enum Key {
     /// The region ID and index of a log entry.
     Entry(u64, u64),
-    /// Any other key.
+    /// The key of a value that is not a log entry.
     Record(Bytes),
 }
 
@@ -343,9 +343,8 @@ impl Index {
             }
             let entries = &self.regions[&region_id];
             for (index, location) in entries.locations.range(entries.positions(low, high)) {
-                // Before this entry, emit the other records whose keys sort before it. Such a key
-                // can even fall between two consecutive entries, if it has the earlier entry's key
-                // as a prefix.
+                // First add the non-entry records whose keys sort before this entry. Such a key can
+                // lie between two consecutive entries, if it starts with the earlier entry's key.
                 while let Some(record) =
                     records.next_if(|(key, _)| ***key < *keys::raft_log(region_id, *index))
                 {
@@ -368,7 +367,7 @@ impl Index {
         let last = end.and_then(keys::region_of_raft_key).unwrap_or(u64::MAX);
         let regions = match first <= last {
             true => self.regions.range(first..=last),
-            // The range is entirely before or after the keys of all regions.
+            // The range is inverted: it starts in a later region than it ends in.
             false => return Vec::new(),
         };
         let parts = regions.filter_map(|(region_id, _)| {
@@ -382,8 +381,8 @@ impl Index {
     }
 }
 
-/// Returns the first index whose key is at or after `bound`, or `None` if there is none. `prefix`
-/// is the common prefix of the region's entry keys.
+/// Returns the lowest log index whose key is at or after `bound`, or `None` if there is no such
+/// index. `prefix` is the common prefix of the region's entry keys.
 fn first_index_from(prefix: &[u8], bound: &[u8]) -> Option<u64> {
     let Some(rest) = bound.strip_prefix(prefix) else {
         return (bound <= prefix).then_some(0);

@@ -30,19 +30,19 @@ const READ_BYTES_MAX: u64 = 256 << 10;
 /// Maximum gap between two values that are read together.
 const GAP_BYTES_MAX: u64 = 1 << 10;
 
-/// Number of steps in one call of `reclaim`, which together scan 1 MiB.
+/// Number of steps in one call of `reclaim`. Together, the steps scan 1 MiB.
 const RECLAIM_STEPS: u64 = (1 << 20) / SCAN_BYTES;
 
 /// The log, shared between threads.
 pub(super) struct Log<D: LogDir> {
     state: Mutex<State<D>>,
     dir: Arc<D>,
-    /// Held by the thread that syncs.
+    /// Locked for the duration of a sync, so that only one thread syncs at a time.
     syncing: Mutex<Syncing<D::File>>,
     failure: Mutex<Option<String>>,
 }
 
-/// State of the thread that syncs.
+/// State that is locked for the duration of a sync.
 struct Syncing<F> {
     /// `None` if the log is read-only.
     marker: Option<SyncedMarker<F>>,
@@ -107,7 +107,7 @@ impl<D: LogDir> Log<D> {
         }
         let written = {
             let mut state = self.state.lock();
-            // Another thread's write may have failed while this one waited.
+            // Another thread's write may have failed while this thread waited for the lock.
             self.check_writable()?;
             state.write(batch).map_err(|error| self.fail(&error))?
         };
@@ -133,8 +133,8 @@ impl<D: LogDir> Log<D> {
         let (unsynced, point) = {
             let mut state = self.state.lock();
             if state.synced() >= sequence {
-                // Another thread already synced the record when it rotated to a new file. Only the
-                // synced marker remains to be written.
+                // Another thread already synced the record while rotating to a new file, so this
+                // thread only has to write the synced marker.
                 (None, state.synced_point())
             } else {
                 let newest = state.newest().map_err(|error| self.fail(&error))?;
@@ -153,8 +153,8 @@ impl<D: LogDir> Log<D> {
             marker.write(point).map_err(|error| self.fail(&error))?;
         }
         let mut state = self.state.lock();
-        // Check again: another thread may have rotated the file meanwhile, and its sync of the same
-        // file may have failed.
+        // Check for a failure again. Meanwhile, another thread may have synced the same file during
+        // a rotation, and that sync may have failed.
         self.check_writable()?;
         state.on_synced(point.sequence);
         syncing.marked = point.sequence;
@@ -340,20 +340,21 @@ fn visit_all<F: LogFile>(
     Ok(())
 }
 
-/// A read-ahead buffer. A log's entries are usually close together, so one read covers several.
+/// A read-ahead buffer. A log's entries are usually close together, so one read fetches several
+/// entries.
 #[derive(Default)]
 struct ReadAhead {
     file: Option<u32>,
     start: u64,
     bytes: Vec<u8>,
-    /// Size limit that was used for the last read. The limit starts small, because many scans end
-    /// early, and grows as the scan continues.
+    /// Size limit of the last read. The limit grows as the scan continues. It starts small because
+    /// many scans end early.
     limit: u64,
 }
 
 impl ReadAhead {
-    /// Returns the value at `location`. If a disk read is needed, it also covers those values in
-    /// `following` that are stored nearby.
+    /// Returns the value at `location`. If this needs a disk read, the same read also fetches the
+    /// nearby values in `following`.
     fn value<F: LogFile>(
         &mut self,
         location: Location,

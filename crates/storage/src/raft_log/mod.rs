@@ -68,7 +68,7 @@ pub struct RaftLogEngine {
     _keep: Option<Arc<dyn Send + Sync>>,
 }
 
-/// A point-in-time view of a [`RaftLogEngine`], which holds a copy of the index.
+/// A point-in-time view of a [`RaftLogEngine`]. The view holds a copy of the index.
 #[derive(Clone)]
 pub struct RaftLogSnapshot {
     view: Arc<LogView<DiskDir>>,

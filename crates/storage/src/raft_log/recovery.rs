@@ -7,13 +7,13 @@
 //!    starts only after the previous one is fully synced.
 //! 3. The newest generation ends at its first invalid record. This is treated as a torn write,
 //!    unless a later record or the [`synced_marker`] shows that the record was synced (rule
-//!    `damage-stops-the-node`). After a power cut, the marker may be older than the last sync. If
-//!    the records of that sync are corrupt, they are then mistaken for a torn write. It is left to
-//!    each region's startup check to detect the missing entries.
+//!    `damage-stops-the-node`). After a power cut, the marker may not include the last sync.
+//!    Corruption in the records of that sync is then mistaken for a torn write, and only each
+//!    region's startup check can detect the missing entries.
 //!
 //! Writing resumes in a new generation. Appending after a torn tail would be unsafe, because the
 //! leftover bytes of the torn write could later be mistaken for valid records. Before writing
-//! resumes, the records that are not proven to be synced are rewritten ([`state`](super::state)).
+//! resumes, any records that may be unsynced are rewritten ([`state`](super::state)).
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
@@ -28,7 +28,7 @@ use super::synced_marker::{self, SyncedPoint};
 /// Size of each read during recovery.
 const READ_BYTES: usize = 1 << 20;
 
-/// How the log is corrupt.
+/// The ways in which the log can be corrupt.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum LogError {
     /// A file does not start with a valid header.
@@ -37,7 +37,8 @@ pub enum LogError {
     /// A synced record fails its checksum.
     #[error("damaged record at offset {0}")]
     Record(u64),
-    /// A record has a valid checksum but cannot be parsed, so it is from another version.
+    /// A record has a valid checksum but cannot be parsed, so a different version of StrataKV wrote
+    /// it.
     #[error("cannot parse the record at offset {0}")]
     Unparsable(u64),
     /// Two files have the same generation.
@@ -47,8 +48,8 @@ pub enum LogError {
     /// that exists.
     #[error("the preceding file, of generation {0}, is missing")]
     Missing(u64),
-    /// The newest file, which had the given generation, is missing. The error reports the path of
-    /// the synced marker.
+    /// The newest file is missing. The value is its generation. The error reports the path of the
+    /// synced marker.
     #[error("the log was synced in generation {0}, and the file of that generation is missing")]
     NewestMissing(u64),
     /// The synced marker fails its checksum.
@@ -108,8 +109,8 @@ struct Scanned {
     end: u64,
     /// The sequence number after the last record.
     next_sequence: u64,
-    /// Offset of the first record that may be unsynced, because no later record reports it as
-    /// synced.
+    /// Offset of the first record that may be unsynced. A record is known to be synced only if a
+    /// later record says so.
     unproven: u64,
 }
 
@@ -124,8 +125,8 @@ pub(super) struct Recovered<F> {
     pub next_generation: u64,
     /// The sequence number after the last record.
     pub next_sequence: u64,
-    /// Offset in the newest file of the first record that may be unsynced, because no later record
-    /// reports it as synced.
+    /// Offset in the newest file of the first record that may be unsynced. A record is known to be
+    /// synced only if a later record says so.
     pub unproven: u64,
 }
 
@@ -298,7 +299,8 @@ impl<D: LogDir> FileScan<'_, D> {
         let mut window = Window::new(self.file, self.length, READ_BYTES);
         let mut sequence = self.header.first_sequence;
         let mut at = FILE_HEADER_BYTES;
-        // Sequence number and offset of each record that is not yet proven to be synced.
+        // Sequence number and offset of each record that no later record has yet reported as
+        // synced.
         let mut unproven: VecDeque<(u64, u64)> = VecDeque::new();
         while until.is_none_or(|until| sequence < until) {
             let Some((header, record)) = window.record(at)? else {
@@ -335,8 +337,8 @@ impl<D: LogDir> FileScan<'_, D> {
     }
 
     /// Returns whether a later record reports that record `sequence` was synced. The search starts
-    /// at offset `at`, where the valid records end. It tries every offset, because the invalid
-    /// record's length field may be corrupt, so the start of the next record is unknown.
+    /// at offset `at`, where the valid records end. The length field of the invalid record at `at`
+    /// may be corrupt, so the search has to try every offset.
     fn was_synced(
         &self,
         window: &mut Window<'_, D::File>,
@@ -346,7 +348,8 @@ impl<D: LogDir> FileScan<'_, D> {
         let mut from = at + 1;
         while from + RECORD_HEADER_BYTES as u64 <= self.length {
             let bytes = window.bytes(from, RECORD_HEADER_BYTES)?;
-            // Find the next record header by its random mark, which no other data contains.
+            // Find the next record header by searching for the generation's random mark, which
+            // appears in no other data.
             let mark = self.header.mark.to_le_bytes();
             let Some(hit) = bytes.windows(8).skip(8).position(|found| found == mark) else {
                 from += (bytes.len() - RECORD_HEADER_BYTES + 1) as u64;
@@ -385,7 +388,7 @@ pub(super) struct Window<'a, F> {
 }
 
 impl<'a, F: LogFile> Window<'a, F> {
-    /// Creates a window over a file of `length` bytes that reads `read_bytes` at a time.
+    /// Creates a window over a file of `length` bytes. The window reads `read_bytes` at a time.
     pub fn new(file: &'a F, length: u64, read_bytes: usize) -> Self {
         Self {
             file,

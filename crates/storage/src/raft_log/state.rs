@@ -16,9 +16,9 @@
 //!   becomes a *spare*, ready for reuse. Only the oldest file is collected. Collecting a newer file
 //!   would drop its deletions, which could resurrect deleted values from an older file.
 //! * Reclaim: garbage is collected without waiting for appends, until nothing is left to scan. If
-//!   there are too many spare files, the excess is then removed. A new generation starts before the
-//!   first removal, so that its header marks these files as obsolete. Otherwise recovery would
-//!   report them as missing.
+//!   there are too many spare files, the excess is then removed. Before the first removal, a new
+//!   generation is started, whose header marks the spare files as obsolete. Otherwise recovery
+//!   would report them as missing.
 //! * Open: all recovered data is synced before it is read. The newest header and any possibly
 //!   unsynced records are rewritten first: if a sync failed in an earlier process, the page cache
 //!   may hold them as clean pages although they are not on disk.
@@ -45,7 +45,8 @@ const FILES_MIN: u64 = 4;
 /// While the files hold too much garbage, the collector scans this many bytes for each byte
 /// written.
 const SCANNED_PER_WRITTEN: u64 = 3;
-/// Bytes that one garbage collection step scans. A step that accompanies a large batch scans more.
+/// Bytes that one garbage collection step scans. The step scans more if it is part of writing a
+/// large batch.
 pub(super) const SCAN_BYTES: u64 = 64 << 10;
 /// A new file is preallocated in steps of this size.
 const PREALLOCATE_BYTES: u64 = 256 << 10;
@@ -54,7 +55,7 @@ const PREALLOCATE_BYTES: u64 = 256 << 10;
 /// flushes. Files are kept because recycling one is cheaper than creating one. Also, on a file
 /// system that discards freed blocks, each removal delays all syncs.
 pub(super) const SPARE_MAX: usize = 8;
-/// Reclaiming creates a new file only if the disk has free space for this many files.
+/// Reclaiming creates a new file only if the disk has free space for at least this many files.
 const FREE_FILES_MIN: u64 = 4;
 /// Maximum number of spare files removed at each rotation. It is small because the writer waits for
 /// the removals.
@@ -64,7 +65,7 @@ const REMOVED_MAX: usize = 4;
 struct SpareFile<F> {
     number: u32,
     file: Arc<F>,
-    /// The generation of the obsolete records.
+    /// The generation that last used this file.
     generation: u64,
 }
 
@@ -81,7 +82,7 @@ pub(super) struct State<D: LogDir> {
     /// Size of a file, unless a single record is larger.
     file_bytes: u64,
     pub index: Index,
-    /// Files in use, in generation order. Not empty once something has been written.
+    /// Files in use, in generation order. Can be empty only before the first write.
     live: VecDeque<LiveFile<D::File>>,
     /// Whether the newest generation was started after the log was opened. Records are never
     /// appended to a generation that was recovered from disk.
@@ -92,7 +93,7 @@ pub(super) struct State<D: LogDir> {
     next_generation: u64,
     next_sequence: u64,
     next_number: u32,
-    /// The last record that is known to be on disk.
+    /// Sequence number of the last record that is known to be on disk.
     synced: u64,
     /// Offset in the newest file of the first recovered record that may be unsynced. The records
     /// from this offset on must be rewritten before the next sync.
@@ -101,7 +102,7 @@ pub(super) struct State<D: LogDir> {
     scanned_to: u64,
     /// Bytes that garbage collection may still scan. Each write adds to this budget.
     scan_credit: u64,
-    /// The current reclaim pass ends when it reaches this generation, so that a pass scans the log
+    /// The generation at which the current reclaim pass ends. It ensures that a pass scans the log
     /// at most once.
     reclaim_to: Option<u64>,
 }
@@ -147,8 +148,9 @@ impl<D: LogDir> State<D> {
             synced: 0,
             unproven: Some(found.unproven),
             scanned_to: FILE_HEADER_BYTES,
-            // Start with enough budget to collect one old file. The first write after each startup
-            // begins a new file, so frequent restarts would otherwise accumulate files.
+            // Start with enough scan budget to collect one old file. The first write after each
+            // startup begins a new file, so without this budget, frequent restarts would accumulate
+            // files.
             scan_credit: SCANNED_PER_WRITTEN * PREALLOCATE_BYTES,
             reclaim_to: None,
         }
@@ -177,7 +179,7 @@ impl<D: LogDir> State<D> {
         SyncedMarker::open(&*self.dir, self.newest_point())
     }
 
-    /// Returns the contents that the synced marker may be given once the newest file is synced.
+    /// Returns what may be written to the synced marker after the newest file has been synced.
     pub fn newest_point(&self) -> SyncedPoint {
         SyncedPoint {
             generation: self.next_generation - 1,
@@ -201,15 +203,15 @@ impl<D: LogDir> State<D> {
     /// Returns the newest file. Syncing it makes all records durable.
     ///
     /// # Errors
-    /// If the records of an earlier process cannot be rewritten.
+    /// If rewriting the possibly unsynced records of an earlier process fails.
     pub fn newest(&mut self) -> io::Result<Option<Arc<D::File>>> {
         self.write_unproven()?;
         Ok(self.live.back().map(|live| live.file.clone()))
     }
 
     /// Rewrites the newest file's header, and the records that an earlier process may have left
-    /// unsynced. If a sync failed in that process, this data may exist only in the page cache. Its
-    /// pages then count as clean, so another sync would not write them to disk.
+    /// unsynced. If a sync failed in that process, this data may exist only in the page cache. The
+    /// kernel then treats those pages as clean, so a sync alone would not write them to disk.
     fn write_unproven(&mut self) -> io::Result<()> {
         let (Some(mut at), Some(newest)) = (self.unproven.take(), self.live.back()) else {
             return Ok(());
@@ -274,7 +276,8 @@ impl<D: LogDir> State<D> {
     /// After an error the record may or may not exist, and nothing more may be written.
     pub fn write(&mut self, batch: &WriteBatch) -> io::Result<u64> {
         let mut builder = RecordBuilder::with_capacity(batch.approximate_bytes());
-        // Copies of live values come first, so that the batch's changes override them.
+        // Put the values that garbage collection copies first, so that the batch's changes override
+        // them.
         self.collect(&mut builder, batch.approximate_bytes() as u64)?;
         builder.changes(batch);
         self.append(builder)
@@ -375,7 +378,8 @@ impl<D: LogDir> State<D> {
             if builder.len() > RECORD_HEADER_BYTES {
                 self.append(builder)?;
             }
-            // Restore the scan budget. It belongs to appends, and reclaiming must not use it up.
+            // Restore the scan budget. It is meant for the garbage collection that appends do, so
+            // reclaiming must not use it up.
             self.scan_credit = credit;
             let oldest = self.live.front().map_or(to, |oldest| oldest.generation);
             // Continue only while there is an older file to free. The newest file is never removed.
@@ -417,7 +421,8 @@ impl<D: LogDir> State<D> {
     /// Returns whether more than half of the files' contents is garbage.
     fn is_overfull(&self) -> bool {
         let kept = 2 * (self.index.live_bytes() + self.file_bytes);
-        // Count a short file at full size, so that many short files also trigger collection.
+        // Count every file as at least `file_bytes` long, so that many short files also trigger
+        // garbage collection.
         let held = self
             .live
             .iter()
@@ -493,11 +498,11 @@ impl<D: LogDir> State<D> {
             self.scanned_to,
             oldest.end
         );
-        // Limit the scan per write. Writing the copied values adds to the scan budget too, so
-        // without a limit the budget could grow until one write scans a whole file.
+        // Limit how much one write scans. Writing the copied values also adds to the scan budget,
+        // so without a limit, the budget could grow until one write scans a whole file.
         let max = SCAN_BYTES.max(SCANNED_PER_WRITTEN * batch_bytes);
         let until = oldest.end.min(self.scanned_to + self.scan_credit.min(max));
-        // Read no further than this step scans, because the buffer is discarded afterwards.
+        // Read only the bytes that this step scans, because the buffer is discarded afterwards.
         let read_bytes = (until - self.scanned_to) as usize;
         let mut window = Window::new(&*oldest.file, oldest.end, read_bytes);
         let mut at = self.scanned_to;
@@ -529,8 +534,8 @@ impl<D: LogDir> State<D> {
 }
 
 /// If the last record has extended the file, writes zeros after it, so that the next records do not
-/// have to extend the file again. A failure is ignored: if there is no space, writing the records
-/// will fail too.
+/// have to extend the file again. A failure is ignored, because if the disk is full, a later record
+/// write will report it.
 fn preallocate<F: LogFile>(file: &mut LiveFile<F>, file_bytes: u64) {
     if file.end <= file.length {
         return;

@@ -1,5 +1,6 @@
 //! Tests of damage that is found at startup. The node must either restore the damaged file or
-//! classify the failure as damage. It repairs itself only after a failure that is classified so.
+//! classify the failure as damage. The classification matters, because only damage triggers the
+//! node's automatic repair.
 
 use rand::{RngCore, SeedableRng};
 
@@ -53,7 +54,7 @@ fn assert_refused_as_damaged(path: &Path, table: &Path) {
 }
 
 #[test]
-fn startup_is_refused_after_a_failed_raft_engine_read_until_the_file_is_restored() {
+fn corrupt_raft_table_found_by_a_read_blocks_startup_until_it_is_restored() {
     let temporary = tempfile::tempdir().unwrap();
     let path = temporary.path();
     let (table, intact) = corrupt_entries(path);
@@ -71,12 +72,12 @@ fn startup_is_refused_after_a_failed_raft_engine_read_until_the_file_is_restored
 
 #[test]
 #[allow(clippy::disallowed_methods)]
-fn startup_is_refused_after_a_failed_raft_engine_compaction() {
+fn corrupt_raft_table_found_by_a_compaction_blocks_startup() {
     let temporary = tempfile::tempdir().unwrap();
     let path = temporary.path();
     let (table, _) = corrupt_entries(path);
-    // Each startup adds a table that overlaps the corrupt table, which eventually triggers a
-    // compaction of these tables.
+    // Each startup adds a table that overlaps the corrupt table. Eventually RocksDB tries to
+    // compact these tables.
     let is_recorded = |_| {
         let Ok(dir) = open_with_rocksdb(path) else {
             return true;
@@ -96,7 +97,7 @@ fn startup_is_refused_after_a_failed_raft_engine_compaction() {
 }
 
 #[test]
-fn unreadable_apply_state_is_damage_at_startup() {
+fn unreadable_apply_state_is_reported_as_damage_at_startup() {
     let engines = MemEngine::new_pair();
     let spec = ClusterSpec::new(&[1], "strata", 6, 1).unwrap();
     bootstrap::write_bootstrap(&engines, &spec.ident(1, 42), &spec.layout()).unwrap();
@@ -107,7 +108,7 @@ fn unreadable_apply_state_is_damage_at_startup() {
 }
 
 #[test]
-fn damaged_or_missing_format_is_restored_from_its_spare() {
+fn damaged_or_missing_format_file_is_restored_from_its_spare_copy() {
     let dir = initialised();
     let reopen = || open(dir.path(), &expected()).unwrap();
     reopen().mark_level(TRANSACTION_LEVEL).unwrap();
@@ -125,7 +126,7 @@ fn damaged_or_missing_format_is_restored_from_its_spare() {
 }
 
 #[test]
-fn newer_format_in_the_spare_is_refused_if_the_format_file_is_missing() {
+fn spare_format_file_with_a_newer_version_is_refused_if_the_original_is_missing() {
     let dir = initialised();
     fs::write(dir.path().join("FORMAT.spare"), "strata 9\n").unwrap();
     fs::remove_file(dir.path().join("FORMAT")).unwrap();
@@ -134,7 +135,7 @@ fn newer_format_in_the_spare_is_refused_if_the_format_file_is_missing() {
 }
 
 #[test]
-fn loss_of_the_only_raft_log_file_is_damage_unless_the_whole_engine_is_missing() {
+fn missing_raft_log_is_reported_as_damage_only_if_the_synced_marker_remains() {
     let dir = initialised();
     let raft = dir.path().join("raft");
     for file in crate::wal::log_files(&raft).unwrap() {

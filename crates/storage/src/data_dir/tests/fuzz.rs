@@ -173,7 +173,8 @@ fn bad_input_engine_without_current_file_is_refused() {
         if !ident {
             fs::write(dir.path().join("IDENT"), "damaged").unwrap();
         }
-        // Open twice: if the first attempt created CURRENT, the second would delete the tables.
+        // Open twice. If the first attempt wrongly created `CURRENT`, the second attempt would
+        // delete the tables.
         for _ in 0..2 {
             let error = DataDir::open(dir.path(), &options(), &ExpectedIdentity::default());
             let error = error.expect_err("the directory must be refused");

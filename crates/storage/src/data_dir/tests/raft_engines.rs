@@ -1,4 +1,5 @@
-//! Tests of the two kinds of Raft engine: their format versions, and changes between them.
+//! Tests of the two kinds of Raft engine: their format versions, and switching from one to the
+//! other.
 
 use strata_proto::stratapb::ClusterDecisions;
 
@@ -46,9 +47,9 @@ fn raft_content(dir: &Path) -> (RaftEngineKind, BTreeMap<Vec<u8>, Vec<u8>>) {
     (reader.raft_engine(), found)
 }
 
-/// If older binaries do not support a cluster level, the directory must get a format version that
-/// they refuse to open. The first release supports only format 2, and the second release supports
-/// formats up to 4.
+/// When the cluster reaches a level that older binaries do not support, the directory must get a
+/// format version that those binaries refuse to open. The first release supports only format 2, and
+/// the second release supports formats up to 4.
 #[test]
 fn format_version_follows_the_cluster_level() {
     check_formats(1, (3, 4));
@@ -73,7 +74,7 @@ fn check_formats(level: u64, (in_rocksdb, with_log): (u32, u32)) {
     drop(opened);
     assert_eq!(format(), format!("strata {with_log}\n"));
     assert_eq!(open().raft_engine(), RaftEngineKind::Log);
-    // The format still reflects the level after the engine is changed and changed back.
+    // After each change of the Raft engine, the format version still matches the cluster level.
     for (kind, expected) in [
         (RaftEngineKind::RocksDb, in_rocksdb),
         (RaftEngineKind::Log, with_log),

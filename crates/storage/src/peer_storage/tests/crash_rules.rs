@@ -114,7 +114,7 @@ fn start_fault(engines: &Engines<MemEngine>) -> StartCheckError {
     }
 }
 
-/// Rule `start-check`: each kind of missing state is refused, with an error that gives the region
+/// Rule `start-check`: opening fails for each kind of missing state, and the error names the region
 /// and indexes.
 #[test]
 fn crash_rule_start_check_refuses_inconsistent_state() {

@@ -4,7 +4,8 @@ use super::*;
 
 const FOLLOWER: u64 = 72;
 
-/// Requests the entries from `low` on twice, and checks that only one fetch is created.
+/// Makes the same request twice, for the entries starting at `low`. Checks that only one fetch is
+/// created.
 fn request(storage: &mut PeerStorage<MemEngine>, low: u64) -> LogFetch {
     assert!(!storage.prefetch(FOLLOWER, low, 1) && !storage.prefetch(FOLLOWER, low, 1));
     let mut requests = Vec::new();
@@ -14,7 +15,7 @@ fn request(storage: &mut PeerStorage<MemEngine>, low: u64) -> LogFetch {
 }
 
 #[test]
-fn fetched_entries_stay_in_memory_until_take_fetches() {
+fn fetched_entries_stay_in_memory_until_take_fetches_is_called() {
     let (engines, mut storage) = three_four_five();
     let fetched = request(&mut storage, 5).run(&engines.raft);
     storage.on_fetched(fetched).unwrap();

@@ -19,9 +19,8 @@ use crate::raft_log::state::SPARE_MAX;
 const FILE_BYTES: u64 = 128 << 10;
 /// Bytes counted for each value in addition to its length.
 const VALUE_OVERHEAD_BYTES: u64 = 48;
-/// Number of files that the bound allows for in addition to the data. These are the newest file,
-/// the oldest file while it is scanned, and one file for the values that are copied out of the
-/// oldest file.
+/// Number of files that the size bound adds as overhead: the newest file, the oldest file while it
+/// is being scanned, and one file for the values that are copied out of the oldest file.
 const EXTRA_FILES: u64 = 3;
 
 /// Returns the maximum size of the files in use while the log holds `content`.
@@ -35,7 +34,8 @@ fn bound(content: &Content, file_bytes: u64) -> u64 {
     (2 * (live + file_bytes)).max(4 * file_bytes) + live / 3 + EXTRA_FILES * file_bytes
 }
 
-/// Returns batches for idle regions, which write once and never again. One of them has a long log.
+/// Returns batches for idle regions, which write once and never again. One of these regions has a
+/// long log.
 fn idle_regions() -> Vec<crate::batch::WriteBatch> {
     let mut batches = vec![put_record(keys::store_ident(), b"the store")];
     batches.extend((100..120).map(|region| put_record(keys::raft_state(region), b"idle")));
@@ -43,8 +43,8 @@ fn idle_regions() -> Vec<crate::batch::WriteBatch> {
     batches
 }
 
-/// Writes entries of `length` bytes to a region, keeping only the last `kept`, and checks the
-/// bound.
+/// Writes entries of `length` bytes to a region, keeping only the last `kept` entries. Checks that
+/// disk usage stays within `bound`.
 fn write_within_bound(
     log: &Log<MemDir>,
     content: &mut Content,
@@ -130,7 +130,8 @@ fn gc_has_bounded_read_and_write_amplification() {
         let mut batch = put_entry(1, index, &vec![1; length]);
         batch.append(delete_entries(1, 0, index.saturating_sub(3)));
         if index.is_multiple_of(200) {
-            // This leaves live values in every file, so all files must be scanned.
+            // These records are never overwritten, so every file has live values and must be
+            // scanned.
             batch.append(put_record(keys::raft_state(1_000 + index), b"idle"));
         }
         given += batch.approximate_bytes() as u64;
@@ -211,8 +212,8 @@ fn reclaim_all(log: &Log<MemDir>) {
     while log.reclaim().unwrap() {}
 }
 
-/// Each file holds only one of these entries, so the files always take more than twice the
-/// live bytes. Reclaiming must stop although it can never get below that ratio.
+/// Each file holds only one of these entries, so the files always take more than twice the live
+/// bytes. Reclaiming must stop even though it cannot reduce the files to that size.
 #[test]
 fn reclaim_terminates_when_no_space_can_be_freed() {
     let dir = MemDir::default();
@@ -256,7 +257,7 @@ fn reclaim_creates_no_file_on_a_full_disk() {
     assert!(dir.numbers().len() <= SPARE_MAX + 5);
 }
 
-/// Removing files without live values needs no free space.
+/// Files without live values can be removed even if the disk has no free space.
 #[test]
 fn reclaim_removes_obsolete_files_on_a_full_disk() {
     let dir = MemDir::default();
@@ -331,9 +332,9 @@ fn reclaim_does_not_recycle_files_that_readers_use() {
 }
 
 /// The space of deleted entries is freed without further writes. Live values survive, even if the
-/// node stops at any point in the process.
+/// node stops at any point during reclaiming.
 #[test]
-fn crash_at_any_point_of_reclaim_loses_no_live_value() {
+fn live_values_survive_a_crash_at_any_point_during_reclaim() {
     let filled = || {
         let dir = MemDir::default();
         let log = open_with(&dir, FILE_BYTES);
@@ -390,8 +391,8 @@ fn crash_at_any_point_of_reclaim_loses_no_live_value() {
     }
 }
 
-/// Files can also become obsolete through writes that run during a reclaim. Reclaiming must not
-/// remove such a file before a header on disk marks it as obsolete, or recovery would report it as
+/// A concurrent write can make a file obsolete during a reclaim. Reclaiming must not remove that
+/// file until a header on disk marks it as obsolete. Otherwise recovery would report the file as
 /// missing.
 #[test]
 fn reclaim_loses_nothing_during_concurrent_writes() {

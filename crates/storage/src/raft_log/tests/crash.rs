@@ -74,7 +74,7 @@ impl Run {
             // The state that survived the crash is durable.
             self.states.drain(..self.states.len() - 1);
         } else {
-            // A kill loses at most the batch during which the node stopped.
+            // Killing the process loses no batch, except possibly the one that was being written.
             let count = self.states.len();
             self.reopen();
             assert!(self.states.len() + usize::from(has_stopped) >= count);
@@ -84,7 +84,7 @@ impl Run {
     fn reopen(&mut self) {
         self.log = open_with(&self.dir, self.file_bytes);
         let found = all(&self.log);
-        // If several states match, continue from the newest.
+        // If the recovered contents match several expected states, continue from the newest match.
         let position = self.states.iter().rposition(|state| *state == found);
         let position = position.unwrap_or_else(|| {
             let lengths: Vec<_> = self.states.iter().map(Content::len).collect();
@@ -137,9 +137,9 @@ fn crash_after_any_file_operation_keeps_synced_data() {
     }
 }
 
-/// The two states that the log may recover to after `history` was interrupted.
+/// The two states that recovery may produce after a call of `history` was interrupted.
 struct History {
-    /// The state after the last acknowledged batch. The state in `after` also includes the
+    /// The state after the last acknowledged batch. The field `after` holds this state plus the
     /// interrupted batch.
     before: Content,
     after: Content,
@@ -152,7 +152,7 @@ fn history(dir: &MemDir, has_long_file: bool, stop: Option<usize>) -> History {
         dir.stop_after(stop);
     }
     let mut before = Content::new();
-    // The node may stop before it has created the log.
+    // The injected stop may happen before the log has been created.
     let Ok(log) = super::try_open(dir, FILE_BYTES) else {
         let after = before.clone();
         return History { before, after };
@@ -189,7 +189,7 @@ fn history_batch(round: u64, has_long_file: bool) -> WriteBatch {
 }
 
 #[test]
-fn killed_process_loses_no_unsynced_writes() {
+fn unsynced_writes_survive_when_the_process_is_killed() {
     let dir = MemDir::default();
     let mut expected = Content::new();
     let mut rng = ChaCha8Rng::seed_from_u64(3);
@@ -205,8 +205,8 @@ fn killed_process_loses_no_unsynced_writes() {
     }
 }
 
-/// A killed process leaves unsynced writes. The next process returns them to readers, who assume
-/// that they are durable, so opening must sync them.
+/// A killed process leaves unsynced writes, which the next process can read. Readers assume that
+/// recovered data is durable, so opening the log must sync these writes.
 #[test]
 fn recovered_data_is_durable_after_opening() {
     for seed in 0..50 {
@@ -225,9 +225,8 @@ fn recovered_data_is_durable_after_opening() {
 }
 
 /// Rotating to a new file syncs the previous file. A thread that waits only for records in the
-/// previous file therefore does not sync the new file. That thread must not record the new file's
-/// records as synced in the marker, because the marker could reach the disk before those records
-/// do.
+/// previous file therefore does not sync the new file. The marker that this thread writes must
+/// exclude the new file's records, because the marker could reach the disk before they do.
 #[test]
 fn synced_marker_excludes_unsynced_records_after_rotation() {
     for seed in 0..40 {
@@ -249,8 +248,8 @@ fn synced_marker_excludes_unsynced_records_after_rotation() {
     }
 }
 
-/// The unsynced writes of a killed process are visible to the next process. They must therefore be
-/// durable once the next process has synced its own writes.
+/// When a process is killed, the next process can read its unsynced writes. A sync by the next
+/// process must therefore make those writes durable too.
 #[test]
 fn sync_also_persists_unsynced_writes_of_the_previous_process() {
     for seed in 0..50 {
@@ -298,7 +297,8 @@ fn records_after_a_torn_record_never_reappear() {
             expected = all(&log);
             let kept = states.iter().position(|state| *state == expected);
             gaps += usize::from(kept.unwrap() + 1 < states.len());
-            // Sync a record of the same length, which takes the torn record's sequence number.
+            // Write and sync a new record with the same length and sequence number as the torn
+            // record.
             let batch = put_entry(2, u64::from(generation), &[generation; 900]);
             super::write_synced(&log, &batch);
             change(&mut expected, &batch);
