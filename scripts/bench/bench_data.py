@@ -2,7 +2,7 @@
 """Runs the long scenarios: large data, slow disks, limits, restarts, growth, backups and regions.
 
     make bench-data [ONLY=sizes,queues] [QUICK=1]
-    make bench-data ONLY=sleep,merges [REGIONS=100000] [UPDATE=1]
+    make bench-data ONLY=published [REGIONS=100000] [UPDATE=1]
 
 Each part prints a table, and docs/benchmarks.md describes its method. A quick run uses little data.
 Exit code 1: a call returned a wrong value, or failed in a part that does not count failed calls.
@@ -31,7 +31,7 @@ from bench_clusters import (
     start_bench,
 )
 from bench_parts import Run, prepared, restart
-from bench_table import mib, restart_table, table
+from bench_table import mib, restart_table, table, write_data
 
 SMALL_CACHE = {"STRATA_STORAGE_BLOCK_CACHE_SIZE": "64MiB"}
 
@@ -131,26 +131,35 @@ PARTS: dict[str, Callable[[Run], Table]] = {
     "restart": lambda run: restart_table(restart(run)),
     "grow": bench_scheduling.grow, "replace": bench_scheduling.replace, "scale": bench_scaling.scale,
     "backup": bench_backup.backup, "sleep": bench_regions.sleeping, "merges": bench_regions.merges}
+# The parts whose results docs/benchmarks.md shows.
+PUBLISHED = ("sleep", "scale", "grow")
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     parser.add_argument("--seconds", type=int, default=10, help="length of each run")
     parser.add_argument("--quick", action="store_true", help="little data and short runs")
-    parser.add_argument("--only", default=",".join(PARTS), help="parts (default: %(default)s)")
+    parser.add_argument("--only", default=",".join(PARTS),
+                        help="parts, or `published` for those on the page (default: %(default)s)")
     parser.add_argument("--regions", type=int, default=Run.regions, help="maximum region count")
-    parser.add_argument("--update", action="store_true", help="write sleep and merges to the page")
+    parser.add_argument("--update", action="store_true", help="write the published parts to the page")
     options = parser.parse_args()
     if options.regions < bench_regions.FEWEST_REGIONS:
         parser.error(f"--regions must be at least {bench_regions.FEWEST_REGIONS}")
-    names = options.only.split(",")
+    if options.update and options.quick:
+        parser.error("--update publishes only full runs")
+    names = PUBLISHED if options.only == "published" else options.only.split(",")
     if not set(names) <= set(PARTS):
-        parser.error(f"--only takes these parts: {', '.join(PARTS)}")
-    print(f"commit {commit()}")
+        parser.error(f"--only takes `published` or these parts: {', '.join(PARTS)}")
+    measured = commit()
+    print(f"commit {measured}")
     with prepared(2 if options.quick else options.seconds, options.quick, needs_etcd=False) as run:
         run.regions, run.updates_page = options.regions, options.update
         for name in names:
-            print("", f"{name}:", *PARTS[name](run), sep="\n", flush=True)
+            lines = PARTS[name](run)
+            print("", f"{name}:", *lines, sep="\n", flush=True)
+            if options.update and name in PUBLISHED:
+                write_data(name, measured, lines)
 
 
 if __name__ == "__main__":

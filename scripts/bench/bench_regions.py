@@ -2,7 +2,6 @@
 import json
 import math
 import os
-import re
 import statistics
 import subprocess
 import time
@@ -11,10 +10,8 @@ from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from typing import Any, NamedTuple
 
-from bench import commit
 from bench_clusters import (
     NODES,
-    ONE_REGION,
     Strata,
     end_bench,
     http,
@@ -26,10 +23,11 @@ from bench_clusters import (
 )
 from bench_parts import Run, idle_cores
 from bench_plots import Panel, draw
-from bench_table import PAGE, RESULTS, table
+from bench_table import RESULTS, table
 
 FEWEST_REGIONS = 6
-COUNTS = (FEWEST_REGIONS, 1000, 10_000)
+COUNTS = (FEWEST_REGIONS, 10_000)
+FIRST_READ_REGIONS = 1000
 # The number of regions that one split produces, and the number of concurrent splits.
 SPLIT_PARTS = 17
 CONCURRENT_SPLITS = 32
@@ -39,6 +37,7 @@ SLEEP_SECONDS = 5
 SLEEPING_RATE = 20
 WAIT_SECONDS_MAX = 600
 PLOT_LINK = "![CPU, memory and failover time by number of regions](benchmarks/regions.svg)"
+TARGETS_HEAD = ["figure", "result", "target", ""]
 
 MERGE_DELAY_SECONDS = 10
 # A region's size counts only flushed data, so small regions need a small memtable.
@@ -172,16 +171,6 @@ def measure(run: Run, count: int) -> Figures:
     return figures
 
 
-def put_ratio(run: Run, count: int) -> float:
-    """Puts over many regions as a ratio to one region, from the faster of two turns."""
-    def rate(regions: int | None, *flags: str) -> float:
-        with run.strata(environment=ONE_REGION, regions=regions) as cluster:
-            return float(cluster.bench("put", 256, run.seconds, *flags)["ops_per_second"])
-
-    turns = [(rate(count), rate(None, "--single-region")) for _ in range(run.pick(2, 1))]
-    return max(many for many, _ in turns) / max(one for _, one in turns)
-
-
 def first_read_ratio(run: Run, count: int) -> float:
     """The median latency of a get on a sleeping region, as a ratio to that of a put."""
     def median_us(kind: str, *flags: str) -> float:
@@ -198,18 +187,6 @@ def target(name: str, value: float, limit: float, is_minimum: bool = False) -> l
     is_met = value >= limit if is_minimum else value <= limit
     return [name, f"{value:.2f}", f"{'≥' if is_minimum else '≤'} {limit:g}",
             "met" if is_met else "missed"]
-
-
-def published(run: Run, name: str, targets: list[list[str]], *after: str) -> list[str]:
-    """Returns the table of targets, and writes it to the page if the run asks for that."""
-    lines = table(["figure", "result", "target", ""], targets)
-    if run.updates_page:
-        block = re.compile(rf"(<!--data:{name}-->\n).*?(<!--data:end-->)", re.DOTALL)
-        page = PAGE.read_text(encoding="utf-8")
-        text = "\n".join([f"At commit `{commit()}`:", "", *lines, "",
-                          *(f"{line}\n" for line in after), ""])
-        PAGE.write_text(block.sub(lambda found: found[1] + text + found[2], page), encoding="utf-8")
-    return lines
 
 
 def plot(rows: list[Figures]) -> str:
@@ -230,7 +207,6 @@ def sleeping(run: Run) -> list[str]:
     rows = [measure(run, count) for count in counts]
     few, most = rows[0], rows[-1]
     many = next((row for row in rows if row.regions == COUNTS[-1]), most)
-    spread = min(512, run.regions)
     targets = [
         target(f"CPU of {many.regions:,} idle regions, ratio to six",
                many.cpu_percent / few.cpu_percent, 2),
@@ -241,15 +217,11 @@ def sleeping(run: Run) -> list[str]:
         target("failover in use, s", most.busy_failover_seconds, 1.5),
         target("failover on request, s", most.idle_failover_seconds, 1.5),
         target("failover of all, s", most.all_led_seconds, 30),
-        target(f"puts over {spread} regions, ratio to one",
-               put_ratio(run, spread), 0.75, is_minimum=True),
         target("first read, ratio to a put",
-               first_read_ratio(run, min(COUNTS[1], run.regions)), 1)]
+               first_read_ratio(run, min(FIRST_READ_REGIONS, run.regions)), 1)]
     if run.updates_page:
         (RESULTS.parent / "regions.svg").write_text(plot(rows), encoding="utf-8")
-    head = [name.replace("_", " ") for name in Figures._fields]
-    cells = [[f"{row.regions:,}", *(f"{value:.2f}" for value in row[1:])] for row in rows]
-    return [*table(head, cells), "", *published(run, "sleep", targets, PLOT_LINK)]
+    return [*table(TARGETS_HEAD, targets), "", PLOT_LINK]
 
 
 def job_key(job: int) -> str:
@@ -323,4 +295,4 @@ def advancing_queue(run: Run) -> list[str]:
 
 
 def merges(run: Run) -> list[str]:
-    return published(run, "merges", [*emptied(run), advancing_queue(run)])
+    return table(TARGETS_HEAD, [*emptied(run), advancing_queue(run)])

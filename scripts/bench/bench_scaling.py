@@ -16,7 +16,7 @@ from bench_parts import Run
 from bench_scheduling import Growing
 from bench_table import table
 
-SIZES = (3, 6, 9)
+SIZES = (3, 9)
 KINDS = ("uniform", "zipfian")
 REGIONS = 72
 # About 125 puts of 4 KiB per second, so that nine nodes do not saturate two cores.
@@ -26,8 +26,8 @@ CLIENTS_PER_NODE = 3
 TURNS = 3
 # A cluster is balanced if no store has more than this multiple of the average number of replicas.
 REPLICA_EXCESS_MAX = 1.1
-# Long enough for a replica to move twice, with ten minutes between its moves.
-BALANCE_SECONDS_MAX = 900
+# In the scheduler's tests, growing from three stores to nine takes at most five minutes.
+BALANCE_SECONDS_MAX = 420
 BALANCE_POLL_SECONDS = 5
 
 

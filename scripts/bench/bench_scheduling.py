@@ -7,7 +7,7 @@ from typing import Any
 
 from bench_clusters import NODES, STRATA, Strata, fresh, http, strata, wait_for
 from bench_parts import Run
-from bench_table import table
+from bench_table import section, table
 
 NO_LOAD_SPLITS = {"STRATA_STORE_REGION_SPLIT_LOAD": "0"}
 VALUE_BYTES = 4096
@@ -76,11 +76,12 @@ def grow(run: Run) -> list[str]:
         seconds = time.monotonic() - started
         after = cluster.settled_puts(run.seconds)
     rate = statistics.mean(row["ops_per_second"] for row in during)
-    return table(["seconds", "puts/s before", "meanwhile", "five settled nodes", "ratio",
-                  "failed puts"],
-                 [[f"{seconds:.0f}", f"{before['ops_per_second']:,.0f}", f"{rate:,.0f}",
-                   f"{after['ops_per_second']:,.0f}", f"{rate / after['ops_per_second']:.2f}",
-                   sum(row["failures"] for row in during)]])
+    return section("Two nodes join a cluster of three under load (`grow`)",
+                   ["seconds", "puts/s before", "meanwhile", "five settled nodes", "ratio",
+                    "failed puts"],
+                   [[f"{seconds:.0f}", f"{before['ops_per_second']:,.0f}", f"{rate:,.0f}",
+                     f"{after['ops_per_second']:,.0f}", f"{rate / after['ops_per_second']:.2f}",
+                     sum(row["failures"] for row in during)]])
 
 
 def replace_one(run: Run, regions: int, keys: int) -> list[str]:

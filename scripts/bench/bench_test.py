@@ -21,6 +21,7 @@ import bench_plots
 import bench_profile
 import bench_quick
 import bench_counts
+import bench_data
 import bench_table
 import bench_txn
 
@@ -182,6 +183,26 @@ class WholeRun(unittest.TestCase):
         page = self.run_main(slower, "--only", "txn-rates")
         self.assertIn("| transfer | 160 |", page)
         self.assertNotIn("not measured", page)
+
+    def run_long_scenarios(self, commit: str) -> str:
+        parts = {name: lambda _, name=name: [f"result of {name}"] for name in bench_data.PARTS}
+        with mock.patch("sys.argv", ["bench_data.py", "--only", "published", "--update"]), \
+                mock.patch.multiple(bench_data, PARTS=parts, commit=lambda: commit,
+                                    prepared=lambda *_, **__: contextlib.nullcontext(mock.Mock())):
+            bench_data.main()
+        return self.page.read_text(encoding="utf-8")
+
+    def test_the_published_scenarios_are_those_on_the_page(self) -> None:
+        page = self.run_long_scenarios("def5678")
+        blocks = {name: text for name, _, text in bench_table.DATA_BLOCK.findall(page)}
+        self.assertEqual(blocks, {name: f"result of {name}\n\n" for name in bench_data.PUBLISHED})
+
+    def test_a_scenario_names_its_commit_only_while_the_stamp_names_another(self) -> None:
+        self.run_main(good())
+        self.assertNotIn("At commit `abc1234`", self.run_long_scenarios("abc1234"))
+        page = self.run_main(good(), commit="def5678")
+        self.assertEqual(page.count("At commit `abc1234`:\n\nresult of"), len(bench_data.PUBLISHED))
+        self.assertNotIn("At commit `abc1234`", self.run_main(good()))
 
 
 class Turns(unittest.TestCase):
