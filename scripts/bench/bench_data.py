@@ -3,6 +3,7 @@
 
     make bench-data [ONLY=sizes,queues] [QUICK=1]
     make bench-data ONLY=published [REGIONS=100000] [UPDATE=1]
+    STRATA_BIN=FILE scripts/bench/bench_data.py --only recovery --gigabytes 1 [--rate 1000]
 
 Each part prints a table, and docs/benchmarks.md describes its method. A quick run uses little data.
 Exit code 1: a call returned a wrong value, or failed in a part that does not count failed calls.
@@ -19,7 +20,9 @@ import bench_limits
 import bench_regions
 import bench_scaling
 import bench_scheduling
+import bench_snapshots
 from bench import commit
+from bench_bounds import failures
 from bench_clusters import (
     ONE_REGION,
     TARGET,
@@ -31,7 +34,7 @@ from bench_clusters import (
     start_bench,
 )
 from bench_parts import Run, prepared, restart
-from bench_table import mib, restart_table, table, write_data
+from bench_table import mib, recovery_table, restart_table, table, write_data
 
 SMALL_CACHE = {"STRATA_STORAGE_BLOCK_CACHE_SIZE": "64MiB"}
 
@@ -125,10 +128,18 @@ def queues(run: Run) -> Table:
                   "peak resident MiB", "elections"], [queue(run, *one) for one in runs])
 
 
+def recovery(run: Run) -> Table:
+    """The part of `make bench`, without etcd and only printed, for comparing builds."""
+    part = bench_snapshots.recovery(run)
+    if failures(part):
+        sys.exit(f"{failures(part)} errors and incorrect responses")
+    return recovery_table(part)
+
+
 PARTS: dict[str, Callable[[Run], Table]] = {
     "sizes": sizes, "ycsb": bench_limits.ycsb, "slow-disk": slow_disk, "queues": queues,
     "memory": bench_limits.memory, "sustained": bench_limits.sustained,
-    "restart": lambda run: restart_table(restart(run)),
+    "restart": lambda run: restart_table(restart(run)), "recovery": recovery,
     "grow": bench_scheduling.grow, "replace": bench_scheduling.replace, "scale": bench_scaling.scale,
     "backup": bench_backup.backup, "sleep": bench_regions.sleeping, "merges": bench_regions.merges}
 # The parts whose results docs/benchmarks.md shows.
@@ -142,11 +153,13 @@ def main() -> None:
     parser.add_argument("--only", default=",".join(PARTS),
                         help="parts, or `published` for those on the page (default: %(default)s)")
     parser.add_argument("--regions", type=int, default=Run.regions, help="maximum region count")
+    parser.add_argument("--gigabytes", type=float, help="data size of recovery and grow")
+    parser.add_argument("--rate", type=int, help="puts/s in recovery (default: measured first)")
     parser.add_argument("--update", action="store_true", help="write the published parts to the page")
     options = parser.parse_args()
     if options.regions < bench_regions.FEWEST_REGIONS:
         parser.error(f"--regions must be at least {bench_regions.FEWEST_REGIONS}")
-    if options.update and options.quick:
+    if options.update and (options.quick or options.gigabytes):
         parser.error("--update publishes only full runs")
     names = PUBLISHED if options.only == "published" else options.only.split(",")
     if not set(names) <= set(PARTS):
@@ -155,6 +168,7 @@ def main() -> None:
     print(f"commit {measured}")
     with prepared(2 if options.quick else options.seconds, options.quick, needs_etcd=False) as run:
         run.regions, run.updates_page = options.regions, options.update
+        run.gigabytes, run.rate = options.gigabytes, options.rate
         for name in names:
             lines = PARTS[name](run)
             print("", f"{name}:", *lines, sep="\n", flush=True)

@@ -64,10 +64,17 @@ class Run:
     # The most regions of a cluster, and whether the parts of bench_data.py write their results.
     regions: int = 100_000
     updates_page: bool = False
+    # If set, the data size of `recovery` and `grow`, and the puts per second that `recovery` offers.
+    gigabytes: float | None = None
+    rate: int | None = None
 
     def pick(self, full, quick):
         """`full` in a whole run, `quick` in a quick one."""
         return quick if self.quick else full
+
+    def key_count(self, value_bytes: int, full: int, quick: int) -> int:
+        """The number of keys whose values fill `gigabytes`, or else the default of this kind of run."""
+        return int(self.gigabytes * 1e9 / value_bytes) if self.gigabytes else self.pick(full, quick)
 
     def strata(self, **settings):
         return fresh(self.folder, lambda folder: Strata(folder, **settings))

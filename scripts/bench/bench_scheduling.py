@@ -62,7 +62,7 @@ def grow(run: Run) -> list[str]:
         return cluster.bench("put", PUT_CLIENTS, run.seconds, keys=PUT_KEYS)
 
     with growing(run, LARGE_REGIONS) as cluster:
-        cluster.load(run.pick(500_000, 50_000))
+        cluster.load(run.key_count(VALUE_BYTES, 500_000, 50_000))
         before = cluster.settled_puts(run.seconds)
         for node in (4, 5):
             cluster.start_until_ready(node)

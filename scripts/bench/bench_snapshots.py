@@ -1,11 +1,15 @@
 """The speed of snapshots, and the recovery of a follower whose region is written to all the time."""
 import os
+import re
+import statistics
 import subprocess
 import time
+from typing import Any
 
 from bench_bounds import RECOVERY_MOST
 from bench_clusters import (
-    NODES, ONE_REGION, end_bench, forget_peak, resident_bytes, run_bench, say, start_bench, wait_for)
+    NODES, ONE_REGION, end_bench, forget_peak, read_rows, resident_bytes, run_bench, say, start_bench,
+    wait_for)
 
 # Keys of a region with 1 GiB of values.
 SNAPSHOT_KEYS = 1 << 18
@@ -23,7 +27,10 @@ SNAPSHOT_CLIENTS = 64
 # follower starts until as long after the latest time at which it must have caught up.
 RECOVERY_KEYS = 3_000_000_000 // SNAPSHOT_VALUE_BYTES
 RECOVERY_BEFORE = 5
-RECOVERY_SECONDS = int(RECOVERY_MOST) + 2 * RECOVERY_BEFORE
+# A smaller region has proportionally less time, but enough for several compactions.
+RECOVERY_SECONDS_MIN = 30
+# The sustained rate is the lower quartile of intervals of this length.
+INTERVAL_SECONDS = 5
 # The offered share of the rate that three healthy replicas sustain.
 RECOVERY_LOAD_SHARE = 0.7
 # Keys that are rewritten while the follower is dead: 256 MiB, well above the limit of the log.
@@ -109,20 +116,38 @@ def snapshot_steps(cluster, place):
             "install_seconds": cluster.logged_seconds(place["follower"], "installed a snapshot")}
 
 
+def sustained_rate(progress: str) -> float:
+    """The rate that a load reaches in three quarters of its intervals, from the line that it prints each
+    second. The average alone would count the bursts between compactions. The result never exceeds the
+    average, which a few long stalls can push below the quartile."""
+    rates = [int(rate) for rate in re.findall(r"(\d+) ops/s", progress)]
+    intervals = [statistics.mean(rates[end - INTERVAL_SECONDS:end])
+                 for end in range(INTERVAL_SECONDS, len(rates) + 1, INTERVAL_SECONDS)]
+    return min(statistics.quantiles(intervals, n=4, method="inclusive")[0], statistics.mean(rates))
+
+
+def rate_to_offer(words: list[str]) -> tuple[int, list[dict[str, Any]]]:
+    """Runs a saturating load. Returns the share of its sustained rate to offer, and its rows."""
+    load = start_bench(words)
+    printed, progress = load.communicate()
+    rows = read_rows(words, load.returncode, printed, progress)
+    return int(sustained_rate(progress) * RECOVERY_LOAD_SHARE), rows
+
+
 def recovery(run):
     """A follower whose log is compacted comes back to a large region that is written to all the time:
     snapshots and seconds until it has caught up. The rows are the puts during the recovery, those of a
     control run at the same rate without one, and those that find the sustained rate."""
-    keys = run.pick(RECOVERY_KEYS, RECOVERY_KEYS // 20)
-    seconds = run.pick(RECOVERY_SECONDS, RECOVERY_SECONDS // 4)
+    keys = run.key_count(SNAPSHOT_VALUE_BYTES, RECOVERY_KEYS, RECOVERY_KEYS // 20)
+    seconds = max(round(RECOVERY_MOST * keys / RECOVERY_KEYS) + 2 * RECOVERY_BEFORE, RECOVERY_SECONDS_MIN)
     with run.strata(environment=ONE_REGION) as cluster:
         def puts(duration: int, *more: str) -> list[str]:
             return cluster.bench_words("put", SNAPSHOT_CLIENTS, duration, "--single-region", *more,
                                        keys=keys, value_bytes=SNAPSHOT_VALUE_BYTES)
         fill_region(cluster, keys)
         cluster.wait_until_quiet()
-        sustained = run_bench(puts(seconds // 2))
-        offered = puts(seconds, "--rate", str(int(sustained[0]["ops_per_second"] * RECOVERY_LOAD_SHARE)))
+        rate, saturating = (run.rate, []) if run.rate else rate_to_offer(puts(seconds))
+        offered = puts(seconds, "--rate", str(rate))
         cluster.wait_until_quiet()
         control = run_bench(offered)
         place = dead_follower(cluster, min(keys, RECOVERY_KEYS_AGAIN))
@@ -158,7 +183,7 @@ def recovery(run):
         found |= {"regions": len(counts), "snapshots": sum(counts), "most_snapshots": max(counts)}
         found |= snapshot_steps(cluster, place)
         say(f"  recovery: {found}")
-        return found | {"rows": end_bench(load) + control + sustained}
+        return found | {"rows": end_bench(load) + control + saturating}
 
 
 def copy_seconds(folder, size):

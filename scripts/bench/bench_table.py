@@ -206,12 +206,13 @@ def recovery_table(part):
     row = part["rows"][0]
     control = []
     if slowdown := recovery_slowdown(part):
-        control = [f"The p99 is {slowdown:.1f} times that of the control run, in which "
-                   f"{part['rows'][1]['ops_per_second']:,.0f} puts complete per second."]
+        other = part["rows"][1]
+        control = [f"The p99 is {slowdown:.1f} times the {other['p99_us'] / 1000:,.0f} ms of the control run, "
+                   f"in which {other['ops_per_second']:,.0f} puts complete per second."]
     return [f"The follower catches up in {part['whole_seconds']:.0f} s with "
             f"{counted(part['snapshots'], 'snapshot')} ({snapshot_steps(part)}).",
             f"The leader's log peaks at {mib(part['log_bytes'])} MiB. Of {row['rate']:,} puts offered per "
-            f"second, {row['ops_per_second']:,.0f} complete, with a p99 of {row['p99_us'] / 1e6:.2f} s.",
+            f"second, {row['ops_per_second']:,.0f} complete, with a p99 of {row['p99_us'] / 1000:,.0f} ms.",
             *control,
             f"The longest time without a completed put is {row['longest_gap_us'] / 1e6:.1f} s."]
 

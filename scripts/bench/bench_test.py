@@ -22,6 +22,7 @@ import bench_profile
 import bench_quick
 import bench_counts
 import bench_data
+import bench_snapshots
 import bench_table
 import bench_txn
 
@@ -229,6 +230,19 @@ class Turns(unittest.TestCase):
                          "the median of 3 runs of 4 s")
 
 
+class SustainedRate(unittest.TestCase):
+    def rate(self, *intervals: int) -> float:
+        rates = [rate for rate in intervals for _ in range(bench_snapshots.INTERVAL_SECONDS)]
+        return bench_snapshots.sustained_rate("".join(
+            f"put {second:3} s  {rate:8} ops/s  0 errors\n" for second, rate in enumerate(rates, 1)))
+
+    def test_bursts_do_not_count(self) -> None:
+        self.assertEqual(self.rate(4000, 1000, 4000, 900, 4000), 1000)
+
+    def test_a_stall_limits_the_rate_to_the_average(self) -> None:
+        self.assertEqual(self.rate(1000, 1000, 0, 1000, 1000), 800)
+
+
 class Counts(unittest.TestCase):
     def test_what_was_added_is_told_for_each_write(self):
         page = ("# TYPE strata_store_proposals counter\nstrata_store_proposals 4\n"
@@ -390,7 +404,7 @@ class Page(unittest.TestCase):
     def test_a_recovery_is_compared_with_its_control_run_if_it_has_one(self) -> None:
         recorded = good()
         del recorded["parts"]["recovery"]["rows"][1]
-        self.assertIn("The p99 is 4.0 times", bench_table.tables(good()))
+        self.assertIn("with a p99 of 5 ms.\nThe p99 is 4.0 times the 1 ms of", bench_table.tables(good()))
         self.assertNotIn("control run", bench_table.tables(recorded))
         self.assertIn("control run | 4.00 |  | 3.00, missed |", bench_table.diagnostics(good(), recorded))
 
