@@ -141,6 +141,7 @@ PARTS: dict[str, Callable[[Run], Table]] = {
     "memory": bench_limits.memory, "sustained": bench_limits.sustained,
     "restart": lambda run: restart_table(restart(run)), "recovery": recovery,
     "grow": bench_scheduling.grow, "replace": bench_scheduling.replace, "scale": bench_scaling.scale,
+    "scheduler": bench_scheduling.scheduler,
     "backup": bench_backup.backup, "sleep": bench_regions.sleeping, "merges": bench_regions.merges}
 # The parts whose results docs/benchmarks.md shows.
 PUBLISHED = ("sleep", "scale", "grow")

@@ -1,11 +1,25 @@
-"""The parts of bench_data.py that add and replace nodes."""
+"""The parts of bench_data.py that add and replace nodes, and measure the scheduler's leader."""
+import ctypes
 import json
+import pathlib
 import statistics
 import time
 from contextlib import AbstractContextManager
 from typing import Any
 
-from bench_clusters import NODES, STRATA, Strata, fresh, http, strata, wait_for
+from bench_clusters import (
+    LIBC,
+    NODES,
+    STRATA,
+    Strata,
+    end_bench,
+    fresh,
+    http,
+    start_bench,
+    strata,
+    wait_for,
+)
+from bench_limits import metric
 from bench_parts import Run
 from bench_table import section, table
 
@@ -15,6 +29,18 @@ LARGE_REGIONS = 40
 MOVE_SECONDS_MAX = 1200
 PUT_CLIENTS = 64
 PUT_KEYS = 1000
+
+# Processes and their clients. A process has one request in flight, for all of its waiting clients.
+TIMESTAMP_LOADS = (("timestamp, one stream", 1, 1), ("timestamp, eight streams", 8, 1),
+                   ("timestamp, batched for 256 clients", 1, 256))
+TIMESTAMP_SECONDS = 3
+# By default, an idle store reports once a second.
+FREQUENT_REPORTS_PER_SECOND = 10
+REPORTED_REGIONS = 2000
+# Regions sleep after five seconds without requests.
+FALL_ASLEEP_SECONDS = 6
+SAMPLES = 5
+SAMPLE_SECONDS = 2
 
 
 class Growing(Strata):
@@ -98,3 +124,86 @@ def replace_one(run: Run, regions: int, keys: int) -> list[str]:
 def replace(run: Run) -> list[str]:
     cases = run.pick(((LARGE_REGIONS, 500_000), (1000, 10_000)), ((LARGE_REGIONS, 50_000),))
     return table(["regions", "MiB", "seconds", "MiB/s"], [replace_one(run, *one) for one in cases])
+
+
+def scheduler_node(cluster: Strata) -> int:
+    return wait_for("region 1's leader", lambda: cluster.page(1, 1)["leader"])["store_id"]
+
+
+def cpu_us(cluster: Strata, node: int) -> float:
+    """A node's CPU time. The ticks in /proc are too coarse for a node that is almost idle."""
+    clock = ctypes.c_int()
+    if error := LIBC.clock_getcpuclockid(cluster.processes[node].pid, ctypes.byref(clock)):
+        raise OSError(error, f"node {node} has no CPU clock")
+    return time.clock_gettime(clock.value) * 1e6
+
+
+def timestamp_cost(cluster: Strata, processes: int, clients: int) -> list[str]:
+    node = scheduler_node(cluster)
+    before = cpu_us(cluster, node)
+    loads = [start_bench(cluster.bench_words("timestamp", clients, TIMESTAMP_SECONDS))
+             for _ in range(processes)]
+    rows = [end_bench(load)[-1] for load in loads]
+    used = cpu_us(cluster, node) - before
+    if any(row["failures"] for row in rows) or scheduler_node(cluster) != node:
+        raise RuntimeError("a timestamp request failed, or region 1's leader has changed")
+    return [f"{used / sum(row['operations'] for row in rows):.2f}",
+            f"{sum(row['ops_per_second'] for row in rows):,.0f} per second"]
+
+
+def store_report_cost(run: Run, default: Strata) -> list[str]:
+    """Compares the leaders of two idle clusters that differ only in how often stores report. They
+    run at the same time, because the machine's speed varies by more than the difference."""
+    def create(directory: pathlib.Path) -> Strata:
+        interval = f"{1000 // FREQUENT_REPORTS_PER_SECOND}ms"
+        cluster = Strata(directory, environment={"STRATA_SCHEDULER_REPORT_INTERVAL": interval})
+        cluster.port += NODES
+        return cluster
+
+    with fresh(run.folder, create) as frequent:
+        time.sleep(FALL_ASLEEP_SECONDS)
+        leaders = [(cluster, scheduler_node(cluster)) for cluster in (frequent, default)]
+        samples = []
+        for _ in range(SAMPLES):
+            before = cpu_us(*leaders[0]) - cpu_us(*leaders[1])
+            time.sleep(SAMPLE_SECONDS)
+            samples.append(cpu_us(*leaders[0]) - cpu_us(*leaders[1]) - before)
+    return cost_cells(samples, NODES * (FREQUENT_REPORTS_PER_SECOND - 1) * SAMPLE_SECONDS)
+
+
+def region_report_cost(cluster: Strata) -> list[str]:
+    """Moves the leadership of region 1, after which all regions report. The result is an upper
+    bound: the new leader also loads the directory, and its store creates a third of the reports."""
+    def reports() -> float:
+        return metric(cluster, "strata_store_region_heartbeats_total")
+
+    time.sleep(FALL_ASLEEP_SECONDS)
+    samples = []
+    for _ in range(SAMPLES):
+        node, reported = scheduler_node(cluster) % NODES + 1, reports()
+        before = cpu_us(cluster, node)
+        strata("--endpoints", cluster.endpoints(), "region", "transfer-leader", "1",
+               "--to", str(node))
+        time.sleep(1)
+        after = cpu_us(cluster, node)
+        time.sleep(1)
+        idle = cpu_us(cluster, node) - after
+        samples.append(after - before - idle)
+        if (count := reports() - reported) < REPORTED_REGIONS:
+            raise RuntimeError(f"only {count:.0f} of {REPORTED_REGIONS} regions have reported")
+    return cost_cells(samples, REPORTED_REGIONS)
+
+
+def cost_cells(samples: list[float], reports: int) -> list[str]:
+    return [f"{statistics.median(samples) / reports:.1f}",
+            f"samples from {min(samples) / reports:.1f} to {max(samples) / reports:.1f}"]
+
+
+def scheduler(run: Run) -> list[str]:
+    with run.strata() as cluster:
+        rows = [["store report", *store_report_cost(run, cluster)]]
+        rows += [[name, *timestamp_cost(cluster, processes, clients)]
+                 for name, processes, clients in TIMESTAMP_LOADS]
+    with run.strata(regions=REPORTED_REGIONS) as cluster:
+        rows.append(["region report, at most", *region_report_cost(cluster)])
+    return table(["work", "CPU us of region 1's leader", ""], rows)
