@@ -14,7 +14,7 @@ from bench_clusters import NODES, STRATA_PORT, fresh, say
 from bench_load import Row
 from bench_parts import Run
 from bench_scheduling import Growing
-from bench_table import table
+from bench_table import section
 
 SIZES = (3, 9)
 KINDS = ("uniform", "zipfian")
@@ -74,6 +74,7 @@ def cells(row: Row, smallest: Row) -> list[object]:
 
 def scale(run: Run) -> list[str]:
     bench_load.program()
+    balance_seconds = run.pick(BALANCE_SECONDS_MAX, 45)
     library = run.folder / "slow-log.so"
     subprocess.run(["cc", "-shared", "-fPIC", "-O2", "-o", library,
                     pathlib.Path(__file__).with_name("slow_log.c")], check=True)
@@ -86,12 +87,13 @@ def scale(run: Run) -> list[str]:
             for node in range(NODES + 1, size + 1):
                 cluster.start_until_ready(node)
             clusters.append(cluster)
-        wait_until_balanced(clusters, run.pick(BALANCE_SECONDS_MAX, 45))
+        wait_until_balanced(clusters, balance_seconds)
         lines = []
         for kind in KINDS:
             turns = [[puts(cluster, kind, run.seconds) for cluster in clusters]
                      for _ in range(run.pick(TURNS, 1))]
             rows = [median_of(runs, lambda row: row["ops_per_second"]) for runs in zip(*turns)]
             lines += [cells(row, rows[0]) for row in rows]
-    return table(["keys", "nodes", "puts/s", "ratio", "p99 ms", "replicas per node",
-                  "use of the log devices", "server cores"], lines)
+    return section(f"After at most {balance_seconds} s of balancing",
+                   ["keys", "nodes", "puts/s", "ratio", "p99 ms", "replicas per node",
+                    "use of the log devices", "server cores"], lines)
