@@ -16,7 +16,7 @@ from bench_parts import Run
 from bench_scheduling import Growing
 from bench_table import section
 
-SIZES = (3, 9)
+SIZES = (3, 6, 9)
 KINDS = ("uniform", "zipfian")
 REGIONS = 72
 # About 125 puts of 4 KiB per second, so that nine nodes do not saturate two cores.
