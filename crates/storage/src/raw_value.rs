@@ -16,15 +16,15 @@ const FLAGS_EXPIRY: u8 = 1;
 const EXPIRY_BYTES: usize = 8;
 const MILLISECONDS_PER_SECOND: u64 = 1000;
 
-/// Maximum TTL in seconds. In milliseconds, it is half the range of a `u64`. That leaves the other
-/// half for the clock, so that clock plus TTL never overflows.
+/// Maximum TTL in seconds. Converted to milliseconds, this is half the range of a `u64`. The other
+/// half is left for the clock, so that adding a TTL to the clock never overflows.
 pub const TTL_SECONDS_MAX: u64 = i64::MAX as u64 / MILLISECONDS_PER_SECOND;
 
 /// Why a stored value is not a valid raw value. Such a value is corrupt or was not written by
 /// StrataKV.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RawValueError {
-    /// The value lacks even a flags byte.
+    /// The stored value is empty, so it has no flags byte.
     #[error("raw value is empty, it lacks its flags byte")]
     Empty,
     /// The value has flags that this version does not support.

@@ -175,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn record_under_another_key_is_refused() {
+    fn record_stored_under_the_wrong_key_is_refused() {
         let stored = encode(b"key", &state());
         let result: Result<RaftApplyState, _> = decode(RecordKind::RaftApplyState, b"kez", &stored);
         assert!(matches!(result, Err(Error::CorruptRecord { .. })));

@@ -57,8 +57,9 @@ pub fn region_checksum(
         let Some((start, end)) = content.range(region) else {
             continue;
         };
-        // Earlier releases lack the column families that are created on demand. Skip such a family
-        // if it is empty, so that old and new nodes compute the same checksum during an upgrade.
+        // Earlier releases do not have the column families that are created on demand. Skip such a
+        // family if it is empty, so that old and new nodes compute the same checksum during an
+        // upgrade.
         let range = (&start[..], Some(&end[..]));
         let first = || first_of(|visit| kv.scan_once(content.cf(), range.0, range.1, visit));
         if content.cf().is_created_on_demand() && first()?.is_none() {

@@ -40,7 +40,7 @@ pub(super) fn is_damage(error: &str) -> bool {
 pub(super) struct Detector {
     kind: EngineKind,
     pub(super) damage: Damage,
-    /// The error of a failed compaction. It is kept until compactions are suspended in response.
+    /// The error of a failed compaction. `suspend_failed_compactions` takes and handles it.
     failed_compaction: Mutex<Option<String>>,
 }
 
@@ -78,9 +78,9 @@ impl Detector {
     }
 
     /// Disables RocksDB's write stops if the engine is known to be damaged. The previous process
-    /// may have suspended compactions, so level 0 may already exceed its limit. With write stops
-    /// enabled, writes would then stall right after the restart. The stall would last until a
-    /// compaction fails and compactions are suspended again.
+    /// may have suspended compactions, so level 0 may already exceed its limit. In that case
+    /// RocksDB would stall writes from the restart until the next compaction fails and compactions
+    /// are suspended again.
     pub(super) fn lift_write_stops(&self, family: &mut Options) {
         if self.damage.get().is_some() {
             family.set_level_zero_stop_writes_trigger(i32::MAX);
@@ -164,8 +164,8 @@ impl Inner {
             if let Some(handle) = self.families.get(cf)
                 && family.as_ref().is_none_or(|name| name == cf.name())
             {
-                // If this call fails, RocksDB retries the compaction. That fails again, which
-                // triggers another attempt to suspend compactions.
+                // Errors can be ignored here. RocksDB would retry the compaction, and its next
+                // failure triggers another attempt to suspend compactions.
                 let _ = (self.db).set_options_cf(handle, &[("disable_auto_compactions", "true")]);
             }
         }

@@ -19,10 +19,10 @@ use super::opening::OpenError;
 use super::options::EngineOptions;
 use crate::engine::{Direction, Engine as _, EngineKind, first_of};
 
-/// Table format of the placeholders that replace lost tables. It is the newest format in which the
-/// footer stays valid when it is moved to another offset in the file.
+/// Table format of the placeholders that replace lost tables. A placeholder's footer is moved to
+/// another offset in the file, and this is the newest format that allows that.
 const STAND_IN_FORMAT: i32 = 5;
-/// The size of the footer in that format.
+/// The size of a table's footer in `STAND_IN_FORMAT`.
 const FOOTER_BYTES: usize = 53;
 /// The value that is stored in a placeholder's last block. The file is searched for this value to
 /// locate the block, and one byte of the value is then corrupted.
@@ -45,13 +45,14 @@ impl RocksEngine {
             tables.retain(|table| {
                 !replaced.contains(&name_of(table)) && engine.is_lost(table, &live)
             });
-            // If a placeholder cannot be written, keep the damaged table. More reads then fail than
-            // with a placeholder.
+            // If a placeholder cannot be written, keep the damaged table, even though it makes more
+            // reads fail.
             tables.retain(|table| write_stand_in(dir, table).is_ok());
             if tables.is_empty() {
                 return Ok((engine, replaced));
             }
-            // Check again after reopening, because one lost table can hide another.
+            // Reopen the copy and check again. A read reports only the first damaged table that it
+            // hits, so other damaged tables may not have been detected yet.
             replaced.extend(tables.into_iter().map(name_of));
         }
     }
@@ -73,8 +74,9 @@ impl RocksEngine {
     /// Returns whether a table should be replaced by a placeholder. That is the case if the table
     /// is unreadable at both ends, or if it blocks access to more data than it holds.
     ///
-    /// A table blocks other data if its first block is corrupt. A seek to any key between the
-    /// previous table on the same level and this table reads that block, and so fails.
+    /// A table blocks other data if its first block is corrupt. That block is read by every seek to
+    /// a key in the gap between this table and the previous table on the same level. All such seeks
+    /// fail.
     fn is_lost(&self, table: &LiveFile, live: &[LiveFile]) -> bool {
         let mut families = self.kind().column_families().iter();
         let cf = families.find(|cf| cf.name() == table.column_family_name);
@@ -90,7 +92,8 @@ impl RocksEngine {
             .is_err_and(|error| error.to_string().contains(&table.name))
         };
         let bytes_before = || {
-            // Level 0 tables are searched independently, so they have no previous table.
+            // RocksDB searches each level 0 table separately, so such a table has no previous
+            // table.
             let level = live.iter().filter(|other| {
                 table.level > 0
                     && other.level == table.level
@@ -170,8 +173,8 @@ mod tests {
             put(&engine, Cf::Default, &key, &value(), Durability::Unsynced);
         }
         engine.compact(Cf::Default).unwrap();
-        // The new table overlaps the last level (6). Make the base level small, so that RocksDB
-        // ingests the table into level 5.
+        // The new table overlaps data in level 6, the last level. Lower the size limit of the base
+        // level, so that RocksDB ingests the table into level 5.
         let base = [("max_bytes_for_level_base", "500000")];
         engine.inner.db.set_options(&base).unwrap();
         let (newer, format) = (dir.path().join("newer"), Options::default());

@@ -38,8 +38,9 @@ use crate::expiry::{ExpiredRange, ExpiryClocks, ExpiryLookup};
 /// other keys and is hidden from callers.
 pub(crate) const BATCH_NUMBER_KEY: [u8; 16] = [0xff; 16];
 
-/// Options for opening a damaged copy. With them, RocksDB accepts the placeholders that replace
-/// lost tables, and reports a corrupt table when it is read instead of when the database is opened.
+/// Options for opening a damaged copy. They make RocksDB accept the placeholders that replace lost
+/// tables. A corrupt table then causes an error only when it is read, not when the database is
+/// opened.
 const TOLERATE_DAMAGE: &str = "paranoid_checks=false;verify_sst_unique_id_in_manifest=false";
 
 /// Why a table was not ingested.
@@ -76,7 +77,7 @@ pub(crate) struct Inner {
     /// Error message of the first failed write, if any.
     failure: Mutex<Option<String>>,
     pub(super) detector: Arc<Detector>,
-    /// Number of operations in progress that make all of RocksDB's writers wait for disk I/O.
+    /// Number of operations in progress that would make any other write wait for disk I/O.
     holds: AtomicUsize,
     pub(super) skipped_groups: SkippedGroups,
     pub(super) surveys: Surveys,
@@ -99,7 +100,7 @@ pub(crate) struct OpenWith<'a> {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Purpose {
     Node,
-    /// A scratch copy. Compaction is disabled, so that readable ranges stay readable.
+    /// A scratch copy. Compaction is disabled, so that it cannot make an intact range unreadable.
     Copy,
     /// Like `Copy`, but opens even if tables are corrupt.
     DamagedCopy,
@@ -209,7 +210,8 @@ impl RocksEngine {
         self.inner.hold()
     }
 
-    /// If `stall` is set, stalls writes while level 0 has any table. Otherwise lifts the stall.
+    /// For tests: if `stall` is true, makes RocksDB stall writes whenever level 0 has a table. If
+    /// it is false, lifts the stall.
     #[cfg(test)]
     pub(super) fn stall_writes(&self, cf: Cf, stall: bool) {
         let tables = if stall { "1" } else { "1000" };
@@ -261,8 +263,9 @@ impl RocksEngine {
             .db
             .ingest_external_file_cf_opts(handle, &options, vec![path]);
         ingested.map_err(|error| match error.kind() {
-            // One of the engine's existing tables is damaged. Before RocksDB changes anything, it
-            // reads the tables that the new file may overlap, so this is only a read error.
+            // One of the engine's existing tables is damaged. RocksDB reads the tables that may
+            // overlap the new file before it changes anything. Nothing has been written yet, so
+            // treat this as a read error.
             _ if is_damage(error.as_ref())
                 && self.inner.table_named_in(error.as_ref()).is_some() =>
             {

@@ -29,9 +29,10 @@ pub(super) struct Families {
     creation: RwLock<()>,
 }
 
-/// Returns the column families to open the database in `dir` with.
+/// Returns the column families that must be listed when the database in `dir` is opened.
 pub(super) fn to_open(kind: EngineKind, dir: &Path) -> impl Iterator<Item = Cf> + use<> {
-    // If listing fails, either the database is new or opening it will report the error.
+    // Ignore a failure to list the families. Either the database does not exist yet, or the same
+    // error is reported when it is opened.
     let existing = match kind {
         EngineKind::Kv => Database::list_cf(&Options::default(), dir).unwrap_or_default(),
         EngineKind::Raft => Vec::new(),
@@ -59,8 +60,8 @@ impl Families {
 
     fn adopt(&self, db: &Database, cf: Cf) {
         if let Some(handle) = db.cf_handle(cf.name()) {
-            // SAFETY: the handle points into RocksDB's heap, not into `db`, and the contract of
-            // `of` requires that it is dropped first.
+            // SAFETY: the handle points into RocksDB's heap, not into `db`. The contract of `of`
+            // requires the handle to be dropped before `db`.
             let handle =
                 unsafe { std::mem::transmute::<Arc<BoundColumnFamily<'_>>, Family>(handle) };
             self.handles[cf.position()].get_or_init(|| handle);

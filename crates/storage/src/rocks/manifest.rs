@@ -57,7 +57,7 @@ mod tests {
     use crate::rocks::tests::open;
 
     #[test]
-    fn corrupt_or_missing_manifest_is_damage_unless_the_disk_is_unmounted() {
+    fn corrupt_or_missing_manifest_counts_as_damage_unless_the_disk_is_unmounted() {
         let dir = tempfile::tempdir().unwrap();
         let engine = open(dir.path()).unwrap();
         let manifest = fs::read_to_string(dir.path().join("CURRENT")).unwrap();

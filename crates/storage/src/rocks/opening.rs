@@ -102,7 +102,8 @@ pub enum OpenError {
 }
 
 impl OpenError {
-    /// Returns the message without its advice, which only applies to starting a node.
+    /// Returns the error message without the advice, because the advice applies only when a node is
+    /// being started.
     #[must_use]
     pub fn cause(&self) -> String {
         let message = self.to_string();
@@ -182,7 +183,7 @@ pub(crate) fn check_current(kind: EngineKind, dir: &Path) -> Result<(), OpenErro
     if dir.join("CURRENT").exists() {
         return Ok(());
     }
-    // A directory that cannot be listed is refused later, when its WAL files are checked.
+    // Ignore a failure to list the directory here. The later check of the WAL files reports it.
     let mut names: Vec<_> = std::fs::read_dir(dir)
         .into_iter()
         .flatten()

@@ -40,11 +40,11 @@ const CACHE_SHARD_BYTES_MIN: usize = 16 * MIB;
 const CACHE_SHARD_BITS_MAX: u32 = 6;
 
 /// Flushes a memtable once it has 256 range tombstones. After each new range tombstone, the next
-/// read sorts all range tombstones of the memtable again. That takes quadratic time and memory if
-/// the tombstones overlap.
+/// read sorts all of the memtable's range tombstones again. The sort takes quadratic time and
+/// memory if the tombstones overlap.
 const RANGE_TOMBSTONES_MAX: &str = "memtable_max_range_deletions=256";
-/// A table is compacted as soon as any `TOMBSTONE_WINDOW` consecutive entries in it include this
-/// many tombstones.
+/// A table is marked for compaction if it has this many tombstones within any `TOMBSTONE_WINDOW`
+/// consecutive entries.
 const TOMBSTONES_MAX: usize = 32 * KIB;
 const TOMBSTONE_WINDOW: usize = 2 * TOMBSTONES_MAX;
 
@@ -81,9 +81,9 @@ pub enum OptionsError {
 /// The kind of a node's Raft engine. A data directory keeps the kind that it was created with.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum RaftEngineKind {
-    /// A log in recycled files.
+    /// The Raft log is stored in fixed-size files that are recycled.
     Log,
-    /// RocksDB.
+    /// The Raft log is stored in RocksDB.
     #[default]
     RocksDb,
 }
@@ -133,8 +133,8 @@ pub struct EngineOptions {
     pub open_files_max: i32,
     /// Maximum number of concurrent flushes and compactions.
     pub background_jobs: i32,
-    /// The size of the disk, set only if the disk is small. Compactions are then limited in size,
-    /// because they need space for both their input and their output. `None` means no limit.
+    /// The size of the disk if the disk is small, or else `None`. On a small disk, the size of a
+    /// compaction is limited, because a compaction needs space for both its input and its output.
     pub small_disk_bytes: Option<u64>,
 }
 
@@ -176,12 +176,13 @@ impl EngineOptions {
         let compactions = (self.background_jobs - flushes).max(1);
         let mut env = Env::new()?;
         env.set_high_priority_background_threads(2 * flushes);
-        // The compaction threads inherit the priority of the thread that starts them. If this
-        // helper thread cannot be spawned, RocksDB starts the compaction threads itself.
+        // The compaction threads inherit the priority of the thread that starts them, so start them
+        // from a helper thread whose priority can be lowered. If the helper thread cannot be
+        // spawned, RocksDB starts the compaction threads itself.
         std::thread::scope(|scope| {
             let _ = std::thread::Builder::new().spawn_scoped(scope, || {
                 // On a small disk, keep the normal priority. Slower compactions would build up a
-                // backlog that needs more space than is reserved for it.
+                // backlog that could outgrow the reserved disk space.
                 if self.small_disk_bytes.is_none() {
                     lower_thread_priority();
                 }

@@ -5,8 +5,8 @@ use std::ops::Range;
 use super::engine::Inner;
 use crate::engine::EnginePressure;
 
-/// The range of level 0 file counts that maps to 0-100 % pressure. At the upper bound, RocksDB
-/// starts to delay writes.
+/// Pressure rises from 0 to 100 % as the number of level 0 files goes through this range. At the
+/// upper bound, RocksDB starts to delay writes.
 pub(super) const LEVEL0_FILES: Range<u64> = 12..32;
 /// Number of level 0 files at which RocksDB stops writes.
 pub(super) const LEVEL0_FILES_MAX: u64 = 48;

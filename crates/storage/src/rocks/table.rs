@@ -21,7 +21,7 @@ use crate::snapshot::{SnapshotError, TableWriter};
 
 /// Writes one SST file.
 pub struct SnapshotTable {
-    /// Dropped manually, before the options.
+    /// The writer is dropped manually, because it must be dropped before the options.
     writer: ManuallyDrop<SstFileWriter<'static>>,
     _options: Box<Options>,
     files: DiskFiles,
@@ -65,7 +65,7 @@ impl SnapshotTable {
 
 impl Drop for SnapshotTable {
     fn drop(&mut self) {
-        // SAFETY: dropped once, here, and not used again; the options outlive it.
+        // SAFETY: the writer is dropped only here and is not used again. The options outlive it.
         unsafe { ManuallyDrop::drop(&mut self.writer) }
     }
 }

@@ -103,7 +103,7 @@ fn write_at_once_declines_instead_of_blocking() {
     assert_eq!(read("c").as_deref(), Some(&b"value"[..]));
 }
 
-/// A search through deleted keys takes a bounded time.
+/// The number of tombstones that a search skips is limited, so that its time is bounded.
 #[test]
 fn nearest_key_fails_after_too_many_tombstones() {
     let dir = tempfile::tempdir().unwrap();

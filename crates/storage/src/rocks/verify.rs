@@ -108,12 +108,12 @@ fn read_table(table: &Table, scratch: &Path) -> Result<(), VerifyError> {
         let is_corrupt = error.kind() == ErrorKind::Corruption;
         let (name, link) = (table.path.display().to_string(), scratch.join(TABLE));
         let text = error.into_string();
-        // Whenever RocksDB cannot open a table, it adds that the manifest may be corrupt. Remove
-        // that misleading sentence.
+        // Whenever RocksDB cannot open a table, its error also says that the manifest may be
+        // corrupt. Remove that misleading sentence.
         let text = text.split(" The file ").next().unwrap_or_default().trim();
         let text = text.replace(&link.display().to_string(), &name);
         let text = text.replace(char::is_control, " ");
-        // A bad sector counts as damage, as it does for a read.
+        // A bad sector counts as damage here, just as in a normal read.
         let is_unreadable = text.contains("While pread") && text.contains("Input/output error");
         match is_unreadable || is_corrupt && reports_corruption(&text) {
             true if text.contains(&name) => VerifyError::Damaged(text),
@@ -195,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn intact_tables_of_every_origin_pass() {
+    fn intact_flushed_compacted_and_ingested_tables_pass_verification() {
         let dir = tempfile::tempdir().unwrap();
         let engine = open(&dir.path().join("kv")).unwrap();
         fill(&engine, 1000);
@@ -222,8 +222,9 @@ mod tests {
     }
 
     #[test]
-    fn harmful_flipped_bit_is_found_even_if_its_block_is_cached() {
-        /// The footer has padding, which nothing reads.
+    fn verification_finds_harmful_bit_flips_even_in_cached_blocks() {
+        /// The footer is not corrupted in this test, because it contains padding that is never
+        /// read.
         const FOOTER_BYTES: usize = 53;
         let dir = tempfile::tempdir().unwrap();
         let engine = open(&dir.path().join("kv")).unwrap();
@@ -256,8 +257,8 @@ mod tests {
                 "byte {at} of {end}: {found:?}"
             );
         }
-        // A flipped bit in a filter's short list of partitions goes unnoticed. This is harmless,
-        // because RocksDB then ignores the filter.
+        // Verification misses a flipped bit in the short list of a filter's partitions. This is
+        // harmless, because RocksDB ignores a filter whose list is corrupt.
         let places = Vec::from_iter(unnoticed.iter().map(|(at, _)| *at));
         assert!(places.len() <= 2, "bytes {places:?} of {end}");
         drop(engine);
@@ -268,7 +269,7 @@ mod tests {
     }
 
     #[test]
-    fn missing_table_is_damage_unless_a_compaction_has_deleted_it() {
+    fn missing_table_counts_as_damage_unless_a_compaction_has_deleted_it() {
         let dir = tempfile::tempdir().unwrap();
         let engine = open(&dir.path().join("kv")).unwrap();
         let verify = |table| engine.verify_table(table, &dir.path().join("scratch"));
@@ -278,7 +279,7 @@ mod tests {
         let compacted = largest().unwrap();
         fill(&engine, 100);
         engine.compact(Cf::Default).unwrap();
-        // RocksDB deletes the file in the background.
+        // RocksDB deletes the file in the background, so the file may already be gone.
         let _ = fs::remove_file(&compacted.path);
         assert_eq!(verify(&compacted), Ok(()));
 

@@ -3,8 +3,9 @@
 //!
 //! A clear deletes only the keys that no live replica covers at the time when the clear runs (rule
 //! `clears-in-turn`). This is necessary because another replica may have taken over the range while
-//! the clear was queued. The system region has no key range. It therefore protects no keys from
-//! another region's clear, and its own records are cleared regardless of other regions.
+//! the clear was queued. The system region has no key range, so it is ignored when another region
+//! is cleared. When the system region itself is cleared, its records are deleted regardless of
+//! other regions.
 
 use strata_proto::metapb::Region;
 

@@ -24,8 +24,8 @@ pub(super) fn read(path: &Path, offset: u64, length: usize) -> io::Result<Option
     let in_block = (offset % BLOCK_BYTES as u64) as usize;
     let needed = in_block + length;
     let capacity = needed.next_multiple_of(BLOCK_BYTES);
-    // Do not zero the buffer. To zero a large block that it reuses, the allocator releases the
-    // block's pages. Each page would then cost a page fault when the read fills it.
+    // Do not zero the buffer. The allocator zeroes a large reused block by returning its pages to
+    // the kernel. The read would then cause a page fault for each page.
     let mut memory: Vec<u8> = Vec::with_capacity(capacity + BLOCK_BYTES);
     let start = memory.as_ptr().align_offset(BLOCK_BYTES);
     memory.resize(start, 0);
@@ -54,7 +54,8 @@ fn fill(file: &File, buffer: &mut [MaybeUninit<u8>], offset: u64) -> io::Result<
             Ok(([], _)) => break,
             Ok((read, _)) => filled += read.len(),
             Err(Errno::INTR) => {}
-            // After the file's last partial block, the next read is unaligned and fails.
+            // The end of the file was reached in the middle of a block. The read after that fails,
+            // because its offset is unaligned.
             Err(Errno::INVAL) if filled % BLOCK_BYTES != 0 => break,
             Err(error) => return Err(error.into()),
         }

@@ -112,8 +112,8 @@ impl DiskFiles {
     }
 }
 
-/// Starts writeback of a range, so that the next sync waits less. Errors are ignored, as the sync
-/// reports them.
+/// Starts writing a range of the file to disk, so that the next sync is faster. Errors are ignored,
+/// because that sync reports them.
 fn start_writeback(file: &File, offset: u64, bytes: usize) {
     let range = (
         libc::off64_t::try_from(offset),
@@ -188,12 +188,12 @@ impl FileStore for DiskFiles {
             .metadata()
             .map_err(|e| self.error(name, "inspect", &e))?;
         if found.nlink() > 1 {
-            // RocksDB may share this file through a hard link, so copy the kept part to a new file
-            // instead of truncating it.
+            // RocksDB may share this file through a hard link, so it must not be truncated. Copy
+            // the first `length` bytes to a new file instead.
             self.create(name)?;
             let mut copy = self.open_to_write(name)?;
             let kept = io::copy(&mut file.take(length), &mut copy);
-            // The receiver has recorded the kept part as synced, so the copy must be synced too.
+            // The receiver has recorded these bytes as synced, so the copy must be synced too.
             let synced = kept.and_then(|_| copy.sync_all());
             return synced.map_err(|e| self.error(name, "write", &e));
         }
@@ -206,7 +206,7 @@ impl FileStore for DiskFiles {
 
     fn read(&self, name: &str, offset: u64, length: usize) -> Result<Bytes, SnapshotError> {
         let file = self.open_to_read(name)?;
-        // Do not zero the buffer, because that would cost a page fault for each of its pages.
+        // Do not zero the buffer, because zeroing would cost a page fault for each page.
         let mut data: Vec<u8> = Vec::with_capacity(length);
         while data.len() < length {
             let at = offset + data.len() as u64;

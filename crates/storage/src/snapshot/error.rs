@@ -11,7 +11,7 @@ use crate::error::Error;
 /// How a snapshot's metadata is invalid.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum MetaError {
-    /// Not a well-formed message.
+    /// The metadata is not a well-formed protobuf message.
     #[error("not a well-formed message")]
     Malformed,
     /// The region is missing, or lacks an ID, epoch or peers.
@@ -53,7 +53,7 @@ pub enum MetaError {
         /// The file's length in bytes.
         length: u64,
     },
-    /// The ID is not the hash of the contents.
+    /// The snapshot's ID does not match the hash of its metadata.
     #[error("id {found:016x}, its contents have {expected:016x}")]
     Id {
         /// The ID in the metadata.
@@ -183,8 +183,8 @@ pub enum SnapshotError {
         /// Milliseconds since the sender's last frame.
         silent_ms: u64,
     },
-    /// The offered Raft message has no snapshot, or is not addressed from the sending store to the
-    /// receiving store.
+    /// The offered Raft message has no snapshot, or its sender and recipient do not match the
+    /// sending and receiving stores.
     #[error("region {region_id}: the offer is not a snapshot from store {from} to store {to}")]
     Misaddressed {
         /// The region in the message.

@@ -172,8 +172,8 @@ pub(super) fn read_record<F: FileStore, M: Message + Default>(
     let Some(length) = files.length(name)? else {
         return Ok(None);
     };
-    // Read at most the maximum size of a record. A larger file is not a valid record, and the
-    // truncated read fails the checksum.
+    // Read at most `RECORD_BYTES_MAX` bytes. A larger file is not a valid record. It is read only
+    // in part, and so fails the checksum.
     let stored = files.read(name, 0, length.min(RECORD_BYTES_MAX) as usize)?;
     Ok(Some(record::decode(kind, name.as_bytes(), &stored)?))
 }

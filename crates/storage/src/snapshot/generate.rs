@@ -270,7 +270,7 @@ impl<E: SnapshotEngine> Generator<E> {
         self.meta.id = snapshot_id(&self.meta);
         let key = SnapshotKey::new(Origin::Generated, &self.meta);
         let manager = &self.generating.manager;
-        // If the same snapshot already exists, keep the existing one, because it may be in use.
+        // If an identical snapshot already exists, do not replace it, because it may be in use.
         if let Some(same) = manager.get(&key) {
             return Ok(same);
         }
@@ -280,8 +280,8 @@ impl<E: SnapshotEngine> Generator<E> {
         for (named, content) in contents(&self.meta).enumerate() {
             let temporary = temporary(self.generating.number, content);
             if let Err(error) = files.rename(&temporary, &table(content)) {
-                // Remove the files that were already renamed. They are not registered, so they
-                // would use untracked space until the next startup.
+                // Remove the files that were already renamed. The manager does not know about them,
+                // so they would waste disk space until the next startup.
                 for content in contents(&self.meta).take(named) {
                     let _ = files.remove(&table(content));
                 }

@@ -257,8 +257,8 @@ pub fn recover_install<E: Engine>(
     }))
 }
 
-/// Merges the Raft engine's hard state with the copy saved by the installation. The result has the
-/// higher term with its vote, and the copy's commit index.
+/// Merges the Raft engine's hard state with the copy saved by the installation. The term and vote
+/// come from the state with the higher term. The commit index comes from the copy.
 fn merge_votes(found: &HardState, copied: &HardState) -> HardState {
     let (term, vote) = match found.term.cmp(&copied.term) {
         std::cmp::Ordering::Greater => (found.term, found.vote),
@@ -279,7 +279,8 @@ fn merge_votes(found: &HardState, copied: &HardState) -> HardState {
 pub enum Installed {
     /// There is more to do.
     Working,
-    /// The Normal state is synced, and the files can be removed.
+    /// The installation is complete. The region's Normal state is synced, and the snapshot's files
+    /// can be removed.
     Done,
 }
 
@@ -337,8 +338,8 @@ impl<E: SnapshotEngine> Installer<E> {
     /// all other live replicas. After an error, the next call retries the same step.
     ///
     /// # Errors
-    /// `FileChecksum` or `FileLength` if a file is corrupt, and `Overlapping`; in these cases
-    /// nothing was cleared. Also `Table`, `File` and engine errors.
+    /// `FileChecksum` or `FileLength` if a file is corrupt, or `Overlapping`. After any of these,
+    /// no data has been cleared yet. Also `Table`, `File` and engine errors.
     pub fn step<'a>(
         &mut self,
         others: impl IntoIterator<Item = &'a Region>,

@@ -59,7 +59,8 @@ struct Complete {
     meta: Arc<SnapshotMeta>,
     /// Number of references held.
     uses: usize,
-    /// Whether its files were found to be corrupt. If so, no new references are handed out.
+    /// Whether the snapshot's files were found to be corrupt. If so, no new references are handed
+    /// out.
     damaged: bool,
     /// The stamp of each file at the time when it was verified. A file whose stamp is unchanged
     /// need not be verified again. Empty if this process has not verified the files.
@@ -69,7 +70,7 @@ struct Complete {
 struct Partial {
     key: SnapshotKey,
     meta: Arc<SnapshotMeta>,
-    /// Whether a receiver is currently using it.
+    /// Whether a receiver is currently writing this snapshot.
     active: bool,
 }
 
@@ -78,7 +79,7 @@ struct Partial {
 pub struct SnapshotInfo {
     /// The snapshot's key on this node.
     pub key: SnapshotKey,
-    /// Total size of its files when complete.
+    /// Total size of the snapshot's files once they are complete.
     pub bytes: u64,
     /// Number of users: senders, installers or a receiver.
     pub uses: usize,
@@ -217,7 +218,8 @@ impl<F: FileStore> SnapshotManager<F> {
             state.partial.insert(region_id, partial);
         }
         drop(state);
-        // If anything below fails, dropping the guard frees the region for another receiver.
+        // If a later step fails, the guard is dropped, which lets another receiver start for this
+        // region.
         let guard = space.map(|()| PartialGuard {
             manager: self.clone(),
             key,
@@ -470,14 +472,15 @@ pub(super) struct Generating<F: FileStore> {
 }
 
 impl<F: FileStore> Generating<F> {
-    /// Sets the bytes written so far.
+    /// Records the bytes written so far. Fails if the total size of all snapshots exceeds the
+    /// limit.
     pub(super) fn set_bytes(&self, bytes: u64) -> Result<(), SnapshotError> {
         let mut state = self.manager.shared.state.lock();
         state.generating.insert(self.number, bytes);
         state.check_space(0, self.manager.shared.bytes_max)
     }
 
-    /// Stops counting the bytes, because the complete snapshot now accounts for them.
+    /// Stops counting this generator's bytes, because they are now counted as a complete snapshot.
     pub(super) fn forget_bytes(&self) {
         let mut state = self.manager.shared.state.lock();
         state.generating.insert(self.number, 0);
@@ -506,8 +509,8 @@ impl<F: FileStore> Drop for PartialGuard<F> {
         let mut state = self.manager.shared.state.lock();
         match state.partial.get_mut(&self.key.region_id) {
             Some(partial) if partial.key == self.key => partial.active = false,
-            // This snapshot has been completed. Any entry belongs to a later snapshot of the
-            // region, so leave it unchanged.
+            // This guard's snapshot is complete and no longer in `partial`. If the region has an
+            // entry, it belongs to a later snapshot and must stay unchanged.
             _ => {}
         }
     }

@@ -197,7 +197,8 @@ impl MemFiles {
         old
     }
 
-    /// Returns the directory as a restarted node finds it, with all of `state` marked as durable.
+    /// Returns the directory that a restarted node finds. Everything in `state` is marked as
+    /// durable.
     fn restarted(mut state: State) -> Self {
         state.unsynced.clear();
         state.faults.clear();

@@ -9,7 +9,8 @@ use crate::batch::WriteBatch;
 use crate::engine::{Cf, Durability, Engine};
 use crate::mem::MemEngine;
 
-/// Size of an entry's header: two big-endian four-byte lengths.
+/// Size of an entry's header, which holds the key length and the value length. Each is four bytes,
+/// big-endian.
 const HEADER_BYTES: usize = 8;
 /// Bytes buffered before they are appended to the file or written to the engine.
 const BUFFER_BYTES: usize = 64 << 10;
@@ -76,8 +77,8 @@ impl SnapshotEngine for MemEngine {
         let mut batch = WriteBatch::new();
         let mut offset = 0;
         while offset < length {
-            // Only a short file means corruption. Other read errors are returned unchanged, so that
-            // the installation can retry.
+            // Report corruption only if the file is too short. Return other read errors unchanged,
+            // so that the installation can retry.
             let header = match files.read(name, offset, HEADER_BYTES) {
                 Err(SnapshotError::FileLength { .. }) => return Err(cut()),
                 read => read?,

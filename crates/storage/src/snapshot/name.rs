@@ -97,7 +97,7 @@ impl SnapshotKey {
         }
     }
 
-    /// Returns a short string that summarises the names of the snapshot's tables.
+    /// Returns a short summary of the file names of the snapshot's tables.
     pub(super) fn display(&self, meta: &SnapshotMeta, suffix: &str) -> String {
         let names: Vec<_> = contents(meta).map(Content::name).collect();
         format!("{}_({}){suffix}", self.stem(), names.join("|"))

@@ -73,8 +73,8 @@ impl<F: FileStore> Receiver<F> {
         let files = guard.manager.files();
         let recorded = read_progress(files, &guard.key, &meta)?;
         if recorded.is_none() {
-            // Write the offer before the parts, so that startup knows which snapshot they belong
-            // to.
+            // Write the offer record before creating the parts, so that the next startup can tell
+            // which snapshot the parts belong to.
             write_record(files, &guard.key.name(Role::Offer, F::SUFFIX), &*meta)?;
         }
         let mut recorded = recorded.unwrap_or_default().into_iter();

@@ -84,7 +84,8 @@ fn records(mark: u64, bytes: &[u8]) -> Vec<(u64, usize)> {
     found
 }
 
-/// Checks that the log is either refused or opens in one of `states`. Returns whether it opened.
+/// Checks that opening the log either fails or recovers one of `states`. Returns whether the log
+/// was opened.
 fn check_opened_or_refused(dir: &MemDir, states: &[Content]) -> bool {
     match try_open(dir, FILE_BYTES) {
         Ok(log) => {
@@ -142,7 +143,8 @@ fn corrupt_record_is_refused_unless_it_could_be_a_torn_write() {
     }
 }
 
-/// Unsynced records may be lost, because the synced marker covers only the last sync.
+/// Recovery may drop corrupt records that were written after the last sync, because the synced
+/// marker does not cover them.
 #[test]
 fn corrupt_unsynced_records_are_treated_as_torn() {
     let dir = MemDir::default();
@@ -156,7 +158,8 @@ fn corrupt_unsynced_records_are_treated_as_torn() {
     let torn = dir.copy();
     torn.flip_bit(file.number, (at as usize + 40) * 8);
     assert_eq!(all(&open(&torn)), kept);
-    // Opening the log syncs these records. After that, corruption in them makes opening fail.
+    // Reopening the intact log syncs the two unsynced records. From then on, the same corruption
+    // makes opening fail.
     drop(log);
     assert_eq!(all(&open(&dir)).len(), 3);
     dir.flip_bit(file.number, (at as usize + 40) * 8);
@@ -186,7 +189,7 @@ fn synced_marker_may_be_missing_but_not_corrupt() {
 
 /// Truncates the log of a killed process, both in the middle of a record and at a record boundary.
 #[test]
-fn log_truncated_within_synced_records_is_refused() {
+fn log_is_refused_if_truncation_removed_synced_records() {
     let dir = MemDir::default();
     let log = open_with(&dir, 1 << 20);
     for index in 0..20 {
@@ -264,7 +267,8 @@ fn file_with_a_zeroed_header_is_refused() {
         let mut bytes = damaged.bytes(file.number);
         bytes[..FILE_HEADER_BYTES as usize].fill(0);
         damaged.replace(file.number, bytes);
-        // A blank header is refused even in the newest file, which no other header refers to.
+        // A zeroed header is refused even in the newest file, although no other file's header
+        // refers to that file.
         assert_eq!(refusal(&damaged), (file.number, LogError::Header));
     }
 }
@@ -316,7 +320,8 @@ fn unparsable_record_with_a_valid_checksum_is_refused() {
     assert_eq!(refusal(&dir), (file.number, LogError::Unparsable(at)));
 }
 
-/// A recycled file holds records of an earlier generation after the current ones.
+/// In a recycled file, the current records are followed by stale records from the file's previous
+/// use.
 #[test]
 fn recovery_stops_at_a_stale_record_in_a_recycled_file() {
     let dir = MemDir::default();
@@ -380,8 +385,8 @@ fn file_without_a_valid_header_is_refused() {
     }
 }
 
-/// Returns bytes that imitate log records as closely as a client could in a value. Everything in
-/// them is valid except the random mark, which a client cannot know.
+/// Returns a value that imitates log records as closely as a client could. The fake records are
+/// valid except for the random generation mark, which a client cannot know.
 fn fake_records(generation: u64) -> Vec<u8> {
     let batch = put_entry(9, 9, b"planted");
     let mut bytes = Vec::new();
@@ -393,10 +398,10 @@ fn fake_records(generation: u64) -> Vec<u8> {
     bytes
 }
 
-/// Old values remain in recycled files and after torn records. If recovery mistook them for
-/// records, it would refuse the log or recover data that was never written.
+/// The bytes of old user values remain in recycled files and after torn records. If recovery
+/// mistook those bytes for records, it would refuse the log or recover data that was never written.
 #[test]
-fn values_are_never_mistaken_for_records() {
+fn recovery_never_mistakes_user_values_for_log_records() {
     let mut rng = ChaCha8Rng::seed_from_u64(8);
     let mut dir = MemDir::default();
     for start in 0..60 {

@@ -104,7 +104,8 @@ fn read_only_open_does_not_modify_the_log() {
     assert!(contents() == before, "a reader wrote");
 }
 
-/// Follows the steps of an operator who repairs a directory by hand.
+/// Damages the log in several ways and checks each error message. Then repairs the directory by
+/// hand, as an operator would.
 #[test]
 fn log_with_a_missing_tail_is_refused_with_advice() {
     let parent = tempfile::tempdir().unwrap();
@@ -151,7 +152,7 @@ fn log_with_a_missing_tail_is_refused_with_advice() {
 }
 
 #[test]
-fn log_opens_only_paths_that_are_named_like_log_files() {
+fn log_ignores_files_that_are_not_named_like_log_files() {
     let dir = tempfile::tempdir().unwrap();
     let others = [
         "1.log",

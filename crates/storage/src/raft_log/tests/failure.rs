@@ -59,7 +59,7 @@ fn failed_sync_blocks_later_writes_but_not_reads() {
         panic!("{failed:?}");
     };
     check_poisoned(&log, &first);
-    // The record is visible, like any unsynced write.
+    // The record whose sync failed is still readable, like any unsynced write.
     let mut after = before.clone();
     super::change(&mut after, &put_entry(1, 2, b"second"));
     assert_eq!(all(&log), after);
@@ -71,9 +71,9 @@ fn failed_sync_blocks_later_writes_but_not_reads() {
 }
 
 /// The operating system reports a failed sync only once, and keeps the unwritten data in the page
-/// cache. The next process reads it from there, and must not assume that it is durable.
+/// cache. A restarted process can therefore read that data, but must not assume that it is durable.
 #[test]
-fn next_process_rewrites_the_records_of_a_failed_sync() {
+fn reopening_after_a_failed_sync_rewrites_the_unsynced_records() {
     for seed in 0..40 {
         let mut rng = ChaCha8Rng::seed_from_u64(seed);
         let dir = MemDir::default();

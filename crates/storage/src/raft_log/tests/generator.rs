@@ -14,7 +14,7 @@ const INDEXES: u64 = 40;
 /// Generates batches in which every put has a distinct value, unless the value is very short.
 pub struct BatchGenerator {
     generated: u64,
-    /// Whether some values are larger than a file.
+    /// Whether to generate some values that are larger than a log file.
     has_large: bool,
 }
 
@@ -63,7 +63,8 @@ impl BatchGenerator {
         }
     }
 
-    /// Adds entries from a random index on, replacing existing ones and sometimes leaving gaps.
+    /// Adds log entries, starting at a random index. They may replace existing entries or leave
+    /// gaps.
     fn append(&mut self, batch: &mut WriteBatch, region_id: u64, rng: &mut ChaCha8Rng) {
         let mut at = index(rng);
         if rng.random_bool(0.5) {

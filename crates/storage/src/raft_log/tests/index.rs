@@ -9,7 +9,7 @@ use super::generator;
 use crate::keys;
 use crate::raft_log::index::{Index, IndexedValue, Key, LiveValues, Location};
 
-/// Returns a distinct location for each value, in one of three files.
+/// Returns a distinct location for each `number`. The locations are spread over three files.
 fn location(number: u32) -> Location {
     Location {
         file: number % 3,
@@ -81,7 +81,7 @@ fn check_range(index: &Index, model: &Model, start: &[u8], end: Option<&[u8]>) {
     }
 }
 
-/// Checks the index's per-file counts against sums over the model.
+/// Checks the index's per-file counts of live values and bytes against the model.
 fn check_counts(index: &Index, model: &Model) {
     let mut sums: BTreeMap<u32, LiveValues> = BTreeMap::new();
     for location in model.values() {
@@ -136,7 +136,7 @@ fn index_range_deletions_match_a_plain_map() {
 }
 
 #[test]
-fn live_value_counts_stay_correct_under_random_changes() {
+fn index_counts_live_values_correctly_under_random_changes() {
     for seed in 0..20 {
         let mut rng = ChaCha8Rng::seed_from_u64(seed);
         let (mut index, mut model) = (Index::default(), Model::new());

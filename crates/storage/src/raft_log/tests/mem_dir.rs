@@ -1,14 +1,15 @@
 //! An in-memory log directory that loses unsynced data in a crash.
 //!
 //! Clones are handles to the same directory. Reopening the log in the same directory simulates a
-//! restart after the process was killed: no write is lost, because the operating system still has
-//! them all. [`MemDir::crash`] returns a new directory with the state after a power cut:
+//! restart after the process was killed. No write is lost in that case, because the operating
+//! system still has the data. [`MemDir::crash`] returns a new directory with the state after a
+//! power cut:
 //!
-//! * Each file keeps its synced data. Of the unsynced changes to a sector, a prefix survives. The
-//!   prefix is chosen separately for each sector, because sectors are written atomically but in any
-//!   order.
+//! * Each file keeps its synced data. For each sector, a random prefix of the unsynced changes also
+//!   survives. The prefix is chosen separately for each sector, because sectors are written
+//!   atomically but in any order.
 //! * A file's length is one of the lengths it had since the last sync, or a sector boundary between
-//!   two of them.
+//!   two of those lengths.
 //! * A file is durable once `create` has returned. A removed file may reappear until the next
 //!   `create` syncs the directory.
 
@@ -25,7 +26,7 @@ use rand_chacha::ChaCha8Rng;
 use super::super::files::{LogDir, LogFile};
 
 const SECTOR_BYTES: usize = 512;
-/// The file number that represents the marker.
+/// The file number under which the synced marker is stored.
 pub const MARKER: u32 = u32::MAX;
 
 /// A failure to inject once.
@@ -83,9 +84,9 @@ pub struct Counts {
     /// Operations that modify the directory: writes, syncs, truncations, creations and removals. A
     /// test can stop the node at any of them.
     pub changes: usize,
-    /// Writes, excluding those to the marker.
+    /// Number of writes, excluding writes to the synced marker.
     pub writes: usize,
-    /// Bytes written, excluding the marker.
+    /// Bytes written, excluding writes to the synced marker.
     pub bytes: u64,
     /// Bytes read.
     pub bytes_read: u64,
@@ -93,7 +94,8 @@ pub struct Counts {
     pub syncs: usize,
     /// Log files created.
     pub created: usize,
-    /// Generations started, either by creating a file or by overwriting its header.
+    /// Number of generations started. A generation starts when a log file is created, or when its
+    /// header is overwritten to recycle it.
     pub generations: usize,
 }
 
@@ -104,7 +106,7 @@ struct Content {
     synced: Vec<u8>,
     /// The changes since the last sync.
     since: Vec<Change>,
-    /// Number of changes that were made before the first one in `since`.
+    /// Number of earlier changes that are no longer in `since`.
     before: usize,
 }
 
@@ -125,8 +127,8 @@ impl Content {
         }
     }
 
-    /// Removes and returns the unsynced changes numbered below `until`. The result is empty if a
-    /// later sync has already covered them.
+    /// Removes and returns the unsynced changes whose number is below `until`. The result is empty
+    /// if another sync has already covered those changes.
     fn take_since(&mut self, until: usize) -> Vec<Change> {
         let done = until.saturating_sub(self.before);
         self.before += done;
@@ -141,9 +143,9 @@ impl Content {
     /// Returns the file's contents after a power cut.
     fn crash(&self, rng: &mut ChaCha8Rng) -> Vec<u8> {
         let count = self.since.len();
-        // Three cases are important: all changes survive, none do, or an exact prefix does.
-        // Independent random choices for each sector would rarely produce them, so they are chosen
-        // explicitly.
+        // Three outcomes are important: all changes survive, no change survives, or all sectors
+        // keep the changes up to the same point. Choosing independently for each sector would
+        // rarely produce these outcomes, so choose them explicitly half of the time.
         let any = match rng.random_range(0..6) {
             0 => Some(0),
             1 => Some(count),
@@ -239,7 +241,7 @@ impl MemDir {
         Self::of(numbers.map(|number| (number, self.bytes(number))).collect())
     }
 
-    /// Returns the numbers of all files except the marker, in ascending order.
+    /// Returns the numbers of all files except the synced marker, in ascending order.
     pub fn numbers(&self) -> Vec<u32> {
         let state = self.shared.state.lock();
         let numbers = state.files.keys().copied();
@@ -270,7 +272,8 @@ impl MemDir {
         self.replace(number, bytes);
     }
 
-    /// Corrupts a byte in place, so that readers with the file open see it too.
+    /// Corrupts a byte in place, so that readers that already have the file open see the
+    /// corruption.
     pub fn damage_in_use(&self, number: u32, byte: usize) {
         let state = self.shared.state.lock();
         state.files[&number].lock().data[byte] ^= 0x55;
@@ -281,7 +284,8 @@ impl MemDir {
         self.shared.state.lock().faults.insert(fault);
     }
 
-    /// Allows `changes` more changes and fails all later ones, as if the node had stopped.
+    /// Lets the next `changes` changes succeed and fails all later ones, as if the node had
+    /// stopped.
     pub fn stop_after(&self, changes: usize) {
         self.shared.state.lock().left = Some(changes);
     }
@@ -296,7 +300,7 @@ impl MemDir {
         self.shared.state.lock().counts
     }
 
-    /// Reports `bytes` free bytes from now on.
+    /// Sets the free space that the directory reports.
     pub fn set_free_bytes(&self, bytes: u64) {
         self.shared.state.lock().free_bytes = Some(bytes);
     }
@@ -422,8 +426,8 @@ impl LogDir for MemDir {
     }
 
     fn random_number(&self) -> u64 {
-        // The counter is global, because a simulated crash creates a new `MemDir`, which must not
-        // repeat the numbers of the old one.
+        // The counter is global, because a simulated crash creates a new `MemDir`. The new
+        // directory must not return the same random numbers as the old one.
         static NUMBERS: AtomicU64 = AtomicU64::new(1);
         let number = NUMBERS.fetch_add(1, Ordering::Relaxed);
         number.wrapping_mul(0x9e37_79b9_7f4a_7c15)
@@ -466,7 +470,8 @@ impl LogFile for MemFile {
         if self.sync_failed.load(Ordering::SeqCst) {
             return Err(io::Error::other("an earlier sync failed"));
         }
-        // A sync covers only the changes that were made before it started, so record their number.
+        // A sync covers only the changes that were made before it started, so count those changes
+        // now.
         let until = {
             let content = self.content.lock();
             content.before + content.since.len()
@@ -478,7 +483,8 @@ impl LogFile for MemFile {
         });
         if let Err(error) = synced {
             self.sync_failed.store(true, Ordering::SeqCst);
-            // The data stays in memory and is treated as written, but never reaches the disk.
+            // As after a real failed sync, the data stays readable, but no later sync writes it to
+            // the disk.
             self.content.lock().take_since(until);
             return Err(error);
         }

@@ -121,7 +121,7 @@ impl Run {
                 compare(&view, &model, &mut self.rng);
             }
             2 => {
-                // Simulate a kill: the next process sees all writes.
+                // Simulate a restart after the process was killed. No write is lost.
                 self.log = open_with(&self.dir, self.file_bytes);
                 // The reopened log does not know about older views, and may recycle their files.
                 self.views.clear();

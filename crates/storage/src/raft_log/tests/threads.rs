@@ -17,10 +17,10 @@ use crate::raft_log::recovery::LogError;
 const THREADS: u64 = 8;
 
 /// Rotating to a new file syncs the earlier records, but does not update the synced marker. A
-/// thread that waits for those records needs no further sync, but must update the marker before it
-/// returns.
+/// thread that waits for those records to become durable does not need to sync again. It must still
+/// update the marker before it returns.
 #[test]
-fn synced_marker_is_updated_when_file_rotation_synced_the_record() {
+fn waiting_for_a_record_that_rotation_already_synced_updates_the_synced_marker() {
     let dir = MemDir::default();
     let log = open(&dir);
     write_synced(&log, &put_entry(1, 1, b"first"));
@@ -180,7 +180,7 @@ fn log_stays_consistent_under_concurrent_writers_and_readers() {
     assert_eq!(all(&open(&left)), all(&log));
 }
 
-/// A view can still read its entries while garbage collection retires their files.
+/// A view can still read its entries after garbage collection has retired the files that hold them.
 #[test]
 fn view_prevents_its_files_from_being_recycled() {
     let dir = MemDir::default();

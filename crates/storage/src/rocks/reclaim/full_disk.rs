@@ -25,7 +25,7 @@ use crate::engine::{Cf, Engine as _, EngineError, ReadView as _};
 use crate::expiry::may_drop;
 use crate::rocks::engine::RocksEngine;
 
-/// Smaller groups are not worth a compaction.
+/// Minimum size of a group of tables that is worth compacting.
 const GROUP_BYTES_MIN: u64 = 1 << 20;
 
 /// Groups of tables that were not worth compacting. Maps each group's table names to the disk space
@@ -87,8 +87,8 @@ impl RocksEngine {
     /// The errors of a flush, `ReadFailed` and `Corruption`.
     pub(in crate::rocks) fn compact_group(&self, free_bytes: u64) -> Result<bool, EngineError> {
         let _turn = self.inner.surveys.pause();
-        // Flush, because deletions in memtables are not in the tables yet. First check for space,
-        // because a failed flush would stop the process.
+        // Flush, so that the tables include the deletions that are still in memtables. Check for
+        // free space first, because a failed flush would stop the process.
         let free_bytes = free_bytes.min(self.free_bytes());
         if self.pressure().memtable_bytes > free_bytes / 2 {
             return Ok(false);

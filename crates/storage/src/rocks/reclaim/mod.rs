@@ -17,6 +17,6 @@ mod tables;
 pub(super) use full_disk::SkippedGroups;
 pub(super) use survey::Surveys;
 
-/// A compaction must free at least `1 / GARBAGE_PART` of its input, which bounds write
-/// amplification.
+/// A compaction is triggered only if it is expected to free more than `1 / GARBAGE_PART` of its
+/// input. This bounds write amplification.
 const GARBAGE_PART: u64 = 4;

@@ -17,7 +17,7 @@ pub(super) struct Sample {
     /// sampled values have expired.
     pub key: Bytes,
     pub expiries_ms: Vec<u64>,
-    /// The bytes of file space that each sampled expiry time stands for.
+    /// The number of file bytes that each sampled expiry time represents.
     pub bytes_each: u64,
 }
 

@@ -29,18 +29,19 @@ use crate::rocks::engine::RocksEngine;
 
 /// A table's range is divided into at least this many spans.
 const SPANS: u64 = 8;
-/// Expiry times are sampled only if the table itself holds at least `1 / OWN_PART` of all bytes in
-/// its key range. Otherwise most of the range's data is in other tables, which get their own
-/// surveys. Reading such a range in full could also mean reading the whole store.
+/// A table's expiry times are sampled only if the table holds at least `1 / OWN_PART` of all bytes
+/// in its key range. If it holds less, most of the range's data is in other tables, which are
+/// surveyed separately. Reading such a range in full could also mean reading the whole store.
 const OWN_PART: u64 = 6;
 /// Maximum number of entries read from each end of a span.
 const END_ENTRIES_MAX: usize = 8;
-/// Reading from one end of a span stops after this many bytes.
+/// Sampling at either end of a span stops after this many bytes of values.
 const END_BYTES_MAX: usize = 32 << 10;
 /// Sampling stops after this many consecutive tombstones.
 const SAMPLE_SKIPPED_MAX: u64 = 4096;
-/// Minimum size at which a table of a lock column family is sampled. Each flush writes a small lock
-/// table that contains mostly tombstones. Compacting that table would trigger another flush.
+/// Tables of the lock column families are sampled only if they have at least this size. Each flush
+/// writes a small lock table that contains mostly tombstones. Compacting that table would trigger
+/// another flush, which would write another such table.
 const LOCK_TABLE_BYTES_MIN: u64 = 1 << 20;
 /// Maximum number of deleted ranges remembered between two calls of `find_garbage`. Further ranges
 /// are merged into the last one.
@@ -56,8 +57,8 @@ pub(crate) struct Surveys {
 }
 
 impl Surveys {
-    /// Pauses the compactions that surveys trigger, until the guard is dropped. Otherwise they
-    /// would compete with the caller's own compaction for free space.
+    /// Pauses the compactions that surveys trigger, until the guard is dropped. This keeps them
+    /// from competing for free space with a compaction that the caller runs.
     pub fn pause(&self) -> impl Drop {
         self.by_table.lock()
     }
@@ -91,8 +92,8 @@ struct Survey {
     /// A lower bound on the bytes that a compaction frees.
     certain_bytes: u64,
     samples: Vec<Sample>,
-    /// The number of the first engine snapshot taken after the survey. Earlier snapshots may still
-    /// see the deleted data, so compaction waits until they close.
+    /// Engine snapshots with a number below this one were taken before the survey. They may still
+    /// see the deleted data, so compaction waits until they are released.
     next_snapshot: u64,
     /// The table's position in the queue for resampling. Set only if a range that overlaps the
     /// table was deleted after the survey.
@@ -144,9 +145,10 @@ impl RocksEngine {
         }
         let mut known = surveys.by_table.lock();
         let mut previous = std::mem::take(&mut *known);
-        // Resample the existing tables that the deleted ranges overlap. Sampling only the newly
-        // flushed table with the tombstones would not be enough. Its key range also spans all other
-        // recent writes, so the deleted data would be too small a share of that range.
+        // Resample the existing tables that overlap a deleted range. It is not enough to sample the
+        // newly flushed table that holds the tombstones. That table's key range also spans all
+        // other recent writes, so the deleted data would be too small a share of it to trigger a
+        // compaction.
         let turn = previous
             .values()
             .filter_map(|survey| survey.stale_turn)
@@ -305,8 +307,8 @@ impl RocksEngine {
         Ok(())
     }
 
-    /// Samples every entry in `keys`, and returns the uncompressed bytes that a compaction would
-    /// keep.
+    /// Samples every entry in `keys`. Returns the uncompressed size of the entries that a
+    /// compaction would keep.
     fn sample_whole(
         &self,
         cf: Cf,

@@ -23,9 +23,11 @@ impl Table {
     }
 }
 
-/// Returns the tables that a compaction of `range` rewrites. These include all tables that overlap
-/// `range`. In addition, the range is widened to cover every level 0 table that it overlaps. Tables
-/// in level 0 or the base level are also included if they overlap this wider range.
+/// Returns the tables that a compaction of `range` rewrites:
+///
+/// * all tables that overlap `range`, and
+/// * the tables in level 0 and the base level that overlap a widened range. That range is `range`,
+///   extended repeatedly to cover each level 0 table that overlaps it.
 pub(super) fn compaction_inputs<'a>(tables: &'a [Table], range: &KeyRange) -> Vec<&'a Table> {
     let level_0 = || {
         tables
@@ -49,8 +51,8 @@ pub(super) fn compaction_inputs<'a>(tables: &'a [Table], range: &KeyRange) -> Ve
 }
 
 impl RocksEngine {
-    /// Returns the current free space on the engine's disk. The caller's own figure may be out of
-    /// date, because another engine may have used space since it was measured.
+    /// Returns the current free space on the engine's disk. A value that the caller measured
+    /// earlier may be out of date, because another engine may have used space since then.
     pub(super) fn free_bytes(&self) -> u64 {
         statvfs(self.inner.db.path()).map_or(u64::MAX, |found| {
             let blocks = found.blocks_available();

@@ -5,7 +5,7 @@ use rocksdb::PerfMetric::BlockReadByte;
 use super::work::{count, key, noise, write};
 use super::*;
 
-/// Enough keys that their bloom filter is about twice as large as the cache.
+/// Number of keys. It is chosen so that their bloom filter is about twice as large as the cache.
 const KEYS: u64 = 400_000;
 
 fn open_with_small_cache(directory: &Path) -> RocksEngine {

@@ -107,7 +107,7 @@ fn ingestion_that_reads_a_corrupt_block_leaves_the_engine_writable() {
 
 #[test]
 #[allow(clippy::disallowed_methods)]
-fn compaction_records_a_corrupt_block_and_writes_continue() {
+fn writes_continue_after_a_compaction_detects_a_corrupt_block() {
     let dir = tempfile::tempdir().unwrap();
     let table = create(dir.path());
     flip_middle(&table);

@@ -109,8 +109,9 @@ fn crash_rule_raft_wal_recovery_never_drops_synced_records_silently() {
     let dir = thousand_keys();
     assert_eq!(count(&open_raft(dir.path()).unwrap()), KEYS);
 
-    // A log whose last synced record is truncated is refused. If a power cut also lost the synced
-    // marker, the truncation looks like a torn write, and only the truncated record is lost.
+    // If the last synced record is truncated, the log is refused. If a power cut also lost the
+    // synced marker, the truncation looks like a torn write. The log then opens, and loses only
+    // that record.
     let dir = thousand_keys();
     let end = FIRST_RECORD + KEYS as u64 * RECORD;
     truncate(&log_file(dir.path()), end - 10);
@@ -120,7 +121,7 @@ fn crash_rule_raft_wal_recovery_never_drops_synced_records_silently() {
     std::fs::remove_file(dir.path().join("synced")).unwrap();
     assert_eq!(count(&open_raft(dir.path()).unwrap()), KEYS - 1);
 
-    // A flipped bit before the last record never drops a synced record silently. The log is
+    // A flipped bit in any record but the last must not be mistaken for a torn write. The log is
     // refused, and the error gives the file and offset.
     let original = thousand_keys();
     let mut rng = ChaCha8Rng::seed_from_u64(1);
@@ -146,9 +147,9 @@ fn damage(dir: &Path) -> (PathBuf, LogError) {
     }
 }
 
-/// A corrupt record type can equal one of the types that RocksDB uses in recycled WAL files. With
-/// WAL recycling off, RocksDB would loop forever on such a record, so the WAL must be refused
-/// before RocksDB opens it.
+/// Corruption can turn a record's type into one of the types that RocksDB uses in recycled WAL
+/// files. With WAL recycling off, RocksDB would loop forever on such a record, so the WAL must be
+/// refused before RocksDB opens it.
 #[test]
 fn crash_rule_kv_wal_with_a_recyclable_record_type_is_refused() {
     let dir = tempfile::tempdir().unwrap();
@@ -159,7 +160,7 @@ fn crash_rule_kv_wal_with_a_recyclable_record_type_is_refused() {
     let crashed = copy(dir.path());
     let log = log_file(crashed.path());
     // Flip bit 2 of the first record's type, which turns type 1 into type 5. The record is in the
-    // last block, where other corruption would count as a torn write.
+    // WAL's last block, where any other kind of corruption would be treated as a torn write.
     flip(&log, 6, 4);
     let before = fs::read(&log).unwrap();
     let error = open(crashed.path()).unwrap_err();
@@ -193,7 +194,7 @@ fn crash_rule_failed_write_on_real_files_poisons_the_engine() {
         return fail_a_real_write(Path::new(&dir));
     }
     let dir = tempfile::tempdir().unwrap();
-    // The limit applies to a whole process, so the test runs itself as a child.
+    // The file size limit applies to a whole process, so the test reruns itself in a child process.
     let output = std::process::Command::new(std::env::current_exe().unwrap())
         .args(["--exact", "--nocapture"])
         .arg("rocks::tests::crash::crash_rule_failed_write_on_real_files_poisons_the_engine")
@@ -335,7 +336,7 @@ fn bad_input_truncated_raft_wal_is_refused() {
         (LAST, LAST)
     );
 
-    // Truncate many records.
+    // Truncate the log so that many records are lost.
     let dirs = killed_node();
     truncate(&log_file(dirs.1.path()), FIRST_RECORD + 2 * BLOCK);
     let line = open_both(&dirs).unwrap_err().to_string();

@@ -29,7 +29,8 @@ fn ttl_filter_drops_expired_values_only_in_existing_regions() {
     let dir = tempfile::tempdir().unwrap();
     let engine = open(dir.path()).unwrap();
     for cf in [Cf::Raw, Cf::Raw2] {
-        // Put an older value that never expires in a lower level.
+        // First put a value without an expiry time into a lower level. It must not reappear when
+        // the newer value of the same key expires.
         write(&engine, cf, "za", None);
         engine.flush().unwrap();
         engine.compact(cf).unwrap();
@@ -67,7 +68,7 @@ fn ttl_filter_keeps_values_visible_to_an_open_snapshot() {
     assert!(present(&engine, Cf::Raw, "za"));
     drop(other);
     assert_eq!(engine.expiry_clocks().open_snapshots(), 0);
-    // Add a write, because RocksDB does not recompact a table that has no newer data above it.
+    // Write another key, because RocksDB recompacts a table only if a higher level has newer data.
     write(&engine, Cf::Raw, "zb", None);
     engine.flush().unwrap();
     engine.compact(Cf::Raw).unwrap();

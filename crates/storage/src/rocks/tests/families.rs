@@ -86,7 +86,7 @@ fn reads_and_deletions_do_not_create_on_demand_column_families() {
 }
 
 #[test]
-fn first_put_creates_its_column_family_permanently() {
+fn column_family_created_by_its_first_put_survives_reopening() {
     let directory = tempfile::tempdir().unwrap();
     let engine = open(directory.path()).unwrap();
     let before = engine.snapshot();

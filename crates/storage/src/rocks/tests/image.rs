@@ -9,8 +9,8 @@ use std::time::SystemTime;
 
 use tempfile::TempDir;
 
-/// Maximum number of attempts to copy a directory. The test writes nothing meanwhile, so RocksDB's
-/// background work ends and an attempt eventually succeeds.
+/// Maximum number of attempts to copy a directory. The test writes nothing during the copy, so
+/// RocksDB eventually finishes its background work, and the next attempt succeeds.
 const ATTEMPTS_MAX: u32 = 10_000;
 
 /// Returns a point-in-time copy of a directory.

@@ -8,8 +8,8 @@ use crate::rocks::pressure::LEVEL0_FILES;
 fn pressure_rises_with_level_0_files_before_writes_are_delayed() {
     let (_directory, engine) = default_engine();
     let family = engine.inner.existing(Cf::Raw).unwrap().unwrap();
-    // Postpone compactions by raising their trigger. Disabling them would also disable RocksDB's
-    // write delays.
+    // Postpone compactions by raising the number of level 0 files that triggers them. Disabling
+    // compactions would also disable RocksDB's write delays.
     let trigger = LEVEL0_FILES.end.to_string();
     let postponed = [("level0_file_num_compaction_trigger", &trigger[..])];
     engine.inner.db.set_options_cf(family, &postponed).unwrap();

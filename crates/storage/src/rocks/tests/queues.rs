@@ -38,8 +38,9 @@ fn assert_flat(steps: u64, step: impl FnMut(u64)) {
     assert_growth_below(2, steps, step);
 }
 
-/// Like [`assert_flat`], but allows the cost to grow by up to `factor`. For comparison, if the cost
-/// were proportional to the queue's age, the last tenth would cost 19 times as much as the first.
+/// Like [`assert_flat`], but allows the cost to grow by up to `factor`. For comparison, if a step's
+/// cost were proportional to the number of earlier steps, the last tenth of the run would cost 19
+/// times as much as the first tenth.
 fn assert_growth_below(factor: u64, steps: u64, mut step: impl FnMut(u64)) {
     let mut tenth = |n: u64| {
         let steps = n * steps / 10..(n + 1) * steps / 10;
@@ -57,9 +58,10 @@ fn assert_growth_below(factor: u64, steps: u64, mut step: impl FnMut(u64)) {
 
 #[test]
 fn trimming_a_queue_by_range_does_not_slow_down() {
-    // The first case uses point deletions, and the second uses range tombstones. The first case
-    // allows more growth, because its cost consists mostly of seeks in the memtable's skip list.
-    // The shape of that list is random and cannot be seeded, so the cost can double by chance.
+    // The first case uses point deletions, and the second uses range tombstones. The first case is
+    // allowed more growth, because its cost consists mostly of seeks in the memtable's skip list.
+    // RocksDB builds that list with random numbers that the test cannot seed, so the cost can
+    // double by chance.
     for (steps, jobs, factor) in [(10_000, 1, 3), (100, 1500, 2)] {
         let (_directory, engine) = default_engine();
         assert_growth_below(factor, steps, |n| {
@@ -230,7 +232,7 @@ fn table_that_is_ingested_into_a_deleted_range_is_visible() {
 }
 
 #[test]
-fn seek_each_stops_at_the_range_end_or_at_many_tombstones() {
+fn seek_each_stops_at_the_range_end_or_at_a_long_run_of_tombstones() {
     let (_directory, engine) = default_engine();
     write(&engine, |batch| {
         (0..2000).for_each(|number| batch.put(Cf::Write, key(number), "v"))

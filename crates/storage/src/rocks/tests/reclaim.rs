@@ -160,7 +160,7 @@ fn new_tables_are_sampled_before_tables_with_deleted_ranges() {
 }
 
 #[test]
-fn full_disk_compaction_counts_expired_values_as_garbage() {
+fn compaction_on_a_full_disk_counts_expired_values_as_garbage() {
     let (_directory, engine) = default_engine();
     write_table(&engine, 0..2000, 1000, |_| Some(100));
     engine.publish_expiry_clocks(Arc::new(|_, _| Some(100)));
@@ -169,7 +169,7 @@ fn full_disk_compaction_counts_expired_values_as_garbage() {
 }
 
 /// In a time series, the first and last points have the earliest and latest expiry times. A sample
-/// of only those points is biased, and must not trigger a compaction too early.
+/// of only those points is biased. That bias must not cause a premature compaction.
 #[test]
 fn time_series_are_compacted_only_when_many_points_have_expired() {
     for newest_first in [false, true] {

@@ -119,7 +119,7 @@ fn crash_rule_synced_write_is_durable_despite_concurrent_flushes() {
 }
 
 /// Without a WAL, memtable contents become durable when RocksDB flushes all column families. With a
-/// WAL, the durable state is unknown.
+/// WAL, the engine cannot tell which writes are durable.
 #[test]
 fn get_durable_returns_only_flushed_values() {
     let dir = tempfile::tempdir().unwrap();

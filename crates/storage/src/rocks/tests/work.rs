@@ -8,14 +8,15 @@ use tempfile::TempDir;
 
 use super::*;
 
-/// Returns an engine with default options, and the directory that must outlive it.
+/// Returns an engine with default options, and its directory. The directory must outlive the
+/// engine.
 pub(super) fn default_engine() -> (TempDir, RocksEngine) {
     let directory = tempfile::tempdir().unwrap();
     let engine = RocksEngine::open(directory.path(), &EngineOptions::default()).unwrap();
     (directory, engine)
 }
 
-/// Returns a data key between `zjob/` and `zjob0` that sorts by `number`.
+/// Returns a data key between `zjob/` and `zjob0`. The keys sort in the order of `number`.
 pub(super) fn key(number: u64) -> Bytes {
     format!("zjob/{number:08}").into()
 }
@@ -33,7 +34,7 @@ pub(super) fn write(engine: &impl Engine, fill: impl FnOnce(&mut WriteBatch)) {
     engine.write(&batch, Durability::Unsynced).unwrap();
 }
 
-/// Returns how much `work` increases one of this thread's performance counters.
+/// Runs `work`, and returns how much this thread's performance counter `metric` increased.
 pub(super) fn count(metric: PerfMetric, work: impl FnOnce()) -> u64 {
     let mut context = PerfContext::default();
     context.reset();

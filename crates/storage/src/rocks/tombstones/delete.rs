@@ -23,8 +23,8 @@ use crate::rocks::engine::Inner;
 const RANGE_BYTES_MAX: usize = 256 << 10;
 /// Maximum bytes of keys and values read for all ranges of a batch.
 const BATCH_BYTES_MAX: usize = 32 << 20;
-/// Each key and each seek is charged at least this many bytes against the limits above. A range
-/// therefore gets at most 1,024 point deletions.
+/// Each key and each seek counts as at least this many bytes toward `RANGE_BYTES_MAX` and
+/// `BATCH_BYTES_MAX`. One range is therefore turned into at most 1,024 point deletions.
 const STEP_BYTES: usize = 256;
 
 /// Returns whether the batch needs [`Inner::plan_deletions`].
@@ -38,7 +38,7 @@ pub(crate) fn deletes_data_range(batch: &WriteBatch) -> bool {
 pub(crate) struct Plan {
     /// A batch with the same effect as the original.
     pub batch: WriteBatch,
-    /// Deleted ranges with enough tombstones to be remembered as empty.
+    /// The deleted ranges that have so many tombstones that they are worth recording as empty.
     pub emptied: Vec<(Cf, KeyRange)>,
     read_bytes: usize,
 }

@@ -119,8 +119,8 @@ impl EmptyRanges {
         }
     }
 
-    /// Records as empty the ranges that `batch` has just deleted. Keys that the batch put after the
-    /// deletion are excluded. No other thread writes to these ranges meanwhile: see
+    /// Records that the ranges which `batch` has just deleted are empty, except for any keys that
+    /// the batch put after the deletion. No other thread writes to these ranges meanwhile: see
     /// [`Engine::write`](crate::Engine::write).
     pub fn record_deleted(&self, deleted: &[(Cf, KeyRange)], batch: &WriteBatch) {
         let mut state = self.state.lock();
@@ -130,8 +130,8 @@ impl EmptyRanges {
         state.remove_puts(batch);
     }
 
-    /// Records as empty the part of `range` that precedes its first live key. `find_key` must take
-    /// a new snapshot and search it for that key.
+    /// Finds the first live key in `range`, and records that the part before that key is empty.
+    /// `find_key` does the search, and must take a new snapshot for it.
     pub(super) fn probe<E>(
         &self,
         cf: Cf,

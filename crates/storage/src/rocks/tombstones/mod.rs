@@ -16,6 +16,7 @@ mod scan;
 pub(super) use delete::deletes_data_range;
 pub(super) use empty_ranges::{EmptyRanges, Epoch};
 
-/// If a scan has to skip more than this many consecutive tombstones and overwritten values, their
-/// range is remembered as empty. Skipping this many entries costs about as much as a few seeks.
+/// If a scan has to skip more than this many consecutive entries (tombstones or overwritten
+/// values), the skipped range is recorded as empty. Skipping this many entries costs about as much
+/// as a few seeks.
 pub(super) const SKIPPED_MAX: u64 = 128;

@@ -1,9 +1,10 @@
-//! The empty ranges of one column family, each with the epoch since which it has been empty.
+//! The empty ranges of one column family. Each range records the epoch at which it became known to
+//! be empty.
 //!
 //! A reader may skip only ranges that were already empty when it took its snapshot. A growing range
-//! is therefore stored as a chain of adjacent segments, each with its own epoch. With a single
-//! segment, each extension would advance the epoch of the whole range, and scans in flight could no
-//! longer skip any of it. Segments of similar age are merged to keep the chain short.
+//! is therefore stored as a chain of adjacent segments, each with its own epoch. If it were a
+//! single segment, each extension would advance the epoch of the whole range, and scans in flight
+//! could no longer skip any of it. Segments of similar age are merged to keep the chain short.
 //!
 //! Invariant: segments do not overlap. It is always safe to drop a segment.
 
@@ -16,28 +17,31 @@ use crate::key_range::KeyRange;
 /// Memory limit of one map. When it is exceeded, the least recently used half of the segments is
 /// dropped.
 const BYTES_MAX: usize = 4 << 20;
-/// Approximate memory of a segment without its keys.
+/// Approximate memory usage of a segment, excluding its keys.
 const SEGMENT_BYTES: usize = 160;
 /// Adjacent segments are merged if their ages differ by at most this factor.
 const MERGE_AGE_RATIO: u64 = 4;
-/// Adjacent segments that are both older than this many epochs are always merged.
+/// Age in epochs. Adjacent segments that have both reached this age are merged regardless of
+/// `MERGE_AGE_RATIO`.
 const MERGE_AGE: u64 = 4096;
-/// A chain with more adjacent segments than this is merged into one segment, regardless of age.
+/// Maximum number of segments in a chain. A longer chain is merged into one segment, regardless of
+/// the segments' ages.
 const CHAIN_MAX: usize = 128;
 
-/// Which parts of an empty segment are kept when a write of a key splits it. The `Near` part comes
-/// before the key in scan order, and the `Far` part comes after it.
+/// Writing a key into an empty segment splits the segment in two. This enum says which parts are
+/// kept. The `Near` part comes before the key in scan order, and the `Far` part comes after it.
 ///
 /// The first write into a segment keeps both parts. A later write into a `Near` part keeps only the
-/// part before its key, and a write into a `Far` part keeps only the part after its key. Without
-/// this rule, refilling a deleted range would leave a useless segment between every two keys.
+/// part before the new key. A later write into a `Far` part keeps only the part after the new key.
+/// Without this rule, refilling a deleted range would leave a useless segment between every two
+/// keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Keeps {
     Both,
     Near,
-    /// Keep the part after the key. Such a segment starts at the tail of a queue. It may extend
-    /// over the tombstones of the next queue, such as the queue for the next priority under the
-    /// same prefix. A `Far` segment is not merged with the preceding segment.
+    /// Keep the part after the key. In a queue workload, such a segment starts at the queue's tail.
+    /// It may also cover the tombstones of the next queue in key order, for example the next
+    /// priority level. A `Far` segment is not merged with the preceding segment.
     Far,
 }
 
@@ -46,7 +50,7 @@ struct Segment {
     range: KeyRange,
     /// The whole range has been empty since this epoch.
     since: u64,
-    /// Epoch of the segment's oldest part.
+    /// The earliest epoch among the segments that were merged into this one.
     oldest: u64,
     /// The direction in which scans traverse the range.
     direction: Direction,
@@ -69,8 +73,8 @@ pub(super) struct RangeMap {
 }
 
 impl RangeMap {
-    /// Returns the next part of `rest` that a scan at `epoch` must read, skipping any empty ranges
-    /// before it. Advances `rest` to the end of the returned part.
+    /// Returns the next part of `rest` that a scan at `epoch` must read. Ranges that are known to
+    /// be empty are skipped. Advances `rest` to the end of the returned part.
     pub fn next_part(
         &mut self,
         rest: &mut KeyRange,
