@@ -20,13 +20,14 @@ use std::path::{Path, PathBuf};
 
 pub(crate) const BLOCK_BYTES: usize = 32 * 1024;
 pub(crate) const HEADER_BYTES: usize = 7;
-/// The highest record type written with our settings: whole, first, middle and last are 1 to 4.
+/// The highest record type that RocksDB writes with our settings. Types 1 to 4 are a whole record
+/// and the first, middle and last fragments of a split record.
 const TYPE_MAX: u8 = 4;
 
 static CRC32C: crc::Crc<u32, crc::Table<16>> =
     crc::Crc::<u32, crc::Table<16>>::new(&crc::CRC_32_ISCSI);
 
-/// How a write-ahead log record is invalid.
+/// The reason why a write-ahead log record is invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum WalError {
     /// The record has a type that StrataKV never writes.
@@ -56,7 +57,7 @@ pub struct WalDamage {
     pub file: PathBuf,
     /// Byte offset of the corrupt record.
     pub offset: u64,
-    /// How the record is invalid.
+    /// The reason why the record is invalid.
     pub cause: WalError,
 }
 
@@ -129,7 +130,8 @@ fn check_block(block: &[u8]) -> Result<(), (usize, WalError)> {
             // An all-zero header ends the block. RocksDB skips the rest of it as well.
             return Ok(());
         }
-        // Check the type before the checksum, because RocksDB acts on it first.
+        // Check the type before the checksum, because RocksDB also acts on the type before it
+        // verifies the checksum.
         if kind > TYPE_MAX {
             return Err((at, WalError::ForeignType(kind)));
         }
@@ -161,8 +163,8 @@ pub(crate) fn intact_bytes(log: &[u8]) -> usize {
 }
 
 /// Returns the offset of the first corrupt record in a log that may still be growing. A record that
-/// extends beyond the last nonzero byte may be an append in progress. Such a record is reported
-/// only if its checksum shows that a bit of its length has flipped.
+/// extends beyond the last nonzero byte may be an append in progress. Such a record counts as
+/// corrupt only if flipping one bit of its length field makes its checksum match.
 pub(crate) fn first_corrupt_record(log: &[u8]) -> Option<usize> {
     let last = log.iter().rposition(|byte| *byte != 0)?;
     let at = intact_bytes(log);

@@ -101,7 +101,8 @@ where
             Err(other) => panic!("{kind}: refused as {other}"),
         }
     }
-    // With a valid checksum, the mutated body is either malformed or a different message.
+    // Give the mutated body a valid checksum. It must then either fail to decode as protobuf, or
+    // decode to a message that round-trips.
     let body = mutator.message(&message.encode_to_vec());
     let stored = with_checksum(key, &body);
     match record::decode::<M>(kind, key, &stored) {
@@ -239,7 +240,8 @@ fn fuzz_engine_keys() {
                 assert_eq!(keys::data_key(compared), bytes);
             }
         }
-        // A region's ranges contain its keys, even for the highest region ID.
+        // A region's Raft key range and session key range contain its Raft and session keys, even
+        // for the highest region ID.
         let (start, end) = keys::region_raft_range(id);
         assert!(start < corpus[0] && corpus[0] < end, "region {id}");
         let (start, end) = keys::session_range(id);
@@ -358,10 +360,10 @@ fn damage(mutator: &mut Mutator, engine: &MemEngine, cf: Cf) {
     engine.write(&batch, Durability::Synced).unwrap();
 }
 
-/// A damaged store either opens or reports a fatal error. Reads then return gapless entries or an
-/// error.
+/// A damaged store either opens or reports a fatal error. If it opens, each read of its log returns
+/// consecutive entries or an error.
 #[test]
-fn fuzz_start_check_and_reads_of_a_damaged_log() {
+fn fuzz_opening_and_reading_a_damaged_log() {
     let (mut opened, mut refused) = (0, 0);
     run("damaged store", 10_000, |mutator| {
         let engines = engines();
@@ -434,7 +436,7 @@ fn fuzz_store_identity() {
         };
         engine.write(&batch, Durability::Synced).unwrap();
         drop(read_ident(&engines));
-        // The identity either yields a layout of bounded size or is rejected.
+        // The store identity is either rejected, or describes a bounded number of initial regions.
         if let Ok(ident) = StoreIdent::decode(&body[..])
             && let Ok(layout) = layout_of_ident(&ident)
         {

@@ -1,4 +1,5 @@
-//! Tests of refused installations, and of crashes between any two installation writes.
+//! Tests of refused snapshot installations, and of a crash between any two writes of an
+//! installation.
 
 use strata_proto::eraftpb::Entry;
 use strata_proto::raft_serverpb::RaftLocalState;
@@ -273,8 +274,8 @@ fn crash_rule_snapshot_install_keeps_later_appends() {
 #[test]
 fn crash_rule_snapshot_install_keeps_the_higher_term_with_its_vote() {
     let (_, _, snapshot) = sender();
-    // Each case has three (term, vote) pairs: the pair in the Raft engine, the pair in the data
-    // engine's copy, and the pair that is expected after recovery.
+    // Each case has three (term, vote) pairs: the one in the Raft engine, the one in the data
+    // engine's copy of the Raft state, and the one expected after recovery.
     let cases = [
         ((9, 72), (6, 71), (9, 72)),
         ((9, 0), (6, 71), (9, 0)),
@@ -329,7 +330,8 @@ fn crash_rule_snapshot_install_keeps_the_higher_term_with_its_vote() {
 
 #[test]
 fn crash_between_the_two_install_batches_needs_recovery() {
-    // The startup check rejects this state, so `recover_install` must run first.
+    // After a crash between the data engine's batch and the Raft engine's batch, the startup check
+    // fails. `recover_install` must therefore run before that check.
     let (_, _, snapshot) = sender();
     let node = follower();
     drop(transfer(&snapshot, &open(&node.files)));
@@ -350,7 +352,7 @@ fn crash_between_the_two_install_batches_needs_recovery() {
 }
 
 #[test]
-fn install_without_its_records_or_files_is_fatal() {
+fn missing_records_or_files_are_fatal_when_resuming_an_install() {
     let (_, _, snapshot) = sender();
     let node = follower();
     let hard = hard_state(TERM, 71, INDEX);

@@ -122,7 +122,8 @@ fn empty_snapshot_clears_the_range() {
 
 #[test]
 fn crash_rule_snapshot_identity_matches_one_consistent_state() {
-    // The data, log position and range are consistent despite concurrent applies.
+    // The snapshot's data, log position and range all come from the same state, even if entries are
+    // applied while the snapshot is being generated.
     let engines = MemEngine::new_pair();
     let kv = &engines.kv;
     fill(kv);
@@ -380,7 +381,7 @@ fn mem_files_lose_unsynced_changes_in_a_crash() {
     assert_eq!(found.list().unwrap(), [("kept".to_owned(), 6)]);
     assert_eq!(found.read("kept", 0, 6).unwrap(), "synced");
     assert_eq!(files.list(), Err(SnapshotError::Crashed));
-    // A killed process loses nothing.
+    // Killing the process, unlike a power cut, does not lose unsynced data.
     found.append("kept", 6, b"!").unwrap();
     assert_eq!(found.kill().list().unwrap(), [("kept".to_owned(), 7)]);
 }
@@ -432,8 +433,8 @@ impl FileStore for Watched {
     }
 }
 
-/// A snapshot may be offered again while its files are being removed. The offer must be refused as
-/// busy, or the removal would delete the new files.
+/// A snapshot may be offered again while its old files are being removed. The offer must be refused
+/// as busy. If it were accepted, the removal would delete the newly received files.
 #[test]
 fn offer_is_refused_while_the_same_snapshot_is_being_removed() {
     type Shared = std::sync::Arc<parking_lot::Mutex<Option<SnapshotManager<Watched>>>>;
@@ -511,7 +512,8 @@ fn damaged_snapshot_is_unavailable_until_regenerated() {
     manager.mark_damaged(&key);
     assert!(manager.find_generated(&meta).is_none());
     assert!(manager.get(&key).is_none());
-    // Regenerating replaces the files, so both references see the new ones.
+    // Regenerating the snapshot replaces its files, so the old and the new reference both see the
+    // new files.
     let again = generate(&manager, &kv, REGION);
     assert_eq!(again.key(), &key);
     again.verify_file(0).unwrap();

@@ -173,8 +173,8 @@ fn fuzz_snapshot_dirs() {
             Offered::Complete(_) => {}
             Offered::Receive(mut receiver) => {
                 send(&sent, &mut receiver);
-                // This may fail if a partly received file is corrupt. After the next offer, that
-                // file would be transferred again.
+                // `finish` may fail if a partly received file is corrupt. That file would then be
+                // transferred again after the next offer.
                 drop(receiver.finish());
             }
         }

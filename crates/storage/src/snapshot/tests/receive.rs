@@ -360,7 +360,7 @@ fn crash_rule_transfer_resumes_only_for_the_same_snapshot_id() {
         manager.receive(snapshot.meta()),
         Ok(Offered::Complete(_))
     ));
-    // With a different ID, the parts are discarded.
+    // If the next offer has a different snapshot ID, the partly received files are discarded.
     let manager = open(&MemFiles::new());
     let mut old = receiver(&manager, snapshot.meta());
     old.accept(&first).unwrap();

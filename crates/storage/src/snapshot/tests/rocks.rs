@@ -309,7 +309,7 @@ fn disk_files_return_typed_errors() {
 
 #[test]
 fn bad_input_append_on_a_full_device_reports_disk_full() {
-    // A device that is always full stands in for the file.
+    // Link the file to `/dev/full`, where every write fails for lack of space.
     let dir = tempfile::tempdir().unwrap();
     let files = DiskFiles::open(dir.path()).unwrap();
     std::os::unix::fs::symlink("/dev/full", files.path("part")).unwrap();
@@ -331,8 +331,8 @@ fn verified_file_is_checked_again_after_a_write_or_restart() {
     let damaged = |checked: Result<(), SnapshotError>| {
         matches!(checked, Err(SnapshotError::FileChecksum { .. }))
     };
-    // Corrupt the file. The new modification time reveals the change. Then restore the old time to
-    // simulate silent disk corruption.
+    // Corrupt the file, which is detected because its modification time changes. Then restore the
+    // old modification time to simulate silent disk corruption.
     let path = path_of(&to.files, "_raw.sst");
     let written = std::fs::metadata(&path).unwrap().modified().unwrap();
     flip_bit(&path, 400);
